@@ -12,6 +12,7 @@ use flate2::write::GzEncoder;
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=openapi");
     let out = std::env::var("OUT_DIR")?;
+
     for entry in fs::read_dir("openapi")? {
         let path = entry?.path();
         if path.extension().is_some_and(|e| e == "json") {
@@ -20,11 +21,13 @@ fn main() -> Result<(), Box<dyn Error>> {
                 .ok_or("a file has a name")?
                 .to_string_lossy()
                 .into_owned();
+
             let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
             encoder.write_all(&fs::read(&path)?)?;
             fs::write(Path::new(&out).join(format!("{name}.gz")), encoder.finish()?)?;
         }
     }
+
     fs::write(Path::new(&out).join("time_zones.gz"), time_zones()?)?;
     Ok(())
 }
@@ -41,5 +44,6 @@ fn time_zones() -> Result<Vec<u8>, Box<dyn Error>> {
         writeln!(encoder, "{} {}", data.len(), names.join(" "))?;
         encoder.write_all(data)?;
     }
+
     Ok(encoder.finish()?)
 }

@@ -31,6 +31,30 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// The value of `Status.reason`. [`Self::Unknown`] yields `Unknown`, but a `Status` omits that reason.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unauthorized => "Unauthorized",
+            Self::Forbidden => "Forbidden",
+            Self::NotFound => "NotFound",
+            Self::AlreadyExists => "AlreadyExists",
+            Self::Conflict => "Conflict",
+            Self::Gone => "Gone",
+            Self::Expired => "Expired",
+            Self::Invalid => "Invalid",
+            Self::Timeout => "Timeout",
+            Self::TooManyRequests => "TooManyRequests",
+            Self::BadRequest => "BadRequest",
+            Self::MethodNotAllowed => "MethodNotAllowed",
+            Self::NotAcceptable => "NotAcceptable",
+            Self::RequestEntityTooLarge => "RequestEntityTooLarge",
+            Self::UnsupportedMediaType => "UnsupportedMediaType",
+            Self::InternalError => "InternalError",
+            Self::ServiceUnavailable => "ServiceUnavailable",
+            Self::Unknown => "Unknown",
+        }
+    }
+
     /// The HTTP status code.
     pub fn code(self) -> u16 {
         match self {
@@ -114,10 +138,12 @@ impl ApiError {
             kind.group,
             FieldError::list(errors)
         );
+
         let mut error = Self::about(Reason::Invalid, kind, kind.kind, name, message);
         if let Some(details) = &mut error.details {
             details["causes"] = errors.iter().map(FieldError::to_cause).collect();
         }
+
         error
     }
 
@@ -133,9 +159,15 @@ impl ApiError {
     /// The `Status` object.
     pub fn to_status(&self) -> Value {
         let mut status = json!({
-            "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-            "message": self.message, "reason": format!("{:?}", self.reason), "code": self.reason.code(),
+            "kind": "Status",
+            "apiVersion": "v1",
+            "metadata": {},
+            "status": "Failure",
+            "message": self.message,
+            "reason": self.reason.as_str(),
+            "code": self.reason.code(),
         });
+
         if let Some(token) = &self.continue_at {
             status["metadata"]["continue"] = token.as_str().into();
         }
@@ -147,15 +179,17 @@ impl ApiError {
         if let Some(details) = &self.details {
             status["details"] = details.clone();
         }
+
         status
     }
 
     /// `details.kind` is the plural name, except in errors about fields.
-    fn about(reason: Reason, kind: &Kind, named: &str, name: &str, message: String) -> Self {
-        let mut details = json!({"name": name, "kind": named});
+    fn about(reason: Reason, kind: &Kind, details_kind: &str, name: &str, message: String) -> Self {
+        let mut details = json!({"name": name, "kind": details_kind});
         if !kind.group.is_empty() {
             details["group"] = json!(kind.group);
         }
+
         Self {
             details: Some(details),
             ..Self::new(reason, message)

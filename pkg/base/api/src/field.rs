@@ -196,6 +196,7 @@ impl FieldError {
             Problem::TooMany(count, 1) => format!("Too many: {count}: must have at most 1 item"),
             Problem::TooMany(count, max) => format!("Too many: {count}: must have at most {max} items"),
         };
+
         if self.detail.is_empty() {
             head
         } else {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 pub use crate::compat::flannel::*;
+use crate::read::annotation;
 use crate::types::MacAddr;
 use crate::wireguard_key::PublicKey;
 
@@ -19,7 +20,7 @@ use crate::wireguard_key::PublicKey;
 const MANAGED: &str = "flannel.alpha.coreos.com/kube-subnet-manager";
 const BACKEND: &str = "flannel.alpha.coreos.com/backend-type";
 /// The backend-data and public-IP annotations of each family, IPv4 first.
-const ENDS: [[&str; 2]; 2] = [
+const FAMILY_ANNOTATIONS: [[&str; 2]; 2] = [
     [
         "flannel.alpha.coreos.com/backend-data",
         "flannel.alpha.coreos.com/public-ip",
@@ -77,20 +78,25 @@ impl Announcement {
     /// Reads the annotations. Returns `None` if they are missing, or if the backend is neither `vxlan` nor
     /// `host-gw`.
     pub fn of(node: &Node) -> Option<Self> {
-        let annotations = node.metadata.annotations.as_ref()?;
-        let text = |name: &str| annotations.get(name).map(String::as_str);
-        let backend = text(BACKEND).filter(|_| text(MANAGED) == Some("true"))?;
-        let [v4, v6] = ENDS.map(|[data, address]| {
-            let address = text(address)?.parse().ok()?;
+        if annotation(&node.metadata, MANAGED) != Some("true") {
+            return None;
+        }
+
+        let backend = annotation(&node.metadata, BACKEND)?;
+        let [v4, v6] = FAMILY_ANNOTATIONS.map(|[data, address]| {
+            let address = annotation(&node.metadata, address)?.parse().ok()?;
             let vtep = match backend {
-                VXLAN => Some(Vtep::parse(text(data)?)?),
+                VXLAN => Some(Vtep::parse(annotation(&node.metadata, data)?)?),
                 HOST_GW => None,
                 _ => return None,
             };
             Some(FlannelEndpoint { address, vtep })
         });
-        let is_empty = v4.or(v6).is_none();
-        (!is_empty).then_some(Self { v4, v6 })
+        if v4.is_none() && v6.is_none() {
+            return None;
+        }
+
+        Some(Self { v4, v6 })
     }
 
     /// Whether flannel, rather than svcnet, runs the node's pod network. Without encapsulation, their
@@ -101,10 +107,10 @@ impl Announcement {
     }
 
     pub fn vteps(&self) -> impl Iterator<Item = Vtep> {
-        [self.v4, self.v6]
+        self.v4
             .into_iter()
-            .flatten()
-            .filter_map(|end| end.vtep)
+            .chain(self.v6)
+            .filter_map(|endpoint| endpoint.vtep)
     }
 
     /// All of flannel's annotations; `None` for those to remove.
@@ -114,15 +120,21 @@ impl Announcement {
         } else {
             HOST_GW
         };
+
         let mut all = BTreeMap::from([
             (MANAGED, Some("true".to_string())),
             (BACKEND, Some(backend.to_string())),
         ]);
-        for ([data, address], end) in ENDS.into_iter().zip([self.v4, self.v6]) {
-            let text = end.map(|end| end.vtep.map_or_else(|| "null".to_string(), |vtep| vtep.text()));
+
+        for ([data, address], endpoint) in FAMILY_ANNOTATIONS.into_iter().zip([self.v4, self.v6]) {
+            let text = endpoint.map(|endpoint| match endpoint.vtep {
+                Some(vtep) => vtep.text(),
+                None => "null".to_string(),
+            });
             all.insert(data, text);
-            all.insert(address, end.map(|end| end.address.to_string()));
+            all.insert(address, endpoint.map(|endpoint| endpoint.address.to_string()));
         }
+
         all
     }
 }
@@ -162,15 +174,17 @@ struct WireguardData {
 
 impl WireguardAnnouncement {
     pub fn of(node: &Node) -> Option<Self> {
-        let annotations = node.metadata.annotations.as_ref()?;
-        let text = |name: &str| annotations.get(name).map(String::as_str);
-        if text(MANAGED) != Some("true") || text(BACKEND) != Some(WIREGUARD) {
+        if annotation(&node.metadata, MANAGED) != Some("true")
+            || annotation(&node.metadata, BACKEND) != Some(WIREGUARD)
+        {
             return None;
         }
-        let [v4, v6] = ENDS.map(|[data, address]| {
-            let data: WireguardData = serde_json::from_str(text(data)?).ok()?;
-            Some((data.key, text(address)?.parse().ok()?))
+
+        let [v4, v6] = FAMILY_ANNOTATIONS.map(|[data, address]| {
+            let data: WireguardData = serde_json::from_str(annotation(&node.metadata, data)?).ok()?;
+            Some((data.key, annotation(&node.metadata, address)?.parse().ok()?))
         });
+
         Some(Self {
             key: v4.or(v6)?.0,
             v4: v4.map(|(_, address)| address),
@@ -184,11 +198,13 @@ impl WireguardAnnouncement {
             (MANAGED, Some("true".to_string())),
             (BACKEND, Some(WIREGUARD.to_string())),
         ]);
+
         let text = serde_json::to_string(&WireguardData { key: self.key }).ok();
-        for ([data, name], address) in ENDS.into_iter().zip([self.v4, self.v6]) {
+        for ([data, name], address) in FAMILY_ANNOTATIONS.into_iter().zip([self.v4, self.v6]) {
             all.insert(data, address.and(text.clone()));
             all.insert(name, address.map(|address| address.to_string()));
         }
+
         all
     }
 }

@@ -9,6 +9,7 @@ use std::fmt;
 
 use k8s_openapi::api::core::v1::Node;
 
+use crate::read::annotation;
 use crate::types::{ObjectKey, Protocol};
 use crate::wellknown::ANNOTATION_INGRESS_PORTS;
 
@@ -29,16 +30,17 @@ pub struct ForwardedPort {
 impl ForwardedPort {
     /// Skips the entries of the annotation that are plain numbers: the ingress listens on those itself.
     pub fn of(node: &Node) -> impl Iterator<Item = Self> {
-        let annotations = node.metadata.annotations.as_ref();
-        let text = annotations.and_then(|all| all.get(ANNOTATION_INGRESS_PORTS));
-        text.into_iter()
+        annotation(&node.metadata, ANNOTATION_INGRESS_PORTS)
+            .into_iter()
             .flat_map(|text| text.split(','))
             .filter_map(Self::parse)
     }
 
     fn parse(text: &str) -> Option<Self> {
         let (port, service) = text.split_once('=')?;
-        let ((port, protocol), (namespace, name)) = (port.split_once('/')?, service.split_once('/')?);
+        let (port, protocol) = port.split_once('/')?;
+        let (namespace, name) = service.split_once('/')?;
+
         Some(Self {
             port: port.parse().ok()?,
             protocol: Protocol::parse(Some(protocol))?,

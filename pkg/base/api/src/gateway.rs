@@ -31,8 +31,9 @@ impl Reference<'_> {
 
     fn is_granted(&self, spec: &Value) -> bool {
         let from = spec.list("from").iter().any(|from| {
-            (from.text("group"), from.text("kind"), from.text("namespace"))
-                == (GROUP, self.from_kind, self.from_namespace)
+            from.text("group") == GROUP
+                && from.text("kind") == self.from_kind
+                && from.text("namespace") == self.from_namespace
         });
         let to = spec.list("to").iter().any(|to| {
             let any_name = to.text("name").is_empty();
@@ -40,6 +41,7 @@ impl Reference<'_> {
                 && to.text("kind") == self.kind
                 && (any_name || to.text("name") == self.name)
         });
+
         from && to
     }
 }
@@ -48,8 +50,9 @@ impl Reference<'_> {
 /// namespace and name.
 pub fn certificates(gateway: &Value) -> impl Iterator<Item = (&str, &str)> {
     let own = gateway["metadata"].text("namespace");
-    let listeners = gateway["spec"].list("listeners").iter();
-    listeners
+    gateway["spec"]
+        .list("listeners")
+        .iter()
         .flat_map(|listener| listener["tls"].list("certificateRefs"))
         .chain(gateway.pointer("/spec/tls/backend/clientCertificateRef"))
         .filter(|secret| secret.text("group").is_empty() && matches!(secret.text("kind"), "" | "Secret"))
@@ -59,28 +62,33 @@ pub fn certificates(gateway: &Value) -> impl Iterator<Item = (&str, &str)> {
         })
 }
 
+/// `ms` precedes `m`, which is its prefix.
+const DURATION_UNITS_MS: [(&str, u64); 4] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
+
 /// A duration of GEP-2257: up to four numbers of at most five digits, each with its unit, as in `1m30s`.
 pub fn duration(text: &str) -> Option<Duration> {
     let mut rest = text;
     let mut total = Duration::ZERO;
+
     for _ in 0..4 {
         let digits = rest.find(|c: char| !c.is_ascii_digit())?;
+        if digits > 5 {
+            return None;
+        }
+
         let (number, tail) = rest.split_at(digits);
-        let number: u64 = number.parse().ok().filter(|_| digits <= 5)?;
-        let (unit, tail) = ["ms", "s", "m", "h"]
+        let number: u64 = number.parse().ok()?;
+        let (unit_ms, tail) = DURATION_UNITS_MS
             .iter()
-            .find_map(|unit| Some((*unit, tail.strip_prefix(unit)?)))?;
-        total += match unit {
-            "ms" => Duration::from_millis(number),
-            "s" => Duration::from_secs(number),
-            "m" => Duration::from_secs(number * 60),
-            _ => Duration::from_secs(number * 3600),
-        };
+            .find_map(|(suffix, unit_ms)| Some((unit_ms, tail.strip_prefix(suffix)?)))?;
+        total += Duration::from_millis(number * unit_ms);
+
         rest = tail;
         if rest.is_empty() {
             return Some(total);
         }
     }
+
     None
 }
 

@@ -5,6 +5,8 @@
 
 use k8s_openapi::api::networking::v1::IngressClass;
 
+use crate::read::annotation;
+
 /// The class that svcnet creates, and that the legacy annotation of an Ingress selects.
 pub const BUILT_IN: &str = "nginx";
 /// The default `spec.controller` of ingress-nginx.
@@ -48,7 +50,5 @@ pub fn why_not_served(class: &str) -> String {
 }
 
 fn is_requested(class: &IngressClass) -> bool {
-    let annotations = class.metadata.annotations.as_ref();
-    let value = annotations.and_then(|annotations| annotations.get(ANNOTATION_SERVE));
-    value.is_some_and(|value| value == "true")
+    annotation(&class.metadata, ANNOTATION_SERVE) == Some("true")
 }

@@ -49,21 +49,25 @@ impl Object {
         if let Some(error) = found.type_error.or(strict_error) {
             return Err(schema::encode_error(kind, &error));
         }
+
         schema::prune(kind, &mut self.value);
         let metadata = &mut self.value["metadata"];
         if kind.namespaced && metadata["namespace"].as_str().unwrap_or_default().is_empty() {
             metadata["namespace"] = namespace.into();
         }
-        if let (Value::Null, Value::String(prefix)) = (&metadata["name"], &metadata["generateName"])
+        if metadata["name"].is_null()
+            && let Some(prefix) = metadata["generateName"].as_str()
             && !prefix.is_empty()
         {
             metadata["name"] = format!("{prefix}new").into();
         }
+
         (kind.default)(&mut self.value, None);
         let errors = kind.validate(&self.value, None);
         if errors.is_empty() {
             return Ok(self.value);
         }
+
         let name = self.value["metadata"]["name"].as_str().unwrap_or_default();
         Err(ApiError::invalid(kind, name, &errors))
     }
@@ -76,6 +80,7 @@ pub fn objects(text: &str) -> Result<Vec<Object>, ManifestError> {
         Some(documents) => documents,
         None => yaml_documents(text)?,
     };
+
     let mut found = Vec::new();
     for (line, value, duplicates) in documents {
         if !value.is_object() {
@@ -83,6 +88,7 @@ pub fn objects(text: &str) -> Result<Vec<Object>, ManifestError> {
         }
         flatten(line, Object { value, duplicates }, &mut found)?;
     }
+
     Ok(found)
 }
 
@@ -93,6 +99,7 @@ fn json_documents(text: &str) -> Option<Vec<Document>> {
     if !text.trim_start().starts_with('{') {
         return None;
     }
+
     let mut stream = serde_json::Deserializer::from_str(text).into_iter::<serde::de::IgnoredAny>();
     let mut documents = Vec::new();
     let mut start = 0;
@@ -103,27 +110,35 @@ fn json_documents(text: &str) -> Option<Vec<Document>> {
         documents.push((1 + text.get(..start)?.matches('\n').count(), value, duplicates));
         start = end;
     }
+
     Some(documents)
 }
 
 fn yaml_documents(text: &str) -> Result<Vec<Document>, ManifestError> {
     let mut documents = Vec::new();
-    let (mut first_line, mut document) = (1, String::new());
+    let mut first_line = 1;
+    let mut document = String::new();
+
     for (index, line) in text.lines().enumerate() {
         let Some(rest) = line.strip_prefix("---") else {
             document += line;
             document.push('\n');
             continue;
         };
+
         let rest = rest.trim();
         if !rest.is_empty() && !rest.starts_with('#') {
-            let (line, rest) = (index + 1, rest.to_string());
-            return Err(ManifestError::Separator { line, rest });
+            return Err(ManifestError::Separator {
+                line: index + 1,
+                rest: rest.to_string(),
+            });
         }
+
         documents.extend(yaml(first_line, &document)?);
         document.clear();
         first_line = index + 2;
     }
+
     documents.extend(yaml(first_line, &document)?);
     Ok(documents)
 }
@@ -134,6 +149,7 @@ fn yaml(first_line: usize, document: &str) -> Result<Option<Document>, ManifestE
     let text = "\n".repeat(first_line - 1) + document;
     // kubectl reads YAML 1.1, in which `defaultMode: 0644` is octal.
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
+
     match serde_saphyr::from_str_with_options::<Value>(&text, options) {
         Ok(Value::Null) => Ok(None),
         Ok(value) => Ok(Some((first_line, value, Vec::new()))),
@@ -152,34 +168,43 @@ fn yaml(first_line: usize, document: &str) -> Result<Option<Document>, ManifestE
 }
 
 fn flatten(line: usize, mut object: Object, into: &mut Vec<Object>) -> Result<(), ManifestError> {
-    let missing = |field| ManifestError::Missing { line, field };
     if object.kind().is_empty() {
-        return Err(missing("Kind"));
+        return Err(ManifestError::Missing { line, field: "Kind" });
     }
     if object.api_version().is_empty() {
-        return Err(missing("apiVersion"));
+        return Err(ManifestError::Missing {
+            line,
+            field: "apiVersion",
+        });
     }
+
     // The name of a custom kind may end in `List` too.
     let is_list = object.value.get("items").is_some() || object.value["metadata"]["name"].is_null();
-    let item_kind = object.kind().strip_suffix("List").map(str::to_string);
-    let (true, Some(item_kind)) = (is_list, item_kind) else {
-        into.push(object);
-        return Ok(());
+    let item_kind = match object.kind().strip_suffix("List") {
+        Some(item_kind) if is_list => item_kind.to_string(),
+        _ => {
+            into.push(object);
+            return Ok(());
+        }
     };
+
     let version = object.value["apiVersion"].clone();
     let items = object.value["items"].as_array_mut().map(std::mem::take);
     for mut value in items.unwrap_or_default() {
         if !value.is_object() {
             return Err(ManifestError::NotAnObject { line });
         }
+
         // Items of a typed list may omit their kind.
         if !item_kind.is_empty() && value["kind"].is_null() {
             value["kind"] = item_kind.as_str().into();
             value["apiVersion"] = version.clone();
         }
+
         let duplicates = object.duplicates.clone();
         flatten(line, Object { value, duplicates }, into)?;
     }
+
     Ok(())
 }
 

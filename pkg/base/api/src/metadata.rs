@@ -20,9 +20,11 @@ pub(crate) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<Fie
     errors.extend(validate_annotations(&metadata.get("annotations")));
     errors.extend(validate_owners(&metadata.get("ownerReferences")));
     errors.extend(validate_finalizers(kind, &metadata.get("finalizers"), old));
+
     let Some(old) = old else { return errors };
+
     // The server fills in missing fields from the stored object. Only a different value is an error.
-    let fixed = [
+    let immutable = [
         "name",
         "namespace",
         "uid",
@@ -30,26 +32,34 @@ pub(crate) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<Fie
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
     ];
-    let given = fixed.into_iter().filter(|name| metadata.value.has(name));
-    errors.extend(given.filter_map(|name| metadata.get(name).check_unchanged(&old[name])));
+    for name in immutable {
+        if metadata.value.has(name) {
+            errors.extend(metadata.get(name).check_unchanged(&old[name]));
+        }
+    }
+
     errors
 }
 
 fn validate_names(kind: &Kind, metadata: &Field<'_>, old: Option<&Value>) -> Vec<FieldError> {
-    let rule = |prefix| move |text: &str| names::object_name(kind.name_rule, text, prefix);
-    let mut errors = metadata.get("generateName").check_optional(rule(true));
+    let mut errors = metadata
+        .get("generateName")
+        .check_optional(|prefix| names::object_name(kind.name_rule, prefix, true));
+
     let name = metadata.get("name");
     if name.is_empty() {
         errors.push(name.required("name or generateName is required"));
     } else if old.is_none_or(|old| old["name"] != *name.value) {
-        errors.extend(name.check(rule(false)));
+        errors.extend(name.check(|name| names::object_name(kind.name_rule, name, false)));
     }
+
     let namespace = metadata.get("namespace");
     if kind.namespaced {
         errors.extend(namespace.check_required(names::dns_label));
     } else if !namespace.is_empty() {
         errors.push(namespace.forbidden("not allowed on this type"));
     }
+
     errors
 }
 
@@ -63,12 +73,14 @@ pub(crate) fn validate_annotations(annotations: &Field<'_>) -> Vec<FieldError> {
         }));
         size += key.len() + value.as_str().map_or(0, str::len);
     }
+
     if size > ANNOTATIONS_SIZE_MAX {
         errors.push(FieldError::too_long(
             annotations.path.clone(),
             ANNOTATIONS_SIZE_MAX,
         ));
     }
+
     errors
 }
 
@@ -87,14 +99,15 @@ fn validate_owners(owners: &Field<'_>) -> Vec<FieldError> {
             }
         }
     }
-    if owners
+
+    let controllers = owners
         .items()
         .filter(|owner| owner.value.flag("controller"))
-        .count()
-        > 1
-    {
+        .count();
+    if controllers > 1 {
         errors.push(owners.invalid("Only one reference can have Controller set to true"));
     }
+
     errors
 }
 
@@ -115,41 +128,47 @@ fn accepts_unqualified_finalizers(kind: &Kind) -> bool {
 /// Errors are reported at the path of the list, except for unqualified names.
 fn validate_finalizers(kind: &Kind, finalizers: &Field<'_>, old: Option<&Value>) -> Vec<FieldError> {
     let names: Vec<&str> = finalizers.items().map(|finalizer| finalizer.text()).collect();
-    let checked = names
+    let mut errors: Vec<FieldError> = names
         .iter()
-        .map(|name| check_text(&finalizers.path, name, names::qualified_name));
-    let mut errors: Vec<FieldError> = checked.flatten().collect();
+        .flat_map(|name| check_text(&finalizers.path, name, names::qualified_name))
+        .collect();
     if names.contains(&"orphan") && names.contains(&"foregroundDeletion") {
         errors.push(finalizers.invalid("finalizer orphan and foregroundDeletion cannot be both set"));
     }
     if !accepts_unqualified_finalizers(kind) {
         errors.extend(unqualified_finalizers(finalizers));
     }
+
     let Some(old) = old.filter(|old| old.has("deletionTimestamp")) else {
         return errors;
     };
+
     let known: HashSet<&Value> = old.list("finalizers").iter().collect();
-    let added = finalizers
+    let added: Vec<String> = finalizers
         .items()
-        .filter(|finalizer| !known.contains(finalizer.value));
-    let added: Vec<String> = added.map(|finalizer| finalizer.value.to_string()).collect();
+        .filter(|finalizer| !known.contains(finalizer.value))
+        .map(|finalizer| finalizer.value.to_string())
+        .collect();
     if !added.is_empty() {
         errors.push(finalizers.forbidden(&format!(
             "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
             added.join(", ")
         )));
     }
+
     errors
 }
 
 /// The errors for names that have no domain, and are not Kubernetes' own.
 pub(crate) fn unqualified_finalizers(finalizers: &Field<'_>) -> Vec<FieldError> {
     const STANDARD: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
-    let bare = finalizers
-        .items()
-        .filter(|finalizer| !finalizer.text().contains('/') && !STANDARD.contains(&finalizer.text()));
     let detail = "name is neither a standard finalizer name nor is it fully qualified";
-    bare.map(|finalizer| finalizer.invalid(detail)).collect()
+
+    finalizers
+        .items()
+        .filter(|finalizer| !finalizer.text().contains('/') && !STANDARD.contains(&finalizer.text()))
+        .map(|finalizer| finalizer.invalid(detail))
+        .collect()
 }
 
 #[cfg(test)]

@@ -73,6 +73,7 @@ pub fn qualified_name(value: &str) -> Vec<String> {
             )];
         }
     };
+
     if name.is_empty() {
         problems.push("name part must be non-empty".to_string());
     } else {
@@ -82,6 +83,7 @@ pub fn qualified_name(value: &str) -> Vec<String> {
         let message = regex_message(QUALIFIED_MESSAGE, QUALIFIED, &["MyName", "my.name", "123-abc"]);
         problems.push(format!("name part {message}"));
     }
+
     problems
 }
 
@@ -102,8 +104,7 @@ pub fn label_value(value: &str) -> Vec<String> {
 /// Key of a ConfigMap or Secret.
 pub fn config_key(value: &str) -> Vec<String> {
     let mut problems = too_long(value, 253);
-    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    if value.is_empty() || !value.chars().all(is_valid) {
+    if !consists_of(value, "-._") {
         let message = "a valid config key must consist of alphanumeric characters, '-', '_' or '.'";
         problems.push(regex_message(
             message,
@@ -111,20 +112,21 @@ pub fn config_key(value: &str) -> Vec<String> {
             &["key.name", "KEY_NAME", "key-name"],
         ));
     }
+
     match value {
         "." => problems.push("must not be '.'".to_string()),
         ".." => problems.push("must not be '..'".to_string()),
         _ if value.starts_with("..") => problems.push("must not start with '..'".to_string()),
         _ => {}
     }
+
     problems
 }
 
 /// Name of a container port (an IANA service name, RFC 6335).
 pub fn port_name(value: &str) -> Vec<String> {
     let mut problems = too_long(value, 15);
-    let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    if value.is_empty() || !value.chars().all(is_valid) {
+    if value.is_empty() || !value.chars().all(|c| is_lowercase_alphanumeric(c) || c == '-') {
         problems.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_string());
     }
     if !value.contains(|c: char| c.is_ascii_lowercase()) {
@@ -136,6 +138,7 @@ pub fn port_name(value: &str) -> Vec<String> {
     if value.starts_with('-') || value.ends_with('-') {
         problems.push("must not begin or end with a hyphen".to_string());
     }
+
     problems
 }
 
@@ -200,10 +203,10 @@ pub fn wildcard_subdomain(value: &str) -> Vec<String> {
 
 /// The path of a URL (RFC 3986), as in names of controllers.
 pub fn http_path(value: &str) -> Vec<String> {
-    let is_valid = |c: char| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+,;=:".contains(c);
-    if !value.is_empty() && value.chars().all(is_valid) {
+    if consists_of(value, "/-._~%!$&'()*+,;=:") {
         return Vec::new();
     }
+
     vec![regex_message(
         "Invalid path",
         "[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+",
@@ -215,9 +218,7 @@ pub fn http_path(value: &str) -> Vec<String> {
 pub(crate) fn condition_reason(value: &str) -> Vec<String> {
     let is_valid = value.starts_with(|c: char| c.is_ascii_alphabetic())
         && !value.ends_with([',', ':'])
-        && value
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "_,:".contains(c));
+        && consists_of(value, "_,:");
     if is_valid {
         return Vec::new();
     }
@@ -241,15 +242,10 @@ pub(crate) fn condition_reason(value: &str) -> Vec<String> {
 /// The name of a kernel parameter, with dots or slashes (`IsValidSysctlName`).
 pub(crate) fn sysctl(value: &str) -> Vec<String> {
     const SEGMENT: &str = "[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
-    let is_edge = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let is_segment = |segment: &str| {
-        segment.starts_with(is_edge)
-            && segment.ends_with(is_edge)
-            && segment.chars().all(|c| is_edge(c) || "-_".contains(c))
-    };
-    if value.len() <= 253 && value.split(['.', '/']).all(is_segment) {
+    if value.len() <= 253 && value.split(['.', '/']).all(is_sysctl_segment) {
         return Vec::new();
     }
+
     vec![format!(
         "must have at most 253 characters and match regex ^({SEGMENT}[\\./])*{SEGMENT}$"
     )]
@@ -261,6 +257,7 @@ pub fn percentage(value: &str) -> Vec<String> {
     if !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()) {
         return Vec::new();
     }
+
     let message = "a valid percent string must be a numeric string followed by an ending '%'";
     vec![regex_message(message, "[0-9]+%", &["1%", "93%"])]
 }
@@ -270,8 +267,12 @@ pub fn path_segment(value: &str) -> Vec<String> {
     if value == "." || value == ".." {
         return vec![format!("may not be '{value}'")];
     }
-    let within = ["/", "%"].into_iter().filter(|part| value.contains(part));
-    within.map(|part| format!("may not contain '{part}'")).collect()
+
+    ["/", "%"]
+        .into_iter()
+        .filter(|part| value.contains(part))
+        .map(|part| format!("may not contain '{part}'"))
+        .collect()
 }
 
 /// Validates an object name. With `prefix`, the value is a `generateName`, which the server completes.
@@ -285,6 +286,7 @@ pub fn object_name(rule: NameRule, value: &str, prefix: bool) -> Vec<String> {
         }
         _ => value.to_string(),
     };
+
     match rule {
         NameRule::Label1035 => dns_label_1035(&masked),
         NameRule::Label1123 => dns_label(&masked),
@@ -295,11 +297,29 @@ pub fn object_name(rule: NameRule, value: &str, prefix: bool) -> Vec<String> {
 }
 
 fn is_label(value: &str) -> bool {
-    let is_valid = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    let bytes = value.as_bytes();
-    bytes.first().is_some_and(is_valid)
-        && bytes.last().is_some_and(is_valid)
-        && bytes.iter().all(|b| is_valid(b) || *b == b'-')
+    value.starts_with(is_lowercase_alphanumeric)
+        && value.ends_with(is_lowercase_alphanumeric)
+        && value.chars().all(|c| is_lowercase_alphanumeric(c) || c == '-')
+}
+
+fn is_sysctl_segment(segment: &str) -> bool {
+    segment.starts_with(is_lowercase_alphanumeric)
+        && segment.ends_with(is_lowercase_alphanumeric)
+        && segment
+            .chars()
+            .all(|c| is_lowercase_alphanumeric(c) || "-_".contains(c))
+}
+
+fn is_lowercase_alphanumeric(c: char) -> bool {
+    c.is_ascii_lowercase() || c.is_ascii_digit()
+}
+
+/// Whether `value` is not empty, and has only ASCII letters, digits and characters of `punctuation`.
+fn consists_of(value: &str, punctuation: &str) -> bool {
+    !value.is_empty()
+        && value
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 
 fn is_qualified(value: &str) -> bool {
@@ -323,6 +343,7 @@ fn regex_message(message: &str, regex: &str, examples: &[&str]) -> String {
     if examples.is_empty() {
         return format!("{message} (regex used for validation is '{regex}')");
     }
+
     let examples: Vec<String> = examples.iter().map(|e| format!("'{e}', ")).collect();
     format!(
         "{message} (e.g. {}regex used for validation is '{regex}')",

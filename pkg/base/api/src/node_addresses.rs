@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use serde::{Deserialize, Serialize};
 
 use crate::ingress_names::{CONTROLLER, LABEL_GATEWAY, NAMESPACE};
-use crate::read::service;
+use crate::read::{annotation, service};
 use crate::types::{ObjectKey, Protocol};
 
 /// The `loadBalancerClass` that requests the nodes' addresses.
@@ -54,9 +54,8 @@ pub type Grants = BTreeMap<String, Grant>;
 
 /// Reads a Node's annotation. An invalid one grants nothing.
 pub fn grants(node: &Node) -> Grants {
-    let annotations = node.metadata.annotations.as_ref();
-    let text = annotations.and_then(|all| all.get(ANNOTATION_PORTS));
-    text.and_then(|text| serde_json::from_str(text).ok())
+    annotation(&node.metadata, ANNOTATION_PORTS)
+        .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
 }
 
@@ -70,21 +69,28 @@ pub fn ports(service: &Service) -> BTreeSet<Port> {
 /// `--node-load-balancer`. It does not apply to Services that request a pool, nor to those of the ingress,
 /// which listens on the nodes by itself.
 pub fn is_requested(service: &Service, by_default: bool) -> bool {
+    if !service::is_load_balancer(service) {
+        return false;
+    }
+
+    match service::load_balancer_class(service) {
+        Some(class) => class == CLASS,
+        None => by_default && !is_exempt(service),
+    }
+}
+
+fn is_exempt(service: &Service) -> bool {
     let meta = &service.metadata;
-    let has = |map: &Option<BTreeMap<String, String>>, key: &str| {
-        map.as_ref().is_some_and(|map| map.contains_key(key))
-    };
-    let is_exempt = || {
-        service::requested_load_balancer_ip(service).is_some()
-            || POOL_ANNOTATIONS.iter().any(|key| has(&meta.annotations, key))
-            || has(&meta.labels, LABEL_GATEWAY)
-            || ObjectKey::of(meta) == ObjectKey::new(NAMESPACE, CONTROLLER)
-    };
-    service::is_load_balancer(service)
-        && match service::load_balancer_class(service) {
-            Some(class) => class == CLASS,
-            None => by_default && !is_exempt(),
-        }
+    service::requested_load_balancer_ip(service).is_some()
+        || POOL_ANNOTATIONS
+            .iter()
+            .any(|key| has_key(meta.annotations.as_ref(), key))
+        || has_key(meta.labels.as_ref(), LABEL_GATEWAY)
+        || ObjectKey::of(meta) == ObjectKey::new(NAMESPACE, CONTROLLER)
+}
+
+fn has_key(map: Option<&BTreeMap<String, String>>, key: &str) -> bool {
+    map.is_some_and(|map| map.contains_key(key))
 }
 
 /// Whether the Service uses the nodes' addresses, for code that does not know the server's flags.
@@ -96,7 +102,11 @@ pub fn is_in_use(service: &Service) -> bool {
 /// The controller's reason why a Service has no node's address.
 pub fn refusal(service: &Service) -> Option<&str> {
     let condition = service::condition(service, CONDITION)?;
-    (condition.status == "False").then_some(&condition.message)
+    if condition.status == "False" {
+        Some(&condition.message)
+    } else {
+        None
+    }
 }
 
 impl Grant {
@@ -121,10 +131,12 @@ impl TryFrom<String> for Port {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let parse = |(number, protocol): (&str, &str)| {
-            Some(Self(number.parse().ok()?, Protocol::parse(Some(protocol))?))
-        };
-        text.split_once('/').and_then(parse).ok_or("not PORT/PROTOCOL")
+        const INVALID: &str = "not PORT/PROTOCOL";
+
+        let (number, protocol) = text.split_once('/').ok_or(INVALID)?;
+        let number = number.parse().map_err(|_| INVALID)?;
+        let protocol = Protocol::parse(Some(protocol)).ok_or(INVALID)?;
+        Ok(Self(number, protocol))
     }
 }
 

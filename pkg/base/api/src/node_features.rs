@@ -9,12 +9,16 @@ const RESIZE_INIT_CONTAINERS: &str = "InPlacePodVerticalScalingInitContainers";
 
 /// The features that a node needs to run a pod with this spec.
 pub(crate) fn needed_to_run(spec: &Value) -> Vec<&'static str> {
-    let containers = items(spec, "containers").chain(items(spec, "initContainers"));
-    let mut rules = containers.flat_map(|container| items(container, "restartPolicyRules"));
-    if rules.any(|rule| rule["action"] == "RestartAllContainers") {
-        return vec![RESTART_ALL_CONTAINERS];
+    let restarts_all = items(spec, "containers")
+        .chain(items(spec, "initContainers"))
+        .flat_map(|container| items(container, "restartPolicyRules"))
+        .any(|rule| rule["action"] == "RestartAllContainers");
+
+    if restarts_all {
+        vec![RESTART_ALL_CONTAINERS]
+    } else {
+        Vec::new()
     }
-    Vec::new()
 }
 
 /// The features that a node needs to resize a pod from one spec to another.
@@ -24,16 +28,20 @@ pub fn needed_to_resize(old: &Value, new: &Value) -> Vec<&'static str> {
         features.push(RESIZE_POD_LEVEL);
     }
 
-    let mut pairs = items(old, "initContainers").zip(items(new, "initContainers"));
-    if pairs.any(|(old, new)| old["restartPolicy"] != "Always" && is_resized(old, new)) {
+    let resizes_init_container = items(old, "initContainers")
+        .zip(items(new, "initContainers"))
+        .any(|(old, new)| old["restartPolicy"] != "Always" && is_resized(old, new));
+    if resizes_init_container {
         features.push(RESIZE_INIT_CONTAINERS);
     }
+
     features
 }
 
 fn is_resized(old: &Value, new: &Value) -> bool {
-    let mut parts = ["requests", "limits"].into_iter();
-    parts.any(|part| !amounts(old, part).eq(amounts(new, part)))
+    ["requests", "limits"]
+        .into_iter()
+        .any(|part| !amounts(old, part).eq(amounts(new, part)))
 }
 
 fn amounts<'a>(owner: &'a Value, part: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {

@@ -12,12 +12,13 @@ pub const STILL_RELAYING: &str = "connections of userspace mode are still relaye
 /// the client's.
 pub fn relays(node: &Node) -> bool {
     let condition = node::condition(node, CONDITION_PROXY_MODE);
-    let message = condition.and_then(|condition| condition.message.as_deref());
-    message.is_some_and(|message| {
-        // As in "asked for ipvs, using userspace: no ipvs: …".
-        let used = message
-            .strip_prefix("services are implemented by ")
-            .or_else(|| message.split_once(", using ").map(|(_, used)| used));
-        used.is_some_and(|mode| mode.starts_with("userspace")) || message.ends_with(STILL_RELAYING)
-    })
+    let Some(message) = condition.and_then(|condition| condition.message.as_deref()) else {
+        return false;
+    };
+
+    // As in "asked for ipvs, using userspace: no ipvs: …".
+    let used = message
+        .strip_prefix("services are implemented by ")
+        .or_else(|| message.split_once(", using ").map(|(_, used)| used));
+    used.is_some_and(|mode| mode.starts_with("userspace")) || message.ends_with(STILL_RELAYING)
 }

@@ -40,9 +40,9 @@ pub fn concerns(quota: &Value, kind: &Kind) -> bool {
 /// Whether a quota's scopes match an object. Scopes select only Pods and PersistentVolumeClaims.
 pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
     let spec = &quota["spec"];
-    let mut scopes = spec.list("scopes").iter().filter_map(Value::as_str);
+    let scopes = spec.list("scopes");
     let selectors = spec["scopeSelector"].list("matchExpressions");
-    if spec.list("scopes").is_empty() && selectors.is_empty() {
+    if scopes.is_empty() && selectors.is_empty() {
         return true;
     }
 
@@ -53,7 +53,11 @@ pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
     } else {
         return false;
     };
-    scopes.all(|scope| is_in_scope(object, scope, "Exists", &[]))
+
+    scopes
+        .iter()
+        .filter_map(Value::as_str)
+        .all(|scope| is_in_scope(object, scope, "Exists", &[]))
         && selectors.iter().all(|term| {
             let scope = term.text("scopeName");
             is_in_scope(object, scope, term.text("operator"), term.list("values"))
@@ -72,8 +76,9 @@ fn is_claim_in_scope(claim: &Value, scope: &str, operator: &str, values: &[Value
 
     let selected = classes
         .iter()
-        .filter(|class| values.iter().any(|value| value == *class));
-    let selected = selected.count();
+        .filter(|class| values.iter().any(|value| value == *class))
+        .count();
+
     match (scope, operator) {
         ("VolumeAttributesClass", "In") => selected > 0,
         ("VolumeAttributesClass", "NotIn") => classes.is_empty() || selected < classes.len(),
@@ -86,18 +91,14 @@ fn is_claim_in_scope(claim: &Value, scope: &str, operator: &str, values: &[Value
 fn is_pod_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
     let spec = &pod["spec"];
     let is_terminating = spec.has("activeDeadlineSeconds");
-    let is_best_effort = || {
-        let parts = ["requests", "limits"].map(|part| charged(pod, part));
-        let mut names = parts.iter().flat_map(BTreeMap::keys);
-        !names.any(|name| name == "cpu" || name == "memory")
-    };
     let class = spec.text("priorityClassName");
+
     match (scope, operator) {
         ("Terminating", _) => is_terminating,
         ("NotTerminating", _) => !is_terminating,
-        ("BestEffort", _) => is_best_effort(),
-        ("NotBestEffort", _) => !is_best_effort(),
-        ("CrossNamespacePodAffinity", _) => names_namespaces(&spec["affinity"]),
+        ("BestEffort", _) => is_best_effort(pod),
+        ("NotBestEffort", _) => !is_best_effort(pod),
+        ("CrossNamespacePodAffinity", _) => is_cross_namespace(&spec["affinity"]),
         ("PriorityClass", "In") => values.iter().any(|value| value == class),
         ("PriorityClass", "NotIn") => values.iter().all(|value| value != class),
         ("PriorityClass", "DoesNotExist") => class.is_empty(),
@@ -106,17 +107,23 @@ fn is_pod_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -
     }
 }
 
+fn is_best_effort(pod: &Value) -> bool {
+    ["requests", "limits"].into_iter().all(|part| {
+        let usage = charged(pod, part);
+        !usage.contains_key("cpu") && !usage.contains_key("memory")
+    })
+}
+
 /// Whether an affinity selects pods in other namespaces.
-fn names_namespaces(affinity: &Value) -> bool {
-    let kinds = ["podAffinity", "podAntiAffinity"].into_iter();
-    kinds.map(|kind| &affinity[kind]).any(|affinity| {
-        let required = affinity
-            .list("requiredDuringSchedulingIgnoredDuringExecution")
-            .iter();
-        let preferred = affinity.list("preferredDuringSchedulingIgnoredDuringExecution");
-        let preferred = preferred.iter().map(|term| &term["podAffinityTerm"]);
-        let mut terms = required.chain(preferred);
-        terms.any(|term| !term.list("namespaces").is_empty() || term.has("namespaceSelector"))
+fn is_cross_namespace(affinity: &Value) -> bool {
+    ["podAffinity", "podAntiAffinity"].into_iter().any(|kind| {
+        let required = affinity[kind].list("requiredDuringSchedulingIgnoredDuringExecution");
+        let preferred = affinity[kind].list("preferredDuringSchedulingIgnoredDuringExecution");
+
+        required
+            .iter()
+            .chain(preferred.iter().map(|term| &term["podAffinityTerm"]))
+            .any(|term| !term.list("namespaces").is_empty() || term.has("namespaceSelector"))
     })
 }
 
@@ -125,23 +132,36 @@ pub fn unstated(quota: &Value, pod: &Value) -> Option<String> {
     if has_pod_level_resources(&pod["spec"]) {
         return None;
     }
-    let containers = ["initContainers", "containers"].map(|list| pod["spec"].list(list));
-    let hard = &quota["spec"]["hard"];
-    let limited = REQUIRED.into_iter().filter(|(name, ..)| hard.has(name));
-    let gaps = limited.filter_map(|(name, part, resource)| {
-        let lacking = containers.iter().copied().flatten();
-        let lacking = lacking.filter(|container| !container["resources"][part].has(resource));
-        let names: Vec<&str> = lacking.map(|container| container.text("name")).collect();
-        (!names.is_empty()).then(|| format!("{name} for: {}", names.join(",")))
-    });
-    let gaps: Vec<String> = gaps.collect();
-    (!gaps.is_empty()).then(|| format!("must specify {}", gaps.join("; ")))
+
+    let spec = &pod["spec"];
+    let mut missing = Vec::new();
+    for (name, part, resource) in REQUIRED {
+        if !quota["spec"]["hard"].has(name) {
+            continue;
+        }
+
+        let containers: Vec<&str> = spec
+            .list("initContainers")
+            .iter()
+            .chain(spec.list("containers"))
+            .filter(|container| !container["resources"][part].has(resource))
+            .map(|container| container.text("name"))
+            .collect();
+        if !containers.is_empty() {
+            missing.push(format!("{name} for: {}", containers.join(",")));
+        }
+    }
+
+    if missing.is_empty() {
+        return None;
+    }
+    Some(format!("must specify {}", missing.join("; ")))
 }
 
 /// The amounts in one field of an object, such as `requests`.
 pub fn listed(owner: &Value, field: &str) -> Usage {
-    let amounts = owner.entries(field);
-    amounts
+    owner
+        .entries(field)
         .map(|(name, amount)| (name.clone(), Total::of(amount)))
         .collect()
 }
@@ -169,13 +189,14 @@ pub(crate) fn charged(pod: &Value, part: &str) -> Usage {
 }
 
 fn largest(sources: Vec<(&Value, &str)>) -> Usage {
-    let lists = sources.into_iter().map(|(owner, field)| listed(owner, field));
-    lists.fold(Usage::new(), |most, list| merged(most, list, Total::max))
+    sources
+        .into_iter()
+        .map(|(owner, field)| listed(owner, field))
+        .fold(Usage::new(), |most, list| merged(most, list, Total::max))
 }
 
 pub(crate) fn has_pod_level_resources(spec: &Value) -> bool {
-    let mut parts = ["requests", "limits"].into_iter();
-    parts.any(|part| {
+    ["requests", "limits"].into_iter().any(|part| {
         spec["resources"]
             .entries(part)
             .any(|(name, _)| is_pod_level(name))
@@ -188,7 +209,9 @@ pub(crate) fn is_pod_level(name: &str) -> bool {
 
 /// The peak of a Pod's containers: init containers run sequentially, and sidecars keep running.
 pub(crate) fn peak(spec: &Value, of: &dyn Fn(&Value) -> Usage) -> Usage {
-    let (mut sidecars, mut most) = (Usage::new(), Usage::new());
+    let mut sidecars = Usage::new();
+    let mut most = Usage::new();
+
     for container in spec.list("initContainers") {
         let mut running = of(container);
         for (name, amount) in &mut running {
@@ -199,8 +222,11 @@ pub(crate) fn peak(spec: &Value, of: &dyn Fn(&Value) -> Usage) -> Usage {
         }
         most = merged(most, running, Total::max);
     }
-    let containers = spec.list("containers").iter();
-    let running = containers.fold(sidecars, |sum, container| merged(sum, of(container), Total::plus));
+
+    let running = spec
+        .list("containers")
+        .iter()
+        .fold(sidecars, |sum, container| merged(sum, of(container), Total::plus));
     merged(running, most, Total::max)
 }
 

@@ -100,8 +100,10 @@ impl Kind {
         } else {
             metadata::validate(self, new, old)
         };
-        let known = || old.map_or_else(Vec::new, |old| self.validate_content(old, Some(old)));
-        errors.extend(without_known(self.validate_content(new, old), known));
+
+        errors.extend(without_known(self.validate_content(new, old), || {
+            old.map_or_else(Vec::new, |old| self.validate_content(old, Some(old)))
+        }));
         errors
     }
 
@@ -128,7 +130,7 @@ impl Kind {
     }
 
     fn is_event_view(&self) -> bool {
-        (self.group, self.plural) == (view::KIND.group, view::KIND.plural)
+        self.group == view::KIND.group && self.plural == view::KIND.plural
     }
 
     /// The kind that the objects are stored as.
@@ -146,6 +148,7 @@ impl Kind {
         if !self.is_view() {
             return object;
         }
+
         let object = match self.conversion {
             Some(conversion) => (conversion.to_stored)(object),
             None => object,
@@ -158,6 +161,7 @@ impl Kind {
         if !self.is_view() {
             return object;
         }
+
         let object = match self.conversion {
             Some(conversion) => (conversion.to_served)(object),
             None => object,
@@ -211,14 +215,15 @@ pub fn stored_kinds() -> impl Iterator<Item = &'static Kind> + Clone {
 pub fn group_versions() -> Vec<GroupVersion> {
     let mut found: Vec<GroupVersion> = Vec::new();
     for kind in &KINDS {
-        let one = GroupVersion {
+        let group_version = GroupVersion {
             group: kind.group,
             version: kind.version,
         };
-        if !found.contains(&one) {
-            found.push(one);
+        if !found.contains(&group_version) {
+            found.push(group_version);
         }
     }
+
     found
 }
 

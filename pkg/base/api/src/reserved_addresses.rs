@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::read::node;
+use crate::read::{annotation, node};
 
 pub const CONFIG_MAP: &str = "svcnet-reserved-addresses";
 /// The annotation of a Node with the host's addresses that are not in its status, comma-separated.
@@ -48,10 +48,10 @@ pub fn key(shared_by: Option<IpAddr>) -> String {
 
 /// The addresses of a node: its InternalIPs, the rest of its status, then those in the annotation.
 pub fn of_node(node: &Node) -> Vec<IpAddr> {
-    let annotations = node.metadata.annotations.as_ref();
-    let text = annotations.and_then(|all| all.get(ANNOTATION_HOST_ADDRESSES));
-    let words = text.into_iter().flat_map(|text| text.split(','));
-    let annotated = words.filter_map(|word| word.parse::<IpAddr>().ok());
+    let annotated = annotation(&node.metadata, ANNOTATION_HOST_ADDRESSES)
+        .into_iter()
+        .flat_map(|text| text.split(','))
+        .filter_map(|word| word.parse::<IpAddr>().ok());
 
     let mut seen = BTreeSet::new();
     node::addresses(node)
@@ -72,18 +72,28 @@ impl Reserved {
                     .ok_or_else(|| InvalidEntry { key: key.clone() })?;
             }
         }
+
         Ok(reserved)
     }
 
     fn add(&mut self, word: &str) -> Option<()> {
         match word.split_once('=')? {
-            ("api", address) => _ = self.api.insert(address.parse().ok()?),
-            ("server", address) => _ = self.servers.insert(address.parse().ok()?),
-            ("services", net) => _ = self.services.insert(net.parse().ok()?),
-            ("pods", net) => _ = self.pods.insert(net.parse().ok()?),
+            ("api", address) => {
+                self.api.insert(address.parse().ok()?);
+            }
+            ("server", address) => {
+                self.servers.insert(address.parse().ok()?);
+            }
+            ("services", net) => {
+                self.services.insert(net.parse().ok()?);
+            }
+            ("pods", net) => {
+                self.pods.insert(net.parse().ok()?);
+            }
             // Written by a later release.
             _ => {}
         }
+
         Some(())
     }
 }

@@ -49,8 +49,11 @@ impl Fields for Value {
     }
 
     fn entries(&self, name: &str) -> impl Iterator<Item = (&String, &str)> {
-        let map = self[name].as_object().into_iter().flatten();
-        map.map(|(key, value)| (key, value.as_str().unwrap_or_default()))
+        self[name]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| (key, value.as_str().unwrap_or_default()))
     }
 
     fn objects_mut(&mut self, name: &str) -> impl Iterator<Item = &mut Map<String, Value>> {
@@ -81,12 +84,24 @@ impl<'a> Field<'a> {
         }
     }
 
+    /// Like [`Self::get`], for a field whose errors kube-apiserver reports below another path.
+    pub(crate) fn get_below(&self, parent: &FieldPath, name: &str) -> Self {
+        Self {
+            path: parent.child(name),
+            value: &self.value[name],
+        }
+    }
+
     pub(crate) fn items(&self) -> impl Iterator<Item = Self> {
-        let items = self.value.as_array().into_iter().flatten().enumerate();
-        items.map(|(index, value)| Self {
-            path: self.path.index(index),
-            value,
-        })
+        self.value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .enumerate()
+            .map(|(index, value)| Self {
+                path: self.path.index(index),
+                value,
+            })
     }
 
     pub(crate) fn text(&self) -> &'a str {
@@ -113,6 +128,21 @@ impl<'a> Field<'a> {
         FieldError::invalid(self.path.clone(), self.value.clone(), detail)
     }
 
+    /// Like [`Self::invalid`], but reports a missing value as an empty string.
+    pub(crate) fn invalid_text(&self, detail: impl Into<String>) -> FieldError {
+        FieldError::invalid(self.path.clone(), self.text(), detail)
+    }
+
+    /// Like [`Self::invalid`], where kube-apiserver reports an empty string in place of the value.
+    pub(crate) fn invalid_without_value(&self, detail: &str) -> FieldError {
+        FieldError::invalid(self.path.clone(), "", detail)
+    }
+
+    /// Like [`Self::invalid`], for a list that Go prints as JSON.
+    pub(crate) fn invalid_json(&self, detail: &str) -> FieldError {
+        FieldError::invalid_struct(self.path.clone(), self.value.to_string(), detail)
+    }
+
     pub(crate) fn required(&self, detail: &str) -> FieldError {
         FieldError::required(self.path.clone(), detail)
     }
@@ -128,13 +158,18 @@ impl<'a> Field<'a> {
     /// An error for each item of a list that equals an earlier one.
     pub(crate) fn duplicates(&self) -> Vec<FieldError> {
         let mut seen = HashSet::new();
-        let repeated = self.items().filter(|item| !seen.insert(item.value));
-        repeated.map(|item| item.duplicate()).collect()
+        self.items()
+            .filter(|item| !seen.insert(item.value))
+            .map(|item| item.duplicate())
+            .collect()
     }
 
     pub(crate) fn check_count(&self, max: usize) -> Option<FieldError> {
         let count = self.value.as_array().map_or(0, Vec::len);
-        (count > max).then(|| FieldError::too_many(self.path.clone(), count, max))
+        if count <= max {
+            return None;
+        }
+        Some(FieldError::too_many(self.path.clone(), count, max))
     }
 
     /// Applies a rule of [`names`] to the text.
@@ -173,28 +208,60 @@ impl<'a> Field<'a> {
     /// Requires a valid port number.
     pub(crate) fn check_port(&self) -> Option<FieldError> {
         let number = self.number();
+        if (1..=65535).contains(&number) {
+            return None;
+        }
+
         let detail = "must be between 1 and 65535, inclusive";
-        (!(1..=65535).contains(&number)).then(|| FieldError::invalid(self.path.clone(), number, detail))
+        Some(FieldError::invalid(self.path.clone(), number, detail))
     }
 
     /// Requires one of the known strings.
     pub(crate) fn check_known(&self, known: &[&str]) -> Option<FieldError> {
-        match self.text() {
-            "" => Some(self.required("")),
-            text if known.contains(&text) => None,
-            text => Some(FieldError::not_supported(self.path.clone(), text, known)),
+        if self.text().is_empty() {
+            return Some(self.required(""));
         }
+        self.check_one_of(known)
+    }
+
+    /// Like [`Self::check_known`], but reports a missing value as an unsupported one.
+    pub(crate) fn check_one_of(&self, known: &[&str]) -> Option<FieldError> {
+        if known.contains(&self.text()) {
+            return None;
+        }
+        Some(FieldError::not_supported(self.path.clone(), self.text(), known))
     }
 
     /// Requires one of the known strings, if the field is set.
     pub(crate) fn check_supported(&self, known: &[&str]) -> Option<FieldError> {
-        let is_unknown = self.is_set() && !known.contains(&self.text());
-        is_unknown.then(|| FieldError::not_supported(self.path.clone(), self.text(), known))
+        if !self.is_set() {
+            return None;
+        }
+        self.check_one_of(known)
     }
 
     /// `ValidateImmutableField`
     pub(crate) fn check_unchanged(&self, old: &Value) -> Option<FieldError> {
-        (self.value != old).then(|| self.invalid("field is immutable"))
+        if self.value == old {
+            return None;
+        }
+        Some(self.invalid("field is immutable"))
+    }
+
+    /// `IsDomainPrefixedPath`
+    pub(crate) fn check_domain_prefixed_path(&self) -> Vec<FieldError> {
+        if self.is_empty() {
+            return vec![self.required("")];
+        }
+
+        match self.text().split_once('/') {
+            Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
+                let mut errors = check_text(&self.path, domain, names::dns_subdomain);
+                errors.extend(check_text(&self.path, path, names::http_path));
+                errors
+            }
+            _ => vec![self.invalid("must be a domain-prefixed path (such as \"acme.io/foo\")")],
+        }
     }
 
     /// An address that identifies one endpoint from any host: not loopback, link-local or similar
@@ -204,10 +271,12 @@ impl<'a> Field<'a> {
         let Some(address) = legacy::address(value) else {
             return vec![self.invalid("must be a valid IP address")];
         };
+
         let (link_local, link_local_multicast) = match address {
             IpAddr::V4(v4) => (v4.is_link_local(), v4.octets().starts_with(&[224, 0, 0])),
             IpAddr::V6(v6) => (v6.is_unicast_link_local(), v6.segments()[0] & 0xff0f == 0xff02),
         };
+
         let mut errors = Vec::new();
         if address.is_unspecified() {
             errors.push(self.invalid(format!("may not be unspecified ({value})")));
@@ -222,6 +291,7 @@ impl<'a> Field<'a> {
             let detail = "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)";
             errors.push(self.invalid(detail));
         }
+
         errors
     }
 
@@ -247,6 +317,7 @@ impl<'a> Field<'a> {
                 names::label_value,
             ));
         }
+
         errors
     }
 
@@ -254,7 +325,8 @@ impl<'a> Field<'a> {
     pub(crate) fn check_label_selector(&self) -> Vec<FieldError> {
         let mut errors = self.get("matchLabels").check_labels();
         for expression in self.get("matchExpressions").items() {
-            let (operator, values) = (expression.get("operator"), expression.get("values"));
+            let operator = expression.get("operator");
+            let values = expression.get("values");
             match operator.text() {
                 "In" | "NotIn" if values.is_empty() => {
                     errors.push(values.required("must be specified when `operator` is 'In' or 'NotIn'"));
@@ -269,15 +341,20 @@ impl<'a> Field<'a> {
                     errors.push(FieldError::invalid(operator.path, other, detail));
                 }
             }
+
             errors.extend(expression.get("key").check(names::qualified_name));
             errors.extend(values.items().flat_map(|value| value.check(names::label_value)));
         }
+
         errors
     }
 
     /// `ValidateNonnegativeField`
     pub(crate) fn check_not_negative(&self) -> Option<FieldError> {
-        (self.number() < 0).then(|| self.invalid("must be greater than or equal to 0"))
+        if self.number() >= 0 {
+            return None;
+        }
+        Some(self.invalid("must be greater than or equal to 0"))
     }
 
     /// A reference to an object of any kind: group, kind and name
@@ -299,12 +376,15 @@ impl<'a> Field<'a> {
             errors.extend(hostname.check_optional(names::dns_subdomain));
             errors.extend(hostname.check_no_address());
         }
+
         errors
     }
 
     pub(crate) fn check_no_address(&self) -> Option<FieldError> {
-        let is_address = self.text().parse::<IpAddr>().is_ok();
-        is_address.then(|| self.invalid("must be a DNS name, not an IP address"))
+        if self.text().parse::<IpAddr>().is_err() {
+            return None;
+        }
+        Some(self.invalid("must be a DNS name, not an IP address"))
     }
 }
 
@@ -327,16 +407,18 @@ pub(crate) fn check_text(
     text: &str,
     rule: impl Fn(&str) -> Vec<String>,
 ) -> Vec<FieldError> {
-    let messages = rule(text).into_iter();
-    messages
+    rule(text)
+        .into_iter()
         .map(|message| FieldError::invalid(path.clone(), text, message))
         .collect()
 }
 
 /// The objects in a list.
 pub(crate) fn objects(list: Option<&mut Value>) -> impl Iterator<Item = &mut Map<String, Value>> {
-    let items = list.and_then(Value::as_array_mut).into_iter().flatten();
-    items.filter_map(Value::as_object_mut)
+    list.and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object_mut)
 }
 
 /// The object in a field, created if it is missing.
@@ -344,10 +426,12 @@ pub(crate) fn object_in<'a>(value: &'a mut Value, name: &str) -> &'a mut Map<Str
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
+
     let field = &mut value[name];
     if !field.is_object() {
         *field = Value::Object(Map::new());
     }
+
     match field {
         Value::Object(map) => map,
         _ => unreachable!("invariant: the field is an object"),

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 
 use crate::flannel::{self, WireguardAnnouncement};
+use crate::read;
 pub use crate::wireguard_key::{BadKey, PublicKey};
 
 /// Annotation of a Node: its [`Announcement`], as JSON.
@@ -75,7 +76,11 @@ impl Announcement {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let has_flannel = flannel::Announcement::of(node).is_some_and(|vxlan| vxlan.is_of_flannel(name))
             || WireguardAnnouncement::of(node).is_some_and(|flannel| flannel.key != announced.key);
-        (!has_flannel).then_some(announced)
+        if has_flannel {
+            return None;
+        }
+
+        Some(announced)
     }
 
     pub fn text(&self) -> String {
@@ -108,7 +113,7 @@ impl VpnClient {
 }
 
 pub fn annotation<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
-    node.metadata.annotations.as_ref()?.get(name).map(String::as_str)
+    read::annotation(&node.metadata, name)
 }
 
 #[cfg(test)]

@@ -5,25 +5,40 @@ use jiff::Timestamp;
 /// Formats a duration as `35s`, `4m10s`, `3h`, `2d5h`, `400d` or `3y40d`. Longer durations have less
 /// precision (k8s.io/apimachinery, pkg/util/duration).
 pub fn human_duration(seconds: i64) -> String {
-    let two = |big: i64, unit: &str, small: i64, small_unit: &str| match small {
-        0 => format!("{big}{unit}"),
-        _ => format!("{big}{unit}{small}{small_unit}"),
-    };
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     let days = hours / 24;
-    match () {
+
+    if seconds < -1 {
+        "<invalid>".to_string()
+    } else if seconds < 0 {
         // Tolerate one second of clock skew.
-        () if seconds < -1 => "<invalid>".to_string(),
-        () if seconds < 0 => "0s".to_string(),
-        () if seconds < 120 => format!("{seconds}s"),
-        () if minutes < 10 => two(minutes, "m", seconds % 60, "s"),
-        () if minutes < 180 => format!("{minutes}m"),
-        () if hours < 8 => two(hours, "h", minutes % 60, "m"),
-        () if hours < 48 => format!("{hours}h"),
-        () if hours < 24 * 8 => two(days, "d", hours % 24, "h"),
-        () if days < 365 * 2 => format!("{days}d"),
-        () if days < 365 * 8 => two(days / 365, "y", days % 365, "d"),
-        () => format!("{}y", days / 365),
+        "0s".to_string()
+    } else if seconds < 120 {
+        format!("{seconds}s")
+    } else if minutes < 10 {
+        two_units(minutes, "m", seconds % 60, "s")
+    } else if minutes < 180 {
+        format!("{minutes}m")
+    } else if hours < 8 {
+        two_units(hours, "h", minutes % 60, "m")
+    } else if hours < 48 {
+        format!("{hours}h")
+    } else if hours < 24 * 8 {
+        two_units(days, "d", hours % 24, "h")
+    } else if days < 365 * 2 {
+        format!("{days}d")
+    } else if days < 365 * 8 {
+        two_units(days / 365, "y", days % 365, "d")
+    } else {
+        format!("{}y", days / 365)
+    }
+}
+
+fn two_units(major: i64, major_unit: &str, minor: i64, minor_unit: &str) -> String {
+    match minor {
+        0 => format!("{major}{major_unit}"),
+        _ => format!("{major}{major_unit}{minor}{minor_unit}"),
     }
 }
 

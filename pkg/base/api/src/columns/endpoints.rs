@@ -26,49 +26,59 @@ pub(crate) const ENDPOINT_SLICE: [Column; 5] = [
     column(
         "Ports",
         "ports specifies the list of network ports exposed by each endpoint in this slice.",
-        |slice, _| {
-            let port = |port: &Value| {
-                if port.has("port") {
-                    port["port"].to_string()
-                } else {
-                    "*".to_string()
-                }
-            };
-            json!(or_unset(slice.list("ports").iter().map(port).collect()))
-        },
+        |slice, _| json!(or_unset(slice.list("ports").iter().map(port_number).collect())),
     ),
     column(
         "Endpoints",
         "endpoints is a list of unique endpoints in this slice.",
         |slice, _| {
-            let addresses = slice.list("endpoints").iter().flat_map(|e| e.list("addresses"));
-            json!(or_unset(
-                addresses.filter_map(Value::as_str).map(String::from).collect()
-            ))
+            let addresses = slice
+                .list("endpoints")
+                .iter()
+                .flat_map(|e| e.list("addresses"))
+                .filter_map(Value::as_str)
+                .map(String::from)
+                .collect();
+            json!(or_unset(addresses))
         },
     ),
     AGE,
 ];
+
+fn port_number(port: &Value) -> String {
+    if port.has("port") {
+        port["port"].to_string()
+    } else {
+        "*".to_string()
+    }
+}
 
 fn ready_endpoints(endpoints: &Value) -> String {
     let subsets = endpoints.list("subsets");
     if subsets.is_empty() {
         return NONE.to_string();
     }
+
     let mut all = Vec::new();
     for subset in subsets {
-        let addresses = || subset.list("addresses").iter().map(|a| a.text("ip"));
+        let addresses = subset.list("addresses");
         if subset.list("ports").is_empty() {
-            all.extend(addresses().map(String::from));
+            all.extend(addresses.iter().map(|address| address.text("ip").to_string()));
         }
+
         for port in subset.list("ports") {
             let number = port.number("port");
-            all.extend(addresses().map(|ip| match ip.contains(':') {
-                true => format!("[{ip}]:{number}"),
-                false => format!("{ip}:{number}"),
-            }));
+            for address in addresses {
+                let ip = address.text("ip");
+                if ip.contains(':') {
+                    all.push(format!("[{ip}]:{number}"));
+                } else {
+                    all.push(format!("{ip}:{number}"));
+                }
+            }
         }
     }
+
     first_three(&all)
 }
 

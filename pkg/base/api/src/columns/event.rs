@@ -82,11 +82,9 @@ fn count(event: &Value) -> i64 {
 }
 
 fn object(event: &Value) -> String {
-    let (kind, name) = (
-        event["involvedObject"].text("kind"),
-        event["involvedObject"].text("name"),
-    );
-    let kind = kind.to_lowercase();
+    let kind = event["involvedObject"].text("kind").to_lowercase();
+    let name = event["involvedObject"].text("name");
+
     if name.is_empty() {
         kind
     } else {
@@ -95,12 +93,12 @@ fn object(event: &Value) -> String {
 }
 
 fn source(event: &Value) -> String {
-    let (component, host) = (event["source"].text("component"), event["source"].text("host"));
-    let component = if component.is_empty() {
-        event.text("reportingComponent")
-    } else {
-        component
+    let host = event["source"].text("host");
+    let component = match event["source"].text("component") {
+        "" => event.text("reportingComponent"),
+        component => component,
     };
+
     if host.is_empty() {
         component.to_string()
     } else {

@@ -13,7 +13,7 @@ pub(crate) use endpoints::{ENDPOINT_SLICE, ENDPOINTS};
 pub(crate) use event::EVENT;
 pub(crate) use node::NODE;
 pub(crate) use pod::POD;
-pub(crate) use service::SERVICE;
+pub(crate) use service::{SERVICE, ingress_address};
 
 use serde_json::{Value, json};
 
@@ -67,24 +67,33 @@ pub fn table<'a>(
 
 /// `columnDefinitions`
 pub fn definitions(kind: &Kind) -> Value {
-    let definition = |column: &Column| {
-        json!({
-            "name": column.name, "type": column.type_, "format": column.format, "description": column.description,
-            "priority": column.priority,
-        })
-    };
     kind.columns.iter().map(definition).collect()
+}
+
+fn definition(column: &Column) -> Value {
+    json!({
+        "name": column.name,
+        "type": column.type_,
+        "format": column.format,
+        "description": column.description,
+        "priority": column.priority,
+    })
 }
 
 pub fn row(kind: &Kind, object: &Value, include: IncludeObject, now: i64) -> Value {
     // Columns use the fields of the stored form.
-    let stored = kind.is_view().then(|| kind.to_stored(object.clone()));
+    let stored = if kind.is_view() {
+        Some(kind.to_stored(object.clone()))
+    } else {
+        None
+    };
     let read = stored.as_ref().unwrap_or(object);
     let cells: Value = kind
         .columns
         .iter()
         .map(|column| (column.cell)(read, now))
         .collect();
+
     let object = match include {
         IncludeObject::None => return json!({"cells": cells}),
         IncludeObject::Metadata => json!({
@@ -163,6 +172,15 @@ pub(crate) fn format_selector(selector: &Value) -> String {
         Ok(selector) => selector.to_string(),
         Err(_) => "<error>".to_string(),
     }
+}
+
+/// A map of labels as `a=b,c=d`.
+pub(crate) fn format_labels(owner: &Value, field: &str) -> Value {
+    let labels: Vec<String> = owner
+        .entries(field)
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    or_none(&labels.join(","))
 }
 
 pub(crate) fn or_none(text: &str) -> Value {

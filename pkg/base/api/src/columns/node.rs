@@ -56,19 +56,24 @@ fn status(node: &Value) -> String {
         None => "Unknown",
     }
     .to_string();
+
     if node["spec"].flag("unschedulable") {
         text.push_str(",SchedulingDisabled");
     }
+
     text
 }
 
 fn roles(node: &Value) -> String {
-    let role = |(key, value): (&String, &str)| match key.strip_prefix(ROLE_PREFIX) {
-        Some(role) if !role.is_empty() => Some(role.to_string()),
-        _ if key == ROLE_LABEL && !value.is_empty() => Some(value.to_string()),
-        _ => None,
-    };
-    let mut roles: Vec<String> = node["metadata"].entries("labels").filter_map(role).collect();
+    let mut roles = Vec::new();
+    for (key, value) in node["metadata"].entries("labels") {
+        match key.strip_prefix(ROLE_PREFIX) {
+            Some(role) if !role.is_empty() => roles.push(role.to_string()),
+            _ if key == ROLE_LABEL && !value.is_empty() => roles.push(value.to_string()),
+            _ => {}
+        }
+    }
+
     roles.compact_sort();
     roles.dedup();
     roles.join(",")

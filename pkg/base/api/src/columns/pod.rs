@@ -60,22 +60,29 @@ fn ready(pod: &Value) -> String {
         // Pods that svcnet runs report no container statuses.
         total
     } else {
-        let all = statuses.iter().chain(started_sidecars(pod));
-        all.filter(|status| status.flag("ready")).count()
+        statuses
+            .iter()
+            .chain(started_sidecars(pod))
+            .filter(|status| status.flag("ready"))
+            .count()
     };
     format!("{ready}/{total}")
 }
 
 /// The sidecars: init containers that keep running alongside the regular containers.
 fn sidecars(pod: &Value) -> impl Iterator<Item = &Value> + Clone {
-    let containers = pod["spec"].list("initContainers").iter();
-    containers.filter(|container| container.text("restartPolicy") == "Always")
+    pod["spec"]
+        .list("initContainers")
+        .iter()
+        .filter(|container| container.text("restartPolicy") == "Always")
 }
 
 /// The statuses of the running sidecars.
 fn started_sidecars(pod: &Value) -> impl Iterator<Item = &Value> + Clone {
-    let statuses = pod["status"].list("initContainerStatuses").iter();
-    statuses.filter(|status| is_started_sidecar(pod, status))
+    pod["status"]
+        .list("initContainerStatuses")
+        .iter()
+        .filter(|status| is_started_sidecar(pod, status))
 }
 
 fn is_started_sidecar(pod: &Value, status: &Value) -> bool {
@@ -97,9 +104,9 @@ fn status(pod: &Value) -> String {
         "" => status.text("phase").to_string(),
         reason => reason.to_string(),
     };
-    let initializing = init_status(pod);
-    if let Some(init) = &initializing {
-        text.clone_from(init);
+
+    if let Some(init) = init_status(pod) {
+        text = init;
     } else {
         let mut running = false;
         for container in status.list("containerStatuses").iter().rev() {
@@ -108,10 +115,12 @@ fn status(pod: &Value) -> String {
                 None => running |= container.flag("ready") && container["state"].has("running"),
             }
         }
+
         if text == "Completed" {
-            let mut containers = status.list("containerStatuses").iter();
-            let failed =
-                containers.find(|container| container["state"]["terminated"].number("exitCode") != 0);
+            let failed = status
+                .list("containerStatuses")
+                .iter()
+                .find(|container| container["state"]["terminated"].number("exitCode") != 0);
             if running && condition(pod, "Ready") == Some("True") {
                 text = "Running".to_string();
             } else if let Some(reason) = failed.and_then(container_reason) {
@@ -121,10 +130,12 @@ fn status(pod: &Value) -> String {
             }
         }
     }
+
     if pod["metadata"].has("deletionTimestamp") {
         let lost = status.text("reason") == "NodeLost";
         text = if lost { "Unknown" } else { "Terminating" }.to_string();
     }
+
     text
 }
 
@@ -132,14 +143,15 @@ fn status(pod: &Value) -> String {
 fn initializing(pod: &Value) -> Option<(usize, &Value)> {
     let statuses = pod["status"].list("initContainerStatuses");
     statuses.iter().enumerate().find(|(_, c)| {
-        let ended = &c["state"]["terminated"];
-        (ended.is_null() || ended.number("exitCode") != 0) && !is_started_sidecar(pod, c)
+        let terminated = &c["state"]["terminated"];
+        (terminated.is_null() || terminated.number("exitCode") != 0) && !is_started_sidecar(pod, c)
     })
 }
 
 fn init_status(pod: &Value) -> Option<String> {
     let total = pod["spec"].list("initContainers").len();
     let (index, container) = initializing(pod)?;
+
     let waiting = container["state"]["waiting"].text("reason");
     Some(match container_reason(container) {
         Some(reason) if container["state"].has("terminated") => format!("Init:{reason}"),
@@ -155,12 +167,14 @@ fn container_reason(container: &Value) -> Option<String> {
     if !waiting.is_empty() {
         return Some(waiting.to_string());
     }
-    let ended = &state["terminated"];
-    if ended.is_null() {
+
+    let terminated = &state["terminated"];
+    if terminated.is_null() {
         return None;
     }
-    Some(match (ended.text("reason"), ended.number("signal")) {
-        ("", 0) => format!("ExitCode:{}", ended.number("exitCode")),
+
+    Some(match (terminated.text("reason"), terminated.number("signal")) {
+        ("", 0) => format!("ExitCode:{}", terminated.number("exitCode")),
         ("", signal) => format!("Signal:{signal}"),
         (reason, _) => reason.to_string(),
     })
@@ -169,19 +183,26 @@ fn container_reason(container: &Value) -> Option<String> {
 fn restarts(pod: &Value, now: i64) -> String {
     let status = &pod["status"];
     let containers: Vec<&Value> = match initializing(pod) {
-        Some((index, _)) if condition(pod, "Initialized") != Some("True") => {
-            let first = status.list("initContainerStatuses").iter();
-            first.take(index + 1).collect()
-        }
-        _ => {
-            let main = status.list("containerStatuses").iter();
-            main.chain(started_sidecars(pod)).collect()
-        }
+        Some((index, _)) if condition(pod, "Initialized") != Some("True") => status
+            .list("initContainerStatuses")
+            .iter()
+            .take(index + 1)
+            .collect(),
+        _ => status
+            .list("containerStatuses")
+            .iter()
+            .chain(started_sidecars(pod))
+            .collect(),
     };
-    let containers = containers.into_iter();
-    let count: i64 = containers.clone().map(|c| c.number("restartCount")).sum();
-    let ended = containers.map(|c| c["lastState"]["terminated"].text("finishedAt"));
-    match ended.filter(|t| !t.is_empty()).max() {
+
+    let count: i64 = containers.iter().map(|c| c.number("restartCount")).sum();
+    let last_restart = containers
+        .iter()
+        .map(|c| c["lastState"]["terminated"].text("finishedAt"))
+        .filter(|time| !time.is_empty())
+        .max();
+
+    match last_restart {
         Some(last) if count > 0 => format!("{count} ({} ago)", age_since(last, now)),
         _ => count.to_string(),
     }
@@ -192,10 +213,12 @@ fn readiness_gates(pod: &Value) -> String {
     if gates.is_empty() {
         return String::new();
     }
-    let open = gates
+
+    let passed = gates
         .iter()
-        .filter(|g| condition(pod, g.text("conditionType")) == Some("True"));
-    format!("{}/{}", open.count(), gates.len())
+        .filter(|gate| condition(pod, gate.text("conditionType")) == Some("True"))
+        .count();
+    format!("{passed}/{}", gates.len())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{AGE, NAME, NONE, column, or_none, wide};
+use super::{AGE, NAME, NONE, column, format_labels, or_none, wide};
 use crate::kind::Column;
 use crate::rules::Fields;
 
@@ -34,7 +34,7 @@ pub(crate) const SERVICE: [Column; 7] = [
     wide(column(
         "Selector",
         "Route service traffic to pods with these labels.",
-        |service, _| or_none(&selector(&service["spec"])),
+        |service, _| format_labels(&service["spec"], "selector"),
     )),
 ];
 
@@ -45,21 +45,19 @@ fn external_ip(service: &Value) -> String {
         .iter()
         .filter_map(Value::as_str)
         .collect();
+
     match spec.text("type") {
         "ClusterIP" | "NodePort" if given.is_empty() => NONE.to_string(),
         "ClusterIP" | "NodePort" => given.join(","),
         "LoadBalancer" => {
-            let ingress = service["status"]["loadBalancer"].list("ingress");
-            let shown = |i: &'_ Value| match i.text("ip") {
-                "" => i.text("hostname").to_string(),
-                ip => ip.to_string(),
-            };
-            let own: BTreeSet<String> = ingress
+            let assigned: BTreeSet<&str> = service["status"]["loadBalancer"]
+                .list("ingress")
                 .iter()
-                .map(shown)
-                .filter(|text| !text.is_empty())
+                .map(ingress_address)
+                .filter(|address| !address.is_empty())
                 .collect();
-            let all: Vec<&str> = own.iter().map(String::as_str).chain(given).collect();
+            let all: Vec<&str> = assigned.into_iter().chain(given).collect();
+
             if all.is_empty() {
                 "<pending>".to_string()
             } else {
@@ -71,27 +69,32 @@ fn external_ip(service: &Value) -> String {
     }
 }
 
-fn ports(spec: &Value) -> String {
-    let port = |port: &Value| {
-        let (number, node, protocol) = (
-            port.number("port"),
-            port.number("nodePort"),
-            port.text("protocol"),
-        );
-        if node > 0 {
-            format!("{number}:{node}/{protocol}")
-        } else {
-            format!("{number}/{protocol}")
-        }
-    };
-    spec.list("ports").iter().map(port).collect::<Vec<_>>().join(",")
+/// The address of an entry of `status.loadBalancer.ingress`, or else its hostname.
+pub(crate) fn ingress_address(ingress: &Value) -> &str {
+    match ingress.text("ip") {
+        "" => ingress.text("hostname"),
+        ip => ip,
+    }
 }
 
-fn selector(spec: &Value) -> String {
-    spec.entries("selector")
-        .map(|(key, value)| format!("{key}={value}"))
+fn ports(spec: &Value) -> String {
+    spec.list("ports")
+        .iter()
+        .map(format_port)
         .collect::<Vec<_>>()
         .join(",")
+}
+
+fn format_port(port: &Value) -> String {
+    let number = port.number("port");
+    let node_port = port.number("nodePort");
+    let protocol = port.text("protocol");
+
+    if node_port > 0 {
+        format!("{number}:{node_port}/{protocol}")
+    } else {
+        format!("{number}/{protocol}")
+    }
 }
 
 #[cfg(test)]

@@ -119,7 +119,8 @@ const PARAM_REF: Column = column("ParamRef", "The object with the parameters.", 
 
 /// Validates the label selectors and conditions of any kind of the group.
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
-    let (webhooks, spec) = (Field::of(new, "webhooks"), Field::of(new, "spec"));
+    let webhooks = Field::of(new, "webhooks");
+    let spec = Field::of(new, "spec");
     let mut errors = spec.get("paramRef").get("selector").check_label_selector();
 
     let criteria = [spec.get("matchConstraints"), spec.get("matchResources")];
@@ -127,6 +128,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
         errors.extend(criteria.get("namespaceSelector").check_label_selector());
         errors.extend(criteria.get("objectSelector").check_label_selector());
     }
+
     errors.extend(conditions::validate(&Field::of(new, "status").get("conditions")));
     errors
 }

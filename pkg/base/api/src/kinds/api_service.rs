@@ -44,10 +44,14 @@ const COLUMNS: [Column; 4] = [
 ];
 
 fn availability(api: &Value) -> String {
-    let mut conditions = api["status"].list("conditions").iter();
-    let Some(available) = conditions.find(|condition| condition["type"] == "Available") else {
+    let Some(available) = api["status"]
+        .list("conditions")
+        .iter()
+        .find(|condition| condition["type"] == "Available")
+    else {
         return "Unknown".to_string();
     };
+
     match (available.text("status"), available.text("reason")) {
         (status @ "True", _) | (status, "") => status.to_string(),
         (status, reason) => format!("{status} ({reason})"),
@@ -69,7 +73,8 @@ fn default(new: &mut Value, old: Option<&Value>) {
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
-    let (group, version) = (spec.get("group"), spec.get("version"));
+    let group = spec.get("group");
+    let version = spec.get("version");
     let mut errors = Vec::new();
 
     let name = Field::of(new, "metadata").get("name");
@@ -98,21 +103,20 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_backend(&spec));
 
     for condition in Field::of(new, "status").get("conditions").items() {
-        let (status, known) = (condition.get("status"), ["True", "False", "Unknown"]);
-        if !known.contains(&status.text()) {
-            errors.push(FieldError::not_supported(
-                status.path.clone(),
-                status.text(),
-                &known,
-            ));
-        }
+        errors.extend(
+            condition
+                .get("status")
+                .check_one_of(&["True", "False", "Unknown"]),
+        );
     }
+
     errors
 }
 
 fn validate_backend(spec: &Field<'_>) -> Vec<FieldError> {
-    let [service, bundle, insecure] =
-        ["service", "caBundle", "insecureSkipTLSVerify"].map(|name| spec.get(name));
+    let service = spec.get("service");
+    let bundle = spec.get("caBundle");
+    let insecure = spec.get("insecureSkipTLSVerify");
     let is_insecure = *insecure.value == true;
     let mut errors = Vec::new();
 
@@ -133,12 +137,15 @@ fn validate_backend(spec: &Field<'_>) -> Vec<FieldError> {
             errors.push(part.required(""));
         }
     }
+
     let port = service.get("port");
     if !(1..=65_535).contains(&port.number()) {
         errors.push(port.invalid("port is not valid: must be between 1 and 65535, inclusive"));
     }
+
     if is_insecure && !bundle.is_empty() {
         errors.push(insecure.invalid("may not be true if caBundle is present"));
     }
+
     errors
 }

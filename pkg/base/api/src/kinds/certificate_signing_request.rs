@@ -40,8 +40,8 @@ const COLUMNS: [Column; 6] = [
         "RequestedDuration",
         "The requested lifetime of the certificate.",
         |request, _| {
-            let seconds = request["spec"]["expirationSeconds"].as_i64();
-            seconds
+            request["spec"]["expirationSeconds"]
+                .as_i64()
                 .map_or_else(|| "<none>".to_string(), human_duration)
                 .into()
         },
@@ -87,7 +87,9 @@ const SIGNER_NAME_MAX: usize = DOMAIN_MAX + 1 + 63 + 1 + 253;
 
 /// An update never changes the spec.
 fn default(new: &mut Value, old: Option<&Value>) {
-    if let (Value::Object(new), Some(spec)) = (new, old.and_then(|old| old.get("spec"))) {
+    if let Value::Object(new) = new
+        && let Some(spec) = old.and_then(|old| old.get("spec"))
+    {
         new.insert("spec".to_string(), spec.clone());
     }
 }
@@ -95,8 +97,11 @@ fn default(new: &mut Value, old: Option<&Value>) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = Vec::new();
+
     let usages = spec.get("usages");
-    errors.extend(usages.is_empty().then(|| usages.required("")));
+    if usages.is_empty() {
+        errors.push(usages.required(""));
+    }
     errors.extend(usages.items().filter_map(|usage| usage.check_supported(&USAGES)));
     errors.extend(usages.duplicates());
     errors.extend(validate_signer(&spec.get("signerName")));
@@ -117,10 +122,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
                 .push(conditions.forbidden(&format!("updates may not remove a condition of type {type_:?}")));
         }
     }
-    let (certificate, issued) = (status.get("certificate"), old["status"].text("certificate"));
+
+    let certificate = status.get("certificate");
+    let issued = old["status"].text("certificate");
     if !issued.is_empty() && certificate.text() != issued {
         errors.push(certificate.forbidden("updates may not modify existing certificate content"));
     }
+
     errors
 }
 
@@ -129,46 +137,49 @@ fn validate_signer(signer: &Field<'_>) -> Vec<FieldError> {
     if name.is_empty() {
         return vec![signer.required("")];
     }
+
     if name == "kubernetes.io/legacy-unknown" {
         return vec![signer.invalid("the legacy signerName is not allowed via this API version")];
     }
+
     let Some((domain, path)) = name.split_once('/').filter(|(_, path)| !path.contains('/')) else {
         return vec![
             signer.invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'"),
         ];
     };
 
-    // Only the first invalid label of a segment is reported.
-    let check_labels = |segment: &str, rule: fn(&str) -> Vec<String>| {
-        for label in segment.split('.') {
-            let invalid = |why| {
-                FieldError::invalid(
-                    signer.path.clone(),
-                    segment,
-                    format!("validating label {label:?}: {why}"),
-                )
-            };
-            let errors: Vec<FieldError> = rule(label).into_iter().map(invalid).collect();
-            if !errors.is_empty() {
-                return errors;
-            }
-        }
-        Vec::new()
-    };
-
     let mut errors = Vec::new();
     if domain.len() > DOMAIN_MAX {
         errors.push(FieldError::too_long(signer.path.clone(), DOMAIN_MAX));
     }
-    errors.extend(check_labels(domain, names::dns_label));
+    errors.extend(validate_labels(signer, domain, names::dns_label));
+
     if !domain.contains('.') {
         let detail = "should be a domain with at least two segments separated by dots";
         errors.push(FieldError::invalid(signer.path.clone(), domain, detail));
     }
-    errors.extend(check_labels(path, names::dns_subdomain));
+
+    errors.extend(validate_labels(signer, path, names::dns_subdomain));
     if name.len() > SIGNER_NAME_MAX {
         errors.push(FieldError::too_long(signer.path.clone(), SIGNER_NAME_MAX));
     }
+
+    errors
+}
+
+/// Reports only the first invalid label of a segment of the signer name.
+fn validate_labels(signer: &Field<'_>, segment: &str, rule: fn(&str) -> Vec<String>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for label in segment.split('.') {
+        for why in rule(label) {
+            let detail = format!("validating label {label:?}: {why}");
+            errors.push(FieldError::invalid(signer.path.clone(), segment, detail));
+        }
+        if !errors.is_empty() {
+            break;
+        }
+    }
+
     errors
 }
 
@@ -176,8 +187,12 @@ fn validate_conditions(conditions: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut seen = HashSet::new();
     for condition in conditions.items() {
-        let (type_, status) = (condition.get("type"), condition.get("status"));
-        errors.extend(type_.is_empty().then(|| type_.required("")));
+        let type_ = condition.get("type");
+        if type_.is_empty() {
+            errors.push(type_.required(""));
+        }
+
+        let status = condition.get("status");
         if FINAL_CONDITIONS.contains(&type_.text()) {
             errors.extend(status.check_known(&["True"]));
         } else {
@@ -196,6 +211,7 @@ fn validate_conditions(conditions: &Field<'_>) -> Vec<FieldError> {
             errors.push(type_.duplicate());
         }
     }
+
     errors
 }
 
@@ -212,11 +228,13 @@ fn summary(status: &Value) -> String {
         .into_iter()
         .find(|type_| has_condition(status, type_));
     let mut summary = decision.unwrap_or("Pending").to_string();
+
     if has_condition(status, "Failed") {
         summary += ",Failed";
     }
     if !status.text("certificate").is_empty() {
         summary += ",Issued";
     }
+
     summary
 }

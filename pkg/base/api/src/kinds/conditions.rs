@@ -16,27 +16,19 @@ pub(super) fn validate(conditions: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut types = HashSet::new();
     for condition in conditions.items() {
-        let [type_, status, generation, time, reason] = [
-            "type",
-            "status",
-            "observedGeneration",
-            "lastTransitionTime",
-            "reason",
-        ]
-        .map(|name| condition.get(name));
+        let type_ = condition.get("type");
+        let status = condition.get("status");
+        let generation = condition.get("observedGeneration");
+        let time = condition.get("lastTransitionTime");
+        let reason = condition.get("reason");
+
         if !types.insert(type_.text()) {
             errors.push(type_.duplicate());
         }
         errors.extend(type_.check(names::qualified_name));
 
-        let statuses = ["False", "True", "Unknown"];
-        if !statuses.contains(&status.text()) {
-            errors.push(FieldError::not_supported(
-                status.path.clone(),
-                status.text(),
-                &statuses,
-            ));
-        }
+        errors.extend(status.check_one_of(&["False", "True", "Unknown"]));
+
         if generation.number() < 0 {
             errors.push(generation.invalid("must be greater than or equal to zero"));
         }
@@ -54,6 +46,7 @@ pub(super) fn validate(conditions: &Field<'_>) -> Vec<FieldError> {
             }
         }
     }
+
     errors
 }
 
@@ -68,12 +61,13 @@ pub(crate) fn validate_gateway_status(status: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for list in lists {
         errors.extend(validate(&list));
-        let messages = list.items().map(|condition| condition.get("message"));
-        errors.extend(
-            messages
-                .filter(|message| !message.is_set())
-                .map(|message| message.required("")),
-        );
+        for condition in list.items() {
+            let message = condition.get("message");
+            if !message.is_set() {
+                errors.push(message.required(""));
+            }
+        }
     }
+
     errors
 }

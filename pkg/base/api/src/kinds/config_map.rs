@@ -6,7 +6,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::{FieldError, FieldPath};
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Fields, check_text};
+use crate::rules::{Field, Fields, check_text};
 
 /// 1 MiB for all values together, in Secrets too (`MaxSecretSize`).
 pub(super) const SIZE_MAX: usize = 1024 * 1024;
@@ -32,6 +32,7 @@ const COLUMNS: [Column; 3] = [
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut size = 0;
+
     for field in ["data", "binaryData"] {
         for (key, value) in new.entries(field) {
             let path = FieldPath::new(field).key(key);
@@ -40,6 +41,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
                 size += value.len();
                 continue;
             }
+
             size += value.len() / 4 * 3;
             if new["data"].has(key) {
                 errors.push(FieldError::invalid(
@@ -50,13 +52,15 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             }
         }
     }
+
     if size > SIZE_MAX {
         errors.push(FieldError::too_long(FieldPath::default(), SIZE_MAX));
     }
-    errors.extend(
-        old.into_iter()
-            .flat_map(|old| immutable_data(new, old, &["data", "binaryData"])),
-    );
+
+    if let Some(old) = old {
+        errors.extend(immutable_data(new, old, &["data", "binaryData"]));
+    }
+
     errors
 }
 
@@ -65,13 +69,19 @@ pub(super) fn immutable_data(new: &Value, old: &Value, fields: &[&str]) -> Vec<F
     if !old.flag("immutable") {
         return Vec::new();
     }
-    let unset = (!new.flag("immutable")).then_some("immutable");
-    let changed = fields.iter().copied().filter(|field| new[*field] != old[*field]);
+
     let detail = "field is immutable when `immutable` is set";
-    let fields = unset.into_iter().chain(changed);
-    fields
-        .map(|field| FieldError::forbidden(FieldPath::new(field), detail))
-        .collect()
+    let mut errors = Vec::new();
+    if !new.flag("immutable") {
+        errors.push(Field::of(new, "immutable").forbidden(detail));
+    }
+    for &field in fields {
+        if new[field] != old[field] {
+            errors.push(Field::of(new, field).forbidden(detail));
+        }
+    }
+
+    errors
 }
 
 #[cfg(test)]

@@ -56,11 +56,10 @@ const COLUMNS: [Column; 8] = [
         "TokenRequests",
         "tokenRequests indicates the CSI driver needs pods' service account tokens",
         |driver, _| {
-            let audience = |request: &Value| request.text("audience").to_string();
-            let audiences: Vec<String> = driver["spec"]
+            let audiences: Vec<&str> = driver["spec"]
                 .list("tokenRequests")
                 .iter()
-                .map(audience)
+                .map(|request| request.text("audience"))
                 .collect();
             json!(if audiences.is_empty() {
                 "<unset>".to_string()
@@ -81,8 +80,12 @@ const COLUMNS: [Column; 8] = [
         "Modes",
         "volumeLifecycleModes defines what kind of volumes this CSI volume driver supports",
         |driver, _| {
-            let modes = driver["spec"].list("volumeLifecycleModes").iter();
-            json!(modes.filter_map(Value::as_str).collect::<Vec<_>>().join(","))
+            let modes: Vec<&str> = driver["spec"]
+                .list("volumeLifecycleModes")
+                .iter()
+                .filter_map(Value::as_str)
+                .collect();
+            json!(modes.join(","))
         },
     ),
     AGE,
@@ -105,6 +108,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = Vec::new();
     errors.extend(spec.get("fsGroupPolicy").check_supported(&FS_GROUP_POLICIES));
+
     let mut audiences = HashSet::new();
     for request in spec.get("tokenRequests").items() {
         let audience = request.get("audience");
@@ -112,27 +116,32 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             errors.push(audience.duplicate());
         }
     }
+
     let in_secrets = spec.get("serviceAccountTokenInSecrets");
     if in_secrets.is_set() && audiences.is_empty() {
         errors.push(
             in_secrets.invalid("serviceAccountTokenInSecrets is set but no tokenRequests are specified"),
         );
     }
+
     let period = spec.get("nodeAllocatableUpdatePeriodSeconds");
     if period.is_set() && period.number() < 10 {
         errors.push(period.invalid("must be greater than or equal to 10 seconds"));
     }
+
     let modes = spec.get("volumeLifecycleModes");
     errors.extend(
         modes
             .items()
             .filter_map(|mode| mode.check_supported(&LIFECYCLE_MODES)),
     );
+
     if let Some(old) = old {
-        let fixed = ["attachRequired", "volumeLifecycleModes"];
-        let changed = |name: &str| spec.get(name).check_unchanged(&old["spec"][name]);
-        errors.extend(fixed.into_iter().filter_map(changed));
+        for name in ["attachRequired", "volumeLifecycleModes"] {
+            errors.extend(spec.get(name).check_unchanged(&old["spec"][name]));
+        }
     }
+
     errors
 }
 

@@ -44,23 +44,32 @@ fn default(new: &mut Value, _old: Option<&Value>) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut known = HashSet::new();
-    let stored = old.map_or(&[][..], |old| old["spec"].list("drivers")).iter();
-    let stored: HashMap<&str, _> = stored
+    let stored: HashMap<&str, _> = old
+        .into_iter()
+        .flat_map(|old| old["spec"].list("drivers"))
         .map(|driver| (driver.text("name"), identity(driver)))
         .collect();
+
     for driver in Field::of(new, "spec").get("drivers").items() {
         let name = driver.get("name");
         errors.extend(name.check_required(|name| names::dns_subdomain(&name.to_lowercase())));
         if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
+
         let id = driver.get("nodeID");
-        errors.extend(id.is_empty().then(|| id.required("")));
+        if id.is_empty() {
+            errors.push(id.required(""));
+        }
+
         let is_changed = stored
             .get(name.text())
             .is_some_and(|stored| *stored != identity(driver.value));
-        errors.extend(is_changed.then(|| driver.invalid("field is immutable")));
+        if is_changed {
+            errors.push(driver.invalid("field is immutable"));
+        }
     }
+
     errors
 }
 

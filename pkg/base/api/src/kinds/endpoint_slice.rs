@@ -37,6 +37,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
         .iter()
         .filter_map(|endpoint| endpoint.get("deprecatedTopology"))
         .collect();
+
     for endpoint in new.objects_mut("endpoints") {
         // A field of v1beta1, which v1 does not write (`dropTopologyOnV1`).
         let Some(topology) = endpoint.get("deprecatedTopology") else {
@@ -46,11 +47,13 @@ fn default(new: &mut Value, old: Option<&Value>) {
             endpoint.remove("deprecatedTopology");
         }
     }
+
     for port in new.objects_mut("ports") {
         // An empty name is a valid value here, and is serialized.
         port.entry("name").or_insert_with(|| "".into());
         port.entry("protocol").or_insert_with(|| "TCP".into());
     }
+
     if let Value::Object(fields) = new {
         // Typed clients require these lists.
         for list in ["endpoints", "ports"] {
@@ -64,7 +67,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let type_ = Field::of(new, "addressType");
     errors.extend(type_.check_known(&["FQDN", "IPv4", "IPv6"]));
     errors.extend(old.and_then(|old| type_.check_unchanged(&old["addressType"])));
-    let (endpoints, count) = (Field::of(new, "endpoints"), new.list("endpoints").len());
+
+    let endpoints = Field::of(new, "endpoints");
+    let count = new.list("endpoints").len();
     if count > ENDPOINTS_MAX {
         errors.push(FieldError::too_many(endpoints.path, count, ENDPOINTS_MAX));
     } else {
@@ -73,28 +78,33 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
                 .items()
                 .flat_map(|endpoint| validate_endpoint(&endpoint, type_.text())),
         );
+
         // Earlier versions did not validate hints. Slices that they stored must remain updatable.
         let stored = LazyCell::new(|| -> HashSet<&Value> {
             old.into_iter().flat_map(|old| old.list("endpoints")).collect()
         });
-        let hints = endpoints
-            .items()
-            .map(|endpoint| (endpoint.value, validate_hints(&endpoint.get("hints"))));
-        let wrong = hints.filter(|(endpoint, wrong)| !wrong.is_empty() && !stored.contains(endpoint));
-        errors.extend(wrong.flat_map(|(_, wrong)| wrong));
+        for endpoint in endpoints.items() {
+            let hint_errors = validate_hints(&endpoint.get("hints"));
+            if !hint_errors.is_empty() && !stored.contains(endpoint.value) {
+                errors.extend(hint_errors);
+            }
+        }
     }
+
     errors.extend(validate_ports(&Field::of(new, "ports")));
     errors
 }
 
 fn validate_endpoint(endpoint: &Field<'_>, type_: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (addresses, count) = (endpoint.get("addresses"), endpoint.value.list("addresses").len());
+    let addresses = endpoint.get("addresses");
+    let count = endpoint.value.list("addresses").len();
     if count == 0 {
         errors.push(addresses.required("must contain at least 1 address"));
     } else if count > ADDRESSES_MAX {
         errors.push(FieldError::too_many(addresses.path.clone(), count, ADDRESSES_MAX));
     }
+
     for address in addresses.items() {
         let parsed = legacy::address(address.text());
         match type_ {
@@ -108,6 +118,7 @@ fn validate_endpoint(endpoint: &Field<'_>, type_: &str) -> Vec<FieldError> {
             _ => {}
         }
     }
+
     errors.extend(endpoint.get("nodeName").check_if_set(names::dns_subdomain));
     errors.extend(endpoint.get("hostname").check_if_set(names::dns_label));
     errors
@@ -119,18 +130,22 @@ fn validate_domain(address: &Field<'_>) -> Vec<FieldError> {
     if text.is_empty() {
         return vec![address.required("")];
     }
+
     let name = text.strip_suffix('.').unwrap_or(text);
     let errors = check_text(&address.path, name, names::dns_subdomain);
     if !errors.is_empty() {
         return errors;
     }
+
     if !name.contains('.') {
         let message = "should be a domain with at least two segments separated by dots";
         return vec![FieldError::invalid(address.path.clone(), name, message)];
     }
-    let labels = name.split('.');
-    let mut errors = labels.map(|label| check_text(&address.path, label, names::dns_label));
-    errors.find(|errors| !errors.is_empty()).unwrap_or_default()
+
+    name.split('.')
+        .map(|label| check_text(&address.path, label, names::dns_label))
+        .find(|errors| !errors.is_empty())
+        .unwrap_or_default()
 }
 
 fn validate_hints(hints: &Field<'_>) -> Vec<FieldError> {
@@ -144,6 +159,7 @@ fn validate_hinted(hints: &Field<'_>, rule: fn(&str) -> Vec<String>) -> Vec<Fiel
     if count > HINTS_MAX {
         return vec![FieldError::too_many(hints.path.clone(), count, HINTS_MAX)];
     }
+
     let mut errors = Vec::new();
     let mut known: Vec<&str> = Vec::new();
     for name in hints.items().map(|hint| hint.get("name")) {
@@ -153,6 +169,7 @@ fn validate_hinted(hints: &Field<'_>, rule: fn(&str) -> Vec<String>) -> Vec<Fiel
         known.push(name.text());
         errors.extend(name.check(rule));
     }
+
     errors
 }
 
@@ -161,6 +178,7 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
     if count > PORTS_MAX {
         return vec![FieldError::too_many(ports.path.clone(), count, PORTS_MAX)];
     }
+
     let mut errors = Vec::new();
     let mut known = HashSet::new();
     for port in ports.items() {
@@ -169,13 +187,17 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
         if !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
+
         errors.extend(port.get("protocol").check_known(&PROTOCOLS));
         // A missing port means all ports. kube-apiserver accepts numbers out of range, which no client can
         // use.
         let number = port.get("port");
-        errors.extend(number.check_port().filter(|_| number.is_set()));
+        if number.is_set() {
+            errors.extend(number.check_port());
+        }
         errors.extend(port.get("appProtocol").check_if_set(names::qualified_name));
     }
+
     errors
 }
 

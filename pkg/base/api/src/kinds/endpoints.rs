@@ -41,12 +41,14 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
         if lists.iter().all(Field::is_empty) {
             errors.push(subset.required("must specify `addresses` or `notReadyAddresses`"));
         }
+
         for address in lists.iter().flat_map(Field::items) {
             let ip = address.get("ip");
             errors.extend(ip.check_any_endpoint_address());
             errors.extend(address.get("hostname").check_optional(names::dns_label));
             errors.extend(address.get("nodeName").check_if_set(names::dns_subdomain));
         }
+
         let several = subset.value.list("ports").len() > 1;
         for port in subset.get("ports").items() {
             let name = port.get("name");
@@ -58,6 +60,7 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
             errors.extend(port.get("appProtocol").check_if_set(names::qualified_name));
         }
     }
+
     errors
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::columns::{AGE, NAME, column};
+use crate::columns::{AGE, NAME, column, ingress_address};
 use crate::field::{FieldError, FieldPath};
 use crate::kind::{ClassRule, Column, Kind};
 use crate::names;
@@ -73,12 +73,14 @@ fn hosts(rules: &[Value]) -> String {
         .filter(|h| !h.is_empty())
         .collect();
     let shown = all.get(..HOSTS_SHOWN).unwrap_or(&all);
+
     // As in kube-apiserver, which counts rules rather than hosts after the third host.
     let third = rules
         .iter()
         .enumerate()
         .filter(|(_, r)| !r.text("host").is_empty())
         .nth(HOSTS_SHOWN - 1);
+
     match (shown, third) {
         ([], _) => "*".to_string(),
         (shown, Some((at, _))) if at + 1 < rules.len() => {
@@ -90,11 +92,11 @@ fn hosts(rules: &[Value]) -> String {
 
 /// `ingressLoadBalancerStatusStringer`
 fn addresses(load_balancer: &Value) -> String {
-    let of = |ingress: &Value| match ingress.text("ip") {
-        "" => ingress.text("hostname").to_string(),
-        ip => ip.to_string(),
-    };
-    let all: BTreeSet<String> = load_balancer.list("ingress").iter().map(of).collect();
+    let all: BTreeSet<&str> = load_balancer
+        .list("ingress")
+        .iter()
+        .map(ingress_address)
+        .collect();
     all.into_iter()
         .filter(|a| !a.is_empty())
         .collect::<Vec<_>>()
@@ -105,33 +107,39 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let spec = Field::of(new, "spec");
     let legacy = Legacy::of(old);
-    let (rules, backend) = (spec.get("rules"), spec.get("defaultBackend"));
+
+    let rules = spec.get("rules");
+    let backend = spec.get("defaultBackend");
     if rules.is_empty() && !backend.is_set() {
         let detail = "either `defaultBackend` or `rules` must be specified";
         let value = if rules.is_set() { "{}" } else { "(nil)" };
         let value = format!("[]networking.IngressRule{value}");
         errors.push(FieldError::invalid_struct(spec.path.clone(), value, detail));
     }
+
     if backend.is_set() {
         errors.extend(validate_backend(&backend));
     }
+
     errors.extend(rules.items().flat_map(|rule| validate_rule(&rule, &legacy)));
     errors.extend(
         spec.get("tls")
             .items()
             .flat_map(|tls| validate_tls(&tls, &legacy)),
     );
+
     let class = spec.get("ingressClassName");
     errors.extend(class.check_if_set(names::dns_subdomain));
-    let annotation = new["metadata"]["annotations"][ANNOTATION_CLASS].as_str();
-    if let (None, Some(annotation)) = (
-        old,
-        annotation.filter(|name| class.is_set() && *name != class.text()),
-    ) {
+    if old.is_none()
+        && let Some(annotation) = new["metadata"]["annotations"][ANNOTATION_CLASS].as_str()
+        && class.is_set()
+        && annotation != class.text()
+    {
         let path = FieldPath::new("annotations").child(ANNOTATION_CLASS);
         let detail = "must match `ingressClassName` when both are specified";
         errors.push(FieldError::invalid(path, annotation, detail));
     }
+
     errors.extend(Field::of(new, "status").get("loadBalancer").check_load_balancer());
     errors
 }
@@ -146,18 +154,20 @@ struct Legacy {
 impl Legacy {
     fn of(old: Option<&Value>) -> Self {
         let Some(old) = old else { return Self::default() };
+
         let spec = Field::of(old, "spec");
-        let has_error = |tls: Field<'_>| {
+        let secret_names = spec.get("tls").items().any(|tls| {
             !tls.get("secretName")
                 .check_optional(names::dns_subdomain)
                 .is_empty()
-        };
-        let has_wildcard_error = |rule: Field<'_>| {
+        });
+        let wildcard_rules = spec.get("rules").items().any(|rule| {
             rule.get("host").text().contains('*') && !validate_http(&rule.get("http")).is_empty()
-        };
+        });
+
         Self {
-            secret_names: spec.get("tls").items().any(has_error),
-            wildcard_rules: spec.get("rules").items().any(has_wildcard_error),
+            secret_names,
+            wildcard_rules,
         }
     }
 }
@@ -172,6 +182,7 @@ fn validate_tls(tls: &Field<'_>, legacy: &Legacy) -> Vec<FieldError> {
     if !legacy.secret_names {
         errors.extend(tls.get("secretName").check_optional(names::dns_subdomain));
     }
+
     errors
 }
 
@@ -191,6 +202,7 @@ fn validate_rule(rule: &Field<'_>, legacy: &Legacy) -> Vec<FieldError> {
     if !(host.text().contains('*') && legacy.wildcard_rules) {
         errors.extend(validate_http(&rule.get("http")));
     }
+
     errors
 }
 
@@ -206,28 +218,30 @@ fn validate_http(http: &Field<'_>) -> Vec<FieldError> {
 /// `validateHTTPIngressPath`
 fn validate_path(item: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (type_, path) = (item.get("pathType"), item.get("path"));
+    let type_ = item.get("pathType");
+    let path = item.get("path");
     let text = path.text();
-    let mut invalid = |detail: String| errors.push(FieldError::invalid(path.path.clone(), text, detail));
+
     match type_.value.as_str() {
         None => return vec![type_.required("pathType must be specified")],
         Some("Exact" | "Prefix") => {
             if !text.starts_with('/') {
-                invalid("must be an absolute path".to_string());
+                errors.push(path.invalid_text("must be an absolute path"));
             }
-            for part in ["//", "/./", "/../", "%2f", "%2F"]
-                .into_iter()
-                .filter(|part| text.contains(part))
-            {
-                invalid(format!("must not contain '{part}'"));
+            for part in ["//", "/./", "/../", "%2f", "%2F"] {
+                if text.contains(part) {
+                    errors.push(path.invalid_text(format!("must not contain '{part}'")));
+                }
             }
-            for end in ["/..", "/."].into_iter().filter(|end| text.ends_with(end)) {
-                invalid(format!("cannot end with '{end}'"));
+            for end in ["/..", "/."] {
+                if text.ends_with(end) {
+                    errors.push(path.invalid_text(format!("cannot end with '{end}'")));
+                }
             }
         }
         Some("ImplementationSpecific") => {
             if !text.is_empty() && !text.starts_with('/') {
-                invalid("must be an absolute path".to_string());
+                errors.push(path.invalid_text("must be an absolute path"));
             }
         }
         Some(other) => {
@@ -235,29 +249,37 @@ fn validate_path(item: &Field<'_>) -> Vec<FieldError> {
             errors.push(FieldError::not_supported(type_.path, other, &known));
         }
     }
+
     errors.extend(validate_backend(&item.get("backend")));
     errors
 }
 
 /// `validateIngressBackend`
 fn validate_backend(backend: &Field<'_>) -> Vec<FieldError> {
-    let invalid = |detail: &str| FieldError::invalid(backend.path.clone(), "", detail);
-    let (resource, service) = (backend.get("resource"), backend.get("service"));
+    let resource = backend.get("resource");
+    let service = backend.get("service");
     match (resource.is_set(), service.is_set()) {
-        (true, true) => return vec![invalid("cannot set both resource and service backends")],
+        (true, true) => {
+            return vec![backend.invalid_without_value("cannot set both resource and service backends")];
+        }
         (true, false) => return resource.check_reference(),
-        (false, false) => return vec![invalid("resource or service backend is required")],
+        (false, false) => {
+            return vec![backend.invalid_without_value("resource or service backend is required")];
+        }
         (false, true) => {}
     }
+
     let mut errors = service.get("name").check_required(names::dns_label);
     let port = service.get("port");
-    let (name, number) = (port.get("name"), port.get("number"));
+    let name = port.get("name");
+    let number = port.get("number");
     match (name.text(), number.number()) {
         ("", 0) => errors.push(backend.required("port name or number is required")),
         ("", _) => errors.extend(number.check_port()),
         (_, 0) => errors.extend(name.check(names::port_name)),
-        _ => errors.push(invalid("cannot set both port name & port number")),
+        _ => errors.push(backend.invalid_without_value("cannot set both port name & port number")),
     }
+
     errors
 }
 

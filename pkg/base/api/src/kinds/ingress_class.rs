@@ -7,7 +7,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields, check_text, set_default};
+use crate::rules::{Field, Fields, set_default};
 
 /// `maxLenIngressClassController`, in bytes.
 const CONTROLLER_MAX: usize = 250;
@@ -55,7 +55,9 @@ fn parameters(parameters: &Value) -> String {
     if !parameters.is_object() {
         return "<none>".to_string();
     }
-    let (kind, name) = (parameters.text("kind"), parameters.text("name"));
+
+    let kind = parameters.text("kind");
+    let name = parameters.text("name");
     match parameters["apiGroup"].as_str() {
         Some(group) => format!("{kind}.{group}/{name}"),
         None => format!("{kind}/{name}"),
@@ -76,39 +78,26 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if let Some(old) = old {
         errors.extend(controller.check_unchanged(&old["spec"]["controller"]));
     }
-    if controller.is_empty() {
-        errors.push(controller.required(""));
-    } else {
-        if controller.text().len() > CONTROLLER_MAX {
-            errors.push(FieldError::too_long(controller.path.clone(), CONTROLLER_MAX));
-        }
-        errors.extend(validate_controller(&controller));
+
+    if controller.text().len() > CONTROLLER_MAX {
+        errors.push(FieldError::too_long(controller.path.clone(), CONTROLLER_MAX));
     }
+    errors.extend(controller.check_domain_prefixed_path());
+
     let parameters = spec.get("parameters");
     if parameters.is_set() {
         errors.extend(validate_parameters(&parameters));
     }
-    errors
-}
 
-/// `IsDomainPrefixedPath`
-fn validate_controller(controller: &Field<'_>) -> Vec<FieldError> {
-    let Some((host, path)) = controller
-        .text()
-        .split_once('/')
-        .filter(|(host, path)| !host.is_empty() && !path.is_empty())
-    else {
-        return vec![controller.invalid("must be a domain-prefixed path (such as \"acme.io/foo\")")];
-    };
-    let mut errors = check_text(&controller.path, host, names::dns_subdomain);
-    errors.extend(check_text(&controller.path, path, names::http_path));
     errors
 }
 
 /// `validateIngressClassParametersReference`
 fn validate_parameters(parameters: &Field<'_>) -> Vec<FieldError> {
     let mut errors = parameters.check_reference();
-    let (namespace, scope) = (parameters.get("namespace"), parameters.get("scope"));
+
+    let namespace = parameters.get("namespace");
+    let scope = parameters.get("scope");
     match scope.value.as_str() {
         None => errors.push(scope.required("")),
         Some("Namespace") if !namespace.is_set() => {
@@ -127,6 +116,7 @@ fn validate_parameters(parameters: &Field<'_>) -> Vec<FieldError> {
             ));
         }
     }
+
     errors
 }
 

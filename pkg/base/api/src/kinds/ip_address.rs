@@ -36,10 +36,12 @@ fn parent(parent: &Value) -> String {
     if !parent.is_object() {
         return "<none>".to_string();
     }
+
     let resource = match (parent.text("resource"), parent.text("group")) {
         (resource, "") => resource.to_string(),
         (resource, group) => format!("{resource}.{group}"),
     };
+
     let parts = [
         &resource.to_lowercase(),
         parent.text("namespace"),
@@ -57,9 +59,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             .into_iter()
             .collect();
     }
+
     if !parent.is_set() {
         return vec![parent.required("")];
     }
+
     let mut errors = parent.get("group").check_optional(names::dns_subdomain);
     errors.extend(parent.get("resource").check_required(names::path_segment));
     errors.extend(parent.get("name").check_required(names::path_segment));

@@ -61,11 +61,13 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     if !spec.is_set() {
         return vec![spec.required("")];
     }
+
     let mut errors = Vec::new();
     let addresses = spec.get("addresses");
     if addresses.is_empty() {
         errors.push(addresses.required("pool has no prefixes defined"));
     }
+
     // Disjoint ranges by their first address: only the nearest one can overlap a new range.
     let mut known: BTreeMap<_, (&str, AddressRange)> = BTreeMap::new();
     for address in addresses.items() {
@@ -75,13 +77,17 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
                 Some((_, (text, other))) if other.overlaps(range) => {
                     errors.push(address.invalid(format!("overlaps with already defined \"{text}\"")));
                 }
-                _ => _ = known.insert(range.first(), (address.text(), range)),
+                _ => {
+                    known.insert(range.first(), (address.text(), range));
+                }
             },
         }
     }
+
     for list in ["namespaceSelectors", "serviceSelectors"] {
         errors.extend(selectors(&spec.get("serviceAllocation").get(list)));
     }
+
     errors
 }
 

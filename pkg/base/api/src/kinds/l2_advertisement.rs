@@ -66,15 +66,16 @@ fn default(new: &mut Value, old: Option<&Value>) {
 /// Annotates new objects outside MetalLB's namespace, which have no effect. Updates preserve the annotation:
 /// objects without it predate it and stay in effect.
 pub(super) fn mark(new: &mut Value, old: Option<&Value>) {
-    let annotation = |object: &Value| object["metadata"]["annotations"][ANNOTATION_IGNORED].clone();
     let value = match old {
         _ if new["metadata"].text("namespace") == NAMESPACE_METALLB => Value::Null,
-        Some(old) => annotation(old),
+        Some(old) => ignored_annotation(old).clone(),
         None => format!("not in {NAMESPACE_METALLB}").into(),
     };
-    if annotation(new) == value {
+
+    if *ignored_annotation(new) == value {
         return;
     }
+
     // Either may be missing: validation comes later.
     object_in(new, "metadata");
     let annotations = object_in(&mut new["metadata"], "annotations");
@@ -85,12 +86,17 @@ pub(super) fn mark(new: &mut Value, old: Option<&Value>) {
     }
 }
 
+fn ignored_annotation(object: &Value) -> &Value {
+    &object["metadata"]["annotations"][ANNOTATION_IGNORED]
+}
+
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let spec = Field::of(new, "spec");
     for list in ["ipAddressPoolSelectors", "nodeSelectors", "serviceSelectors"] {
         errors.extend(selectors(&spec.get(list)));
     }
+
     for preferred in spec.get("preferredNodeSelectors").items() {
         let weight = preferred.get("weight");
         if !(1..=100).contains(&weight.number()) {
@@ -99,9 +105,11 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
         }
         errors.extend(selector(&preferred.get("preference")));
     }
+
     for list in ["ipAddressPools", "interfaces"] {
         errors.extend(spec.get(list).duplicates());
     }
+
     errors
 }
 

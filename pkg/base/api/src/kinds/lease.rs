@@ -20,7 +20,7 @@ pub(crate) const KIND: Kind = Kind {
     revision_required: true,
     // Any other Lease is a leader election: if a restart lost it, a second leader would start.
     lost_on_restart: |namespace, name| {
-        namespace == NAMESPACE_NODE_LEASE || (namespace, name) == (NAMESPACE_SYSTEM, LEASE_CONTROLLER)
+        namespace == NAMESPACE_NODE_LEASE || (namespace == NAMESPACE_SYSTEM && name == LEASE_CONTROLLER)
     },
     ..Kind::BASE
 };
@@ -37,13 +37,15 @@ const COLUMNS: [Column; 3] = [
 
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
-    let at_least = |name: &str, least: i64, detail: &str| {
-        let field = spec.get(name);
-        (field.is_set() && field.number() < least).then(|| field.invalid(detail))
-    };
-    let duration = at_least("leaseDurationSeconds", 1, "must be greater than 0");
-    let transitions = at_least("leaseTransitions", 0, "must be greater than or equal to 0");
-    duration.into_iter().chain(transitions).collect()
+    let mut errors = Vec::new();
+
+    let duration = spec.get("leaseDurationSeconds");
+    if duration.is_set() && duration.number() < 1 {
+        errors.push(duration.invalid("must be greater than 0"));
+    }
+    errors.extend(spec.get("leaseTransitions").check_not_negative());
+
+    errors
 }
 
 #[cfg(test)]

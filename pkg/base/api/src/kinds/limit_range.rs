@@ -49,10 +49,12 @@ fn fill(limit: &mut Map<String, Value>, field: &str, from: &str) {
     if amounts.is_empty() {
         return;
     }
+
     let filled = limit.entry(field).or_insert(Value::Null);
     if filled.is_null() {
         *filled = Map::new().into();
     }
+
     if let Value::Object(filled) = filled {
         for (name, amount) in amounts {
             filled.entry(name).or_insert(amount);
@@ -71,16 +73,18 @@ fn validate_limits(range: &Value) -> Vec<FieldError> {
     let mut known = HashSet::new();
     for limit in Field::of(range, "spec").get("limits").items() {
         let type_ = limit.get("type");
-        let mut wrong = type_.check(names::qualified_name);
-        if wrong.is_empty() && !type_.text().contains('/') && !TYPES.contains(&type_.text()) {
-            wrong.push(type_.invalid("must be a standard limit type or fully qualified"));
+        let mut type_errors = type_.check(names::qualified_name);
+        if type_errors.is_empty() && !type_.text().contains('/') && !TYPES.contains(&type_.text()) {
+            type_errors.push(type_.invalid("must be a standard limit type or fully qualified"));
         }
-        errors.extend(wrong);
+        errors.extend(type_errors);
+
         if !known.insert(type_.text()) {
             errors.push(type_.duplicate());
         }
         errors.extend(validate_limit(&limit));
     }
+
     errors
 }
 
@@ -88,9 +92,12 @@ fn validate_limit(limit: &Field<'_>) -> Vec<FieldError> {
     let mut errors = validate_names(limit);
     match limit.value.text("type") {
         "Pod" => {
-            let defaults = ["default", "defaultRequest"].map(|name| limit.get(name));
-            let set = defaults.iter().filter(|amounts| amounts.is_set());
-            errors.extend(set.map(|amounts| amounts.forbidden("may not be specified when `type` is 'Pod'")));
+            for name in ["default", "defaultRequest"] {
+                let amounts = limit.get(name);
+                if amounts.is_set() {
+                    errors.push(amounts.forbidden("may not be specified when `type` is 'Pod'"));
+                }
+            }
         }
         "PersistentVolumeClaim" if !["min", "max"].iter().any(|name| limit.value[name].has("storage")) => {
             let detail = "either minimum or maximum storage value is required, but neither was provided";
@@ -98,9 +105,11 @@ fn validate_limit(limit: &Field<'_>) -> Vec<FieldError> {
         }
         _ => {}
     }
+
     for order in &ORDERS {
         errors.extend(validate_order(limit, order));
     }
+
     let ratios = limit.get("maxLimitRequestRatio");
     for (name, ratio) in limit.value.entries("maxLimitRequestRatio") {
         if nano_quantity(ratio).is_ok_and(|nano| nano < 1_000_000_000) {
@@ -108,11 +117,11 @@ fn validate_limit(limit: &Field<'_>) -> Vec<FieldError> {
             errors.push(FieldError::invalid(ratios.path.key(name), ratio, detail));
         }
 
-        let [min, max] = ["min", "max"].map(|bound| limit.value[bound].text(name));
-        let [given, least, most] =
-            [ratio, min, max].map(|text| nano_quantity(text).unwrap_or_default() as f64);
-        if !min.is_empty() && !max.is_empty() && given / 1e9 > most / least {
-            let detail = format!("ratio {ratio} is greater than max/min = {:.6}", most / least);
+        let min = limit.value["min"].text(name);
+        let max = limit.value["max"].text(name);
+        let ratio_max = nano_or_zero(max) / nano_or_zero(min);
+        if !min.is_empty() && !max.is_empty() && nano_or_zero(ratio) / 1e9 > ratio_max {
+            let detail = format!("ratio {ratio} is greater than max/min = {ratio_max:.6}");
             errors.push(FieldError::invalid(ratios.path.key(name), ratio, detail));
         }
     }
@@ -129,7 +138,12 @@ fn validate_limit(limit: &Field<'_>) -> Vec<FieldError> {
             ));
         }
     }
+
     errors
+}
+
+fn nano_or_zero(quantity: &str) -> f64 {
+    nano_quantity(quantity).unwrap_or_default() as f64
 }
 
 /// Validates the resource names. A default with an invalid name would make every new pod invalid.
@@ -150,6 +164,7 @@ fn validate_names(limit: &Field<'_>) -> Vec<FieldError> {
             }
         }
     }
+
     errors
 }
 
@@ -200,18 +215,23 @@ const ORDERS: [Order; 6] = [
 ];
 
 fn validate_order(limit: &Field<'_>, order: &Order) -> Vec<FieldError> {
-    let ((less, less_subject), (more, more_subject)) = (order.less, order.more);
+    let (less, less_subject) = order.less;
+    let (more, more_subject) = order.more;
+
     let mut errors = Vec::new();
     for (name, amount) in limit.value.entries(less) {
         let max = limit.value[more].text(name);
-        let is_more =
-            matches!((nano_quantity(amount), nano_quantity(max)), (Ok(amount), Ok(max)) if amount > max);
-        if is_more && !max.is_empty() {
+        if !max.is_empty()
+            && let Ok(nano) = nano_quantity(amount)
+            && let Ok(nano_max) = nano_quantity(max)
+            && nano > nano_max
+        {
             let (field, value) = order.at;
             let detail = format!("{less_subject} {amount} is greater than {more_subject} {max}");
             let path = limit.path.child(field).key(name);
             errors.push(FieldError::invalid(path, limit.value[value].text(name), detail));
         }
     }
+
     errors
 }

@@ -43,6 +43,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     if !name.is_empty() {
         object_in(&mut new["metadata"], "labels").insert(LABEL_NAME.to_string(), json!(name));
     }
+
     object_in(new, "spec");
     set_default(object_in(new, "status"), "phase", "Active");
 }

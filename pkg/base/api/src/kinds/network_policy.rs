@@ -40,6 +40,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     object_in(new, "spec")
         .entry("podSelector")
         .or_insert_with(|| json!({}));
+
     let spec = &mut new["spec"];
     for rules in ["ingress", "egress"] {
         for rule in spec
@@ -53,6 +54,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
             }
         }
     }
+
     if spec.list("policyTypes").is_empty() {
         spec["policyTypes"] = if spec.list("egress").is_empty() {
             json!(["Ingress"])
@@ -71,11 +73,13 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
             errors.extend(rule.get(peers).items().flat_map(|peer| validate_peer(&peer)));
         }
     }
+
     let types = spec.get("policyTypes");
     if types.items().count() > 2 {
         errors.push(types.invalid("may not specify more than two policyTypes"));
         return errors;
     }
+
     errors.extend(
         types
             .items()
@@ -91,14 +95,18 @@ fn validate_port(item: &Field<'_>) -> Vec<FieldError> {
         .check_supported(&PROTOCOLS)
         .into_iter()
         .collect();
-    let (port, end) = (item.get("port"), item.get("endPort"));
+
+    let port = item.get("port");
+    let end = item.get("endPort");
     match port.value {
         Value::Number(_) => {
             errors.extend(port.check_port());
             if end.is_set() && end.number() < port.number() {
                 errors.push(end.invalid("must be greater than or equal to `port`"));
             }
-            errors.extend(end.check_port().filter(|_| end.is_set()));
+            if end.is_set() {
+                errors.extend(end.check_port());
+            }
         }
         Value::String(_) => {
             if end.is_set() {
@@ -109,6 +117,7 @@ fn validate_port(item: &Field<'_>) -> Vec<FieldError> {
         _ if end.is_set() => errors.push(end.invalid("may not be specified when `port` is not specified")),
         _ => {}
     }
+
     errors
 }
 
@@ -118,6 +127,7 @@ fn validate_peer(peer: &Field<'_>) -> Vec<FieldError> {
     let selectors = ["podSelector", "namespaceSelector"].map(|name| peer.get(name));
     errors.extend(selectors.iter().flat_map(Field::check_label_selector));
     let has_selector = selectors.iter().any(Field::is_set);
+
     let block = peer.get("ipBlock");
     if block.is_set() {
         errors.extend(validate_block(&block));
@@ -127,6 +137,7 @@ fn validate_peer(peer: &Field<'_>) -> Vec<FieldError> {
     } else if !has_selector {
         errors.push(peer.required("must specify a peer"));
     }
+
     errors
 }
 
@@ -136,6 +147,7 @@ fn validate_block(block: &Field<'_>) -> Vec<FieldError> {
     let Some(net) = legacy::network(cidr.text()) else {
         return cidr.check_required(names::cidr);
     };
+
     let mut errors = Vec::new();
     for except in block.get("except").items() {
         match legacy::network(except.text()) {
@@ -146,6 +158,7 @@ fn validate_block(block: &Field<'_>) -> Vec<FieldError> {
             Some(_) => {}
         }
     }
+
     errors
 }
 

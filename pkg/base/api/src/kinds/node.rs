@@ -30,6 +30,7 @@ pub(crate) const KIND: Kind = Kind {
 fn default(new: &mut Value, _old: Option<&Value>) {
     object_in(new, "status");
     object_in(new, "spec");
+
     let spec = &mut new["spec"];
     let single = spec["podCIDR"].clone();
     match spec["podCIDRs"].get(0).cloned() {
@@ -43,10 +44,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let networks = spec.get("podCIDRs");
     let mut errors = validate_networks(&networks);
+
     let previous = old.map(|old| Field::of(old, "spec").get("podCIDRs"));
     if previous.is_some_and(|old| !old.is_empty() && old.value != networks.value) {
         errors.push(networks.forbidden("node updates may not change podCIDR except from \"\" to valid"));
     }
+
     // kube-apiserver also reports taints below `metadata`.
     let taints = Field {
         path: FieldPath::new("metadata").child("taints"),
@@ -60,6 +63,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
                 .check_known(&["NoExecute", "NoSchedule", "PreferNoSchedule"]),
         );
     }
+
     errors.extend(Field::of(new, "status").get("addresses").duplicates());
     errors.extend(validate_features(
         &Field::of(new, "status").get("declaredFeatures"),
@@ -80,6 +84,7 @@ fn validate_features(features: &Field<'_>) -> Vec<FieldError> {
         }
         previous = Some(feature.text());
     }
+
     errors
 }
 
@@ -89,6 +94,7 @@ fn feature_name(name: &str) -> Vec<String> {
             segment.starts_with(|first: char| first.is_ascii_alphabetic())
                 && segment.bytes().all(|byte| byte.is_ascii_alphanumeric())
         });
+
     let problem = if name.len() > 253 {
         "must be no more than 253 characters"
     } else if is_well_formed {
@@ -97,6 +103,7 @@ fn feature_name(name: &str) -> Vec<String> {
         "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or \
          MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"
     };
+
     vec![format!("invalid feature name {name:?}: {problem}")]
 }
 
@@ -106,11 +113,16 @@ fn validate_networks(networks: &Field<'_>) -> Vec<FieldError> {
         .flat_map(|network| network.check(names::cidr))
         .collect();
     errors.extend(networks.duplicates());
+
     let count = networks.items().count();
-    let is_v6 = |network: &Field<'_>| matches!(legacy::network(network.text()), Some(IpNet::V6(_)));
-    if count > 2 || count == 2 && networks.items().filter(is_v6).count() != 1 {
+    let v6_count = networks
+        .items()
+        .filter(|network| matches!(legacy::network(network.text()), Some(IpNet::V6(_))))
+        .count();
+    if count > 2 || (count == 2 && v6_count != 1) {
         errors.push(networks.invalid("may specify no more than one CIDR for each IP family"));
     }
+
     errors
 }
 

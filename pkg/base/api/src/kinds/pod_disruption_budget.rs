@@ -75,10 +75,12 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     if shares.iter().all(Field::is_set) {
         errors.push(spec.invalid("minAvailable and maxUnavailable cannot be both set"));
     }
+
     for share in shares.iter().filter(|share| share.is_set()) {
         errors.extend(validate_share(share));
         errors.extend(validate_at_most_all(share));
     }
+
     errors.extend(spec.get("selector").check_label_selector());
     let policy = spec.get("unhealthyPodEvictionPolicy");
     errors.extend(policy.check_supported(&["AlwaysAllow", "IfHealthyBudget"]));

@@ -63,9 +63,11 @@ const COLUMNS: [Column; 5] = [
 ];
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let (value, policy) = (Field::of(new, "value"), Field::of(new, "preemptionPolicy"));
+    let value = Field::of(new, "value");
+    let policy = Field::of(new, "preemptionPolicy");
     let name = Field::of(new, "metadata").get("name");
     let mut errors = Vec::new();
+
     if name.text().starts_with("system-") {
         if let Some(why) = system_class_error(name.text(), new) {
             errors.push(name.forbidden(&format!(
@@ -77,12 +79,14 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.push(value.forbidden(&detail));
     }
     errors.extend(policy.check_supported(&["PreemptLowerPriority", "Never"]));
+
     if let Some(old) = old {
         if *value.value != old["value"] {
             errors.push(value.forbidden("may not be changed in an update."));
         }
         errors.extend(policy.check_unchanged(&old["preemptionPolicy"]));
     }
+
     errors
 }
 
@@ -101,5 +105,6 @@ fn system_class_error(name: &str, class: &Value) -> Option<String> {
     if class.flag("globalDefault") {
         return Some(format!("globalDefault of {name} PriorityClass must be false"));
     }
+
     None
 }

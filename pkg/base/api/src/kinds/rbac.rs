@@ -84,40 +84,43 @@ const BINDING_COLUMNS: [Column; 6] = [
 ];
 
 fn subjects(binding: &Value, kind: &str) -> Value {
-    let of_kind = binding
+    let names: Vec<String> = binding
         .list("subjects")
         .iter()
-        .filter(|subject| subject.text("kind") == kind);
-    let names = of_kind.map(|subject| match kind {
-        "ServiceAccount" => format!("{}/{}", subject.text("namespace"), subject.text("name")),
-        _ => subject.text("name").to_string(),
-    });
-    json!(names.collect::<Vec<_>>().join(", "))
+        .filter(|subject| subject.text("kind") == kind)
+        .map(|subject| match kind {
+            "ServiceAccount" => format!("{}/{}", subject.text("namespace"), subject.text("name")),
+            _ => subject.text("name").to_string(),
+        })
+        .collect();
+    json!(names.join(", "))
 }
 
 /// `ValidatePolicyRule`
 fn validate_rules(rules: &Field<'_>, is_namespaced: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for rule in rules.items() {
-        let [verbs, urls, groups, resources] =
-            ["verbs", "nonResourceURLs", "apiGroups", "resources"].map(|name| rule.get(name));
+        let verbs = rule.get("verbs");
+        let urls = rule.get("nonResourceURLs");
+        let groups = rule.get("apiGroups");
+        let resources = rule.get("resources");
+
         if verbs.is_empty() {
             errors.push(verbs.required("verbs must contain at least one value"));
         }
+
         if !urls.is_empty() {
-            // Go prints this list as JSON.
-            let invalid =
-                |detail: &str| FieldError::invalid_struct(urls.path.clone(), urls.value.to_string(), detail);
             if is_namespaced {
-                errors.push(invalid("namespaced rules cannot apply to non-resource URLs"));
+                errors.push(urls.invalid_json("namespaced rules cannot apply to non-resource URLs"));
             }
             if !(groups.is_empty() && resources.is_empty()) {
-                errors.push(invalid(
-                    "rules cannot apply to both regular resources and non-resource URLs",
-                ));
+                errors.push(
+                    urls.invalid_json("rules cannot apply to both regular resources and non-resource URLs"),
+                );
             }
             continue;
         }
+
         if groups.is_empty() {
             errors.push(groups.required("resource rules must supply at least one api group"));
         }
@@ -125,6 +128,7 @@ fn validate_rules(rules: &Field<'_>, is_namespaced: bool) -> Vec<FieldError> {
             errors.push(resources.required("resource rules must supply at least one resource"));
         }
     }
+
     errors
 }
 
@@ -137,6 +141,7 @@ fn validate_cluster_role(role: &Value) -> Vec<FieldError> {
             selectors.required("at least one clusterRoleSelector required if aggregationRule is non-nil"),
         );
     }
+
     errors.extend(
         selectors
             .items()
@@ -167,26 +172,29 @@ fn validate_binding(new: &Value, old: Option<&Value>, roles: &[&str]) -> Vec<Fie
         .collect();
     errors.extend(role.get("kind").check_supported(roles));
     errors.extend(role.get("name").check_required(names::path_segment));
+
     let is_cluster_wide = roles.len() == 1;
     for subject in Field::of(new, "subjects").items() {
         errors.extend(validate_subject(&subject, is_cluster_wide));
     }
+
     if old.is_some_and(|old| old["roleRef"] != *role.value) {
         errors.push(role.invalid("cannot change roleRef"));
     }
+
     errors
 }
 
 fn validate_subject(subject: &Field<'_>, needs_namespace: bool) -> Vec<FieldError> {
-    let (name, namespace, group) = (
-        subject.get("name"),
-        subject.get("namespace"),
-        subject.get("apiGroup"),
-    );
+    let name = subject.get("name");
+    let namespace = subject.get("namespace");
+    let group = subject.get("apiGroup");
+
     let mut errors = Vec::new();
     if name.is_empty() {
         errors.push(name.required(""));
     }
+
     let kind = subject.get("kind");
     match kind.text() {
         "ServiceAccount" => {
@@ -201,5 +209,6 @@ fn validate_subject(subject: &Field<'_>, needs_namespace: bool) -> Vec<FieldErro
         "User" | "Group" => errors.extend(group.check_supported(&[GROUP])),
         _ => errors.extend(kind.check_supported(&["ServiceAccount", "User", "Group"])),
     }
+
     errors
 }

@@ -72,14 +72,17 @@ fn usage(quota: &Value, of_limits: bool) -> String {
     let mut hard: Vec<(&String, &str)> = status.entries("hard").collect();
     hard.retain(|(name, _)| name.starts_with("limits") == of_limits);
     hard.compact_sort();
-    let texts = hard.iter().map(|(name, hard)| {
+
+    let mut texts = Vec::new();
+    for (name, hard) in hard {
         let used = match status["used"].text(name) {
             "" => "0",
             used => used,
         };
-        format!("{name}: {used}/{hard}")
-    });
-    texts.collect::<Vec<_>>().join(", ")
+        texts.push(format!("{name}: {used}/{hard}"));
+    }
+
+    texts.join(", ")
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -90,27 +93,27 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         .entries("hard")
         .flat_map(|(name, amount)| validate_amount(&hard, name, amount))
         .collect();
+
     let scopes = spec.get("scopes");
-    // Go prints this list as JSON.
-    let invalid =
-        |detail: &str| FieldError::invalid_struct(scopes.path.clone(), scopes.value.to_string(), detail);
     let names: Vec<&str> = scopes.items().map(|scope| scope.text()).collect();
     if names.iter().any(|scope| !SCOPES.contains(scope)) {
-        errors.push(invalid("unsupported scope"));
+        errors.push(scopes.invalid_json("unsupported scope"));
     }
     if CONFLICTS
         .iter()
         .any(|pair| pair.iter().all(|scope| names.contains(scope)))
     {
-        errors.push(invalid("conflicting scopes"));
+        errors.push(scopes.invalid_json("conflicting scopes"));
     }
+
     let only_pods = spec.value.entries("hard").all(|(name, _)| name == "pods");
     if names.contains(&"BestEffort") && !only_pods {
-        errors.push(invalid("unsupported scope applied to resource"));
+        errors.push(scopes.invalid_json("unsupported scope applied to resource"));
     }
     if old.is_some_and(|old| old["spec"].list("scopes") != spec.value.list("scopes")) {
-        errors.push(invalid("field is immutable"));
+        errors.push(scopes.invalid_json("field is immutable"));
     }
+
     errors
 }
 
@@ -133,6 +136,7 @@ fn validate_amount(hard: &Field<'_>, name: &str, amount: &str) -> Vec<FieldError
             errors.push(FieldError::invalid(path.clone(), name, detail));
         }
     }
+
     let nano = nano_quantity(amount).unwrap_or_default();
     if nano < 0 {
         errors.push(FieldError::invalid(
@@ -143,5 +147,6 @@ fn validate_amount(hard: &Field<'_>, name: &str, amount: &str) -> Vec<FieldError
     } else if COUNTED.contains(&name) && nano % 1_000_000_000 != 0 {
         errors.push(FieldError::invalid(path, amount, "must be an integer"));
     }
+
     errors
 }

@@ -42,7 +42,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         None => handler.check_required(names::dns_label),
     };
 
-    let (overhead, scheduling) = (Field::of(new, "overhead"), Field::of(new, "scheduling"));
+    let overhead = Field::of(new, "overhead");
+    let scheduling = Field::of(new, "scheduling");
     errors.extend(template::validate_overhead(
         &overhead,
         &overhead.value["podFixed"],
@@ -57,6 +58,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             errors.push(toleration.duplicate());
         }
     }
+
     errors
 }
 

@@ -42,6 +42,7 @@ const COLUMNS: [Column; 4] = [
 fn default(new: &mut Value, _old: Option<&Value>) {
     let Value::Object(fields) = &mut *new else { return };
     set_default(fields, "type", "Opaque");
+
     if let Some(Value::Object(plain)) = fields.remove("stringData") {
         let data = object_in(new, "data");
         for (key, value) in plain {
@@ -59,20 +60,25 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.extend(check_text(&data.key(key), key, names::config_key));
         size += value.len() / 4 * 3;
     }
+
     if size > SIZE_MAX {
         errors.push(FieldError::too_long(data.clone(), SIZE_MAX));
     }
-    let missing = missing_keys(new).into_iter();
-    errors.extend(missing.map(|key| FieldError::required(data.key(key), "")));
+
+    for key in missing_keys(new) {
+        errors.push(FieldError::required(data.key(key), ""));
+    }
     errors.extend(docker_config(new));
     if lacks_account(new) && !old.is_some_and(lacks_account) {
         let annotations = FieldPath::new("metadata").child("annotations");
         errors.push(FieldError::required(annotations.key(ACCOUNT), ""));
     }
+
     if let Some(old) = old {
         errors.extend(Field::of(new, "type").check_unchanged(&old["type"]));
         errors.extend(immutable_data(new, old, &["data"]));
     }
+
     errors
 }
 
@@ -89,14 +95,17 @@ fn docker_config(secret: &Value) -> Option<FieldError> {
         "kubernetes.io/dockerconfigjson" => ".dockerconfigjson",
         _ => return None,
     };
+
     let bytes = STANDARD.decode(secret["data"][key].as_str()?).ok()?;
     let error = serde_json::from_slice::<Map<String, Value>>(&bytes).err()?;
+
     // Go's message for the most common error.
     let detail = if error.is_eof() {
         "unexpected end of JSON input".to_string()
     } else {
         error.to_string()
     };
+
     let path = FieldPath::new("data").key(key);
     Some(FieldError::invalid(path, "<secret contents redacted>", detail))
 }
@@ -114,6 +123,7 @@ fn missing_keys(secret: &Value) -> Vec<&'static str> {
         }
         _ => &[],
     };
+
     required
         .iter()
         .copied()

@@ -44,17 +44,26 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(old) = old else {
         return validate_networks(&cidrs);
     };
-    let (new, old) = (texts(&new["spec"]), texts(&old["spec"]));
-    let is_extended = (old.len(), new.len()) == (1, 2);
+
+    let new = texts(&new["spec"]);
+    let old = texts(&old["spec"]);
+    let is_extended = old.len() == 1 && new.len() == 2;
     if new.len() != old.len() && !is_extended {
         return vec![FieldError::invalid(cidrs.path, new, IMMUTABLE)];
     }
-    let changed = cidrs.items().zip(&old).filter(|(new, old)| new.text() != **old);
-    let mut errors: Vec<FieldError> = changed.map(|(new, _)| new.invalid(IMMUTABLE)).collect();
+
+    let mut errors = Vec::new();
+    for (cidr, old) in cidrs.items().zip(old) {
+        if cidr.text() != old {
+            errors.push(cidr.invalid(IMMUTABLE));
+        }
+    }
+
     // A second family may be added (kubernetes issue 131261).
     if is_extended {
         errors.extend(validate_networks(&cidrs));
     }
+
     errors
 }
 
@@ -63,6 +72,7 @@ fn validate_networks(cidrs: &Field<'_>) -> Vec<FieldError> {
     if cidrs.is_empty() {
         return vec![cidrs.required("at least one CIDR required")];
     }
+
     let texts: Vec<&str> = cidrs.items().map(|cidr| cidr.text()).collect();
     let nets: Vec<Option<IpNet>> = texts.iter().map(|text| text.parse().ok()).collect();
     let detail = match nets[..] {
@@ -77,6 +87,7 @@ fn validate_networks(cidrs: &Field<'_>) -> Vec<FieldError> {
                 .collect();
         }
     };
+
     let quoted: Vec<String> = texts.iter().map(|text| format!("{text:?}")).collect();
     let spec = format!(
         "networking.ServiceCIDRSpec{{CIDRs:[]string{{{}}}}}",

@@ -35,15 +35,18 @@ const COLUMNS: [Column; 4] = [
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(old) = old else { return Vec::new() };
     let status = Field::of(new, "status");
-    // The CustomResourceDefinition's rules `self == oldSelf` apply once both objects have a value.
-    let changed = ["node", "serviceName", "serviceNamespace"]
-        .into_iter()
-        .filter_map(|name| {
-            let (field, old) = (status.get(name), &old["status"][name]);
-            let is_changed = field.is_set() && !old.is_null() && field.value != old;
-            is_changed.then(|| field.invalid("Value is immutable"))
-        });
-    changed.collect()
+
+    let mut errors = Vec::new();
+    for name in ["node", "serviceName", "serviceNamespace"] {
+        let field = status.get(name);
+        let stored = &old["status"][name];
+        // The CustomResourceDefinition's rules `self == oldSelf` apply once both objects have a value.
+        if field.is_set() && !stored.is_null() && field.value != stored {
+            errors.push(field.invalid("Value is immutable"));
+        }
+    }
+
+    errors
 }
 
 #[cfg(test)]

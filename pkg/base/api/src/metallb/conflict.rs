@@ -54,42 +54,41 @@ pub enum Conflict {
 impl Neighbours {
     /// The first conflict of a range in the pool with this name.
     pub fn conflict(&self, pool: &str, range: AddressRange) -> Option<Conflict> {
-        let within = |nets: &[IpNet]| {
-            nets.iter()
-                .copied()
-                .find(|net| AddressRange::from(*net).overlaps(range))
-        };
-        let pools = || {
-            self.pools.iter().find_map(|(other, ranges)| {
-                let there = ranges.iter().copied().find(|there| there.overlaps(range))?;
-                let (pool, other) = (pool.to_string(), other.clone());
-                Some(Conflict::Pool {
+        for (other, ranges) in &self.pools {
+            if let Some(&there) = ranges.iter().find(|there| there.overlaps(range)) {
+                return Some(Conflict::Pool {
                     range,
-                    pool,
+                    pool: pool.to_string(),
                     there,
-                    other,
-                })
-            })
-        };
-        let nodes = || {
-            let (node, address) = self.nodes.iter().find(|(_, address)| range.contains(*address))?;
-            let (node, address) = (node.clone(), *address);
-            Some(Conflict::Node { range, address, node })
-        };
-        let servers = || {
-            let address = self
-                .servers
-                .iter()
-                .copied()
-                .find(|address| range.contains(*address))?;
-            Some(Conflict::Server { range, address })
-        };
-        pools()
-            .or_else(nodes)
-            .or_else(servers)
-            .or_else(|| within(&self.services).map(|net| Conflict::Services { range, net }))
-            .or_else(|| within(&self.pods).map(|net| Conflict::Pods { range, net }))
+                    other: other.clone(),
+                });
+            }
+        }
+
+        if let Some((node, address)) = self.nodes.iter().find(|(_, address)| range.contains(*address)) {
+            return Some(Conflict::Node {
+                range,
+                address: *address,
+                node: node.clone(),
+            });
+        }
+
+        if let Some(&address) = self.servers.iter().find(|address| range.contains(**address)) {
+            return Some(Conflict::Server { range, address });
+        }
+
+        if let Some(net) = first_overlapping(&self.services, range) {
+            return Some(Conflict::Services { range, net });
+        }
+
+        first_overlapping(&self.pods, range).map(|net| Conflict::Pods { range, net })
     }
+}
+
+fn first_overlapping(nets: &[IpNet], range: AddressRange) -> Option<IpNet> {
+    nets.iter()
+        .copied()
+        .find(|net| AddressRange::from(*net).overlaps(range))
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ fn selectors(list: &[meta::LabelSelector]) -> Result<Vec<LabelSelector>, Selecto
 }
 
 /// Whether any selector matches. An empty list matches everything.
-fn admits(selectors: &[LabelSelector], labels: &Labels) -> bool {
+pub(super) fn admits(selectors: &[LabelSelector], labels: &Labels) -> bool {
     selectors.is_empty() || selectors.iter().any(|s| s.matches_labels(Some(labels)))
 }
 
@@ -72,6 +72,7 @@ impl Pool {
         if rank.standing() == NamespaceEffect::Ignored {
             return Ok(None);
         }
+
         Ok(Some(Self {
             rank,
             ranges: pool.ranges().map_err(|(at, error)| Invalid::Range(at, error))?,
@@ -88,9 +89,9 @@ impl Pool {
     }
 
     pub(super) fn holds_all(&self, network: ipnet::IpNet) -> bool {
-        let holds =
-            |range: &AddressRange| range.contains(network.network()) && range.contains(network.broadcast());
-        self.ranges.iter().any(holds)
+        self.ranges
+            .iter()
+            .any(|range| range.contains(network.network()) && range.contains(network.broadcast()))
     }
 
     fn holds(&self, address: IpAddr) -> bool {
@@ -104,10 +105,8 @@ impl Advertisement {
         if NamespaceEffect::of(&advertisement.metadata) == NamespaceEffect::Ignored {
             return Ok(None);
         }
+
         let spec = &advertisement.spec;
-        let preferred = spec.preferred_node_selectors.iter();
-        let preferences =
-            preferred.map(|p| Ok((i64::from(p.weight), LabelSelector::try_from(&p.preference)?)));
         Ok(Some(Self {
             namespace: advertisement
                 .metadata
@@ -119,7 +118,11 @@ impl Advertisement {
             pool_selectors: selectors(&spec.ip_address_pool_selectors)?,
             service_selectors: selectors(&spec.service_selectors)?,
             node_selectors: selectors(&spec.node_selectors)?,
-            preferences: preferences.collect::<Result<_, SelectorError>>()?,
+            preferences: spec
+                .preferred_node_selectors
+                .iter()
+                .map(|p| Ok((i64::from(p.weight), LabelSelector::try_from(&p.preference)?)))
+                .collect::<Result<_, SelectorError>>()?,
             interfaces: spec.interfaces.clone(),
         }))
     }
@@ -143,11 +146,12 @@ impl Advertisement {
         if self.preferences.is_empty() || !self.takes(node) {
             return 0;
         }
-        let matching = self
-            .preferences
+
+        self.preferences
             .iter()
-            .filter(|(_, s)| s.matches_labels(Some(node)));
-        matching.map(|(weight, _)| weight).sum()
+            .filter(|(_, selector)| selector.matches_labels(Some(node)))
+            .map(|(weight, _)| weight)
+            .sum()
     }
 
     pub(super) fn selects_service(&self, service: &Labels) -> bool {
@@ -156,13 +160,18 @@ impl Advertisement {
 
     /// Whether it selects the pool. Without names and selectors, it selects every pool in its namespace.
     pub(super) fn covers(&self, pool: &Pool) -> bool {
-        let every = self.pools.is_empty() && self.pool_selectors.is_empty();
-        let selected = || {
-            let mut selectors = self.pool_selectors.iter();
-            selectors.any(|s| s.matches_labels(Some(&pool.labels)))
-        };
-        *self.namespace == *pool.rank.namespace()
-            && (every || self.pools.iter().any(|name| name == pool.rank.name()) || selected())
+        if *self.namespace != *pool.rank.namespace() {
+            return false;
+        }
+        if self.pools.is_empty() && self.pool_selectors.is_empty() {
+            return true;
+        }
+
+        self.pools.iter().any(|name| name == pool.rank.name())
+            || self
+                .pool_selectors
+                .iter()
+                .any(|selector| selector.matches_labels(Some(&pool.labels)))
     }
 }
 
@@ -182,21 +191,32 @@ impl<'a> Coverage<'a> {
     ) {
         let start = self.pools.len();
         self.pools.extend(pools.into_iter().map(|pool| {
-            let all = advertisements.clone().into_iter();
-            (pool, all.filter(|a| a.covers(pool)).collect())
+            let covering = advertisements
+                .clone()
+                .into_iter()
+                .filter(|advertisement| advertisement.covers(pool))
+                .collect();
+            (pool, covering)
         }));
         self.pools[start..].compact_sort_by(|(a, _), (b, _)| a.rank.cmp(&b.rank));
     }
 
     /// The advertisements for an address of a Service with these labels: at least one.
     pub fn of(&self, address: IpAddr, service: &Labels) -> Result<Vec<&'a Advertisement>, Unadvertised> {
-        let holding = self.pools.iter().find(|(pool, _)| pool.holds(address));
-        let (_, advertisements) = holding.ok_or(Unadvertised::NoPool)?;
+        let (_, advertisements) = self
+            .pools
+            .iter()
+            .find(|(pool, _)| pool.holds(address))
+            .ok_or(Unadvertised::NoPool)?;
         if advertisements.is_empty() {
             return Err(Unadvertised::NoAdvertisement);
         }
-        let selecting = advertisements.iter().copied();
-        let selecting: Vec<_> = selecting.filter(|a| a.selects_service(service)).collect();
+
+        let selecting: Vec<_> = advertisements
+            .iter()
+            .copied()
+            .filter(|advertisement| advertisement.selects_service(service))
+            .collect();
         if selecting.is_empty() {
             return Err(Unadvertised::ServiceSelector);
         }
@@ -220,17 +240,11 @@ impl Announcing {
         let legacy = config
             .and_then(|map| LegacyConfig::read(map).ok())
             .unwrap_or_default();
-        let source = |pools: &[IPAddressPool], advertisements: &[L2Advertisement]| {
-            let pools = pools.iter().filter_map(|p| Pool::read(p).ok().flatten());
-            let all = advertisements
-                .iter()
-                .filter_map(|a| Advertisement::read(a).ok().flatten());
-            (pools.collect(), all.collect())
-        };
+
         Self {
             sources: [
-                source(pools, advertisements),
-                source(&legacy.pools, &legacy.advertisements),
+                read_source(pools, advertisements),
+                read_source(&legacy.pools, &legacy.advertisements),
             ],
         }
     }
@@ -241,19 +255,37 @@ impl Announcing {
         if spec.type_.as_deref() != Some("LoadBalancer") || spec.load_balancer_class.is_some() {
             return None;
         }
+
         let mut coverage = Coverage::default();
         for (pools, advertisements) in &self.sources {
             coverage.add(pools, advertisements);
         }
+
         let labels = service.metadata.labels.clone().unwrap_or_default();
         let balancer = service.status.as_ref()?.load_balancer.as_ref()?;
-        let mut addresses = balancer
+        balancer
             .ingress
             .iter()
             .flatten()
-            .filter_map(|i| legacy::address(i.ip.as_ref()?));
-        addresses.find_map(|address| Some((address, coverage.of(address, &labels).err()?)))
+            .filter_map(|ingress| legacy::address(ingress.ip.as_ref()?))
+            .find_map(|address| Some((address, coverage.of(address, &labels).err()?)))
     }
+}
+
+/// Skips invalid objects, and those without effect.
+fn read_source(
+    pools: &[IPAddressPool],
+    advertisements: &[L2Advertisement],
+) -> (Vec<Pool>, Vec<Advertisement>) {
+    let pools = pools
+        .iter()
+        .filter_map(|pool| Pool::read(pool).ok().flatten())
+        .collect();
+    let advertisements = advertisements
+        .iter()
+        .filter_map(|advertisement| Advertisement::read(advertisement).ok().flatten())
+        .collect();
+    (pools, advertisements)
 }
 
 #[cfg(test)]

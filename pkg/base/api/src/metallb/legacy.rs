@@ -102,6 +102,7 @@ impl LegacyConfig {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
+
         let file: File = match serde_saphyr::from_str(text) {
             Ok(file) => file,
             // YAML forbids tabs in indentation, but editors insert them. The message refers to the original
@@ -109,6 +110,7 @@ impl LegacyConfig {
             Err(error) => serde_saphyr::from_str(&without_tabs(text))
                 .map_err(|_| LegacyError::Yaml(error.without_snippet().to_string()))?,
         };
+
         let mut config = Self::default();
         let mut taken: Vec<AddressRange> = Vec::new();
         for (index, entry) in file.address_pools.into_iter().enumerate() {
@@ -122,6 +124,7 @@ impl LegacyConfig {
             {
                 return Err(LegacyError::Duplicate(entry.name));
             }
+
             let ranges = ranges(&entry)?;
             for &range in &ranges {
                 if let Some(&other) = taken.iter().find(|o| o.overlaps(range)) {
@@ -135,6 +138,7 @@ impl LegacyConfig {
             }
             config.add(entry)?;
         }
+
         Ok(config)
     }
 
@@ -144,6 +148,7 @@ impl LegacyConfig {
             namespace: Some(NAMESPACE_METALLB.to_string()),
             ..ObjectMeta::default()
         };
+
         match entry.protocol.as_str() {
             "layer2" => self.advertisements.push(L2Advertisement {
                 metadata: metadata.clone(),
@@ -161,6 +166,7 @@ impl LegacyConfig {
                 });
             }
         }
+
         self.pools.push(IPAddressPool {
             metadata,
             spec: IPAddressPoolSpec {
@@ -171,31 +177,37 @@ impl LegacyConfig {
             },
             status: None,
         });
+
         Ok(())
     }
 }
 
 /// Replaces each tab in the indentation with two spaces, the depth of the keys below `- name`.
 fn without_tabs(text: &str) -> String {
-    let indented = text.lines().map(|line| {
-        let rest = line.trim_start_matches([' ', '\t']);
-        let indent = &line[..line.len() - rest.len()];
-        format!("{}{rest}\n", indent.replace('\t', "  "))
-    });
-    indented.collect()
+    text.lines()
+        .map(|line| {
+            let rest = line.trim_start_matches([' ', '\t']);
+            let indent = &line[..line.len() - rest.len()];
+            format!("{}{rest}\n", indent.replace('\t', "  "))
+        })
+        .collect()
 }
 
 fn ranges(entry: &Entry) -> Result<Vec<AddressRange>, LegacyError> {
     if entry.addresses.is_empty() {
         return Err(LegacyError::Empty(entry.name.clone()));
     }
-    let parse = |text: &String| {
-        text.parse().map_err(|source| LegacyError::Address {
-            pool: entry.name.clone(),
-            source,
+
+    entry
+        .addresses
+        .iter()
+        .map(|text| {
+            text.parse().map_err(|source| LegacyError::Address {
+                pool: entry.name.clone(),
+                source,
+            })
         })
-    };
-    entry.addresses.iter().map(parse).collect()
+        .collect()
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ impl AddressRange {
             let first = address(number(other.last) + 1, self.is_v6());
             parts.push(Self::between(first, self.last));
         }
+
         parts
     }
 
@@ -111,6 +112,7 @@ impl FromStr for AddressRange {
                 .map_err(|_| RangeError::Cidr(item.to_string()))?;
             return Ok(Self::from(net));
         };
+
         let first: IpAddr = start.trim().parse().map_err(|_| RangeError::Start {
             item: item.to_string(),
             start: start.to_string(),
@@ -119,6 +121,7 @@ impl FromStr for AddressRange {
             item: item.to_string(),
             end: end.to_string(),
         })?;
+
         if first.is_ipv4() != last.is_ipv4() {
             return Err(RangeError::Families {
                 item: item.to_string(),
@@ -131,6 +134,7 @@ impl FromStr for AddressRange {
                 last,
             });
         }
+
         Ok(Self { first, last })
     }
 }

@@ -25,13 +25,13 @@ pub enum NamespaceEffect {
 
 impl NamespaceEffect {
     pub fn of(meta: &ObjectMeta) -> Self {
-        let marked = || {
-            let annotations = meta.annotations.as_ref();
-            annotations.is_some_and(|all| all.contains_key(ANNOTATION_IGNORED))
-        };
         if meta.namespace.as_deref() == Some(NAMESPACE_METALLB) {
             Self::Home
-        } else if marked() {
+        } else if meta
+            .annotations
+            .as_ref()
+            .is_some_and(|all| all.contains_key(ANNOTATION_IGNORED))
+        {
             Self::Ignored
         } else {
             Self::Older

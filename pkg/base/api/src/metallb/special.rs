@@ -43,6 +43,7 @@ impl SpecialRange {
                 .flat_map(|part| part.without(special.range))
                 .collect();
         }
+
         parts
     }
 
@@ -56,6 +57,7 @@ impl SpecialRange {
                 ));
             }
         }
+
         warnings
     }
 

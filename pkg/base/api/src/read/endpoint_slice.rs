@@ -28,8 +28,11 @@ impl<'a> Endpoint<'a> {
     fn new(object: &'a discovery::Endpoint) -> Self {
         let conditions = object.conditions.as_ref();
         let ready = conditions.and_then(|c| c.ready).unwrap_or(true);
-        let target = object.target_ref.as_ref();
-        let pod = target.filter(|target| target.kind.as_deref() == Some("Pod"));
+        let pod = object
+            .target_ref
+            .as_ref()
+            .filter(|target| target.kind.as_deref() == Some("Pod"));
+
         Self {
             object,
             ready,
@@ -67,14 +70,20 @@ impl<'a> Endpoint<'a> {
 
     /// The nodes whose clients should use this endpoint. Empty means all nodes.
     pub fn for_nodes(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        let hints = self.object.hints.iter();
-        hints.flat_map(|hints| hints.for_nodes.iter().flatten().map(|node| node.name.as_str()))
+        self.object
+            .hints
+            .iter()
+            .flat_map(|hints| hints.for_nodes.iter().flatten())
+            .map(|node| node.name.as_str())
     }
 
     /// The zones whose clients should use this endpoint. Empty means all zones.
     pub fn for_zones(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        let hints = self.object.hints.iter();
-        hints.flat_map(|hints| hints.for_zones.iter().flatten().map(|zone| zone.name.as_str()))
+        self.object
+            .hints
+            .iter()
+            .flat_map(|hints| hints.for_zones.iter().flatten())
+            .map(|zone| zone.name.as_str())
     }
 }
 
@@ -110,6 +119,7 @@ pub fn targets<'a>(slices: impl IntoIterator<Item = &'a EndpointSlice>) -> HashM
             known.node = known.node.or(endpoint.node);
         }
     }
+
     targets
 }
 

@@ -1,8 +1,6 @@
 //! Fields of Nodes.
 
-use std::collections::BTreeSet;
-
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo, Taint};
@@ -24,33 +22,38 @@ pub fn addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
     internal_ips(node).chain(addresses_of_type(node, |type_| type_ != "InternalIP"))
 }
 
-fn addresses_of_type(node: &Node, fits: impl Fn(&str) -> bool) -> impl Iterator<Item = IpAddr> {
-    let all = node
-        .status
+fn addresses_of_type(node: &Node, matches: impl Fn(&str) -> bool) -> impl Iterator<Item = IpAddr> {
+    node.status
         .iter()
-        .flat_map(|status| status.addresses.iter().flatten());
-    all.filter(move |address| fits(&address.type_))
+        .flat_map(|status| status.addresses.iter().flatten())
+        .filter(move |address| matches(&address.type_))
         .filter_map(|address| legacy::address(&address.address))
 }
 
 /// The pod networks of a node, each once. Kubernetes ignores host bits.
 pub fn pod_cidrs(node: &Node) -> Vec<PodCidr> {
-    let spec = node.spec.iter();
-    let texts = spec.flat_map(|spec| spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr));
-    let (mut cidrs, mut seen) = (Vec::new(), BTreeSet::new());
-    for net in texts.filter_map(|text| legacy::network(text)) {
+    let networks = node
+        .spec
+        .iter()
+        .flat_map(|spec| spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr))
+        .filter_map(|text| legacy::network(text));
+
+    let mut cidrs = Vec::new();
+    let mut seen = BTreeSet::new();
+    for net in networks {
         if let Ok(cidr) = PodCidr::try_from(net.trunc())
             && seen.insert(net.trunc())
         {
             cidrs.push(cidr);
         }
     }
+
     cidrs
 }
 
 pub fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a NodeCondition> {
-    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|condition| condition.type_ == type_)
+    let conditions = node.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == type_)
 }
 
 /// The condition `Ready`: `True`, `False`, or `Unknown` once neither kubelet nor agent renews the node's
@@ -65,8 +68,11 @@ pub fn is_ready(node: &Node) -> bool {
 
 pub fn system_info(node: &Node) -> Option<&NodeSystemInfo> {
     // API servers fill in empty strings for a node that has not reported yet.
-    let info = node.status.as_ref()?.node_info.as_ref();
-    info.filter(|info| **info != NodeSystemInfo::default())
+    node.status
+        .as_ref()?
+        .node_info
+        .as_ref()
+        .filter(|info| **info != NodeSystemInfo::default())
 }
 
 /// Whether a kubelet has registered the node. It then starts containers, and owns the labels and the status.
@@ -76,26 +82,28 @@ pub fn has_kubelet(node: &Node) -> bool {
 
 /// The optional features that the node's kubelet supports. Kubelets before 1.36 declare none.
 pub fn declared_features(node: &Node) -> &[String] {
-    let status = node.status.as_ref();
-    status
+    node.status
+        .as_ref()
         .and_then(|status| status.declared_features.as_deref())
         .unwrap_or_default()
 }
 
 /// Where a kubelet serves logs, `exec` and the like.
 pub fn kubelet_port(node: &Node) -> u16 {
-    let endpoints = node
-        .status
+    node.status
         .as_ref()
-        .and_then(|status| status.daemon_endpoints.as_ref());
-    let kubelet = endpoints.and_then(|endpoints| endpoints.kubelet_endpoint.as_ref());
-    let port = kubelet.and_then(|kubelet| u16::try_from(kubelet.port).ok());
-    port.filter(|port| *port > 0).unwrap_or(KUBELET_PORT)
+        .and_then(|status| status.daemon_endpoints.as_ref())
+        .and_then(|endpoints| endpoints.kubelet_endpoint.as_ref())
+        .and_then(|kubelet| u16::try_from(kubelet.port).ok())
+        .filter(|port| *port > 0)
+        .unwrap_or(KUBELET_PORT)
 }
 
 pub fn taints(node: &Node) -> &[Taint] {
-    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref());
-    taints.unwrap_or_default()
+    node.spec
+        .as_ref()
+        .and_then(|spec| spec.taints.as_deref())
+        .unwrap_or_default()
 }
 
 /// Whether the node is unschedulable (`kubectl cordon`).
@@ -104,12 +112,18 @@ pub fn is_cordoned(node: &Node) -> bool {
 }
 
 pub fn zone(node: &Node) -> Option<&str> {
-    let zone = node.metadata.labels.as_ref()?.get(LABEL_ZONE)?;
-    Some(zone.as_str()).filter(|zone| !zone.is_empty())
+    let labels = node.metadata.labels.as_ref()?;
+    labels
+        .get(LABEL_ZONE)
+        .map(String::as_str)
+        .filter(|zone| !zone.is_empty())
 }
 
 /// The amount of each resource that pods may use, as in `cpu: 3920m`. `None` if the node does not report any.
 pub fn allocatable(node: &Node) -> Option<&BTreeMap<String, Quantity>> {
-    let allocatable = node.status.as_ref()?.allocatable.as_ref()?;
-    Some(allocatable).filter(|all| !all.is_empty())
+    node.status
+        .as_ref()?
+        .allocatable
+        .as_ref()
+        .filter(|all| !all.is_empty())
 }

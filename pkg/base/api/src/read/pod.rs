@@ -1,7 +1,6 @@
 //! Fields of Pods.
 
 use std::collections::BTreeSet;
-
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{PodCondition, Toleration};
@@ -18,8 +17,10 @@ pub struct ContainerPort<'a> {
 }
 
 pub fn phase(pod: &Pod) -> &str {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    phase.unwrap_or("Pending")
+    pod.status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref())
+        .unwrap_or("Pending")
 }
 
 /// Whether all containers of a pod have terminated, and none will restart.
@@ -29,18 +30,23 @@ pub fn has_finished(pod: &Pod) -> bool {
 
 /// The addresses of a pod, primary first. Empty once the pod has finished, because they may have been reused.
 pub fn addresses(pod: &Pod) -> Vec<IpAddr> {
-    let status = pod.status.iter().filter(|_| !has_finished(pod));
-    let texts = status.flat_map(|status| {
-        let all = status.pod_ips.iter().flatten().map(|ip| &ip.ip);
-        all.chain(&status.pod_ip)
-    });
-    let (mut addresses, mut seen) = (Vec::new(), BTreeSet::new());
-    for address in texts.filter_map(|text| legacy::address(text)) {
-        if seen.insert(address) {
-            addresses.push(address);
-        }
+    let Some(status) = &pod.status else {
+        return Vec::new();
+    };
+    if has_finished(pod) {
+        return Vec::new();
     }
-    addresses
+
+    let mut seen = BTreeSet::new();
+    status
+        .pod_ips
+        .iter()
+        .flatten()
+        .map(|ip| &ip.ip)
+        .chain(&status.pod_ip)
+        .filter_map(|text| legacy::address(text))
+        .filter(|address| seen.insert(*address))
+        .collect()
 }
 
 /// Whether a pod has the addresses of its node instead of its own.
@@ -50,13 +56,16 @@ pub fn is_on_host_network(pod: &Pod) -> bool {
 
 /// The node that a pod is bound to.
 pub fn node_name(pod: &Pod) -> Option<&str> {
-    let name = pod.spec.as_ref()?.node_name.as_deref();
-    name.filter(|name| !name.is_empty())
+    pod.spec
+        .as_ref()?
+        .node_name
+        .as_deref()
+        .filter(|name| !name.is_empty())
 }
 
 pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
-    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|condition| condition.type_ == type_)
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == type_)
 }
 
 pub fn ready(pod: &Pod) -> Option<&PodCondition> {
@@ -88,12 +97,17 @@ pub fn host_ports(pod: &Pod) -> impl Iterator<Item = (Option<IpAddr>, u16, Conta
 }
 
 fn declared_ports(pod: &Pod) -> impl Iterator<Item = &k8s_openapi::api::core::v1::ContainerPort> {
-    let containers = pod.spec.iter().flat_map(|spec| {
-        let init = spec.init_containers.iter().flatten();
-        let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
-        spec.containers.iter().chain(sidecars)
-    });
-    containers.flat_map(|container| container.ports.iter().flatten())
+    pod.spec
+        .iter()
+        .flat_map(|spec| {
+            let sidecars = spec
+                .init_containers
+                .iter()
+                .flatten()
+                .filter(|container| container.restart_policy.as_deref() == Some("Always"));
+            spec.containers.iter().chain(sidecars)
+        })
+        .flat_map(|container| container.ports.iter().flatten())
 }
 
 fn container_port(port: &k8s_openapi::api::core::v1::ContainerPort) -> Option<ContainerPort<'_>> {
@@ -107,8 +121,11 @@ fn container_port(port: &k8s_openapi::api::core::v1::ContainerPort) -> Option<Co
 /// The containers that a kubelet has reported, in the order in which it starts them.
 pub fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|status| {
-        let init = status.init_container_statuses.iter();
-        init.chain(&status.container_statuses).flatten()
+        status
+            .init_container_statuses
+            .iter()
+            .chain(&status.container_statuses)
+            .flatten()
     })
 }
 
@@ -120,11 +137,18 @@ pub fn claims(pod: &Pod) -> impl Iterator<Item = &str> {
 /// `hostname` and `subdomain`: the pod's own name in the domain of a headless Service.
 pub fn hostname_and_subdomain(pod: &Pod) -> Option<(&str, &str)> {
     let spec = pod.spec.as_ref()?;
-    let names = (spec.hostname.as_deref()?, spec.subdomain.as_deref()?);
-    Some(names).filter(|(hostname, subdomain)| !hostname.is_empty() && !subdomain.is_empty())
+    let hostname = spec.hostname.as_deref()?;
+    let subdomain = spec.subdomain.as_deref()?;
+    if hostname.is_empty() || subdomain.is_empty() {
+        return None;
+    }
+
+    Some((hostname, subdomain))
 }
 
 pub fn tolerations(pod: &Pod) -> &[Toleration] {
-    let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref());
-    tolerations.unwrap_or_default()
+    pod.spec
+        .as_ref()
+        .and_then(|spec| spec.tolerations.as_deref())
+        .unwrap_or_default()
 }

@@ -31,10 +31,11 @@ pub fn remove_unset(template: &mut Value) {
     match template {
         Value::Array(items) => items.iter_mut().for_each(remove_unset),
         Value::Object(fields) => {
-            let structs = fields
-                .iter_mut()
-                .filter(|(name, _)| !MAPS.contains(&name.as_str()));
-            structs.for_each(|(_, value)| remove_unset(value));
+            for (name, value) in fields.iter_mut() {
+                if !MAPS.contains(&name.as_str()) {
+                    remove_unset(value);
+                }
+            }
             fields.retain(|name, value| !is_unset(name, value));
         }
         _ => {}

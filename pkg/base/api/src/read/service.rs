@@ -37,8 +37,7 @@ pub enum TargetPort<'a> {
 }
 
 fn is_of_type(service: &Service, type_: &str) -> bool {
-    let spec = service.spec.as_ref();
-    spec.and_then(|spec| spec.type_.as_deref()) == Some(type_)
+    service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some(type_)
 }
 
 pub fn is_load_balancer(service: &Service) -> bool {
@@ -47,21 +46,28 @@ pub fn is_load_balancer(service: &Service) -> bool {
 
 /// The CNAME target of a Service of type ExternalName.
 pub fn external_name(service: &Service) -> Option<&str> {
-    let spec = service
-        .spec
-        .as_ref()
-        .filter(|_| is_of_type(service, "ExternalName"))?;
+    if !is_of_type(service, "ExternalName") {
+        return None;
+    }
+
+    let spec = service.spec.as_ref()?;
     Some(spec.external_name.as_deref().unwrap_or_default())
 }
 
 /// The texts of `clusterIPs`, or of the older `clusterIP`.
 fn cluster_ip_texts(service: &Service) -> &[String] {
+    let Some(spec) = &service.spec else {
+        return &[];
+    };
     // An ExternalName Service may still contain its previous address.
-    let spec = service.spec.as_ref().filter(|_| external_name(service).is_none());
-    spec.map_or(&[], |spec| match spec.cluster_ips.as_deref() {
+    if external_name(service).is_some() {
+        return &[];
+    }
+
+    match spec.cluster_ips.as_deref() {
         None | Some([]) => spec.cluster_ip.as_slice(),
         Some(all) => all,
-    })
+    }
 }
 
 /// Whether the Service is headless, so that DNS returns the addresses of its pods.
@@ -76,11 +82,12 @@ pub fn cluster_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
 
 /// `externalIPs`: addresses that other hosts route to a node.
 pub fn external_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
-    let spec = service.spec.as_ref();
-    parsed(
-        spec.and_then(|spec| spec.external_ips.as_deref())
-            .unwrap_or_default(),
-    )
+    let texts = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.external_ips.as_deref())
+        .unwrap_or_default();
+    parsed(texts)
 }
 
 fn parsed(texts: &[String]) -> impl Iterator<Item = IpAddr> {
@@ -89,19 +96,22 @@ fn parsed(texts: &[String]) -> impl Iterator<Item = IpAddr> {
 
 /// The entries of `status.loadBalancer`. A Service that had another type before may still have some.
 pub fn load_balancer_ingress(service: &Service) -> &[LoadBalancerIngress] {
-    let status = service
+    service
         .status
         .as_ref()
-        .and_then(|status| status.load_balancer.as_ref());
-    status
+        .and_then(|status| status.load_balancer.as_ref())
         .and_then(|status| status.ingress.as_deref())
         .unwrap_or_default()
 }
 
 /// The addresses that nodes announce for a Service. The nodes' own addresses are not among them.
 pub fn load_balancer_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
-    let are_of_nodes = condition(service, CONDITION_NODE_ADDRESSES).is_some();
-    load_balancer_ips_if(service, |_| true).filter(move |_| !are_of_nodes)
+    let ingress = if condition(service, CONDITION_NODE_ADDRESSES).is_some() {
+        &[]
+    } else {
+        current_ingress(service)
+    };
+    ingress.iter().filter_map(ingress_ip)
 }
 
 pub fn condition<'a>(service: &'a Service, type_: &str) -> Option<&'a Condition> {
@@ -112,17 +122,23 @@ pub fn condition<'a>(service: &'a Service, type_: &str) -> Option<&'a Condition>
 /// The announced addresses that proxies handle. With `ipMode: Proxy` an external load balancer terminates
 /// connections, so they must not bypass it.
 pub fn proxied_load_balancer_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
-    load_balancer_ips_if(service, |ingress| ingress.ip_mode.as_deref() != Some("Proxy"))
+    current_ingress(service)
+        .iter()
+        .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"))
+        .filter_map(ingress_ip)
 }
 
-fn load_balancer_ips_if(
-    service: &Service,
-    fits: fn(&LoadBalancerIngress) -> bool,
-) -> impl Iterator<Item = IpAddr> {
-    let ingress = load_balancer_ingress(service).iter();
-    ingress
-        .filter(move |ingress| is_load_balancer(service) && fits(ingress))
-        .filter_map(|ingress| legacy::address(ingress.ip.as_ref()?))
+/// Like [`load_balancer_ingress`], but empty unless the Service is still a LoadBalancer.
+fn current_ingress(service: &Service) -> &[LoadBalancerIngress] {
+    if is_load_balancer(service) {
+        load_balancer_ingress(service)
+    } else {
+        &[]
+    }
+}
+
+fn ingress_ip(ingress: &LoadBalancerIngress) -> Option<IpAddr> {
+    legacy::address(ingress.ip.as_ref()?)
 }
 
 /// `loadBalancerClass`: the implementation that assigns the addresses. `None` for the default one.
@@ -132,8 +148,12 @@ pub fn load_balancer_class(service: &Service) -> Option<&str> {
 
 /// The legacy field for requesting an address. MetalLB's annotation supersedes it.
 pub fn requested_load_balancer_ip(service: &Service) -> Option<&str> {
-    let ip = service.spec.as_ref()?.load_balancer_ip.as_deref();
-    ip.filter(|ip| !ip.is_empty())
+    service
+        .spec
+        .as_ref()?
+        .load_balancer_ip
+        .as_deref()
+        .filter(|ip| !ip.is_empty())
 }
 
 /// The client networks that may use the LoadBalancer addresses, from the field or else from the annotation.
@@ -143,21 +163,27 @@ pub fn source_ranges(service: &Service) -> Option<Vec<&str>> {
     if let Some(field) = field.filter(|field| !field.is_empty()) {
         return Some(field.iter().map(String::as_str).collect());
     }
+
     let annotation = service
         .metadata
         .annotations
         .as_ref()?
         .get(ANNOTATION_SOURCE_RANGES)?;
-    (!annotation.trim().is_empty()).then(|| annotation.split(',').collect())
+    if annotation.trim().is_empty() {
+        return None;
+    }
+    Some(annotation.split(',').collect())
 }
 
 /// The families of a Service, the primary one first.
 pub fn families(service: &Service) -> Vec<Family> {
-    let listed = service
+    let mut families: Vec<Family> = service
         .spec
         .iter()
-        .flat_map(|spec| spec.ip_families.iter().flatten());
-    let mut families: Vec<Family> = listed.filter_map(|family| Family::parse(family)).collect();
+        .flat_map(|spec| spec.ip_families.iter().flatten())
+        .filter_map(|family| Family::parse(family))
+        .collect();
+
     if families.is_empty() {
         families.push(cluster_ips(service).next().map_or(Family::V4, Family::of));
     }
@@ -177,15 +203,14 @@ pub fn ports(service: &Service) -> impl Iterator<Item = ServicePort<'_>> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports.filter_map(|port| {
         let number = u16::try_from(port.port).ok()?;
-        let positive = |port: i32| u16::try_from(port).ok().filter(|port| *port != 0);
         Some(ServicePort {
             name: port.name.as_deref().unwrap_or_default(),
             protocol: Protocol::parse(port.protocol.as_deref())?,
             number,
-            node_port: port.node_port.and_then(positive),
+            node_port: port.node_port.and_then(nonzero_port),
             target: match &port.target_port {
                 Some(IntOrString::String(name)) => TargetPort::Name(name),
-                Some(IntOrString::Int(target)) => TargetPort::Number(positive(*target).unwrap_or(number)),
+                Some(IntOrString::Int(target)) => TargetPort::Number(nonzero_port(*target).unwrap_or(number)),
                 None => TargetPort::Number(number),
             },
             app_protocol: port.app_protocol.as_deref(),
@@ -193,12 +218,17 @@ pub fn ports(service: &Service) -> impl Iterator<Item = ServicePort<'_>> {
     })
 }
 
+fn nonzero_port(port: i32) -> Option<u16> {
+    u16::try_from(port).ok().filter(|port| *port != 0)
+}
+
 /// The Service's pod selector. `None` if users manage its endpoints, or if it has none.
 pub fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
-    let spec = service
-        .spec
-        .as_ref()
-        .filter(|_| external_name(service).is_none())?;
+    if external_name(service).is_some() {
+        return None;
+    }
+
+    let spec = service.spec.as_ref()?;
     spec.selector.as_ref().filter(|selector| !selector.is_empty())
 }
 
@@ -235,18 +265,26 @@ pub fn traffic_distribution(service: &Service) -> Option<&str> {
 /// The port on which load balancers check whether a node has endpoints. Only a LoadBalancer with policy
 /// `Local` has one.
 pub fn health_check_node_port(service: &Service) -> Option<u16> {
-    let port = service.spec.as_ref()?.health_check_node_port?;
-    let has_one = is_load_balancer(service) && is_external_local(service);
-    u16::try_from(port).ok().filter(|port| *port != 0 && has_one)
+    if !is_load_balancer(service) || !is_external_local(service) {
+        return None;
+    }
+
+    nonzero_port(service.spec.as_ref()?.health_check_node_port?)
 }
 
 /// The timeout of `sessionAffinity: ClientIP`, counted from a client's last connection.
 pub fn affinity_seconds(service: &Service) -> Option<u32> {
     let spec = service.spec.as_ref()?;
-    let affinity = spec.session_affinity.as_deref();
-    affinity.filter(|affinity| *affinity == "ClientIP")?;
-    let config = spec.session_affinity_config.as_ref();
-    let seconds = config.and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
-    let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
-    Some(seconds.filter(|s| *s > 0).unwrap_or(AFFINITY_SECONDS_DEFAULT))
+    if spec.session_affinity.as_deref() != Some("ClientIP") {
+        return None;
+    }
+
+    let seconds = spec
+        .session_affinity_config
+        .as_ref()
+        .and_then(|config| config.client_ip.as_ref()?.timeout_seconds)
+        .and_then(|seconds| u32::try_from(seconds).ok())
+        .filter(|seconds| *seconds > 0)
+        .unwrap_or(AFFINITY_SECONDS_DEFAULT);
+    Some(seconds)
 }

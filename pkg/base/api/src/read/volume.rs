@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Map, Value, json};
 
+use super::annotation;
 use crate::rules::Fields as _;
 use crate::selector::{LabelSelector, NodeSelector};
 use crate::types::{ObjectKey, nano_quantity};
@@ -137,13 +138,18 @@ impl Claim {
     pub fn of(meta: &ObjectMeta, fields: &Map<String, Value>) -> Self {
         let spec = field(fields, "spec");
         let class = annotation(meta, ANNOTATION_CLASS).or(spec["storageClassName"].as_str());
-        let selector = Some(&spec["selector"]).filter(|selector| selector.is_object());
+        let selector = if spec["selector"].is_object() {
+            LabelSelector::from_json(&spec["selector"]).ok()
+        } else {
+            None
+        };
+
         Self {
             key: ObjectKey::of(meta),
             uid: meta.uid.clone().unwrap_or_default(),
             class: class.map(str::to_string),
             storage: Storage::of(spec, &spec["resources"]["requests"]),
-            selector: selector.and_then(|selector| LabelSelector::from_json(selector).ok()),
+            selector,
             has_data_source: spec["dataSource"].is_object() || spec["dataSourceRef"].is_object(),
             volume_name: spec.text("volumeName").to_string(),
             selected_node: selected_node(meta),
@@ -158,53 +164,72 @@ impl Claim {
     /// Stored claims may lack a class and rely on the built-in one, so that is the fallback even without its
     /// StorageClass.
     pub fn class_among<'a>(&self, mut classes: impl Iterator<Item = &'a Class> + Clone) -> Option<Class> {
-        let default = || Class::default_of(classes.clone()).map(|class| class.name.as_str());
-        let name = self.class.as_deref().or_else(default).unwrap_or(BUILT_IN_CLASS);
-        let stored = classes.find(|class| class.name == name).cloned();
-        stored.or_else(|| (name == BUILT_IN_CLASS).then(Class::built_in))
+        let name = match &self.class {
+            Some(name) => name.as_str(),
+            None => Class::default_of(classes.clone()).map_or(BUILT_IN_CLASS, |class| class.name.as_str()),
+        };
+
+        match classes.find(|class| class.name == name) {
+            Some(class) => Some(class.clone()),
+            None if name == BUILT_IN_CLASS => Some(Class::built_in()),
+            None => None,
+        }
     }
 
     /// The matching unclaimed volume with the fewest access modes, and then the smallest size.
     pub fn best_match<'a>(&self, volumes: impl Iterator<Item = &'a Volume>) -> Option<&'a Volume> {
-        let matching = volumes.filter(|volume| volume.claim.is_none() && self.mismatch(volume).is_none());
-        matching.min_by_key(|volume| {
-            let storage = &volume.storage;
-            (storage.access_modes.len(), storage.size_nano, &volume.name)
-        })
+        volumes
+            .filter(|volume| volume.claim.is_none() && self.mismatch(volume).is_none())
+            .min_by_key(|volume| {
+                let storage = &volume.storage;
+                (storage.access_modes.len(), storage.size_nano, &volume.name)
+            })
     }
 
     /// The selector is ignored if the claim names its volume.
     pub fn mismatch(&self, volume: &Volume) -> Option<Mismatch> {
-        let (wanted, offered) = (&self.storage, &volume.storage);
-        let has_mode = |mode| offered.access_modes.contains(mode);
-        let selector = self.selector.as_ref().filter(|_| self.volume_name.is_empty());
-        let is_selected = selector.is_none_or(|selector| selector.matches_labels(Some(&volume.labels)));
-        let class = self.class.as_deref().unwrap_or_default();
+        let requested = &self.storage;
+        let offered = &volume.storage;
 
-        let checks = [
-            (Mismatch::Terminating, !volume.is_terminating),
-            (Mismatch::Size, offered.size_nano >= wanted.size_nano),
-            (Mismatch::Class, volume.class == class),
-            (
-                Mismatch::AttributesClass,
-                offered.attributes_class == wanted.attributes_class,
-            ),
-            (Mismatch::VolumeMode, offered.is_block == wanted.is_block),
-            (Mismatch::AccessMode, wanted.access_modes.iter().all(has_mode)),
-            (Mismatch::Selector, is_selected),
-        ];
-        let failed = checks.into_iter().find(|(_, holds)| !holds);
-        failed.map(|(mismatch, _)| mismatch)
+        if volume.is_terminating {
+            return Some(Mismatch::Terminating);
+        }
+        if offered.size_nano < requested.size_nano {
+            return Some(Mismatch::Size);
+        }
+        if volume.class != self.class.as_deref().unwrap_or_default() {
+            return Some(Mismatch::Class);
+        }
+        if offered.attributes_class != requested.attributes_class {
+            return Some(Mismatch::AttributesClass);
+        }
+        if offered.is_block != requested.is_block {
+            return Some(Mismatch::VolumeMode);
+        }
+        if !requested
+            .access_modes
+            .iter()
+            .all(|mode| offered.access_modes.contains(mode))
+        {
+            return Some(Mismatch::AccessMode);
+        }
+        if self.volume_name.is_empty()
+            && let Some(selector) = &self.selector
+            && !selector.matches_labels(Some(&volume.labels))
+        {
+            return Some(Mismatch::Selector);
+        }
+
+        None
     }
 
     /// Whether a volume is reserved for this claim and can serve it. A reservation overrides class and
     /// selector.
     pub fn accepts_reserved(&self, volume: &Volume) -> bool {
-        let (wanted, offered) = (&self.storage, &volume.storage);
         volume.is_for(self)
             && !volume.is_terminating
-            && offered.size_nano >= wanted.size_nano
-            && offered.is_block == wanted.is_block
+            && volume.storage.size_nano >= self.storage.size_nano
+            && volume.storage.is_block == self.storage.is_block
     }
 
     /// The patch that reserves a volume for this claim.
@@ -229,22 +254,29 @@ impl Volume {
     /// `fields` are the object's top-level fields other than `metadata`.
     pub fn of(meta: &ObjectMeta, fields: &Map<String, Value>) -> Self {
         let spec = field(fields, "spec");
-        let claim = Some(&spec["claimRef"]).filter(|claim| claim.is_object());
+        let claim = match &spec["claimRef"] {
+            claim @ Value::Object(_) => Some(ClaimRef {
+                key: ObjectKey::new(claim.text("namespace"), claim.text("name")),
+                uid: claim.text("uid").to_string(),
+            }),
+            _ => None,
+        };
         let path = spec["hostPath"]["path"]
             .as_str()
             .or(spec["local"]["path"].as_str());
-        let is_built_in = annotation(meta, ANNOTATION_PROVISIONED_BY) == Some(BUILT_IN_PROVISIONER);
+        let provisioned_on = match annotation(meta, ANNOTATION_PROVISIONED_BY) {
+            Some(BUILT_IN_PROVISIONER) => selected_node(meta),
+            _ => None,
+        };
         let class = annotation(meta, ANNOTATION_CLASS).unwrap_or(spec.text("storageClassName"));
+
         Self {
             name: meta.name.clone().unwrap_or_default(),
             class: class.to_string(),
             storage: Storage::of(spec, &spec["capacity"]),
-            claim: claim.map(|claim| ClaimRef {
-                key: ObjectKey::new(claim.text("namespace"), claim.text("name")),
-                uid: claim.text("uid").to_string(),
-            }),
+            claim,
             path: path.map(str::to_string),
-            provisioned_on: selected_node(meta).filter(|_| is_built_in),
+            provisioned_on,
             is_deleted_on_release: spec.text("persistentVolumeReclaimPolicy") == "Delete",
             phase: Phase::of(fields),
             is_terminating: meta.deletion_timestamp.is_some(),
@@ -255,8 +287,9 @@ impl Volume {
 
     /// Whether `spec.claimRef` refers to this claim.
     pub fn is_for(&self, claim: &Claim) -> bool {
-        let refers = |to: &ClaimRef| to.key == claim.key && (to.uid.is_empty() || to.uid == claim.uid);
-        self.claim.as_ref().is_some_and(refers)
+        self.claim.as_ref().is_some_and(|reference| {
+            reference.key == claim.key && (reference.uid.is_empty() || reference.uid == claim.uid)
+        })
     }
 
     /// Whether a node satisfies `spec.nodeAffinity`.
@@ -275,19 +308,29 @@ impl Volume {
 impl Class {
     /// `fields` are the object's top-level fields other than `metadata`.
     pub fn of(meta: &ObjectMeta, fields: &Map<String, Value>) -> Self {
-        let text = |name| field(fields, name).as_str();
-        let topologies = field(fields, "allowedTopologies").as_array();
-        let topologies = topologies.filter(|terms| !terms.is_empty());
-        let terms = topologies.map(|terms| terms.iter().map(node_selector_term).collect());
-        let is_true = |name: &&str| annotation(meta, name) == Some("true");
+        let terms = match field(fields, "allowedTopologies") {
+            Value::Array(topologies) if !topologies.is_empty() => {
+                topologies.iter().map(node_selector_term).collect()
+            }
+            _ => Value::Null,
+        };
+
         Self {
             name: meta.name.clone().unwrap_or_default(),
-            provisioner: text("provisioner").unwrap_or_default().to_string(),
-            waits_for_consumer: text("volumeBindingMode") == Some("WaitForFirstConsumer"),
-            reclaim_policy: text("reclaimPolicy").unwrap_or("Delete").to_string(),
-            is_default: ANNOTATIONS_DEFAULT_CLASS.iter().any(is_true),
+            provisioner: field(fields, "provisioner")
+                .as_str()
+                .unwrap_or_default()
+                .to_string(),
+            waits_for_consumer: field(fields, "volumeBindingMode") == "WaitForFirstConsumer",
+            reclaim_policy: field(fields, "reclaimPolicy")
+                .as_str()
+                .unwrap_or("Delete")
+                .to_string(),
+            is_default: ANNOTATIONS_DEFAULT_CLASS
+                .iter()
+                .any(|name| annotation(meta, name) == Some("true")),
             created: meta.creation_timestamp.as_ref().map(|time| time.0),
-            topologies: node_selector(&terms.unwrap_or_default()),
+            topologies: node_selector(&terms),
         }
     }
 
@@ -305,8 +348,9 @@ impl Class {
 
     /// The newest default class. Ties are broken by name.
     pub fn default_of<'a>(classes: impl Iterator<Item = &'a Self>) -> Option<&'a Self> {
-        let defaults = classes.filter(|class| class.is_default);
-        defaults.min_by_key(|class| (std::cmp::Reverse(class.created), &class.name))
+        classes
+            .filter(|class| class.is_default)
+            .min_by_key(|class| (std::cmp::Reverse(class.created), &class.name))
     }
 
     /// Whether the class has a provisioner, and `allowedTopologies` admits the node.
@@ -330,11 +374,17 @@ impl Storage {
             Value::Number(number) => number.to_string(),
             other => other.as_str().unwrap_or_default().to_string(),
         };
-        let modes = spec.list("accessModes").iter().filter_map(Value::as_str);
+        let access_modes = spec
+            .list("accessModes")
+            .iter()
+            .filter_map(Value::as_str)
+            .map(str::to_string)
+            .collect();
+
         Self {
             size_nano: nano_quantity(&size).unwrap_or_default(),
             size,
-            access_modes: modes.map(str::to_string).collect(),
+            access_modes,
             is_block: spec.text("volumeMode") == "Block",
             attributes_class: spec.text("volumeAttributesClassName").to_string(),
         }
@@ -374,13 +424,10 @@ fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> &'a Value {
     fields.get(name).unwrap_or(&Value::Null)
 }
 
-fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
-    meta.annotations.as_ref()?.get(name).map(String::as_str)
-}
-
 fn selected_node(meta: &ObjectMeta) -> Option<String> {
-    let node = annotation(meta, ANNOTATION_SELECTED_NODE);
-    node.filter(|node| !node.is_empty()).map(str::to_string)
+    annotation(meta, ANNOTATION_SELECTED_NODE)
+        .filter(|node| !node.is_empty())
+        .map(str::to_string)
 }
 
 /// Matches every node if `terms` is null.
@@ -391,10 +438,12 @@ fn node_selector(terms: &Value) -> NodeSelector {
 
 /// Converts an entry of `allowedTopologies`.
 fn node_selector_term(topology: &Value) -> Value {
-    let expressions = topology.list("matchLabelExpressions").iter();
-    let expressions =
-        expressions.map(|label| json!({"key": label["key"], "operator": "In", "values": label["values"]}));
-    json!({"matchExpressions": expressions.collect::<Value>()})
+    let expressions: Value = topology
+        .list("matchLabelExpressions")
+        .iter()
+        .map(|label| json!({"key": label["key"], "operator": "In", "values": label["values"]}))
+        .collect();
+    json!({"matchExpressions": expressions})
 }
 
 #[cfg(test)]

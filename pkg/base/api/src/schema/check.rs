@@ -26,17 +26,20 @@ impl Check {
     /// `Warning` headers with `fieldValidation=Warn`: `unknown field "spec.foo"`. `duplicates` are messages
     /// of [`decode`](super::decode).
     pub fn warnings(&self, duplicates: &[String]) -> Vec<String> {
-        let unknown = self
-            .unknown
+        self.unknown
             .iter()
-            .map(|path| format!("unknown field \"{path}\""));
-        unknown.chain(duplicates.iter().cloned()).collect()
+            .map(|path| format!("unknown field \"{path}\""))
+            .chain(duplicates.iter().cloned())
+            .collect()
     }
 
     /// The error with `fieldValidation=Strict`: `strict decoding error: unknown field "spec.foo", …`.
     pub fn strict_error(&self, duplicates: &[String]) -> Option<String> {
         let warnings = self.warnings(duplicates);
-        (!warnings.is_empty()).then(|| format!("strict decoding error: {}", warnings.join(", ")))
+        if warnings.is_empty() {
+            return None;
+        }
+        Some(format!("strict decoding error: {}", warnings.join(", ")))
     }
 }
 
@@ -48,6 +51,7 @@ pub fn check(kind: &Kind, object: &Value) -> Check {
         is_in_union: false,
         found: Check::default(),
     };
+
     if let Some(root) = SchemaNode::root(kind) {
         walk.value(object, root);
     }
@@ -101,6 +105,7 @@ fn prune_union(value: &mut Value, schema: SchemaNode) {
     let Some((union, member)) = Union::of(schema) else {
         return;
     };
+
     match (union, value) {
         (_, value @ Value::Object(_)) => prune_value(value, member),
         (Union::OrBool, Value::Bool(_)) => {}
@@ -142,13 +147,10 @@ pub(super) fn zero(type_: Type) -> Value {
 /// Whether Go can decode a time. jiff alone also accepts other forms of ISO 8601, and one such time would
 /// fail every list of a Go client.
 fn is_rfc_3339(text: &str) -> bool {
-    let has_shape = |text: &str, shape: &str| {
-        let fits = |(given, wanted): (u8, u8)| given == wanted || wanted == b'0' && given.is_ascii_digit();
-        text.len() == shape.len() && text.bytes().zip(shape.bytes()).all(fits)
-    };
     let Some((civil, rest)) = text.split_at_checked(19) else {
         return false;
     };
+
     let zone = match rest.strip_prefix(['.', ',']) {
         Some(fraction) => fraction.trim_start_matches(|c: char| c.is_ascii_digit()),
         None => rest,
@@ -162,6 +164,15 @@ fn is_rfc_3339(text: &str) -> bool {
         && text
             .parse::<jiff::Timestamp>()
             .is_ok_and(|time| time.as_second() >= YEAR_ZERO_SECONDS)
+}
+
+/// Whether `text` equals `shape`, in which `0` stands for any digit.
+fn has_shape(text: &str, shape: &str) -> bool {
+    text.len() == shape.len()
+        && text
+            .bytes()
+            .zip(shape.bytes())
+            .all(|(actual, expected)| actual == expected || (expected == b'0' && actual.is_ascii_digit()))
 }
 
 struct SchemaChecker {
@@ -284,6 +295,7 @@ impl SchemaChecker {
             _ if self.struct_name.is_empty() => "Go value".to_string(),
             _ => format!("Go struct field {}.{}", self.struct_name, self.fields.join(".")),
         };
+
         self.fail(format!(
             "json: cannot unmarshal {given} into {into} of type {}",
             schema.go_type()

@@ -58,9 +58,13 @@ const UNTOUCHED: [&str; 5] = [
 /// Adds the fields that Go never omits, and converts times to UTC with Go's precision. Returns whether the
 /// object has changed.
 pub fn complete(kind: &Kind, object: &mut Value) -> bool {
-    let (Some(root), Value::Object(fields)) = (SchemaNode::root(kind), object) else {
+    let Some(root) = SchemaNode::root(kind) else {
         return false;
     };
+    let Value::Object(fields) = object else {
+        return false;
+    };
+
     let mut walk = Completion {
         adds_fields: !kind.is_custom(),
         has_changed: false,
@@ -121,6 +125,7 @@ impl Completion {
         if !self.adds_fields {
             return;
         }
+
         for name in names {
             let zero = schema
                 .property(name)

@@ -11,24 +11,29 @@ use crate::kind::Kind;
 pub fn custom_schema(kind: &Kind) -> Option<Value> {
     let source = SOURCES
         .iter()
-        .find(|source| (source.group, source.version) == (kind.group, kind.version))?;
+        .find(|source| source.group == kind.group && source.version == kind.version)?;
     let mut definitions: Map<String, Value> = serde_json::from_slice(&source.inflate()).ok()?;
     let mut schema = definitions.remove(&definition(kind))?;
     let schema = schema.as_object_mut()?;
     schema.remove("x-kubernetes-group-version-kind");
+
     // The server adds the schema of metadata itself.
     schema
         .get_mut("properties")?
         .as_object_mut()?
         .insert("metadata".to_string(), json!({"type": "object"}));
+
     let schema = Value::Object(std::mem::take(schema));
-    (!refers(&schema)).then_some(schema)
+    if has_references(&schema) {
+        return None;
+    }
+    Some(schema)
 }
 
-fn refers(schema: &Value) -> bool {
+fn has_references(schema: &Value) -> bool {
     match schema {
-        Value::Object(fields) => fields.contains_key("$ref") || fields.values().any(refers),
-        Value::Array(items) => items.iter().any(refers),
+        Value::Object(fields) => fields.contains_key("$ref") || fields.values().any(has_references),
+        Value::Array(items) => items.iter().any(has_references),
         _ => false,
     }
 }

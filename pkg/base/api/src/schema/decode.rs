@@ -21,6 +21,7 @@ pub fn decode(body: &[u8]) -> Result<(Value, Vec<String>), serde_json::Error> {
         path: &mut String::new(),
         duplicates: &mut duplicates,
     };
+
     let value = seed.deserialize(&mut deserializer)?;
     deserializer.end()?;
     Ok((value, duplicates))
@@ -123,6 +124,7 @@ impl<'de> Visitor<'de> for ValueAtPath<'_> {
             }
             self.path.truncate(length);
         }
+
         Ok(Value::Object(fields))
     }
 }

@@ -69,6 +69,7 @@ pub(super) fn omits(schema: SchemaNode, field: &str, value: &Value) -> bool {
     let Some((_, kept)) = KEPT.iter().find(|(name, _)| *name == schema.struct_name()) else {
         return false;
     };
+
     let is_empty = match (schema.property(field).map(SchemaNode::type_), value) {
         (Some(Type::Boolean), Value::Bool(is_set)) => !is_set,
         (Some(Type::String), Value::String(text)) => text.is_empty(),

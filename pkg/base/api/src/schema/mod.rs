@@ -97,12 +97,18 @@ impl Source {
         let Some(newer) = self.derived_from else {
             return definitions;
         };
+
         // In the names of the definitions, and in their `x-kubernetes-group-version-kind`.
-        let package = |version: &str| format!("io.k8s.networking.gateway.{version}.");
-        let quoted = |version: &str| format!("\"version\":\"{version}\"}}]");
+        let older = self.version;
         String::from_utf8_lossy(&definitions)
-            .replace(&package(newer), &package(self.version))
-            .replace(&quoted(newer), &quoted(self.version))
+            .replace(
+                &format!("io.k8s.networking.gateway.{newer}."),
+                &format!("io.k8s.networking.gateway.{older}."),
+            )
+            .replace(
+                &format!("\"version\":\"{newer}\"}}]"),
+                &format!("\"version\":\"{older}\"}}]"),
+            )
             .into_bytes()
     }
 }

@@ -91,14 +91,17 @@ impl SchemaNode {
 
     /// The fields of an object, by name.
     pub fn properties(self) -> impl Iterator<Item = (&'static str, Self)> {
-        let properties = self.node().into_iter().flat_map(|node| &node.properties);
-        properties.map(move |(name, slot)| (&**name, Self { slot, ..self }))
+        self.node()
+            .into_iter()
+            .flat_map(|node| &node.properties)
+            .map(move |(name, slot)| (&**name, Self { slot, ..self }))
     }
 
     /// The names of the required fields.
     pub(super) fn required(self) -> impl Iterator<Item = &'static str> {
-        let properties = self.node().into_iter().flat_map(|node| &node.properties);
-        properties
+        self.node()
+            .into_iter()
+            .flat_map(|node| &node.properties)
             .filter(|(_, slot)| slot.is_required)
             .map(|(name, _)| &**name)
     }
@@ -179,17 +182,12 @@ impl SchemaNode {
 
     /// The type in Go's messages: `v1.ServiceSpec`, `[]v1.ServicePort`, `map[string]string`, `int32`.
     pub(super) fn go_type(self) -> String {
-        let inner = || {
-            self.items()
-                .or_else(|| self.additional_properties())
-                .map_or_else(String::new, Self::go_type)
-        };
         match self.type_() {
             Type::Object | Type::Any => self
                 .node()
                 .map_or_else(String::new, |n| format!("{}.{}", n.package, n.name)),
-            Type::Map => format!("map[string]{}", inner()),
-            Type::List => format!("[]{}", inner()),
+            Type::Map => format!("map[string]{}", self.element_go_type()),
+            Type::List => format!("[]{}", self.element_go_type()),
             Type::String | Type::Time | Type::Quantity => "string".to_string(),
             Type::Bytes => "[]uint8".to_string(),
             Type::Int32 | Type::IntOrString => "int32".to_string(),
@@ -197,6 +195,12 @@ impl SchemaNode {
             Type::Number => "float64".to_string(),
             Type::Boolean => "bool".to_string(),
         }
+    }
+
+    fn element_go_type(self) -> String {
+        self.items()
+            .or_else(|| self.additional_properties())
+            .map_or_else(String::new, Self::go_type)
     }
 
     fn node(self) -> Option<&'static Node> {
@@ -286,6 +290,7 @@ impl Builder {
             };
             self.kinds.insert((version, gvk.kind.clone()), root);
         }
+
         let mut parts = name.rsplit('.').map(Box::from);
         self.nodes[at] = Node {
             name: parts.next().unwrap_or_default(),
@@ -321,8 +326,10 @@ impl Builder {
     }
 
     fn named(&mut self, name: &str) -> usize {
-        let entry = self.named.entry(name.to_string());
-        *entry.or_insert_with(|| reserve(&mut self.nodes))
+        *self
+            .named
+            .entry(name.to_string())
+            .or_insert_with(|| reserve(&mut self.nodes))
     }
 
     fn node(&mut self, raw: Raw) -> Node {
@@ -338,6 +345,7 @@ impl Builder {
                 (name.into(), slot)
             })
             .collect();
+
         let inner = raw.items.or(raw.additional).map(|raw| self.slot(*raw));
         Node {
             type_,
@@ -361,6 +369,7 @@ impl Builder {
             atomic_map: raw.map_type.as_deref() == Some("atomic"),
             is_required: false,
         };
+
         slot.node = match reference.as_deref().and_then(|r| r.rsplit('/').next()) {
             Some(name) => self.named(name),
             None => {

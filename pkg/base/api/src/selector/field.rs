@@ -65,6 +65,7 @@ impl FieldSelector {
                 value: unescape(value)?,
             });
         }
+
         Ok(Self { terms })
     }
 
@@ -91,6 +92,7 @@ impl FieldSelector {
                 paths.push("reportingComponent");
             }
         }
+
         paths
     }
 
@@ -123,6 +125,7 @@ pub fn field_value<'a>(object: &'a Value, path: &str) -> Cow<'a, str> {
             component
         };
     }
+
     let value = path.split('.').try_fold(object, |value, name| value.get(name));
     match value {
         Some(Value::String(text)) => Cow::Borrowed(text),
@@ -146,7 +149,9 @@ fn check_field(field: &str, kind: &Kind) -> Result<(), FieldSelectorError> {
 
 fn split_terms(text: &str) -> Vec<&str> {
     let mut terms = Vec::new();
-    let (mut start, mut escaped) = (0, false);
+    let mut start = 0;
+    let mut escaped = false;
+
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             _ if escaped => escaped = false,
@@ -158,6 +163,7 @@ fn split_terms(text: &str) -> Vec<&str> {
             _ => {}
         }
     }
+
     terms.extend(text.get(start..));
     terms
 }
@@ -165,6 +171,7 @@ fn split_terms(text: &str) -> Vec<&str> {
 fn split_term(term: &str) -> Option<(&str, bool, &str)> {
     let at = term.find("!=").into_iter().chain(term.find('=')).min()?;
     let (field, rest) = term.split_at(at);
+
     if let Some(value) = rest.strip_prefix("!=") {
         return Some((field, false, value));
     }
@@ -186,6 +193,7 @@ fn unescape(text: &str) -> Result<String, FieldSelectorError> {
             c => plain.push(c),
         }
     }
+
     Ok(plain)
 }
 
@@ -197,6 +205,7 @@ fn escape(text: &str) -> String {
         }
         escaped.push(c);
     }
+
     escaped
 }
 

@@ -55,14 +55,14 @@ impl LabelSelector {
     /// Selects objects with all of the labels, like `spec.selector` of a Service. An empty selector there
     /// means that the Service has none, which the caller has to check.
     pub fn from_labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
-        let requirement = |(key, value): (&String, &String)| Requirement {
-            key: key.clone(),
-            operator: Operator::Equals,
-            values: vec![value.clone()],
-        };
-        Self {
-            requirements: labels.into_iter().map(requirement).collect(),
-        }
+        labels
+            .into_iter()
+            .map(|(key, value)| Requirement {
+                key: key.clone(),
+                operator: Operator::Equals,
+                values: vec![value.clone()],
+            })
+            .collect()
     }
 
     /// A `metav1.LabelSelector` in JSON. A missing one selects everything here, which callers have to check.
@@ -88,10 +88,12 @@ impl LabelSelector {
     }
 
     pub fn matches_object(&self, object: &Value) -> bool {
-        self.is_everything() || {
-            let labels = object.get("metadata").and_then(|m| m.get("labels"));
-            self.matches(|key| labels.and_then(|l| l.get(key)).and_then(Value::as_str))
+        if self.is_everything() {
+            return true;
         }
+
+        let labels = object.get("metadata").and_then(|m| m.get("labels"));
+        self.matches(|key| labels.and_then(|l| l.get(key)).and_then(Value::as_str))
     }
 }
 
@@ -99,40 +101,20 @@ impl Requirement {
     /// Checks the key, the values, and their number.
     pub fn new(key: &str, operator: Operator, values: &[String]) -> Result<Self, SelectorError> {
         check_key(key)?;
-        let invalid = |path: &str, value: &str, why: &str| {
-            SelectorError(format!("{path}: Invalid value: {value}: {why}"))
-        };
-        let wrong_count = match (operator, values.len()) {
-            (Operator::In | Operator::NotIn, 0) => "for 'in', 'notin' operators, values set can't be empty",
-            (Operator::Equals | Operator::NotEquals, 0 | 2..) => {
-                "exact-match compatibility requires one single value"
-            }
-            (Operator::Exists | Operator::DoesNotExist, 1..) => {
-                "values set must be empty for exists and does not exist"
-            }
-            (Operator::GreaterThan | Operator::LessThan, 0 | 2..) => {
-                "for 'Gt', 'Lt' operators, exactly one value is required"
-            }
-            _ => "",
-        };
-        if !wrong_count.is_empty() {
-            return Err(invalid(
-                "values",
-                &format!("[]string{{{}}}", quoted(values)),
-                wrong_count,
-            ));
-        }
+        check_value_count(operator, values)?;
+
         let is_number = matches!(operator, Operator::GreaterThan | Operator::LessThan);
         for (index, value) in values.iter().enumerate() {
             let quoted = format!("\"{value}\"");
             if is_number && value.parse::<i64>().is_err() {
                 let why = "for 'Gt', 'Lt' operators, the value must be an integer";
-                return Err(invalid("values[0]", &quoted, why));
+                return Err(invalid_value("values[0]", &quoted, why));
             }
             if let Some(why) = names::label_value(value).first() {
-                return Err(invalid(&format!("values[{index}][{key}]"), &quoted, why));
+                return Err(invalid_value(&format!("values[{index}][{key}]"), &quoted, why));
             }
         }
+
         let mut values = values.to_vec();
         values.compact_sort();
         values.dedup();
@@ -156,18 +138,52 @@ impl Requirement {
     }
 
     fn matches(&self, label: Option<&str>) -> bool {
-        let among = |label: &str| self.values.iter().any(|v| v == label);
-        let number = |text: &str| text.parse::<i64>().ok();
-        let compare = || Some(number(label?)?.cmp(&number(self.values.first()?)?));
         match self.operator {
-            Operator::Equals | Operator::In => label.is_some_and(among),
-            Operator::NotEquals | Operator::NotIn => !label.is_some_and(among),
+            Operator::Equals | Operator::In => self.contains(label),
+            Operator::NotEquals | Operator::NotIn => !self.contains(label),
             Operator::Exists => label.is_some(),
             Operator::DoesNotExist => label.is_none(),
-            Operator::GreaterThan => compare() == Some(Ordering::Greater),
-            Operator::LessThan => compare() == Some(Ordering::Less),
+            Operator::GreaterThan => self.compare(label) == Some(Ordering::Greater),
+            Operator::LessThan => self.compare(label) == Some(Ordering::Less),
         }
     }
+
+    fn contains(&self, label: Option<&str>) -> bool {
+        label.is_some_and(|label| self.values.iter().any(|value| value == label))
+    }
+
+    /// Compares the label with the requirement's value. `None` unless both are integers.
+    fn compare(&self, label: Option<&str>) -> Option<Ordering> {
+        let label: i64 = label?.parse().ok()?;
+        let value: i64 = self.values.first()?.parse().ok()?;
+        Some(label.cmp(&value))
+    }
+}
+
+fn check_value_count(operator: Operator, values: &[String]) -> Result<(), SelectorError> {
+    let why = match (operator, values.len()) {
+        (Operator::In | Operator::NotIn, 0) => "for 'in', 'notin' operators, values set can't be empty",
+        (Operator::Equals | Operator::NotEquals, 0 | 2..) => {
+            "exact-match compatibility requires one single value"
+        }
+        (Operator::Exists | Operator::DoesNotExist, 1..) => {
+            "values set must be empty for exists and does not exist"
+        }
+        (Operator::GreaterThan | Operator::LessThan, 0 | 2..) => {
+            "for 'Gt', 'Lt' operators, exactly one value is required"
+        }
+        _ => return Ok(()),
+    };
+
+    Err(invalid_value(
+        "values",
+        &format!("[]string{{{}}}", quoted(values)),
+        why,
+    ))
+}
+
+fn invalid_value(path: &str, value: &str, why: &str) -> SelectorError {
+    SelectorError(format!("{path}: Invalid value: {value}: {why}"))
 }
 
 pub(super) fn check_key(key: &str) -> Result<(), SelectorError> {
@@ -210,15 +226,15 @@ impl TryFrom<&meta::LabelSelector> for LabelSelector {
     /// An empty `metav1.LabelSelector` selects everything. A missing one selects nothing, which the caller
     /// has to check.
     fn try_from(selector: &meta::LabelSelector) -> Result<Self, SelectorError> {
-        let labels = selector.match_labels.iter().flatten();
         let mut requirements = Vec::new();
-        for (key, value) in labels {
+        for (key, value) in selector.match_labels.iter().flatten() {
             requirements.push(Requirement::new(
                 key,
                 Operator::Equals,
                 std::slice::from_ref(value),
             )?);
         }
+
         for expression in selector.match_expressions.iter().flatten() {
             let operator = match expression.operator.as_str() {
                 "In" => Operator::In,
@@ -234,6 +250,7 @@ impl TryFrom<&meta::LabelSelector> for LabelSelector {
             let values = expression.values.as_deref().unwrap_or_default();
             requirements.push(Requirement::new(&expression.key, operator, values)?);
         }
+
         // In the order of kube-apiserver.
         requirements.compact_sort_by(|a, b| a.key.cmp(&b.key));
         Ok(Self { requirements })

@@ -25,7 +25,7 @@ struct Term {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct GivenTerm {
+struct RawTerm {
     match_expressions: Vec<Expression>,
     match_fields: Vec<Expression>,
 }
@@ -45,9 +45,13 @@ impl NodeSelector {
             affinity.pointer("/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms")
         });
         let terms = required.and_then(Value::as_array).map(|terms| {
-            let terms = terms.iter().filter_map(|term| GivenTerm::deserialize(term).ok());
-            terms.filter_map(|term| Term::of(&term)).collect()
+            terms
+                .iter()
+                .filter_map(|term| RawTerm::deserialize(term).ok())
+                .filter_map(|term| Term::of(&term))
+                .collect()
         });
+
         Self {
             labels: LabelSelector::from_labels(node_selector),
             terms,
@@ -55,30 +59,38 @@ impl NodeSelector {
     }
 
     pub fn matches(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
-        let matches = |term: &Term| {
-            term.labels.matches_labels(Some(labels))
-                && term
-                    .fields
-                    .matches(|field| (field == "metadata.name").then_some(name))
-        };
         self.labels.matches_labels(Some(labels))
-            && self.terms.as_ref().is_none_or(|terms| terms.iter().any(matches))
+            && self
+                .terms
+                .as_ref()
+                .is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
     }
 }
 
 impl Term {
     /// `None` for an empty term, which matches no node.
-    fn of(given: &GivenTerm) -> Option<Self> {
-        let selector = |expressions: &[Expression]| -> Option<LabelSelector> {
-            expressions.iter().map(requirement).collect()
-        };
-        let is_empty = given.match_expressions.is_empty() && given.match_fields.is_empty();
-        (!is_empty).then_some(())?;
+    fn of(raw: &RawTerm) -> Option<Self> {
+        if raw.match_expressions.is_empty() && raw.match_fields.is_empty() {
+            return None;
+        }
+
         Some(Self {
-            labels: selector(&given.match_expressions)?,
-            fields: selector(&given.match_fields)?,
+            labels: selector(&raw.match_expressions)?,
+            fields: selector(&raw.match_fields)?,
         })
     }
+
+    fn matches(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
+        self.labels.matches_labels(Some(labels))
+            && self.fields.matches(|field| match field {
+                "metadata.name" => Some(name),
+                _ => None,
+            })
+    }
+}
+
+fn selector(expressions: &[Expression]) -> Option<LabelSelector> {
+    expressions.iter().map(requirement).collect()
 }
 
 fn requirement(expression: &Expression) -> Option<Requirement> {
@@ -96,16 +108,14 @@ fn requirement(expression: &Expression) -> Option<Requirement> {
 
 /// `Toleration.ToleratesTaint` (k8s.io/api, core/v1).
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    let (key, effect, operator) = (
-        text(&toleration.key),
-        text(&toleration.effect),
-        text(&toleration.operator),
-    );
-    let exists = operator == "Exists";
+    let key = toleration.key.as_deref().unwrap_or_default();
+    let value = toleration.value.as_deref().unwrap_or_default();
+    let effect = toleration.effect.as_deref().unwrap_or_default();
+    let exists = toleration.operator.as_deref() == Some("Exists");
+
     (effect.is_empty() || effect == taint.effect)
-        && (key.is_empty() && exists || key == taint.key)
-        && (exists || text(&toleration.value) == text(&taint.value))
+        && ((key.is_empty() && exists) || key == taint.key)
+        && (exists || value == taint.value.as_deref().unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -31,10 +31,13 @@ pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, SelectorError> {
         Token::Word(_) | Token::Symbol("!") => {}
         other => return fail(other, ", expected: !, identifier, or 'end of string'"),
     }
+
     loop {
-        let requirement = parser.requirement();
-        requirements
-            .push(requirement.map_err(|e| SelectorError(format!("unable to parse requirement: {e}")))?);
+        let requirement = parser
+            .requirement()
+            .map_err(|e| SelectorError(format!("unable to parse requirement: {e}")))?;
+        requirements.push(requirement);
+
         match parser.next() {
             Token::End => return Ok(requirements),
             Token::Symbol(",") => match parser.peek() {
@@ -72,6 +75,7 @@ impl<'a> Parser<'a> {
         if negated {
             token = self.next();
         }
+
         let Token::Word(key) = token else {
             return fail(token, ", expected: identifier");
         };
@@ -82,6 +86,7 @@ impl<'a> Parser<'a> {
         if matches!(self.peek(), Token::End | Token::Symbol(",")) {
             return Requirement::new(key, Operator::Exists, &[]);
         }
+
         let operator = match self.next() {
             Token::Symbol("=" | "==") => Operator::Equals,
             Token::Symbol("!=") => Operator::NotEquals,
@@ -91,6 +96,7 @@ impl<'a> Parser<'a> {
             Token::Word("notin") => Operator::NotIn,
             other => return fail(other, ", expected: in, notin, =, ==, !=, gt, lt"),
         };
+
         let values = match operator {
             Operator::In | Operator::NotIn => self.list()?,
             _ => vec![self.value()?],
@@ -114,6 +120,7 @@ impl<'a> Parser<'a> {
         if open != Token::Symbol("(") {
             return fail(open, " expected: '('");
         }
+
         let mut values = Vec::new();
         loop {
             // Nothing between commas, or `()`, is an empty value.
@@ -125,6 +132,7 @@ impl<'a> Parser<'a> {
                 Token::Symbol("," | ")") => values.push(String::new()),
                 other => return fail(other, ", expected: ',', ')' or identifier"),
             }
+
             match self.next() {
                 Token::Symbol(",") => {}
                 Token::Symbol(")") => return Ok(values),
@@ -137,25 +145,35 @@ impl<'a> Parser<'a> {
 fn tokens(text: &str) -> Vec<Token<'_>> {
     let mut tokens = Vec::new();
     let mut rest = text;
-    let special = |c: char| "=!(),<>".contains(c);
-    let space = |c: char| matches!(c, ' ' | '\t' | '\r' | '\n');
+
     loop {
-        rest = rest.trim_start_matches(space);
-        let length = if rest.is_empty() {
+        rest = rest.trim_start_matches(is_space);
+        if rest.is_empty() {
             return tokens;
-        } else if rest.starts_with("==") || rest.starts_with("!=") {
+        }
+
+        let length = if rest.starts_with("==") || rest.starts_with("!=") {
             2
-        } else if rest.starts_with(special) {
+        } else if rest.starts_with(is_symbol) {
             1
         } else {
-            rest.find(|c| special(c) || space(c)).unwrap_or(rest.len())
+            rest.find(|c| is_symbol(c) || is_space(c)).unwrap_or(rest.len())
         };
+
         let (token, after) = rest.split_at(length);
-        tokens.push(if token.starts_with(special) {
+        tokens.push(if token.starts_with(is_symbol) {
             Token::Symbol(token)
         } else {
             Token::Word(token)
         });
         rest = after;
     }
+}
+
+fn is_symbol(c: char) -> bool {
+    "=!(),<>".contains(c)
+}
+
+fn is_space(c: char) -> bool {
+    matches!(c, ' ' | '\t' | '\r' | '\n')
 }

@@ -82,7 +82,12 @@ pub fn nth_host(net: IpNet, number: u32) -> Option<IpAddr> {
             .checked_add(number.into())
             .map(|bits| IpAddr::V6(bits.into()))?,
     };
-    net.contains(&address).then_some(address)
+
+    if net.contains(&address) {
+        Some(address)
+    } else {
+        None
+    }
 }
 
 impl PodCidr {
@@ -98,7 +103,10 @@ impl PodCidr {
     /// if the network is too small.
     pub fn relay(self) -> Option<IpAddr> {
         let last = self.0.broadcast();
-        (last != self.0.network() && last != self.gateway()).then_some(last)
+        if last == self.0.network() || last == self.gateway() {
+            return None;
+        }
+        Some(last)
     }
 
     /// The highest address that a pod could have: the node's agent sends and answers probes of the pod
@@ -108,7 +116,10 @@ impl PodCidr {
             IpAddr::V4(last) => IpAddr::V4(u32::from(last).saturating_sub(1).into()),
             IpAddr::V6(last) => IpAddr::V6(u128::from(last).saturating_sub(1).into()),
         };
-        (address != self.gateway()).then_some(address)
+        if address == self.gateway() {
+            return None;
+        }
+        Some(address)
     }
 }
 
@@ -127,7 +138,7 @@ impl CidrList {
 
     /// The primary network comes first.
     pub fn iter(&self) -> impl Iterator<Item = IpNet> {
-        [Some(self.primary), self.secondary].into_iter().flatten()
+        std::iter::once(self.primary).chain(self.secondary)
     }
 
     pub fn contains(&self, address: IpAddr) -> bool {
@@ -165,6 +176,7 @@ impl FromStr for CidrList {
             .next()
             .ok_or_else(|| ParseError::new(text, "a network like 10.244.0.0/16"))??;
         let secondary = nets.next().transpose()?;
+
         let same_family =
             secondary.is_some_and(|s| matches!(s, IpNet::V6(_)) == matches!(primary, IpNet::V6(_)));
         if same_family || nets.next().is_some() {
@@ -173,6 +185,7 @@ impl FromStr for CidrList {
                 "one network, or one IPv4 and one IPv6 network",
             ));
         }
+
         Ok(Self { primary, secondary })
     }
 }
@@ -180,7 +193,10 @@ impl FromStr for CidrList {
 impl fmt::Display for CidrList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.primary.fmt(f)?;
-        self.secondary.map_or(Ok(()), |net| write!(f, ",{net}"))
+        if let Some(net) = self.secondary {
+            write!(f, ",{net}")?;
+        }
+        Ok(())
     }
 }
 

@@ -1,6 +1,7 @@
 //! The schedules of CronJobs, as in `*/5 1-3 * jan mon`, `@daily` and `@every 90m`. Syntax and messages are
 //! those of the Go package `robfig/cron` (ParseStandard), which Kubernetes uses.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
@@ -43,6 +44,16 @@ struct Fields {
 #[error("{0}")]
 pub struct CronError(String);
 
+impl CronError {
+    fn duration(text: &str, why: &dyn fmt::Display) -> Self {
+        Self(format!("failed to parse duration {text}: {why}"))
+    }
+
+    fn range(text: &str, why: &str) -> Self {
+        Self(format!("{why}: {text}"))
+    }
+}
+
 /// The values of a field, and whether it is `*`.
 type Values = (u64, bool);
 
@@ -59,18 +70,22 @@ impl FromStr for CronSchedule {
             _ if text.starts_with('@') => return every(text),
             _ => text,
         };
+
         let fields: Vec<&str> = standard.split_whitespace().collect();
         let [minutes, hours, days, months, weekdays] = fields[..] else {
-            let (count, all) = (fields.len(), fields.join(" "));
+            let count = fields.len();
+            let all = fields.join(" ");
             return Err(CronError(format!(
                 "expected exactly 5 fields, found {count}: [{all}]"
             )));
         };
+
         let (minutes, _) = field(minutes, &(0..=59), &[])?;
         let (hours, _) = field(hours, &(0..=23), &[])?;
         let (days, is_any_day) = field(days, &(1..=31), &[])?;
         let (months, _) = field(months, &(1..=12), &MONTHS)?;
         let (weekdays, is_any_weekday) = field(weekdays, &(0..=6), &WEEKDAYS)?;
+
         Ok(Self(Rule::Times(Fields {
             minutes,
             hours,
@@ -86,27 +101,33 @@ fn every(text: &str) -> Result<CronSchedule, CronError> {
     let Some(duration) = text.strip_prefix("@every ") else {
         return Err(CronError(format!("unrecognized descriptor: {text}")));
     };
-    let fail = |why: String| CronError(format!("failed to parse duration {text}: {why}"));
-    let parsed: GoDuration = duration.parse().map_err(|why| fail(format!("{why}")))?;
-    let interval = SignedDuration::try_from(parsed.positive().unwrap_or_default());
+
+    let parsed: GoDuration = duration.parse().map_err(|why| CronError::duration(text, &why))?;
+    let interval = SignedDuration::try_from(parsed.positive().unwrap_or_default())
+        .map_err(|why| CronError::duration(text, &why))?;
+
     // Kubernetes rounds to whole seconds.
-    let seconds = interval.map_err(|why| fail(why.to_string()))?.as_secs().max(1);
+    let seconds = interval.as_secs().max(1);
     Ok(CronSchedule(Rule::Every(SignedDuration::from_secs(seconds))))
 }
 
 /// Parses ranges that are separated by commas, such as `1-5,*/15`.
 fn field(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Result<Values, CronError> {
-    let ranges = text.split(',').filter(|range| !range.is_empty());
-    let ranges = ranges.map(|range| parse_range(range, allowed, names));
-    ranges.into_iter().try_fold((0, false), |(all, is_any), range| {
-        let (bits, any) = range?;
-        Ok((all | bits, is_any || any))
-    })
+    let mut bits = 0;
+    let mut is_any = false;
+    for range in text.split(',').filter(|range| !range.is_empty()) {
+        let (range_bits, range_is_any) = parse_range(range, allowed, names)?;
+        bits |= range_bits;
+        is_any |= range_is_any;
+    }
+
+    Ok((bits, is_any))
 }
 
 fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Result<Values, CronError> {
-    let fail = |why: String| Err(CronError(format!("{why}: {text}")));
-    let (min, max) = (*allowed.start(), *allowed.end());
+    let min = *allowed.start();
+    let max = *allowed.end();
+
     let parts: Vec<&str> = text.split('/').collect();
     let ends: Vec<&str> = parts[0].split('-').collect();
     let is_any = ["*", "?"].contains(&ends[0]);
@@ -114,8 +135,9 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
         _ if is_any => (min, max),
         [one] => (number(one, min, names)?, number(one, min, names)?),
         [start, end] => (number(start, min, names)?, number(end, min, names)?),
-        _ => return fail("too many hyphens".to_string()),
+        _ => return Err(CronError::range(text, "too many hyphens")),
     };
+
     let step = match parts[..] {
         [_] => 1,
         [_, step] => {
@@ -125,22 +147,29 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
             }
             number(step, 0, &[])?
         }
-        _ => return fail("too many slashes".to_string()),
+        _ => return Err(CronError::range(text, "too many slashes")),
     };
+
     if start < min {
-        return fail(format!("beginning of range ({start}) below minimum ({min})"));
+        let why = format!("beginning of range ({start}) below minimum ({min})");
+        return Err(CronError::range(text, &why));
     }
     if end > max {
-        return fail(format!("end of range ({end}) above maximum ({max})"));
+        let why = format!("end of range ({end}) above maximum ({max})");
+        return Err(CronError::range(text, &why));
     }
     if start > end {
-        return fail(format!(
-            "beginning of range ({start}) beyond end of range ({end})"
-        ));
+        let why = format!("beginning of range ({start}) beyond end of range ({end})");
+        return Err(CronError::range(text, &why));
     }
+
     let Some(by) = usize::try_from(step).ok().filter(|step| *step > 0) else {
-        return fail("step of range should be a positive number".to_string());
+        return Err(CronError::range(
+            text,
+            "step of range should be a positive number",
+        ));
     };
+
     let bits = (start..=end)
         .step_by(by)
         .fold(0, |bits, value| bits | 1_u64 << value);
@@ -153,6 +182,7 @@ fn number(text: &str, first: u32, names: &[&str]) -> Result<u32, CronError> {
     if let Some((_, value)) = names.iter().zip(first..).find(|(name, _)| **name == lower) {
         return Ok(value);
     }
+
     let value: i64 = text.parse().map_err(|_| {
         CronError(format!(
             "failed to parse int from {text}: strconv.Atoi: parsing {text:?}: invalid syntax"
@@ -189,14 +219,22 @@ impl CronSchedule {
             Rule::Every(every) => {
                 let passed = until.as_second() - after.as_second();
                 let count = passed / every.as_secs();
-                let last = after.as_second() + count * every.as_secs();
-                (count > 0).then(|| Timestamp::from_second(last).ok()).flatten()
+                if count <= 0 {
+                    return None;
+                }
+
+                Timestamp::from_second(after.as_second() + count * every.as_secs()).ok()
             }
             Rule::Times(fields) => {
-                let [first, mut day] = [after, until].map(|time| time.to_zoned(zone.clone()).date());
+                let first = after.to_zoned(zone.clone()).date();
+                let mut day = until.to_zoned(zone.clone()).date();
+
                 for _ in 0..DAYS_MAX {
-                    let times = fields.times(day, zone).into_iter();
-                    let found = times.rev().find(|time| *time <= until);
+                    let found = fields
+                        .times(day, zone)
+                        .into_iter()
+                        .rev()
+                        .find(|time| *time <= until);
                     if found.is_some() || day <= first {
                         return found.filter(|time| *time > after);
                     }
@@ -221,6 +259,7 @@ impl Fields {
         } else {
             month_day || weekday
         };
+
         has(self.months, day.month()) && is_day
     }
 
@@ -231,18 +270,19 @@ impl Fields {
         if !self.has_day(day) {
             return times;
         }
+
         for hour in (0..24).filter(|hour| has(self.hours, *hour)) {
             for minute in (0..60).filter(|minute| has(self.minutes, *minute)) {
                 let at = day.to_datetime(time(hour, minute, 0, 0));
-                let offsets = match zone.to_ambiguous_timestamp(at).offset() {
-                    AmbiguousOffset::Unambiguous { offset } => [Some(offset), None],
-                    AmbiguousOffset::Fold { before, after } => [Some(before), Some(after)],
-                    AmbiguousOffset::Gap { .. } => [None, None],
+                let offsets: &[_] = match zone.to_ambiguous_timestamp(at).offset() {
+                    AmbiguousOffset::Unambiguous { offset } => &[offset],
+                    AmbiguousOffset::Fold { before, after } => &[before, after],
+                    AmbiguousOffset::Gap { .. } => &[],
                 };
-                let offsets = offsets.into_iter().flatten();
-                times.extend(offsets.filter_map(|offset| offset.to_timestamp(at).ok()));
+                times.extend(offsets.iter().filter_map(|offset| offset.to_timestamp(at).ok()));
             }
         }
+
         times.compact_sort();
         times
     }

@@ -25,7 +25,10 @@ pub enum GoDurationError {
 impl GoDuration {
     /// `None` for negative durations.
     pub fn positive(self) -> Option<Duration> {
-        (!self.negative || self.length.is_zero()).then_some(self.length)
+        if self.negative && !self.length.is_zero() {
+            return None;
+        }
+        Some(self.length)
     }
 
     /// Parses Go's notation and days, as in `30d`, which Go lacks.
@@ -43,38 +46,47 @@ impl FromStr for GoDuration {
 }
 
 fn parse(text: &str, days: bool) -> Result<GoDuration, GoDurationError> {
-    let invalid = || GoDurationError::Invalid(text.to_string());
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
     match rest {
-        "" => return Err(invalid()),
+        "" => return Err(GoDurationError::Invalid(text.to_string())),
         "0" => rest = "0s",
         _ => {}
     }
-    let is_number = |c: char| c.is_ascii_digit() || c == '.';
+
     let mut seconds = 0.0;
     while !rest.is_empty() {
         let (number, after) = rest.split_at(rest.find(|c| !is_number(c)).unwrap_or(rest.len()));
-        let number: f64 = number.parse().map_err(|_| invalid())?;
+        let number: f64 = number
+            .parse()
+            .map_err(|_| GoDurationError::Invalid(text.to_string()))?;
+
         let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
-        seconds += number
-            * match unit {
-                "ns" => 1e-9,
-                "us" | "µs" | "μs" => 1e-6,
-                "ms" => 1e-3,
-                "s" => 1.0,
-                "m" => 60.0,
-                "h" => 3600.0,
-                "d" if days => 86_400.0,
-                "" => return Err(GoDurationError::MissingUnit(text.to_string())),
-                _ => return Err(GoDurationError::UnknownUnit(unit.to_string(), text.to_string())),
-            };
+        let unit_seconds = match unit {
+            "ns" => 1e-9,
+            "us" | "µs" | "μs" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3600.0,
+            "d" if days => 86_400.0,
+            "" => return Err(GoDurationError::MissingUnit(text.to_string())),
+            _ => return Err(GoDurationError::UnknownUnit(unit.to_string(), text.to_string())),
+        };
+
+        seconds += number * unit_seconds;
         rest = after;
     }
-    let length = Duration::try_from_secs_f64(seconds).map_err(|_| invalid())?;
+
+    let length =
+        Duration::try_from_secs_f64(seconds).map_err(|_| GoDurationError::Invalid(text.to_string()))?;
     Ok(GoDuration { negative, length })
+}
+
+fn is_number(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
 }
 
 #[cfg(test)]

@@ -13,20 +13,21 @@ use ipnet::{IpNet, Ipv4Net};
 const MAPPED: u8 = 96;
 
 pub fn address(text: &str) -> Option<IpAddr> {
-    let parsed: Option<IpAddr> = text.parse().ok();
-    let parsed = parsed.or_else(|| plain(text).parse().ok());
-    parsed.map(|address| address.to_canonical())
+    let address: IpAddr = text.parse().or_else(|_| plain(text).parse()).ok()?;
+    Some(address.to_canonical())
 }
 
 /// Host bits may be set.
 pub fn network(text: &str) -> Option<IpNet> {
     let (address, length) = text.split_once('/')?;
     let address: IpAddr = plain(address).parse().ok()?;
-    if length.is_empty() || !length.bytes().all(|b| b.is_ascii_digit()) {
+    if !is_decimal(length) {
         return None;
     }
+
     let length: u8 = without_zeros(length).parse().ok()?;
     let net = IpNet::new(address, length).ok()?;
+
     match (address.to_canonical(), address) {
         (IpAddr::V4(v4), IpAddr::V6(_)) if length >= MAPPED => {
             Ipv4Net::new(v4, length - MAPPED).ok().map(IpNet::V4)
@@ -39,12 +40,16 @@ pub fn network(text: &str) -> Option<IpNet> {
 fn plain(text: &str) -> Cow<'_, str> {
     // An IPv6 address may end with octets.
     let (head, octets) = text.split_at(text.rfind(':').map_or(0, |at| at + 1));
-    let is_number = |octet: &str| !octet.is_empty() && octet.bytes().all(|b| b.is_ascii_digit());
-    if !octets.contains('.') || !octets.split('.').all(is_number) {
+    if !octets.contains('.') || !octets.split('.').all(is_decimal) {
         return Cow::Borrowed(text);
     }
+
     let octets: Vec<&str> = octets.split('.').map(without_zeros).collect();
     Cow::Owned(format!("{head}{}", octets.join(".")))
+}
+
+fn is_decimal(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
 fn without_zeros(digits: &str) -> &str {

@@ -95,12 +95,14 @@ impl FromStr for MacAddr {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let error = || ParseError::new(text, "a MAC address like 02:00:00:00:00:01");
+        const EXPECTED: &str = "a MAC address like 02:00:00:00:00:01";
+
         let parts: Vec<&str> = text.split(':').collect();
-        let parts: [&str; 6] = parts.try_into().map_err(|_| error())?;
+        let parts: [&str; 6] = parts.try_into().map_err(|_| ParseError::new(text, EXPECTED))?;
+
         let mut bytes = [0; 6];
         for (byte, part) in bytes.iter_mut().zip(parts) {
-            *byte = u8::from_str_radix(part, 16).map_err(|_| error())?;
+            *byte = u8::from_str_radix(part, 16).map_err(|_| ParseError::new(text, EXPECTED))?;
         }
         Ok(Self(bytes))
     }

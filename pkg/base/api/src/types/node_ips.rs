@@ -21,7 +21,7 @@ impl NodeIps {
 
     /// The primary address comes first.
     pub fn iter(self) -> impl Iterator<Item = IpAddr> {
-        [Some(self.primary), self.secondary].into_iter().flatten()
+        std::iter::once(self.primary).chain(self.secondary)
     }
 }
 
@@ -38,20 +38,18 @@ impl FromStr for NodeIps {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let error = || {
-            ParseError::new(
-                text,
-                "an address like 192.0.2.11, or one IPv4 and one IPv6 address",
-            )
-        };
         let addresses: Result<Vec<IpAddr>, _> = text.split(',').map(|part| part.trim().parse()).collect();
-        match addresses.map_err(|_| error())?.as_slice() {
-            [primary] => Ok((*primary).into()),
-            [primary, secondary] if primary.is_ipv4() != secondary.is_ipv4() => Ok(Self {
+
+        match addresses.as_deref() {
+            Ok([primary]) => Ok((*primary).into()),
+            Ok([primary, secondary]) if primary.is_ipv4() != secondary.is_ipv4() => Ok(Self {
                 primary: *primary,
                 secondary: Some(*secondary),
             }),
-            _ => Err(error()),
+            _ => Err(ParseError::new(
+                text,
+                "an address like 192.0.2.11, or one IPv4 and one IPv6 address",
+            )),
         }
     }
 }
@@ -59,7 +57,10 @@ impl FromStr for NodeIps {
 impl fmt::Display for NodeIps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.primary.fmt(f)?;
-        self.secondary.map_or(Ok(()), |address| write!(f, ",{address}"))
+        if let Some(address) = self.secondary {
+            write!(f, ",{address}")?;
+        }
+        Ok(())
     }
 }
 

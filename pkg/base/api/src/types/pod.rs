@@ -121,9 +121,11 @@ pub struct PodStatus {
 impl PodSpec {
     /// Names of the PersistentVolumeClaims that the pod mounts.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
-        let volumes = self.volumes.iter().flatten();
-        let claims = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
-        claims.map(|claim| claim.claim_name.as_str())
+        self.volumes
+            .iter()
+            .flatten()
+            .filter_map(|volume| volume.persistent_volume_claim.as_ref())
+            .map(|claim| claim.claim_name.as_str())
     }
 }
 
@@ -138,6 +140,7 @@ impl Amounts {
                 _ => {}
             }
         }
+
         amounts
     }
 
@@ -173,21 +176,25 @@ fn units(quantity: &str, per_unit: i128) -> u64 {
 
 impl From<BTreeMap<String, Value>> for Amounts {
     fn from(quantities: BTreeMap<String, Value>) -> Self {
-        let texts = quantities.iter();
-        Self::of(texts.filter_map(|(name, quantity)| Some((name.as_str(), quantity.as_str()?))))
+        Self::of(
+            quantities
+                .iter()
+                .filter_map(|(name, quantity)| Some((name.as_str(), quantity.as_str()?))),
+        )
     }
 }
 
 impl From<Amounts> for BTreeMap<String, Value> {
     fn from(amounts: Amounts) -> Self {
-        let Amounts { cpu_milli, memory } = amounts;
-        let quantities = [
-            ("cpu", cpu_milli, format!("{cpu_milli}m")),
-            ("memory", memory, memory.to_string()),
-        ];
-        let set = quantities.into_iter().filter(|(_, amount, _)| *amount > 0);
-        set.map(|(name, _, quantity)| (name.to_string(), quantity.into()))
-            .collect()
+        let mut quantities = Self::new();
+        if amounts.cpu_milli > 0 {
+            quantities.insert("cpu".to_string(), format!("{}m", amounts.cpu_milli).into());
+        }
+        if amounts.memory > 0 {
+            quantities.insert("memory".to_string(), amounts.memory.to_string().into());
+        }
+
+        quantities
     }
 }
 

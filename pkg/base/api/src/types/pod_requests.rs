@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::{Pod, ResizeStatus, nano_quantity};
 use crate::node_features;
+use crate::quota::is_pod_level;
 
 /// A pod as the scheduler watches it. Other roles watch [`Pod`], which does not store these amounts.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -35,15 +36,17 @@ pub struct ResourceAmounts(BTreeMap<String, u128>);
 impl ResourceAmounts {
     /// Reads quantities by name, rounded up. Invalid and negative ones count as 0.
     pub fn of<'a>(quantities: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
-        let amounts = quantities.into_iter().map(|(name, quantity)| {
+        let mut amounts = BTreeMap::new();
+        for (name, quantity) in quantities {
             let nano = u128::try_from(nano_quantity(quantity).unwrap_or_default()).unwrap_or_default();
             let nano_per_unit = if name == "cpu" { 1_000_000 } else { 1_000_000_000 };
-            (
+            amounts.insert(
                 name.to_string(),
                 nano.div_ceil(nano_per_unit).min(u64::MAX.into()),
-            )
-        });
-        Self(amounts.collect())
+            );
+        }
+
+        Self(amounts)
     }
 
     /// `None` for a resource that is not listed.
@@ -53,8 +56,10 @@ impl ResourceAmounts {
 
     /// The amounts above 0.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u128)> {
-        let amounts = self.0.iter().map(|(name, amount)| (name.as_str(), *amount));
-        amounts.filter(|(_, amount)| *amount > 0)
+        self.0
+            .iter()
+            .map(|(name, amount)| (name.as_str(), *amount))
+            .filter(|(_, amount)| *amount > 0)
     }
 
     pub fn add(&mut self, other: &Self) {
@@ -75,7 +80,7 @@ impl ResourceAmounts {
     }
 
     fn of_json(quantities: &Value) -> Self {
-        let texts = quantities
+        let texts: Vec<(&str, String)> = quantities
             .as_object()
             .into_iter()
             .flatten()
@@ -84,8 +89,9 @@ impl ResourceAmounts {
                     .as_str()
                     .map_or_else(|| quantity.to_string(), str::to_string);
                 (name.as_str(), text)
-            });
-        let texts: Vec<(&str, String)> = texts.collect();
+            })
+            .collect();
+
         Self::of(texts.iter().map(|(name, text)| (*name, text.as_str())))
     }
 
@@ -101,19 +107,24 @@ impl ResourceAmounts {
                 *most = amount.max(*most);
             }
         }
+
         amounts
     }
 
     /// Init containers run one at a time, alongside the sidecars that started before them.
     fn of_pod(pod: &Value) -> Self {
-        let (spec, resize) = (&pod["spec"], ResizeStatus::of(pod));
-        let (mut running, mut peak) = (Self::default(), Self::default());
+        let spec = &pod["spec"];
+        let resize = ResizeStatus::of(pod);
+        let mut running = Self::default();
+        let mut peak = Self::default();
+
         for container in spec["initContainers"].as_array().into_iter().flatten() {
             let mut own = Self::of_container(container, &resize);
             if container["restartPolicy"] == "Always" {
                 running.add(&own);
                 continue;
             }
+
             for (name, amount) in &mut own.0 {
                 *amount = amount.saturating_add(running.get(name).unwrap_or_default());
             }
@@ -127,9 +138,9 @@ impl ResourceAmounts {
 
         // Pod-level requests replace those of the containers. They default to the limits where no container
         // has a request, and always for huge pages, which cannot be overcommitted.
-        let is_huge_pages = |name: &str| name.starts_with("hugepages-");
         let mut pod_level = Self::of_json(&spec["resources"]["limits"]).0;
-        pod_level.retain(|name, _| is_huge_pages(name) || peak.get(name).is_none());
+        pod_level.retain(|name, _| name.starts_with("hugepages-") || peak.get(name).is_none());
+
         let mut requested = Self::default();
         for (owner, field) in resize.pod_sources("requests") {
             for (name, amount) in Self::of_json(&owner[field]).0 {
@@ -141,7 +152,7 @@ impl ResourceAmounts {
             .0
             .retain(|name, _| !spec["resources"]["requests"][name].is_null());
         pod_level.extend(requested.0);
-        pod_level.retain(|name, _| is_huge_pages(name) || name == "cpu" || name == "memory");
+        pod_level.retain(|name, _| is_pod_level(name));
         peak.0.extend(pod_level);
 
         peak.add(&Self::of_json(&spec["overhead"]));

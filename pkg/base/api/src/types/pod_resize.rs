@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
+use crate::rules::Fields as _;
+
 /// What a kubelet reports about the resources of a pod and its containers.
 pub(crate) struct ResizeStatus<'a> {
     pod: &'a Value,
@@ -15,15 +17,22 @@ pub(crate) struct ResizeStatus<'a> {
 
 impl<'a> ResizeStatus<'a> {
     pub(crate) fn of(pod: &'a Value) -> Self {
-        let list = |name: &str| pod["status"][name].as_array().into_iter().flatten();
-        let statuses = list("containerStatuses").chain(list("initContainerStatuses"));
-        let statuses = statuses.filter(|status| status["resources"].is_object());
-        let pending = list("conditions").find(|condition| condition["type"] == "PodResizePending");
+        let status = &pod["status"];
+        let statuses = status
+            .list("containerStatuses")
+            .iter()
+            .chain(status.list("initContainerStatuses"))
+            .filter(|status| status["resources"].is_object())
+            .filter_map(|status| Some((status["name"].as_str()?, status)))
+            .collect();
+        let pending = status
+            .list("conditions")
+            .iter()
+            .find(|condition| condition["type"] == "PodResizePending");
+
         Self {
             pod,
-            statuses: statuses
-                .filter_map(|status| Some((status["name"].as_str()?, status)))
-                .collect(),
+            statuses,
             is_infeasible: pending.is_some_and(|condition| condition["reason"] == "Infeasible"),
         }
     }
@@ -38,7 +47,11 @@ impl<'a> ResizeStatus<'a> {
     /// Like [`Self::sources`], for pod-level resources. A kubelet also reports amounts that the pod does not
     /// declare at that level, which callers must ignore.
     pub(crate) fn pod_sources<'b>(&'b self, part: &'b str) -> Vec<(&'b Value, &'b str)> {
-        let status = Some(&self.pod["status"]).filter(|status| status["resources"].is_object());
+        let status = if self.pod["status"]["resources"].is_object() {
+            Some(&self.pod["status"])
+        } else {
+            None
+        };
         self.lists(&self.pod["spec"], status, part)
     }
 

@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use super::ParseError;
 
+const EXPECTED_RANGE: &str = "a port range like 30000-32767";
+
 /// A port of a [`NodePortRange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodePort(u16);
@@ -31,11 +33,9 @@ pub struct NodePortRange {
 impl NodePortRange {
     pub fn new(first: u16, last: u16) -> Result<Self, ParseError> {
         if first == 0 || last < first {
-            return Err(ParseError::new(
-                format!("{first}-{last}"),
-                "a port range like 30000-32767",
-            ));
+            return Err(ParseError::new(format!("{first}-{last}"), EXPECTED_RANGE));
         }
+
         Ok(Self { first, last })
     }
 
@@ -54,9 +54,11 @@ impl NodePortRange {
 
     /// `None` for a port outside the range.
     pub fn port(self, number: u16) -> Option<NodePort> {
-        (self.first..=self.last)
-            .contains(&number)
-            .then_some(NodePort(number))
+        if (self.first..=self.last).contains(&number) {
+            Some(NodePort(number))
+        } else {
+            None
+        }
     }
 }
 
@@ -71,11 +73,15 @@ impl FromStr for NodePortRange {
 
     /// `30000-32767`, `30000:32767` (which kube-apiserver accepts too) or a single port.
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let error = || ParseError::new(text, "a port range like 30000-32767");
         let (first, last) = text.split_once(['-', ':']).unwrap_or((text, text));
-        let first = first.trim().parse().map_err(|_| error())?;
-        let last = last.trim().parse().map_err(|_| error())?;
-        Self::new(first, last).map_err(|_| error())
+        if let Ok(first) = first.trim().parse()
+            && let Ok(last) = last.trim().parse()
+            && let Ok(range) = Self::new(first, last)
+        {
+            return Ok(range);
+        }
+
+        Err(ParseError::new(text, EXPECTED_RANGE))
     }
 }
 

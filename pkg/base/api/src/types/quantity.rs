@@ -67,16 +67,18 @@ pub fn canonical_quantity(text: &str) -> Result<String, QuantityError> {
     if text.is_empty() {
         return Err(QuantityError::Format);
     }
+
     let parts = parse(text)?;
     if is_kept(&parts) {
         return Ok(text.to_string());
     }
+
     let nano = nano(&parts);
     let sign = if parts.negative && nano > 0 { "-" } else { "" };
-    Ok(format!("{sign}{}", written(parts.format, nano)))
+    Ok(format!("{sign}{}", format_nano(parts.format, nano)))
 }
 
-fn written(format: Format, nano: u128) -> String {
+fn format_nano(format: Format, nano: u128) -> String {
     match format {
         _ if nano == 0 => "0".to_string(),
         Format::Binary(_) if nano >= 1024 * PER_UNIT && nano.is_multiple_of(PER_UNIT) => {
@@ -92,7 +94,8 @@ fn written(format: Format, nano: u128) -> String {
         Format::Decimal(_) | Format::Binary(_) => {
             let (mut amount, mut exponent) = decimal(nano);
             while exponent > 18 {
-                (amount, exponent) = (amount * 1000, exponent - 3);
+                amount *= 1000;
+                exponent -= 3;
             }
             let suffix = DECIMAL.iter().find(|(_, of)| *of == exponent);
             format!("{amount}{}", suffix.map_or("", |(suffix, _)| suffix))
@@ -121,11 +124,13 @@ impl Total {
 
     /// Parses a quantity. Invalid and negative quantities count as 0.
     pub fn of(text: &str) -> Self {
-        let parts = parse(text.trim()).ok().filter(|parts| !parts.negative);
-        parts.map_or(Self::default(), |parts| Self {
-            nano: nano(&parts),
-            is_binary: matches!(parts.format, Format::Binary(_)),
-        })
+        match parse(text.trim()) {
+            Ok(parts) if !parts.negative => Self {
+                nano: nano(&parts),
+                is_binary: matches!(parts.format, Format::Binary(_)),
+            },
+            _ => Self::default(),
+        }
     }
 
     #[must_use]
@@ -167,7 +172,7 @@ impl fmt::Display for Total {
         } else {
             Format::Decimal(0)
         };
-        f.write_str(&written(format, self.nano))
+        f.write_str(&format_nano(format, self.nano))
     }
 }
 
@@ -180,23 +185,29 @@ pub(crate) fn nano_quantity(text: &str) -> Result<i128, QuantityError> {
 
 fn parse(text: &str) -> Result<QuantityParts<'_>, QuantityError> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let digits = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (whole, rest) = unsigned.split_at(digits(unsigned));
+    let (whole, rest) = split_digits(unsigned);
     let (fraction, suffix) = match rest.strip_prefix('.') {
-        Some(rest) => rest.split_at(digits(rest)),
+        Some(rest) => split_digits(rest),
         None => ("", rest),
     };
+
     let after_letters = suffix.trim_start_matches(|c| "eEinumkKMGTP".contains(c));
     let exponent = after_letters.strip_prefix(['+', '-']).unwrap_or(after_letters);
-    if digits(exponent) != exponent.len() {
+    if !exponent.bytes().all(|b| b.is_ascii_digit()) {
         return Err(QuantityError::Format);
     }
+
     Ok(QuantityParts {
         negative: text.starts_with('-'),
         whole: whole.trim_start_matches('0'),
         fraction,
         format: format(suffix).ok_or(QuantityError::Suffix)?,
     })
+}
+
+/// Splits `text` after its leading digits.
+fn split_digits(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
 }
 
 fn format(suffix: &str) -> Option<Format> {
@@ -218,6 +229,7 @@ fn is_kept(parts: &QuantityParts<'_>) -> bool {
     let QuantityParts { whole, fraction, .. } = parts;
     let whole = if whole.is_empty() { "0" } else { whole };
     let digits = whole.len() + fraction.len();
+
     match parts.format {
         Format::Binary(exponent) => {
             // 15 digits, minus those of the factor.
@@ -244,6 +256,7 @@ fn nano(parts: &QuantityParts<'_>) -> u128 {
     if digits.is_empty() {
         return 0;
     }
+
     // Digits beyond 36 have no effect after rounding and capping.
     let kept = &digits[..digits.len().min(36)];
     let cut = i64::try_from(digits.len() - kept.len()).unwrap_or(i64::MAX);
@@ -253,6 +266,7 @@ fn nano(parts: &QuantityParts<'_>) -> u128 {
         Format::Binary(exponent) => (0, 1_u128 << exponent),
     };
     let scale = exponent + NANO + cut - fraction;
+
     let Some(value) = kept
         .parse::<u128>()
         .ok()
@@ -260,6 +274,7 @@ fn nano(parts: &QuantityParts<'_>) -> u128 {
     else {
         return MAX;
     };
+
     let power = u32::try_from(scale.unsigned_abs())
         .ok()
         .and_then(|by| 10_u128.checked_pow(by));
@@ -269,14 +284,17 @@ fn nano(parts: &QuantityParts<'_>) -> u128 {
         (false, Some(power)) => value.div_ceil(power),
         (false, None) => 1,
     };
+
     nano.min(MAX)
 }
 
 /// Splits billionths into an amount and a power of 1000, as an exponent of ten.
 fn decimal(nano: u128) -> (u128, i64) {
-    let (mut amount, mut exponent) = (nano, -NANO);
+    let mut amount = nano;
+    let mut exponent = -NANO;
     while amount.is_multiple_of(1000) {
-        (amount, exponent) = (amount / 1000, exponent + 3);
+        amount /= 1000;
+        exponent += 3;
     }
     (amount, exponent)
 }
@@ -287,8 +305,10 @@ fn binary(mut amount: u128) -> String {
         if !amount.is_multiple_of(1024) {
             break;
         }
-        (amount, suffix) = (amount / 1024, next);
+        amount /= 1024;
+        suffix = next;
     }
+
     format!("{amount}{suffix}")
 }
 

@@ -13,15 +13,17 @@ const BUNDLED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/time_zones.gz")
 
 /// Finds a zone such as `Europe/Berlin`. Names are case-sensitive, as in Kubernetes.
 pub fn time_zone(name: &str) -> Option<TimeZone> {
-    let of_host = TimeZone::get(name)
+    TimeZone::get(name)
         .ok()
-        .filter(|zone| zone.iana_name() == Some(name));
-    of_host.or_else(|| bundled(name))
+        .filter(|zone| zone.iana_name() == Some(name))
+        .or_else(|| bundled(name))
 }
 
 fn bundled(name: &str) -> Option<TimeZone> {
     let mut zones = BufReader::new(GzDecoder::new(BUNDLED));
-    let (mut line, mut data) = (String::new(), Vec::new());
+    let mut line = String::new();
+    let mut data = Vec::new();
+
     loop {
         line.clear();
         zones.read_line(&mut line).ok()?;

@@ -53,6 +53,7 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
         "" => own == "default" || (has_time && own == "kube-system"),
         namespace => has_time || own == namespace,
     };
+
     let mut errors = Vec::new();
     if !matches {
         let detail = "does not match event.namespace";
@@ -62,24 +63,25 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
             detail,
         ));
     }
+
     if has_time {
         errors.extend(validate_newer(new));
     }
+
     errors
 }
 
 /// Further rules for recorders that set `eventTime`.
 fn validate_newer(event: &Value) -> Vec<FieldError> {
     // These recorders write events.k8s.io, and errors use its field names.
-    let (path, controller) = (
-        FieldPath::new("reportingController"),
-        event.text("reportingComponent"),
-    );
+    let path = FieldPath::new("reportingController");
+    let controller = event.text("reportingComponent");
     let mut errors = Vec::new();
     if controller.is_empty() {
         errors.push(FieldError::required(path.clone(), ""));
     }
     errors.extend(check_text(&path, controller, names::qualified_name));
+
     let words = ["reportingInstance", "action", "reason"].map(|name| Field::of(event, name));
     errors.extend(
         words
@@ -87,6 +89,7 @@ fn validate_newer(event: &Value) -> Vec<FieldError> {
             .filter(|word| word.is_empty())
             .map(|word| word.required("")),
     );
+
     let message = Field::of(event, "message");
     let limits = words
         .iter()
@@ -96,6 +99,7 @@ fn validate_newer(event: &Value) -> Vec<FieldError> {
         let detail = format!("can have at most {max} characters");
         errors.push(FieldError::invalid(field.path.clone(), "", detail));
     }
+
     errors
 }
 
@@ -114,6 +118,7 @@ fn validate_series(event: &Value) -> Vec<FieldError> {
     if !series.is_set() {
         return errors;
     }
+
     if series.value.number("count") < 2 {
         errors.push(FieldError::invalid(
             series.path.child("count"),
@@ -121,9 +126,11 @@ fn validate_series(event: &Value) -> Vec<FieldError> {
             "should be at least 2",
         ));
     }
+
     if !time_is_set(series.value, "lastObservedTime") {
         errors.push(series.get("lastObservedTime").required(""));
     }
+
     errors
 }
 

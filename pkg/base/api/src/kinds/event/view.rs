@@ -92,6 +92,7 @@ fn first_seen(event: &Value) -> Option<String> {
     if newer.iter().all(|name| !event.text(name).is_empty()) && times.iter().all(|time| time.is_empty()) {
         return None;
     }
+
     let created = event["metadata"].text("creationTimestamp");
     let time = times.into_iter().chain([created]).find(|time| !time.is_empty())?;
     let seconds = time.strip_suffix('Z')?;
@@ -107,6 +108,7 @@ fn renamed(
     let Value::Object(fields) = event else {
         return event;
     };
+
     let fields = fields.into_iter().map(|(name, value)| {
         if name == "apiVersion" {
             return (name, api_version.into());
@@ -123,33 +125,43 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(old) = old else {
         return validate_new(new);
     };
+
     let mut errors = Vec::new();
     if new["series"] != old["series"] {
         errors.extend(validate_series(new));
     }
-    let is_empty = |value: &Value| match value {
+
+    for name in FIXED {
+        if !is_zero_value(&new[name]) || !is_zero_value(&old[name]) {
+            errors.extend(Field::of(new, name).check_unchanged(&old[name]));
+        }
+    }
+
+    errors
+}
+
+/// Whether Go would decode the field as its zero value.
+fn is_zero_value(value: &Value) -> bool {
+    match value {
         Value::Object(fields) => fields.is_empty(),
         value => value.is_null() || value == "" || value == 0,
-    };
-    let given = FIXED
-        .into_iter()
-        .filter(|name| !(is_empty(&new[name]) && is_empty(&old[name])));
-    errors.extend(given.filter_map(|name| Field::of(new, name).check_unchanged(&old[name])));
-    errors
+    }
 }
 
 fn validate_new(event: &Value) -> Vec<FieldError> {
     let mut errors = validate_series(event);
-    let invalid = |name: &str, detail: String| FieldError::invalid(FieldPath::new(name), "", detail);
     if !time_is_set(event, "eventTime") {
         errors.push(Field::of(event, "eventTime").required(""));
     }
+
     let type_ = event.text("type");
     if !matches!(type_, "Normal" | "Warning") {
-        errors.push(invalid("type", format!("has invalid value: {type_}")));
+        let detail = format!("has invalid value: {type_}");
+        errors.push(FieldError::invalid(FieldPath::new("type"), "", detail));
     }
+
     let source = &event["source"];
-    let set = [
+    let deprecated = [
         ("firstTimestamp", time_is_set(event, "firstTimestamp")),
         ("lastTimestamp", time_is_set(event, "lastTimestamp")),
         ("count", event.number("count") != 0),
@@ -158,8 +170,12 @@ fn validate_new(event: &Value) -> Vec<FieldError> {
             !(source.text("component").is_empty() && source.text("host").is_empty()),
         ),
     ];
-    let set = set.into_iter().filter(|(_, set)| *set);
-    errors.extend(set.map(|(name, _)| invalid(name, "needs to be unset".to_string())));
+    for (name, is_set) in deprecated {
+        if is_set {
+            errors.push(FieldError::invalid(FieldPath::new(name), "", "needs to be unset"));
+        }
+    }
+
     errors
 }
 

@@ -23,23 +23,28 @@ const COLUMNS: [Column; 2] = [NAME, AGE];
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
-    let (targets, validation) = (spec.get("targetRefs"), spec.get("validation"));
+    let targets = spec.get("targetRefs");
     let mut errors = check_count(&targets, 16);
-    errors.extend(targets.is_empty().then(|| targets.required("")));
+    if targets.is_empty() {
+        errors.push(targets.required(""));
+    }
+
     for target in targets.items() {
         errors.extend(target.get("kind").check_required(names::path_segment));
         errors.extend(target.get("name").check_required(names::path_segment));
     }
+
+    let validation = spec.get("validation");
     errors.extend(validation.get("hostname").check_required(host_name));
-    let (authorities, known) = (
-        validation.get("caCertificateRefs"),
-        validation.get("wellKnownCACertificates"),
-    );
+
+    let authorities = validation.get("caCertificateRefs");
+    let known = validation.get("wellKnownCACertificates");
     errors.extend(check_count(&authorities, 8));
     if authorities.is_empty() == known.is_empty() {
         let rule = "must specify either CACertificateRefs or WellKnownCACertificates, and not both";
         errors.push(broken(&validation, rule));
     }
+
     errors
 }
 

@@ -33,9 +33,10 @@ pub(super) const DEFAULTS: &[Default] = &[
 ];
 
 /// The filters of a rule or of a backend.
-pub(super) fn check_filters(holder: &Field<'_>) -> Vec<FieldError> {
-    let filters = holder.get("filters");
+pub(super) fn check_filters(parent: &Field<'_>) -> Vec<FieldError> {
+    let filters = parent.get("filters");
     let mut errors = check_count(&filters, 16);
+
     let types: Vec<&str> = filters.items().map(|filter| filter.get("type").text()).collect();
     for (type_, _) in FILTERS {
         let may_repeat = matches!(type_, "RequestMirror" | "ExtensionRef");
@@ -43,12 +44,14 @@ pub(super) fn check_filters(holder: &Field<'_>) -> Vec<FieldError> {
             errors.push(broken(&filters, &format!("{type_} filter cannot be repeated")));
         }
     }
+
     if types.contains(&"RequestRedirect") && types.contains(&"URLRewrite") {
         errors.push(broken(
             &filters,
             "a rule may redirect requests or rewrite them, but not both",
         ));
     }
+
     errors.extend(filters.items().flat_map(|filter| check_filter(&filter)));
     errors
 }
@@ -59,8 +62,10 @@ fn check_filter(filter: &Field<'_>) -> Vec<FieldError> {
         .check_known(&FILTERS.map(|(name, _)| name))
         .into_iter()
         .collect();
+
     for (name, field) in FILTERS {
-        let (is_type, is_set) = (type_.text() == name, filter.get(field).is_set());
+        let is_type = type_.text() == name;
+        let is_set = filter.get(field).is_set();
         if is_type && !is_set {
             let rule = format!("filter.{field} must be specified for {name} filter.type");
             errors.push(broken(filter, &rule));
@@ -69,6 +74,7 @@ fn check_filter(filter: &Field<'_>) -> Vec<FieldError> {
             errors.push(broken(filter, &rule));
         }
     }
+
     for modifier in ["requestHeaderModifier", "responseHeaderModifier"].map(|name| filter.get(name)) {
         for list in ["set", "add"] {
             let headers = modifier.get(list);
@@ -79,10 +85,12 @@ fn check_filter(filter: &Field<'_>) -> Vec<FieldError> {
             );
         }
     }
+
     let mirror = filter.get("requestMirror");
     if mirror.is_set() {
         errors.extend(check_backend(&mirror.get("backendRef")));
     }
+
     let redirect = filter.get("requestRedirect");
     if redirect.is_set() {
         let status = redirect.get("statusCode");
@@ -94,10 +102,12 @@ fn check_filter(filter: &Field<'_>) -> Vec<FieldError> {
             errors.extend(redirect.get("port").check_port());
         }
     }
+
     for change in [redirect, filter.get("urlRewrite")] {
         errors.extend(change.get("hostname").check_optional(names::dns_subdomain));
         errors.extend(check_path_change(&change.get("path")));
     }
+
     errors
 }
 
@@ -105,11 +115,13 @@ fn check_path_change(path: &Field<'_>) -> Vec<FieldError> {
     if !path.is_set() {
         return Vec::new();
     }
+
     let type_ = path.get("type");
     let mut errors: Vec<FieldError> = type_
         .check_known(&["ReplaceFullPath", "ReplacePrefixMatch"])
         .into_iter()
         .collect();
+
     for (name, field) in [
         ("ReplaceFullPath", "replaceFullPath"),
         ("ReplacePrefixMatch", "replacePrefixMatch"),
@@ -119,6 +131,7 @@ fn check_path_change(path: &Field<'_>) -> Vec<FieldError> {
             errors.push(broken(path, &rule));
         }
     }
+
     errors
 }
 
@@ -132,13 +145,16 @@ pub(super) fn check_named(list: &Field<'_>) -> Vec<FieldError> {
             errors.push(item.get("value").required(""));
         }
     }
+
     errors
 }
 
 /// A token of RFC 9110.
 fn header_name(name: &str) -> Vec<String> {
-    let is_token = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
-    if name.chars().all(is_token) {
+    if name
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c))
+    {
         Vec::new()
     } else {
         vec!["must consist of letters, digits and !#$%&'*+-.^_`|~".to_string()]

@@ -55,17 +55,22 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
         _ => errors.push(controller.invalid("must be a domain and a path, such as \"example.com/gateway\"")),
     }
-    let changed = old.is_some_and(|old| old["spec"]["controllerName"] != *controller.value);
-    errors.extend(changed.then(|| controller.invalid("Value is immutable")));
+
+    if old.is_some_and(|old| old["spec"]["controllerName"] != *controller.value) {
+        errors.push(controller.invalid("Value is immutable"));
+    }
+
     let description = spec.get("description");
     if description.text().chars().count() > DESCRIPTION_MAX {
         errors.push(FieldError::too_long(description.path, DESCRIPTION_MAX));
     }
+
     let parameters = spec.get("parametersRef");
     if parameters.is_set() {
         errors.extend(parameters.get("kind").check_required(names::path_segment));
         errors.extend(parameters.get("name").check_required(names::path_segment));
     }
+
     errors
 }
 

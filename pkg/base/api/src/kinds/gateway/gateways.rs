@@ -35,13 +35,12 @@ const COLUMNS: [Column; 5] = [
         "Address",
         "The addresses that clients connect to.",
         |gateway, _| {
-            let addresses = gateway["status"].list("addresses").iter();
-            json!(
-                addresses
-                    .map(|address| address.text("value"))
-                    .collect::<Vec<_>>()
-                    .join(",")
-            )
+            let addresses: Vec<&str> = gateway["status"]
+                .list("addresses")
+                .iter()
+                .map(|address| address.text("value"))
+                .collect();
+            json!(addresses.join(","))
         },
     ),
     column(
@@ -88,6 +87,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = spec.get("gatewayClassName").check_required(names::path_segment);
     errors.extend(check_count(&spec.get("addresses"), 16));
+
     let allowed = spec.get("allowedListeners").get("namespaces").get("from");
     errors.extend(allowed.check_supported(&["All", "Selector", "Same", "None"]));
     errors.extend(check_frontend(&spec.get("tls").get("frontend")));
@@ -99,6 +99,7 @@ fn check_frontend(frontend: &Field<'_>) -> Vec<FieldError> {
     let ports = frontend.get("perPort");
     let mut errors = check_count(&ports, 64);
     errors.extend(check_validation(&frontend.get("default").get("validation")));
+
     let mut seen = BTreeSet::new();
     for entry in ports.items() {
         errors.extend(entry.get("port").check_port());
@@ -110,13 +111,17 @@ fn check_frontend(frontend: &Field<'_>) -> Vec<FieldError> {
             ));
         }
     }
+
     errors
 }
 
 fn check_validation(validation: &Field<'_>) -> Vec<FieldError> {
     let authorities = validation.get("caCertificateRefs");
     let mut errors = check_count(&authorities, 16);
-    errors.extend((validation.is_set() && authorities.is_empty()).then(|| authorities.required("")));
+    if validation.is_set() && authorities.is_empty() {
+        errors.push(authorities.required(""));
+    }
+
     errors.extend(
         validation
             .get("mode")
@@ -127,51 +132,51 @@ fn check_validation(validation: &Field<'_>) -> Vec<FieldError> {
 
 /// Validates the listeners of a Gateway or a ListenerSet.
 pub(super) fn check_listeners(spec: &Field<'_>) -> Vec<FieldError> {
-    let (listeners, mut errors) = (spec.get("listeners"), Vec::new());
+    let listeners = spec.get("listeners");
+    let mut errors = Vec::new();
     if listeners.is_empty() {
         errors.push(listeners.required(""));
     }
+
     errors.extend(check_count(&listeners, 64));
     errors.extend(listeners.items().flat_map(|listener| check_listener(&listener)));
-    let repeats = |names: &[&str]| {
-        let key = |listener: &Value| {
-            names
-                .iter()
-                .map(|name| listener[*name].clone())
-                .collect::<Vec<_>>()
-        };
-        let mut seen = HashSet::new();
-        spec.value
-            .list("listeners")
-            .iter()
-            .any(|listener| !seen.insert(key(listener)))
-    };
-    if repeats(&["name"]) {
+
+    if has_duplicates(spec.value.list("listeners"), &["name"]) {
         errors.push(broken(
             &listeners,
             "Listener name must be unique within the Gateway",
         ));
     }
-    if repeats(&["port", "protocol", "hostname"]) {
+    if has_duplicates(spec.value.list("listeners"), &["port", "protocol", "hostname"]) {
         let rule = "Combination of port, protocol and hostname must be unique for each listener";
         errors.push(broken(&listeners, rule));
     }
+
     errors
 }
 
+/// Whether two listeners are equal in all of `fields`.
+fn has_duplicates(listeners: &[Value], fields: &[&str]) -> bool {
+    let mut seen = HashSet::new();
+    listeners.iter().any(|listener| {
+        let key: Vec<Value> = fields.iter().map(|name| listener[*name].clone()).collect();
+        !seen.insert(key)
+    })
+}
+
 fn check_listener(listener: &Field<'_>) -> Vec<FieldError> {
-    let (protocol, tls, hostname) = (
-        listener.get("protocol"),
-        listener.get("tls"),
-        listener.get("hostname"),
-    );
+    let protocol = listener.get("protocol");
+    let tls = listener.get("tls");
+    let mode = tls.get("mode");
+    let hostname = listener.get("hostname");
+
     let mut errors = listener.get("name").check_required(names::dns_subdomain);
     errors.extend(listener.get("port").check_port());
     errors.extend(hostname.check_optional(host_name));
-    let mode = tls.get("mode");
     if protocol.is_empty() {
         errors.push(protocol.required(""));
     }
+
     let namespaces = listener.get("allowedRoutes").get("namespaces");
     errors.extend(
         namespaces
@@ -179,6 +184,7 @@ fn check_listener(listener: &Field<'_>) -> Vec<FieldError> {
             .check_supported(&["All", "Selector", "Same"]),
     );
     errors.extend(mode.check_supported(&["Terminate", "Passthrough"]));
+
     let is_plain = matches!(protocol.text(), "HTTP" | "TCP" | "UDP");
     if is_plain && tls.is_set() {
         errors.push(broken(
@@ -198,6 +204,7 @@ fn check_listener(listener: &Field<'_>) -> Vec<FieldError> {
             "hostname must not be specified for protocols ['TCP', 'UDP']",
         ));
     }
+
     let has_options = tls
         .get("options")
         .value
@@ -207,6 +214,7 @@ fn check_listener(listener: &Field<'_>) -> Vec<FieldError> {
         let rule = "certificateRefs or options must be specified when mode is Terminate";
         errors.push(broken(&tls, rule));
     }
+
     errors
 }
 

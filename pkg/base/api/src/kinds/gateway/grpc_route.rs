@@ -30,11 +30,13 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = check_parents(&spec);
     errors.extend(check_hostnames(&spec));
     errors.extend(check_count(&spec.get("rules"), 16));
+
     for rule in spec.get("rules").items() {
         errors.extend(check_count(&rule.get("matches"), 64));
-        for one in rule.get("matches").items() {
-            errors.extend(check_named(&one.get("headers")));
-            let method = one.get("method");
+        for route_match in rule.get("matches").items() {
+            errors.extend(check_named(&route_match.get("headers")));
+
+            let method = route_match.get("method");
             errors.extend(
                 method
                     .get("type")
@@ -47,6 +49,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
                 ));
             }
         }
+
         errors.extend(check_filters(&rule));
         errors.extend(check_backends(&rule));
         errors.extend(
@@ -55,6 +58,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
                 .flat_map(|backend| check_filters(&backend)),
         );
     }
+
     errors
 }
 

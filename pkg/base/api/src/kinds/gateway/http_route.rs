@@ -52,6 +52,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = check_parents(&spec);
     errors.extend(check_hostnames(&spec));
+
     let rules = spec.get("rules");
     errors.extend(check_count(&rules, 16));
     errors.extend(rules.items().flat_map(|rule| check_rule(&rule)));
@@ -61,7 +62,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 fn check_rule(rule: &Field<'_>) -> Vec<FieldError> {
     let matches = rule.get("matches");
     let mut errors = check_count(&matches, 64);
-    errors.extend(matches.items().flat_map(|one| check_match(&one)));
+    errors.extend(matches.items().flat_map(|route_match| check_match(&route_match)));
     errors.extend(check_filters(rule));
     errors.extend(check_backends(rule));
     errors.extend(
@@ -69,12 +70,15 @@ fn check_rule(rule: &Field<'_>) -> Vec<FieldError> {
             .items()
             .flat_map(|backend| check_filters(&backend)),
     );
+
     let timeouts = rule.get("timeouts");
     for name in ["request", "backendRequest"] {
         errors.extend(timeouts.get(name).check_if_set(duration));
     }
     errors.extend(check_retry(&rule.get("retry")));
+
     let has_one_prefix = matches!(rule.value.list("matches"), [only] if only["path"]["type"] == "PathPrefix");
+
     for filter in rule.get("filters").items() {
         if filter.get("requestRedirect").is_set() && !rule.get("backendRefs").is_empty() {
             errors.push(broken(
@@ -82,6 +86,7 @@ fn check_rule(rule: &Field<'_>) -> Vec<FieldError> {
                 "RequestRedirect filter must not be used together with backendRefs",
             ));
         }
+
         let replaces_prefix = ["requestRedirect", "urlRewrite"]
             .iter()
             .any(|name| filter.get(name).get("path").get("replacePrefixMatch").is_set());
@@ -90,46 +95,54 @@ fn check_rule(rule: &Field<'_>) -> Vec<FieldError> {
             errors.push(broken(rule, text));
         }
     }
+
     errors
 }
 
 fn check_retry(retry: &Field<'_>) -> Vec<FieldError> {
     let mut errors = retry.get("backoff").check_if_set(duration);
     let attempts = retry.get("attempts");
-    errors
-        .extend((attempts.is_set() && attempts.number() < 1).then(|| attempts.invalid("must be at least 1")));
-    for code in retry.get("codes").items() {
-        let is_error = (400..600).contains(&code.number());
-        errors.extend((!is_error).then(|| code.invalid("must be between 400 and 599")));
+    if attempts.is_set() && attempts.number() < 1 {
+        errors.push(attempts.invalid("must be at least 1"));
     }
+
+    for code in retry.get("codes").items() {
+        if !(400..600).contains(&code.number()) {
+            errors.push(code.invalid("must be between 400 and 599"));
+        }
+    }
+
     errors
 }
 
-fn check_match(one: &Field<'_>) -> Vec<FieldError> {
-    let mut errors: Vec<FieldError> = one.get("method").check_supported(&METHODS).into_iter().collect();
-    errors.extend(check_named(&one.get("headers")));
-    errors.extend(check_named(&one.get("queryParams")));
-    let (type_, value) = (one.get("path").get("type"), one.get("path").get("value"));
+fn check_match(route_match: &Field<'_>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    errors.extend(route_match.get("method").check_supported(&METHODS));
+    errors.extend(check_named(&route_match.get("headers")));
+    errors.extend(check_named(&route_match.get("queryParams")));
+
+    let type_ = route_match.get("path").get("type");
+    let value = route_match.get("path").get("value");
     errors.extend(type_.check_supported(&["Exact", "PathPrefix", "RegularExpression"]));
     if type_.text() == "RegularExpression" {
         return errors;
     }
+
     let text = value.text();
     if !text.starts_with('/') {
         errors.push(value.invalid("must be an absolute path and start with '/'"));
     }
     for part in ["//", "/./", "/../", "%2f", "%2F", "#"] {
-        errors.extend(
-            text.contains(part)
-                .then(|| value.invalid(format!("must not contain '{part}'"))),
-        );
+        if text.contains(part) {
+            errors.push(value.invalid(format!("must not contain '{part}'")));
+        }
     }
     for end in ["/..", "/."] {
-        errors.extend(
-            text.ends_with(end)
-                .then(|| value.invalid(format!("must not end with '{end}'"))),
-        );
+        if text.ends_with(end) {
+            errors.push(value.invalid(format!("must not end with '{end}'")));
+        }
     }
+
     errors
 }
 

@@ -37,6 +37,7 @@ fn set_default(object: &mut Value, path: &str, default: fn() -> Value) {
     let Some((name, rest)) = path.split_once('.') else {
         return insert(fields, path, default);
     };
+
     match name.strip_suffix("[]") {
         None => {
             if let Some(child) = fields.get_mut(name) {
@@ -74,6 +75,7 @@ pub(super) fn check_hostnames(spec: &Field<'_>) -> Vec<FieldError> {
         errors.extend(hostname.check(host_name));
         errors.extend(hostname.check_no_address());
     }
+
     errors
 }
 
@@ -93,5 +95,5 @@ pub(super) fn broken(object: &Field<'_>, rule: &str) -> FieldError {
 
 /// Whether a reference is to a kind of this group; both have defaults.
 pub(super) fn is_gateway(reference: &Field<'_>) -> bool {
-    (reference.get("group").text(), reference.get("kind").text()) == (GROUP, "Gateway")
+    reference.get("group").text() == GROUP && reference.get("kind").text() == "Gateway"
 }

@@ -35,14 +35,21 @@ const COLUMNS: [Column; 2] = [NAME, AGE];
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = check_parents(&spec);
+
     let rules = spec.get("rules");
-    errors.extend(rules.is_empty().then(|| rules.required("")));
+    if rules.is_empty() {
+        errors.push(rules.required(""));
+    }
     errors.extend(check_count(&rules, 1));
+
     for rule in rules.items() {
         let backends = rule.get("backendRefs");
-        errors.extend(backends.is_empty().then(|| backends.required("")));
+        if backends.is_empty() {
+            errors.push(backends.required(""));
+        }
         errors.extend(check_backends(&rule));
     }
+
     errors
 }
 

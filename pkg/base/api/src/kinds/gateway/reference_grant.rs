@@ -22,15 +22,19 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = Vec::new();
     for list in ["from", "to"].map(|name| spec.get(name)) {
-        errors.extend(list.is_empty().then(|| list.required("")));
+        if list.is_empty() {
+            errors.push(list.required(""));
+        }
         errors.extend(check_count(&list, 16));
         for item in list.items() {
             errors.extend(item.get("group").check_optional(names::dns_subdomain));
             errors.extend(item.get("kind").check_required(names::path_segment));
         }
     }
+
     for from in spec.get("from").items() {
         errors.extend(from.get("namespace").check_required(names::dns_label));
     }
+
     errors
 }

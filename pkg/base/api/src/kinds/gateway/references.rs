@@ -22,9 +22,11 @@ pub(super) const DEFAULTS: &[Default] = &[
 
 /// The status of a condition, for a column.
 pub(super) fn accepted(status: &Value, condition: &str) -> Value {
-    let mut conditions = status.list("conditions").iter();
-    let found = conditions.find(|found| found["type"] == condition);
-    found.map_or(Value::Null, |found| found["status"].clone())
+    status
+        .list("conditions")
+        .iter()
+        .find(|found| found["type"] == condition)
+        .map_or(Value::Null, |found| found["status"].clone())
 }
 
 pub(super) fn check_parents(spec: &Field<'_>) -> Vec<FieldError> {
@@ -38,15 +40,17 @@ pub(super) fn check_parents(spec: &Field<'_>) -> Vec<FieldError> {
             errors.extend(parent.get("port").check_port());
         }
     }
-    let gateways: Vec<Field<'_>> = parents.items().filter(is_gateway).collect();
-    let key = |parent: &Field<'_>| {
-        ["namespace", "name", "sectionName", "port"].map(|name| parent.value[name].clone())
-    };
+
     let mut seen = HashSet::new();
-    if gateways.iter().any(|parent| !seen.insert(key(parent))) {
+    let has_duplicates = parents.items().filter(is_gateway).any(|parent| {
+        let key = ["namespace", "name", "sectionName", "port"].map(|name| parent.value[name].clone());
+        !seen.insert(key)
+    });
+    if has_duplicates {
         let rule = "sectionName or port must be unique when parentRefs includes 2 or more references to the same parent";
         errors.push(broken(&parents, rule));
     }
+
     errors
 }
 
@@ -60,6 +64,7 @@ pub(super) fn check_backends(rule: &Field<'_>) -> Vec<FieldError> {
             errors.push(weight.invalid(format!("must be between 0 and {WEIGHT_MAX}")));
         }
     }
+
     errors
 }
 
@@ -67,11 +72,13 @@ pub(super) fn check_backends(rule: &Field<'_>) -> Vec<FieldError> {
 pub(super) fn check_backend(backend: &Field<'_>) -> Vec<FieldError> {
     let mut errors = backend.get("name").check_required(names::path_segment);
     errors.extend(backend.get("namespace").check_optional(names::dns_label));
+
     let is_service = backend.get("group").is_empty() && matches!(backend.get("kind").text(), "" | "Service");
     if backend.get("port").is_set() {
         errors.extend(backend.get("port").check_port());
     } else if is_service {
         errors.push(broken(backend, "Must have port for Service reference"));
     }
+
     errors
 }

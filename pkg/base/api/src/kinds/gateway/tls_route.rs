@@ -22,15 +22,20 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = check_parents(&spec);
     errors.extend(check_hostnames(&spec));
+
     let rules = spec.get("rules");
     if rules.is_empty() {
         errors.push(rules.required(""));
     }
     errors.extend(check_count(&rules, 1));
+
     for rule in rules.items() {
         let backends = rule.get("backendRefs");
-        errors.extend(backends.is_empty().then(|| backends.required("")));
+        if backends.is_empty() {
+            errors.push(backends.required(""));
+        }
         errors.extend(check_backends(&rule));
     }
+
     errors
 }

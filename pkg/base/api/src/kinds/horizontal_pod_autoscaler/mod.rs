@@ -75,37 +75,47 @@ const COLUMNS: [Column; 7] = [
 /// The current value and the target of each metric, as in `cpu: <unknown>/80%`.
 fn targets(scaler: &Value) -> String {
     let metrics = scaler["spec"].list("metrics");
-    let current = scaler["status"].list("currentMetrics");
-    let texts = metrics.iter().take(SHOWN_MAX).enumerate().map(|(index, metric)| {
-        let source = SOURCES.iter().find(|(type_, _)| metric.text("type") == *type_);
-        let field = source.map_or("", |(_, field)| field);
-        let (source, is) = (
-            &metric[field],
-            current.get(index).map(|metric| &metric[field]["current"]),
-        );
-        let amount = |value: &Value| {
-            let share = value["averageUtilization"]
-                .as_i64()
-                .map(|share| format!("{share}%"));
-            let text = [value.text("averageValue"), value.text("value")].join("");
-            share.or_else(|| (!text.is_empty()).then_some(text))
-        };
-        let unknown = |text: Option<String>| text.unwrap_or_else(|| "<unknown>".to_string());
-        let values = format!(
-            "{}/{}",
-            unknown(is.and_then(amount)),
-            unknown(amount(&source["target"]))
-        );
-        match source.text("name") {
-            "" => values,
-            name => format!("{name}: {values}"),
-        }
-    });
-    let shown = texts.collect::<Vec<_>>().join(", ");
+    if metrics.is_empty() {
+        return "<none>".to_string();
+    }
+
+    let statuses = scaler["status"].list("currentMetrics");
+    let shown = metrics
+        .iter()
+        .take(SHOWN_MAX)
+        .enumerate()
+        .map(|(index, metric)| format_metric(metric, statuses.get(index).unwrap_or(&Value::Null)))
+        .collect::<Vec<_>>()
+        .join(", ");
+
     match metrics.len().saturating_sub(SHOWN_MAX) {
-        _ if metrics.is_empty() => "<none>".to_string(),
         0 => shown,
         more => format!("{shown} + {more} more..."),
+    }
+}
+
+fn format_metric(metric: &Value, status: &Value) -> String {
+    let field = SOURCES
+        .iter()
+        .find(|(type_, _)| metric.text("type") == *type_)
+        .map_or("", |(_, field)| field);
+    let current = format_amount(&status[field]["current"]);
+    let target = format_amount(&metric[field]["target"]);
+
+    match metric[field].text("name") {
+        "" => format!("{current}/{target}"),
+        name => format!("{name}: {current}/{target}"),
+    }
+}
+
+fn format_amount(amount: &Value) -> String {
+    if let Some(percent) = amount["averageUtilization"].as_i64() {
+        return format!("{percent}%");
+    }
+
+    match (amount.text("averageValue"), amount.text("value")) {
+        ("", "") => "<unknown>".to_string(),
+        (average, value) => format!("{average}{value}"),
     }
 }
 
@@ -116,31 +126,39 @@ fn default(new: &mut Value, _old: Option<&Value>) {
         let target = json!({"type": "Utilization", "averageUtilization": 80});
         new["spec"]["metrics"] = json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
     }
+
     set_default(object_in(new, "status"), "desiredReplicas", 0);
 }
 
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
-    let (min, max) = (spec.get("minReplicas"), spec.get("maxReplicas"));
+    let min = spec.get("minReplicas");
+    let max = spec.get("maxReplicas");
     let mut errors = Vec::new();
+
     if min.is_set() && min.number() < 1 {
         errors.push(min.invalid("must be greater than or equal to 1"));
     }
+
     if max.number() == 0 {
         errors.push(max.required("must be set and greater than 0"));
     } else if max.number() < 0 {
         errors.push(max.invalid("must be greater than or equal to 1"));
     }
+
     if max.number() < min.number() {
         errors.push(max.invalid("must be greater than or equal to `minReplicas`"));
     }
+
     let target = spec.get("scaleTargetRef");
     for name in ["kind", "name"] {
         errors.extend(target.get(name).check_required(names::path_segment));
     }
+
     for metric in spec.get("metrics").items() {
         errors.extend(validate_metric(&metric));
     }
+
     errors
 }
 
@@ -150,14 +168,16 @@ fn validate_metric(metric: &Field<'_>) -> Vec<FieldError> {
     let Some((_, field)) = SOURCES.iter().find(|(known, _)| type_.text() == *known) else {
         return type_.check_known(&types).into_iter().collect();
     };
+
     let source = metric.get(field);
     if !source.is_set() {
         return vec![source.required("must populate information for the given metric source")];
     }
-    let share = source.get("target").get("averageUtilization");
-    let is_wrong = share.is_set() && share.number() < 1;
-    is_wrong
-        .then(|| share.invalid("must be greater than 0"))
-        .into_iter()
-        .collect()
+
+    let utilization = source.get("target").get("averageUtilization");
+    if utilization.is_set() && utilization.number() < 1 {
+        return vec![utilization.invalid("must be greater than 0")];
+    }
+
+    Vec::new()
 }

@@ -73,32 +73,55 @@ const SOURCES: [(&str, &[(&str, &str)]); 5] = [
     ),
 ];
 
-fn to_stored(mut scaler: Value) -> Value {
-    let mut annotated = |name: &str| -> Value {
-        let annotations = scaler.pointer_mut("/metadata/annotations");
-        let text = annotations.and_then(|all| take(all, name)).unwrap_or_default();
-        serde_json::from_str(text.as_str().unwrap_or_default()).unwrap_or_default()
-    };
-    let (metrics, current) = (annotated(METRICS), annotated(CURRENT_METRICS));
-    let (behavior, conditions) = (annotated(BEHAVIOR), annotated(CONDITIONS));
-    for (part, metrics, field, word, cpu) in [
-        ("spec", metrics, "metrics", "target", CPU_TARGET),
-        ("status", current, "currentMetrics", "current", CPU_CURRENT),
-    ] {
-        let mut all: Vec<Value> = metrics.as_array().into_iter().flatten().cloned().collect();
-        all.iter_mut().for_each(|metric| *metric = newer(metric, word));
-        let share = scaler.get_mut(part).and_then(|fields| take(fields, cpu));
-        if let Some(share) = share.filter(|share| !share.is_null()) {
-            let mut amount = json!({"averageUtilization": share});
-            if word == "target" {
-                amount["type"] = "Utilization".into();
-            }
-            all.push(json!({"type": "Resource", "resource": {"name": "cpu", word: amount}}));
+/// Whether a metric is in the spec or in the status.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Amount {
+    Target,
+    Current,
+}
+
+impl Amount {
+    /// The field of a metric source that holds the amount in v2, and the prefix of its fields in v1.
+    fn field(self) -> &'static str {
+        match self {
+            Self::Target => "target",
+            Self::Current => "current",
         }
+    }
+}
+
+fn to_stored(mut scaler: Value) -> Value {
+    let metrics = take_annotation(&mut scaler, METRICS);
+    let current = take_annotation(&mut scaler, CURRENT_METRICS);
+    let behavior = take_annotation(&mut scaler, BEHAVIOR);
+    let conditions = take_annotation(&mut scaler, CONDITIONS);
+
+    for (part, metrics, field, amount, cpu) in [
+        ("spec", metrics, "metrics", Amount::Target, CPU_TARGET),
+        ("status", current, "currentMetrics", Amount::Current, CPU_CURRENT),
+    ] {
+        let mut all: Vec<Value> = metrics
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|metric| to_v2(metric, amount))
+            .collect();
+
+        if let Some(utilization) = scaler.get_mut(part).and_then(|fields| take(fields, cpu))
+            && !utilization.is_null()
+        {
+            let mut value = json!({"averageUtilization": utilization});
+            if amount == Amount::Target {
+                value["type"] = "Utilization".into();
+            }
+            all.push(json!({"type": "Resource", "resource": {"name": "cpu", amount.field(): value}}));
+        }
+
         if !all.is_empty() {
             scaler[part][field] = all.into();
         }
     }
+
     for (part, field, value) in [
         ("spec", "behavior", behavior),
         ("status", "conditions", conditions),
@@ -107,17 +130,18 @@ fn to_stored(mut scaler: Value) -> Value {
             scaler[part][field] = value;
         }
     }
+
     scaler
 }
 
 fn to_served(mut scaler: Value) -> Value {
     let mut annotations = Vec::new();
-    for (part, field, word, cpu, annotation) in [
-        ("spec", "metrics", "target", CPU_TARGET, METRICS),
+    for (part, field, amount, cpu, annotation) in [
+        ("spec", "metrics", Amount::Target, CPU_TARGET, METRICS),
         (
             "status",
             "currentMetrics",
-            "current",
+            Amount::Current,
             CPU_CURRENT,
             CURRENT_METRICS,
         ),
@@ -126,30 +150,38 @@ fn to_served(mut scaler: Value) -> Value {
         let Some(Value::Array(mut metrics)) = metrics else {
             continue;
         };
-        let share = |metric: &Value| metric["resource"][word]["averageUtilization"].clone();
-        let is_cpu = |metric: &Value| metric["resource"].text("name") == "cpu" && !share(metric).is_null();
-        if let Some(at) = metrics.iter().position(is_cpu) {
-            scaler[part][cpu] = share(&metrics.remove(at));
+
+        let cpu_index = metrics.iter().position(|metric| {
+            metric["resource"].text("name") == "cpu" && !utilization(metric, amount).is_null()
+        });
+        if let Some(index) = cpu_index {
+            scaler[part][cpu] = utilization(&metrics.remove(index), amount).clone();
         }
+
         if !metrics.is_empty() {
-            let older: Value = metrics.iter().map(|metric| older(metric, word)).collect();
-            annotations.push((annotation, older));
+            let converted: Value = metrics.iter().map(|metric| to_v1(metric, amount)).collect();
+            annotations.push((annotation, converted));
         }
     }
+
     for (part, field, annotation) in [
         ("spec", "behavior", BEHAVIOR),
         ("status", "conditions", CONDITIONS),
     ] {
-        let value = scaler.get_mut(part).and_then(|fields| take(fields, field));
-        annotations.extend(value.map(|value| (annotation, value)));
+        if let Some(value) = scaler.get_mut(part).and_then(|fields| take(fields, field)) {
+            annotations.push((annotation, value));
+        }
     }
+
     for (name, value) in annotations {
         scaler["metadata"]["annotations"][name] = value.to_string().into();
     }
+
     // Optional in v2, required in v1.
     if let Some(Value::Object(status)) = scaler.get_mut("status") {
         status.entry("currentReplicas").or_insert(0.into());
     }
+
     scaler
 }
 
@@ -157,45 +189,72 @@ fn take(object: &mut Value, field: &str) -> Option<Value> {
     object.as_object_mut()?.remove(field)
 }
 
-/// The source of a metric, with the names of its fields in v2 and v1.
-fn fields(metric: &Value, word: &str) -> Option<(&'static str, Vec<(String, String)>)> {
-    let (source, fields) = SOURCES.iter().find(|(source, _)| metric[*source].is_object())?;
-    let named = |(newer, older): &(&str, &str)| (newer.replace('*', word), older.replace('*', word));
-    Some((*source, fields.iter().map(named).collect()))
+/// Removes an annotation and parses it as JSON. Null if it is missing or malformed.
+fn take_annotation(scaler: &mut Value, name: &str) -> Value {
+    let text = scaler
+        .pointer_mut("/metadata/annotations")
+        .and_then(|annotations| take(annotations, name))
+        .unwrap_or_default();
+    serde_json::from_str(text.as_str().unwrap_or_default()).unwrap_or_default()
 }
 
-fn older(metric: &Value, word: &str) -> Value {
+fn utilization(metric: &Value, amount: Amount) -> &Value {
+    &metric["resource"][amount.field()]["averageUtilization"]
+}
+
+/// The source of a metric, with the names of its fields in v2 and v1.
+fn fields(metric: &Value, amount: Amount) -> Option<(&'static str, Vec<(String, String)>)> {
+    let (source, patterns) = SOURCES.iter().find(|(source, _)| metric[*source].is_object())?;
+    let fields = patterns
+        .iter()
+        .map(|(v2, v1)| (v2.replace('*', amount.field()), v1.replace('*', amount.field())))
+        .collect();
+    Some((*source, fields))
+}
+
+fn to_v1(metric: &Value, amount: Amount) -> Value {
     let mut converted = json!({"type": metric["type"]});
-    if let Some((source, fields)) = fields(metric, word) {
-        for (newer, older) in fields {
-            if let Some(value) = metric[source].pointer(&newer) {
-                converted[source][older] = value.clone();
-            }
+    let Some((source, fields)) = fields(metric, amount) else {
+        return converted;
+    };
+
+    for (v2_path, v1_name) in fields {
+        if let Some(value) = metric[source].pointer(&v2_path) {
+            converted[source][v1_name] = value.clone();
         }
     }
+
     converted
 }
 
-fn newer(metric: &Value, word: &str) -> Value {
+fn to_v2(metric: &Value, amount: Amount) -> Value {
     let mut converted = json!({"type": metric["type"]});
-    let Some((source, fields)) = fields(metric, word) else {
+    let Some((source, fields)) = fields(metric, amount) else {
         return converted;
     };
-    for (newer, older) in fields {
-        if let Some(value) = metric[source].get(&older) {
-            let place = newer.split('/').skip(1);
-            *place.fold(&mut converted[source], |value, name| &mut value[name]) = value.clone();
+
+    for (v2_path, v1_name) in fields {
+        if let Some(value) = metric[source].get(&v1_name) {
+            let mut field = &mut converted[source];
+            for name in v2_path.split('/').skip(1) {
+                field = &mut field[name];
+            }
+            *field = value.clone();
         }
     }
-    if word == "target" {
-        let target = &mut converted[source][word];
-        let types = [
-            ("averageUtilization", "Utilization"),
-            ("averageValue", "AverageValue"),
-        ];
-        let type_ = types.iter().find(|(field, _)| target.has(field));
-        target["type"] = type_.map_or("Value", |(_, type_)| *type_).into();
+
+    if amount == Amount::Target {
+        let target = &mut converted[source]["target"];
+        let type_ = if target.has("averageUtilization") {
+            "Utilization"
+        } else if target.has("averageValue") {
+            "AverageValue"
+        } else {
+            "Value"
+        };
+        target["type"] = type_.into();
     }
+
     converted
 }
 

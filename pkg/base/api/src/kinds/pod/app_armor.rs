@@ -41,8 +41,10 @@ fn profile(annotation: &str) -> Option<Value> {
         "runtime/default" => Some(json!({"type": "RuntimeDefault"})),
         _ => {
             let name = annotation.strip_prefix("localhost/")?;
-            let is_valid = !name.is_empty() && name.trim() == name;
-            is_valid.then(|| json!({"type": "Localhost", "localhostProfile": name}))
+            if name.is_empty() || name.trim() != name {
+                return None;
+            }
+            Some(json!({"type": "Localhost", "localhostProfile": name}))
         }
     }
 }

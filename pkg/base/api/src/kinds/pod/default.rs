@@ -10,6 +10,7 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     let spec = object_in(new, "spec");
     default_spec(spec);
     set_default(spec, "enableServiceLinks", true);
+
     match old {
         // As the admission plugin ServiceAccount does.
         None => set_default(spec, "serviceAccountName", "default"),
@@ -19,29 +20,36 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
             }
         }
     }
+
     for list in ["containers", "initContainers"] {
         objects(spec.get_mut(list)).for_each(resources::default_requests);
     }
     objects(spec.get_mut("volumes")).for_each(image_volume);
+
     // The kubelet would take new requests of a stored pod for a resize.
     if old.is_none_or(|old| resources::missing_pod_requests(&old["spec"]).is_empty()) {
         for (name, amount) in resources::missing_pod_requests(&new["spec"]) {
             object_in(&mut new["spec"]["resources"], "requests").insert(name, amount.to_string().into());
         }
     }
+
     if new["spec"]["hostNetwork"] == true && old.is_none_or(|old| host_ports_are_set(&old["spec"])) {
         host_ports(&mut new["spec"]);
     }
     if old.is_none() {
         app_armor::copy_annotations(new);
     }
+
     let class = resources::qos_class(&new["spec"]);
     let status = object_in(new, "status");
     set_default(status, "phase", "Pending");
     disabled::drop_from_status(status);
+
     match old {
         // Admission may change the resources, and then applies the defaults again.
-        None => _ = status.insert("qosClass".to_string(), class.into()),
+        None => {
+            status.insert("qosClass".to_string(), class.into());
+        }
         Some(old) => generations::preserve(status, &old["status"]),
     }
 }
@@ -55,10 +63,12 @@ pub(super) fn default_spec(spec: &mut Map<String, Value>) {
     set_default(spec, "schedulerName", "default-scheduler");
     set_default(spec, "terminationGracePeriodSeconds", 30);
     set_default(spec, "securityContext", json!({}));
+
     // The older name of the field.
     if let Some(name) = spec.get("serviceAccount").cloned() {
         set_default(spec, "serviceAccountName", name);
     }
+
     for list in ["containers", "initContainers", "ephemeralContainers"] {
         objects(spec.get_mut(list)).for_each(container);
     }
@@ -81,28 +91,34 @@ fn host_ports(spec: &mut Value) {
 
 /// Whether a stored pod has its host ports. Earlier versions did not set them, and ports cannot change.
 fn host_ports_are_set(spec: &Value) -> bool {
-    let containers = ["containers", "initContainers"].map(|list| spec.list(list));
-    let mut ports = containers.into_iter().flatten().flat_map(|c| c.list("ports"));
-    ports.all(|port| port.number("hostPort") != 0)
+    ["containers", "initContainers"]
+        .into_iter()
+        .flat_map(|list| spec.list(list))
+        .flat_map(|container| container.list("ports"))
+        .all(|port| port.number("hostPort") != 0)
 }
 
 fn container(container: &mut Map<String, Value>) {
     set_default(container, "terminationMessagePath", "/dev/termination-log");
     set_default(container, "terminationMessagePolicy", "File");
     set_default(container, "resources", json!({}));
+
     let image = container.get("image").and_then(Value::as_str).unwrap_or_default();
     if !image.is_empty() {
         let policy = pull_policy(image);
         set_default(container, "imagePullPolicy", policy);
     }
+
     for port in objects(container.get_mut("ports")) {
         set_default(port, "protocol", "TCP");
     }
+
     for variable in objects(container.get_mut("env")) {
         if let Some(source) = variable.get_mut("valueFrom").and_then(Value::as_object_mut) {
             volumes::field_reference(source);
         }
     }
+
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(probe) = container.get_mut(name).and_then(Value::as_object_mut) {
             set_default(probe, "timeoutSeconds", 1);
@@ -139,6 +155,7 @@ fn is_latest(image: &str) -> bool {
     if image.contains('@') {
         return false;
     }
+
     let name = image.rsplit('/').next().unwrap_or(image);
     name.split_once(':').is_none_or(|(_, tag)| tag == "latest")
 }

@@ -12,8 +12,9 @@ const FIELD: &str = "observedGeneration";
 pub(super) fn preserve(status: &mut Map<String, Value>, old: &Value) {
     keep(status, old.number(FIELD));
 
-    let conditions = old.list("conditions").iter();
-    let stored: HashMap<&str, i64> = conditions
+    let stored: HashMap<&str, i64> = old
+        .list("conditions")
+        .iter()
         .map(|condition| (condition.text("type"), condition.number(FIELD)))
         .collect();
     for condition in objects(status.get_mut("conditions")) {

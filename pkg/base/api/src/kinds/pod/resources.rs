@@ -14,10 +14,12 @@ pub(super) fn default_requests(container: &mut Map<String, Value>) {
     let Some(resources) = container.get_mut("resources").and_then(Value::as_object_mut) else {
         return;
     };
+
     let limits = resources.get("limits").and_then(Value::as_object).cloned();
     let Some(limits) = limits.filter(|limits| !limits.is_empty()) else {
         return;
     };
+
     let requests = resources.entry("requests").or_insert_with(|| Map::new().into());
     if let Value::Object(requests) = requests {
         for (name, limit) in limits {
@@ -40,6 +42,7 @@ pub(super) fn missing_pod_requests(spec: &Value) -> Usage {
     for (name, limit) in limits {
         requests.entry(name).or_insert(limit);
     }
+
     requests.retain(|name, _| is_pod_level(name) && !spec["resources"]["requests"].has(name));
     requests
 }
@@ -50,13 +53,15 @@ pub(super) fn qos_class(spec: &Value) -> &'static str {
     let owners: Vec<[Usage; 2]> = if has_pod_level_resources(spec) {
         vec![[declared(spec, "requests"), listed(&spec["resources"], "limits")]]
     } else {
-        let containers = spec.list("containers").iter().chain(spec.list("initContainers"));
-        containers
+        spec.list("containers")
+            .iter()
+            .chain(spec.list("initContainers"))
             .map(|container| ["requests", "limits"].map(|part| listed(&container["resources"], part)))
             .collect()
     };
 
-    let (mut has_any, mut is_guaranteed) = (false, true);
+    let mut has_any = false;
+    let mut is_guaranteed = true;
     for parts in &owners {
         for name in COUNTED {
             let [request, limit] = parts
@@ -67,6 +72,7 @@ pub(super) fn qos_class(spec: &Value) -> &'static str {
             is_guaranteed &= is_limited && !limit.exceeds(request) && !request.exceeds(limit);
         }
     }
+
     match (has_any, is_guaranteed) {
         (false, _) => "BestEffort",
         (true, true) => "Guaranteed",

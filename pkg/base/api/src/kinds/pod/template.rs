@@ -17,6 +17,7 @@ pub(crate) fn default(owner: &mut Value) {
     object_in(&mut owner["template"], "metadata");
     let spec = object_in(&mut owner["template"], "spec");
     default_spec(spec);
+
     let account = spec.get("serviceAccountName");
     if let Some(name) = account.filter(|name| !is_unset(Some(name))).cloned() {
         // For clients that know only the older name.
@@ -27,12 +28,10 @@ pub(crate) fn default(owner: &mut Value) {
 pub(crate) fn validate(template: &Field<'_>) -> Vec<FieldError> {
     let metadata = template.get("metadata");
     // kube-apiserver leaves out `metadata` in these paths.
-    let named = |name: &str| Field {
-        path: template.path.child(name),
-        value: &metadata.value[name],
-    };
-    let mut errors = named("labels").check_labels();
-    errors.extend(metadata::validate_annotations(&named("annotations")));
+    let mut errors = metadata.get_below(&template.path, "labels").check_labels();
+    errors.extend(metadata::validate_annotations(
+        &metadata.get_below(&template.path, "annotations"),
+    ));
     errors.extend(validate_spec(&template.get("spec")));
     errors
 }

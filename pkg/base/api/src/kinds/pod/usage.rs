@@ -14,6 +14,7 @@ pub(super) fn usage(pod: &Value) -> Usage {
     if matches!(pod["status"].text("phase"), "Succeeded" | "Failed") {
         return usage;
     }
+
     usage.insert("pods".to_string(), Total::count(1));
     for part in ["requests", "limits"] {
         for (name, amount) in charged(pod, part) {
@@ -23,5 +24,6 @@ pub(super) fn usage(pod: &Value) -> Usage {
             usage.insert(format!("{part}.{name}"), amount);
         }
     }
+
     usage
 }

@@ -17,14 +17,17 @@ pub(super) fn default(volume: &mut Map<String, Value>) {
     {
         volume.insert("emptyDir".to_string(), json!({}));
     }
+
     for source in ["configMap", "secret", "downwardAPI", "projected"] {
         if let Some(source) = volume.get_mut(source).and_then(Value::as_object_mut) {
             set_default(source, "defaultMode", FILE_MODE);
         }
     }
+
     if let Some(path) = volume.get_mut("hostPath").and_then(Value::as_object_mut) {
         set_default(path, "type", "");
     }
+
     downward_items(volume);
     let projected = volume
         .get_mut("projected")

@@ -6,7 +6,9 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value, json};
 
-use super::{externally_accessible, needs_cluster_ip, needs_health_check, needs_node_port};
+use super::{
+    allocates_node_ports, externally_accessible, needs_cluster_ip, needs_health_check, needs_node_port,
+};
 use crate::rules::{Fields, is_unset, object_in, objects, set_default};
 
 /// The default timeout of session affinity: 3 hours.
@@ -17,6 +19,7 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     let spec = &mut new["spec"];
     drop_zero_values(spec);
     set_defaults(spec);
+
     let old_spec = old.map(|old| &old["spec"]);
     if let Some(old) = old_spec {
         keep_allocated(spec, old);
@@ -25,6 +28,7 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     if let Some(old) = old_spec {
         remove_unused(spec, old);
     }
+
     object_in(new, "status");
     let load_balancer = new["spec"].text("type") == "LoadBalancer";
     let was_load_balancer = old.is_some_and(|old| old["spec"].text("type") == "LoadBalancer");
@@ -32,10 +36,14 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
         // The controller releases the address a moment later (`dropTypeDependentFields`).
         new["status"]["loadBalancer"] = json!({});
     }
+
     let status = object_in(&mut new["status"], "loadBalancer");
     if load_balancer {
-        let ingress = objects(status.get_mut("ingress")).filter(|ingress| !is_unset(ingress.get("ip")));
-        ingress.for_each(|ingress| set_default(ingress, "ipMode", "VIP"));
+        for ingress in objects(status.get_mut("ingress")) {
+            if !is_unset(ingress.get("ip")) {
+                set_default(ingress, "ipMode", "VIP");
+            }
+        }
     }
 }
 
@@ -51,6 +59,7 @@ fn drop_zero_values(spec: &mut Value) {
             || (name == "selector" && value.as_object().is_some_and(Map::is_empty));
         !empty
     });
+
     for port in objects(fields.get_mut("ports")) {
         port.retain(|name, value| {
             let is_zero = *value == 0 && matches!(name.as_str(), "nodePort" | "targetPort");
@@ -65,12 +74,16 @@ fn set_defaults(spec: &mut Value) {
         let number = port.get("port").cloned().unwrap_or_default();
         set_default(port, "targetPort", number);
     }
+
     let Value::Object(fields) = &mut *spec else { return };
     set_default(fields, "type", "ClusterIP");
     set_default(fields, "sessionAffinity", "None");
     default_affinity(fields);
-    let (accessible, type_) = (externally_accessible(spec), spec.text("type").to_string());
+
+    let accessible = externally_accessible(spec);
+    let type_ = spec.text("type").to_string();
     let Value::Object(fields) = spec else { return };
+
     if accessible {
         set_default(fields, "externalTrafficPolicy", "Cluster");
     }
@@ -78,8 +91,8 @@ fn set_defaults(spec: &mut Value) {
         set_default(fields, "internalTrafficPolicy", "Cluster");
     } else if type_ == "ExternalName" {
         // kube-apiserver validates it, and removes it on read.
-        let is_known = |policy: &Value| matches!(policy.as_str(), Some("Cluster" | "Local"));
-        if fields.get("internalTrafficPolicy").is_some_and(is_known) {
+        let policy = fields.get("internalTrafficPolicy").and_then(Value::as_str);
+        if matches!(policy, Some("Cluster" | "Local")) {
             fields.remove("internalTrafficPolicy");
         }
     }
@@ -115,15 +128,20 @@ fn keep_allocated(spec: &mut Value, old: &Value) {
             }
         }
     }
+
     if allocates_node_ports(old) && allocates_node_ports(spec) {
         let used = node_ports(spec);
-        let previous = old
+        let previous: HashMap<&str, i64> = old
             .list("ports")
             .iter()
-            .map(|port| (port.text("name"), port.number("nodePort")));
-        let previous: HashMap<&str, i64> = previous.collect();
-        let ports = spec.objects_mut("ports");
-        for port in ports.filter(|port| !port.contains_key("nodePort")) {
+            .map(|port| (port.text("name"), port.number("nodePort")))
+            .collect();
+
+        for port in spec.objects_mut("ports") {
+            if port.contains_key("nodePort") {
+                continue;
+            }
+
             // Ports are matched by name, since everything else may have changed.
             let name = port.get("name").and_then(Value::as_str).unwrap_or_default();
             let number = previous.get(name).copied().unwrap_or_default();
@@ -132,20 +150,12 @@ fn keep_allocated(spec: &mut Value, old: &Value) {
             }
         }
     }
+
     if needs_health_check(old) && needs_health_check(spec) && spec.number("healthCheckNodePort") == 0 {
         let number = old.number("healthCheckNodePort");
         if number != 0 {
             spec["healthCheckNodePort"] = json!(number);
         }
-    }
-}
-
-/// Whether the server allocates node ports. A LoadBalancer that opts out keeps only those that it specifies,
-/// and the others are released.
-fn allocates_node_ports(spec: &Value) -> bool {
-    match spec.text("type") {
-        "LoadBalancer" => spec["allocateLoadBalancerNodePorts"] != false,
-        type_ => type_ == "NodePort",
     }
 }
 
@@ -158,6 +168,7 @@ fn align_cluster_ips(spec: &mut Value, old: Option<&Value>) {
         }
         return;
     };
+
     let previous = old.text("clusterIP");
     if spec.list("clusterIPs").is_empty() && !old.list("clusterIPs").is_empty() && previous == single {
         spec["clusterIPs"] = old["clusterIPs"].clone();
@@ -190,11 +201,13 @@ fn remove_unused(spec: &mut Value, old: &Value) {
     if externally_accessible(old) && !externally_accessible(spec) {
         unused.push("externalTrafficPolicy");
     }
+
     for field in unused {
         if spec[field] == old[field] {
             remove(spec, field);
         }
     }
+
     if needs_node_port(old) && !needs_node_port(spec) && node_ports(spec).is_subset(&node_ports(old)) {
         for port in spec.objects_mut("ports") {
             port.remove("nodePort");
@@ -203,8 +216,11 @@ fn remove_unused(spec: &mut Value, old: &Value) {
 }
 
 fn node_ports(spec: &Value) -> HashSet<i64> {
-    let numbers = spec.list("ports").iter().map(|port| port.number("nodePort"));
-    numbers.filter(|number| *number != 0).collect()
+    spec.list("ports")
+        .iter()
+        .map(|port| port.number("nodePort"))
+        .filter(|number| *number != 0)
+        .collect()
 }
 
 fn remove(value: &mut Value, field: &str) {

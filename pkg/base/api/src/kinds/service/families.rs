@@ -18,8 +18,10 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     if spec.value.text("type") == "ExternalName" {
         return Vec::new();
     }
+
     let mut errors = Vec::new();
-    let (single, ips) = (spec.value.text("clusterIP"), spec.get("clusterIPs"));
+    let single = spec.value.text("clusterIP");
+    let ips = spec.get("clusterIPs");
     let list = spec.value.list("clusterIPs");
     match (single, list.first()) {
         ("", None) => {}
@@ -30,90 +32,111 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
         }
         _ => {}
     }
+
     let families = spec.get("ipFamilies");
     let mut known = HashSet::new();
     for family in families.items() {
         errors.extend(family.check_supported(&["IPv4", "IPv6"]));
-        errors.extend((!known.insert(family.text())).then(|| family.duplicate()));
+        if !known.insert(family.text()) {
+            errors.push(family.duplicate());
+        }
     }
+
     let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
     errors.extend(spec.get("ipFamilyPolicy").check_supported(&policies));
+
     let malformed = validate_addresses(&ips);
     let is_malformed = !malformed.is_empty();
     errors.extend(malformed);
     if list.len() > 2 {
         errors.push(ips.invalid("may only hold up to 2 values"));
     }
+
     // Errors about families would be misleading in these cases.
     if is_malformed || is_headless(spec.value) {
         return errors;
     }
+
     if list.len() > 1 && list.iter().filter(|ip| is_v6(ip)).count() != 1 {
         errors.push(ips.invalid("may specify no more than one IP for each IP family"));
     }
+
     for (index, (ip, family)) in ips.items().zip(families.items()).enumerate() {
-        let expected = if family.text() == "IPv6" { "IPv6" } else { "IPv4" };
-        if is_v6(ip.value) != (expected == "IPv6") {
+        let expects_v6 = family.text() == "IPv6";
+        if is_v6(ip.value) != expects_v6 {
+            let expected = if expects_v6 { "IPv6" } else { "IPv4" };
             let detail = format!("expected an {expected} value as indicated by `ipFamilies[{index}]`");
             errors.push(ip.invalid(detail));
         }
     }
+
     errors
 }
 
 fn validate_addresses(ips: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, ip) in ips.items().enumerate() {
-        if (index, ip.text()) != (0, "None") {
+        if index != 0 || ip.text() != "None" {
             errors.extend(ip.check(names::ip_address));
         } else if ips.items().count() > 1 {
             errors.push(ips.invalid("'None' must be the first and only value"));
         }
     }
+
     errors
 }
 
 /// validateUpgradeDowngradeClusterIPs and validateUpgradeDowngradeIPFamilies: the first address never
 /// changes.
 pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
-    let is_external = [spec.value, old]
-        .iter()
-        .any(|spec| spec.text("type") == "ExternalName");
-    let (headless, was_headless) = (is_headless(spec.value), is_headless(old));
-    if is_external || headless && was_headless {
+    let is_external = spec.value.text("type") == "ExternalName" || old.text("type") == "ExternalName";
+    let headless = is_headless(spec.value);
+    let was_headless = is_headless(old);
+    if is_external || (headless && was_headless) {
         return Vec::new();
     }
+
     let mut errors = validate_list_change(spec, old, "clusterIPs", "clusterIP");
     if headless == was_headless {
         errors.extend(validate_list_change(spec, old, "ipFamilies", "ipFamily"));
     }
+
     errors
 }
 
 fn validate_list_change(spec: &Field<'_>, old: &Value, name: &str, singular: &str) -> Vec<FieldError> {
     let field = spec.get(name);
-    let (new, old) = (spec.value.list(name), old.list(name));
-    let invalid =
-        |index, detail: &str| FieldError::invalid(field.path.index(index), field.value.clone(), detail);
+    let new = spec.value.list(name);
+    let old = old.list(name);
     if new.is_empty() && !old.is_empty() {
-        return vec![invalid(0, &format!("primary {singular} can not be unset"))];
+        let detail = format!("primary {singular} can not be unset");
+        return vec![FieldError::invalid(
+            field.path.index(0),
+            field.value.clone(),
+            detail,
+        )];
     }
+
     // When an address is added or released, only the first one is compared.
     let compared = if new.len() == old.len() { new.len() } else { 1 };
-    let changed = new
-        .iter()
-        .zip(old)
-        .take(compared)
-        .enumerate()
-        .filter(|(_, (new, old))| new != old);
-    let mut errors: Vec<FieldError> = changed
-        .map(|(index, _)| invalid(index, "may not change once set"))
-        .collect();
+    let mut errors = Vec::new();
+    for (index, (new, old)) in new.iter().zip(old).take(compared).enumerate() {
+        if new != old {
+            let detail = "may not change once set";
+            errors.push(FieldError::invalid(
+                field.path.index(index),
+                field.value.clone(),
+                detail,
+            ));
+        }
+    }
+
     let policy = spec.get("ipFamilyPolicy");
     if new.len() == 1 && old.len() > 1 && policy.text() != "SingleStack" {
         let detail = format!("must be set to 'SingleStack' when releasing the secondary {singular}");
         errors.push(policy.invalid(detail));
     }
+
     errors
 }
 

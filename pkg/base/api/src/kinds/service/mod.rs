@@ -37,23 +37,28 @@ pub(crate) const KIND: Kind = Kind {
 /// The ResourceQuota usage of a Service.
 fn usage(service: &Value) -> Usage {
     let spec = &service["spec"];
-    let is_balanced = spec.text("type") == "LoadBalancer";
-    let has_node_ports = spec.text("type") == "NodePort"
-        || is_balanced && spec["allocateLoadBalancerNodePorts"] != Value::Bool(false);
-    let node_ports = if has_node_ports {
-        spec.list("ports").len()
-    } else {
-        0
-    };
-    let counts = [
-        ("services", 1),
-        ("services.loadbalancers", usize::from(is_balanced)),
-        ("services.nodeports", node_ports),
-    ];
-    let counts = counts.into_iter().filter(|(_, count)| *count > 0);
-    counts
-        .map(|(name, count)| (name.to_string(), Total::count(count)))
-        .collect()
+    let mut usage = Usage::new();
+    usage.insert("services".to_string(), Total::count(1));
+
+    if spec.text("type") == "LoadBalancer" {
+        usage.insert("services.loadbalancers".to_string(), Total::count(1));
+    }
+
+    let ports = spec.list("ports").len();
+    if allocates_node_ports(spec) && ports > 0 {
+        usage.insert("services.nodeports".to_string(), Total::count(ports));
+    }
+
+    usage
+}
+
+/// Whether the server allocates node ports. A LoadBalancer that opts out keeps only those that it specifies,
+/// and the others are released.
+fn allocates_node_ports(spec: &Value) -> bool {
+    match spec.text("type") {
+        "LoadBalancer" => spec["allocateLoadBalancerNodePorts"] != false,
+        type_ => type_ == "NodePort",
+    }
 }
 
 fn is_headless(spec: &Value) -> bool {

@@ -26,10 +26,13 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if let Some(old) = old {
         errors.extend(validate_change(&spec, &old["spec"]));
     }
-    let (type_, ports) = (spec.get("type"), spec.get("ports"));
+
+    let type_ = spec.get("type");
+    let ports = spec.get("ports");
     if ports.is_empty() && !is_headless(spec.value) && type_.text() != "ExternalName" {
         errors.push(ports.required(""));
     }
+
     errors.extend(validate_for_type(&spec));
     errors.extend(validate_ports(&ports));
     errors.extend(spec.get("selector").check_labels());
@@ -46,36 +49,42 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_load_balancer(&spec));
     errors.extend(validate_traffic_policies(&spec));
     errors.extend(Field::of(new, "status").get("loadBalancer").check_load_balancer());
+
     errors
 }
 
 /// Rejects conflicting values of the two annotations, unless the stored Service already has them.
 fn validate_topology(new: &Value, old: Option<&Value>) -> Option<FieldError> {
-    let values = |service| TOPOLOGY_ANNOTATIONS.map(|name| meta::annotation(service, name));
-    let [Some(mode), Some(hints)] = values(new) else {
-        return None;
-    };
-    let is_wrong = mode != hints && old.is_none_or(|old| values(old) != values(new));
     let [mode_name, hints_name] = TOPOLOGY_ANNOTATIONS;
+    let mode = meta::annotation(new, mode_name)?;
+    let hints = meta::annotation(new, hints_name)?;
+    let is_stored = old.is_some_and(|old| {
+        meta::annotation(old, mode_name) == Some(mode) && meta::annotation(old, hints_name) == Some(hints)
+    });
+    if mode == hints || is_stored {
+        return None;
+    }
+
     let path = FieldPath::new("metadata").child("annotations").key(mode_name);
     let detail = format!("must match annotations[{hints_name}] when both are specified");
-    is_wrong.then(|| FieldError::invalid(path, mode, detail))
+    Some(FieldError::invalid(path, mode, detail))
 }
 
 fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     let mut errors = families::validate_change(spec, old);
+
     let class = spec.get("loadBalancerClass");
-    let stays_load_balancer = [spec.value, old]
-        .iter()
-        .all(|spec| spec.text("type") == "LoadBalancer");
+    let stays_load_balancer = spec.value.text("type") == "LoadBalancer" && old.text("type") == "LoadBalancer";
     if stays_load_balancer && *class.value != old["loadBalancerClass"] {
         errors.push(class.invalid("may not change once set"));
     }
+
     let port = spec.get("healthCheckNodePort");
     let stays_needed = needs_health_check(old) && needs_health_check(spec.value);
     if stays_needed && old.number("healthCheckNodePort") != port.number() {
         errors.push(port.forbidden("field is immutable"));
     }
+
     errors
 }
 
@@ -91,12 +100,15 @@ fn validate_for_type(spec: &Field<'_>) -> Vec<FieldError> {
             detail,
         ));
     }
+
     if type_ == "ExternalName" {
-        let fields = ["clusterIPs", "ipFamilies", "ipFamilyPolicy"].map(|name| spec.get(name));
-        let set = fields
-            .iter()
-            .filter(|field| field.is_set() && *field.value != Value::Array(Vec::new()));
-        errors.extend(set.map(|field| field.forbidden("may not be set for ExternalName services")));
+        for name in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
+            let field = spec.get(name);
+            if field.is_set() && *field.value != Value::Array(Vec::new()) {
+                errors.push(field.forbidden("may not be set for ExternalName services"));
+            }
+        }
+
         let name = spec.get("externalName");
         // A trailing dot marks a fully qualified name.
         match name.text().strip_suffix('.').unwrap_or(name.text()) {
@@ -104,6 +116,7 @@ fn validate_for_type(spec: &Field<'_>) -> Vec<FieldError> {
             text => errors.extend(check_text(&name.path, text, names::dns_subdomain)),
         }
     }
+
     errors
 }
 
@@ -119,8 +132,10 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
         if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
+
         errors.extend(port.get("port").check_port());
         errors.extend(port.get("protocol").check_known(&PROTOCOLS));
+
         let target = port.get("targetPort");
         if target.value.is_string() {
             errors.extend(target.check(names::port_name));
@@ -129,14 +144,17 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
         }
         errors.extend(port.get("appProtocol").check_if_set(names::qualified_name));
     }
+
     errors
 }
 
 fn validate_conflicting_ports(ports: &Field<'_>, type_: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (mut numbers, mut node_ports) = (HashSet::new(), HashSet::new());
+    let mut numbers = HashSet::new();
+    let mut node_ports = HashSet::new();
     for port in ports.items() {
-        let (number, protocol) = (port.value.number("port"), port.value.text("protocol"));
+        let number = port.value.number("port");
+        let protocol = port.value.text("protocol");
         let node_port = port.get("nodePort");
         if node_port.number() != 0 && type_ == "ClusterIP" {
             errors.push(node_port.forbidden("may not be used when `type` is 'ClusterIP'"));
@@ -144,6 +162,7 @@ fn validate_conflicting_ports(ports: &Field<'_>, type_: &str) -> Vec<FieldError>
         if node_port.number() != 0 && !node_ports.insert((protocol, node_port.number())) {
             errors.push(node_port.duplicate());
         }
+
         if !numbers.insert((protocol, number)) {
             errors.push(FieldError {
                 path: port.path,
@@ -155,15 +174,17 @@ fn validate_conflicting_ports(ports: &Field<'_>, type_: &str) -> Vec<FieldError>
             });
         }
     }
+
     errors
 }
 
 fn validate_affinity(spec: &Field<'_>) -> Option<FieldError> {
-    let (affinity, config) = (spec.get("sessionAffinity"), spec.get("sessionAffinityConfig"));
+    let affinity = spec.get("sessionAffinity");
+    let config = spec.get("sessionAffinityConfig");
+
     match affinity.text() {
-        "None" => config
-            .is_set()
-            .then(|| config.forbidden("must not be set when session affinity is None")),
+        "None" if config.is_set() => Some(config.forbidden("must not be set when session affinity is None")),
+        "None" => None,
         "ClientIP" => {
             let seconds = config.get("clientIP").get("timeoutSeconds");
             match seconds.value.as_i64() {
@@ -179,48 +200,59 @@ fn validate_affinity(spec: &Field<'_>) -> Option<FieldError> {
 
 fn validate_source_ranges(service: &Value, spec: &Field<'_>) -> Vec<FieldError> {
     let field = spec.value.list("loadBalancerSourceRanges");
-    let (path, ranges): (_, Vec<(FieldPath, &str)>) = if !field.is_empty() {
+    let mut range_errors = Vec::new();
+    let path = if !field.is_empty() {
         // kube-apiserver capitalises this path.
         let path = spec.path.child("LoadBalancerSourceRanges");
-        let ranges = field.iter().enumerate();
-        let ranges = ranges.map(|(index, range)| (path.index(index), range.as_str().unwrap_or_default()));
-        (path.clone(), ranges.collect())
+        for (index, range) in field.iter().enumerate() {
+            let range = range.as_str().unwrap_or_default();
+            range_errors.extend(check_text(&path.index(index), range.trim(), names::cidr));
+        }
+        path
     } else if let Some(annotation) = meta::annotation(service, ANNOTATION_SOURCE_RANGES) {
         let path = FieldPath::new("metadata")
             .child("annotations")
             .key(ANNOTATION_SOURCE_RANGES);
-        let ranges = annotation.split(',').filter(|_| !annotation.trim().is_empty());
-        (path.clone(), ranges.map(|range| (path.clone(), range)).collect())
+        if !annotation.trim().is_empty() {
+            for range in annotation.split(',') {
+                range_errors.extend(check_text(&path, range.trim(), names::cidr));
+            }
+        }
+        path
     } else {
         return Vec::new();
     };
+
     let mut errors = Vec::new();
     if spec.value.text("type") != "LoadBalancer" {
         errors.push(FieldError::forbidden(path, ONLY_LOAD_BALANCER));
     }
-    errors.extend(
-        ranges
-            .iter()
-            .flat_map(|(path, range)| check_text(path, range.trim(), names::cidr)),
-    );
+    errors.extend(range_errors);
     errors
 }
 
 fn validate_load_balancer(spec: &Field<'_>) -> Vec<FieldError> {
-    let (allocate, class) = (
-        spec.get("allocateLoadBalancerNodePorts"),
-        spec.get("loadBalancerClass"),
-    );
+    let allocate = spec.get("allocateLoadBalancerNodePorts");
+    let class = spec.get("loadBalancerClass");
+    let mut errors = Vec::new();
+
     if spec.value.text("type") == "LoadBalancer" {
-        let missing = FieldPath::new("allocateLoadBalancerNodePorts");
-        let mut errors = class.check_if_set(names::qualified_name);
         if !allocate.is_set() {
-            errors.insert(0, FieldError::required(missing, ""));
+            errors.push(FieldError::required(
+                FieldPath::new("allocateLoadBalancerNodePorts"),
+                "",
+            ));
         }
-        return errors;
+        errors.extend(class.check_if_set(names::qualified_name));
+    } else {
+        for field in [allocate, class] {
+            if field.is_set() {
+                errors.push(field.forbidden(ONLY_LOAD_BALANCER));
+            }
+        }
     }
-    let set = [allocate, class].into_iter().filter(Field::is_set);
-    set.map(|field| field.forbidden(ONLY_LOAD_BALANCER)).collect()
+
+    errors
 }
 
 fn validate_traffic_policies(spec: &Field<'_>) -> Vec<FieldError> {
@@ -232,6 +264,7 @@ fn validate_traffic_policies(spec: &Field<'_>) -> Vec<FieldError> {
     } else if !external.is_empty() {
         errors.push(external.invalid("may only be set for externally-accessible services"));
     }
+
     let port = spec.get("healthCheckNodePort");
     match (needs_health_check(spec.value), port.number()) {
         (false, 0) => {}
@@ -243,12 +276,15 @@ fn validate_traffic_policies(spec: &Field<'_>) -> Vec<FieldError> {
         (true, 0) => errors.push(port.required("")),
         (true, _) => errors.extend(port.check_port()),
     }
+
     let internal = spec.get("internalTrafficPolicy");
     let has_cluster_ip = matches!(spec.value.text("type"), "ClusterIP" | "NodePort" | "LoadBalancer");
     if has_cluster_ip || !internal.is_empty() {
         errors.extend(internal.check_known(&policies));
     }
+
     let known = ["PreferClose", "PreferSameNode", "PreferSameZone"];
     errors.extend(spec.get("trafficDistribution").check_supported(&known));
+
     errors
 }

@@ -39,16 +39,18 @@ pub(crate) const KIND: Kind = Kind {
 fn usage(claim: &Value) -> Usage {
     let spec = &claim["spec"];
     let storage = Total::of(spec["resources"]["requests"].text("storage"));
+    let mut usage = Usage::new();
+    usage.insert("persistentvolumeclaims".to_string(), Total::count(1));
+    usage.insert("requests.storage".to_string(), storage);
+
     let class = spec.text("storageClassName");
-    let prefixes = [String::new(), format!("{class}.storageclass.storage.k8s.io/")];
-    let prefixes = prefixes.into_iter().take(if class.is_empty() { 1 } else { 2 });
-    let amounts = prefixes.flat_map(|prefix| {
-        [
-            (format!("{prefix}persistentvolumeclaims"), Total::count(1)),
-            (format!("{prefix}requests.storage"), storage),
-        ]
-    });
-    amounts.collect()
+    if !class.is_empty() {
+        let prefix = format!("{class}.storageclass.storage.k8s.io");
+        usage.insert(format!("{prefix}/persistentvolumeclaims"), Total::count(1));
+        usage.insert(format!("{prefix}/requests.storage"), storage);
+    }
+
+    usage
 }
 
 const COLUMNS: [Column; 9] = [
@@ -106,17 +108,18 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = validate_spec(&spec);
     if let Some(old) = old
-        && fixed(spec.value, old) != fixed(&old["spec"], old)
+        && immutable_fields(spec.value, old) != immutable_fields(&old["spec"], old)
     {
         errors.push(spec.forbidden(
             "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims",
         ));
     }
+
     errors
 }
 
 /// The immutable fields of a claim. The names of its class and volume can be set later.
-fn fixed(spec: &Value, old: &Value) -> Value {
+fn immutable_fields(spec: &Value, old: &Value) -> Value {
     let mut spec = spec.clone();
     if let Value::Object(fields) = &mut spec {
         if old["status"].text("phase") == "Bound" {
@@ -125,6 +128,7 @@ fn fixed(spec: &Value, old: &Value) -> Value {
                 resources.remove("requests");
             }
         }
+
         // An empty name requests a volume without a class, so it is immutable like any other name.
         if old["spec"]["storageClassName"].is_null() {
             fields.remove("storageClassName");
@@ -134,6 +138,7 @@ fn fixed(spec: &Value, old: &Value) -> Value {
         }
         fields.retain(|_, value| !value.is_null());
     }
+
     spec
 }
 
@@ -144,13 +149,16 @@ pub(crate) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
     if modes.is_empty() {
         errors.push(modes.required("at least 1 access mode is required"));
     }
+
     errors.extend(spec.get("selector").check_label_selector());
     errors.extend(validate_access_modes(&modes));
+
     let resources = spec.get("resources");
     match &resources.value["requests"]["storage"] {
         Value::Null => errors.push(FieldError::required(resources.path.key("storage"), "")),
         size => errors.extend(validate_size(&resources, size)),
     }
+
     errors.extend(validate_mode_and_class(spec));
     errors
 }

@@ -61,12 +61,13 @@ const COLUMNS: [Column; 6] = [
 ];
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let field = |name: &str| Field::of(new, name);
-    let (provisioner, parameters) = (field("provisioner"), field("parameters"));
+    let provisioner = Field::of(new, "provisioner");
+    let parameters = Field::of(new, "parameters");
     let mut errors = match provisioner.text() {
         "" => vec![provisioner.required("")],
         text => check_text(&provisioner.path, &text.to_lowercase(), names::qualified_name),
     };
+
     if parameters
         .value
         .as_object()
@@ -75,18 +76,25 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let detail = "field can not be empty.";
         errors.push(FieldError::invalid(parameters.path.clone(), "", detail));
     }
-    errors.extend(field("reclaimPolicy").check_supported(&["Delete", "Retain"]));
-    let mode = field("volumeBindingMode");
+
+    errors.extend(Field::of(new, "reclaimPolicy").check_supported(&["Delete", "Retain"]));
+    let mode = Field::of(new, "volumeBindingMode");
     errors.extend(mode.check_supported(&["Immediate", "WaitForFirstConsumer"]));
-    for topology in field("allowedTopologies").items() {
-        let expressions = topology.get("matchLabelExpressions");
-        let values = expressions.items().map(|expression| expression.get("values"));
-        errors.extend(values.filter(Field::is_empty).map(|values| values.required("")));
-    }
-    if let Some(old) = old {
-        for name in ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"] {
-            errors.extend(field(name).check_unchanged(&old[name]));
+
+    for topology in Field::of(new, "allowedTopologies").items() {
+        for expression in topology.get("matchLabelExpressions").items() {
+            let values = expression.get("values");
+            if values.is_empty() {
+                errors.push(values.required(""));
+            }
         }
     }
+
+    if let Some(old) = old {
+        for name in ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"] {
+            errors.extend(Field::of(new, name).check_unchanged(&old[name]));
+        }
+    }
+
     errors
 }

@@ -39,24 +39,30 @@ fn unset(text: &str) -> Value {
 }
 
 fn short_access_modes(modes: &[Value]) -> String {
-    let short = ACCESS_MODES
+    ACCESS_MODES
         .iter()
-        .filter(|(mode, _)| modes.iter().any(|m| m == mode));
-    short.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
+        .filter(|(mode, _)| modes.iter().any(|m| m == mode))
+        .map(|(_, short)| *short)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 fn validate_access_modes(modes: &Field<'_>) -> Vec<FieldError> {
     let mut known = ACCESS_MODES.map(|(mode, _)| mode);
     known.compact_sort();
+
     // Errors are reported at the path of the list.
-    let unknown = modes.items().filter(|mode| !known.contains(&mode.text()));
-    let mut errors: Vec<FieldError> = unknown
+    let mut errors: Vec<FieldError> = modes
+        .items()
+        .filter(|mode| !known.contains(&mode.text()))
         .map(|mode| FieldError::not_supported(modes.path.clone(), mode.text(), &known))
         .collect();
+
     let is_exclusive = modes.items().any(|mode| mode.text() == "ReadWriteOncePod");
     if is_exclusive && modes.items().count() > 1 {
         errors.push(modes.forbidden("may not use ReadWriteOncePod with other access modes"));
     }
+
     errors
 }
 
@@ -72,6 +78,13 @@ fn validate_mode_and_class(spec: &Field<'_>) -> Vec<FieldError> {
 /// Requires a storage size greater than zero.
 fn validate_size(owner: &Field<'_>, size: &Value) -> Option<FieldError> {
     let text = size.as_str().unwrap_or_default();
-    let is_positive = nano_quantity(text).is_ok_and(|nano| nano > 0);
-    (!is_positive).then(|| FieldError::invalid(owner.path.key("storage"), text, "must be greater than zero"))
+    if nano_quantity(text).is_ok_and(|nano| nano > 0) {
+        return None;
+    }
+
+    Some(FieldError::invalid(
+        owner.path.key("storage"),
+        text,
+        "must be greater than zero",
+    ))
 }

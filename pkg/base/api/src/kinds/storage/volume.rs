@@ -52,12 +52,11 @@ const COLUMNS: [Column; 11] = [
         "claimRef is part of a bi-directional binding between PersistentVolume and PersistentVolumeClaim.",
         |volume, _| {
             let claim = &volume["spec"]["claimRef"];
-            let parts = [claim.text("namespace"), claim.text("name")];
-            json!(if claim.is_object() {
-                parts.join("/")
+            if claim.is_object() {
+                json!(format!("{}/{}", claim.text("namespace"), claim.text("name")))
             } else {
-                String::new()
-            })
+                json!("")
+            }
         },
     ),
     column("StorageClass", "StorageClass of the pv", |volume, _| {
@@ -99,6 +98,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     let spec = object_in(new, "spec");
     set_default(spec, "persistentVolumeReclaimPolicy", "Retain");
     set_default(spec, "volumeMode", "Filesystem");
+
     if let Some(Value::Object(path)) = spec.get_mut("hostPath") {
         set_default(path, "type", "");
     }
@@ -107,9 +107,17 @@ fn default(new: &mut Value, _old: Option<&Value>) {
 
 /// The volume sources, such as `hostPath` and `nfs`.
 fn sources<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
-    let fields = spec.value.as_object().into_iter().flatten();
-    let sources = fields.filter(|(name, value)| !(value.is_null() || OTHER_FIELDS.contains(&name.as_str())));
-    sources.map(|(name, _)| spec.get(name)).collect()
+    spec.value
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, value)| !(value.is_null() || OTHER_FIELDS.contains(&name.as_str())))
+        .map(|(name, _)| spec.get(name))
+        .collect()
+}
+
+fn source_values<'a>(spec: &Field<'a>) -> Vec<&'a Value> {
+    sources(spec).into_iter().map(|source| source.value).collect()
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -119,32 +127,30 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if modes.is_empty() {
         errors.push(modes.required(""));
     }
+
     errors.extend(validate_access_modes(&modes));
     errors.extend(validate_capacity(&spec.get("capacity")));
     errors.extend(validate_sources(&spec));
     errors.extend(validate_mode_and_class(&spec));
+
     let policies = ["Delete", "Recycle", "Retain"];
     errors.extend(
         spec.get("persistentVolumeReclaimPolicy")
             .check_supported(&policies),
     );
     errors.extend(validate_affinity(&spec));
+
     let Some(old) = old.map(|old| Field::of(old, "spec")) else {
         return errors;
     };
-    let places = [&spec, &old].map(|spec| {
-        sources(spec)
-            .into_iter()
-            .map(|source| source.value)
-            .collect::<Vec<_>>()
-    });
-    if places[0] != places[1] {
+    if source_values(&spec) != source_values(&old) {
         let path = spec.path.child("persistentvolumesource");
         errors.push(FieldError::forbidden(
             path,
             "spec.persistentvolumesource is immutable after creation",
         ));
     }
+
     if spec.value["volumeMode"] != old.value["volumeMode"] {
         let mode = Field {
             path: crate::field::FieldPath::new("volumeMode"),
@@ -152,6 +158,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         };
         errors.push(mode.invalid("field is immutable"));
     }
+
     errors
 }
 
@@ -163,6 +170,7 @@ fn validate_capacity(capacity: &Field<'_>) -> Vec<FieldError> {
     if amounts.is_none_or(serde_json::Map::is_empty) {
         errors.push(capacity.required(""));
     }
+
     if is_storage_alone {
         errors.extend(validate_size(capacity, &capacity.value["storage"]));
     } else {
@@ -173,6 +181,7 @@ fn validate_capacity(capacity: &Field<'_>) -> Vec<FieldError> {
             &["storage"],
         ));
     }
+
     errors
 }
 
@@ -181,16 +190,19 @@ fn validate_sources(spec: &Field<'_>) -> Vec<FieldError> {
     let Some((first, more)) = sources.split_first() else {
         return vec![spec.required("must specify a volume type")];
     };
+
     let mut errors: Vec<FieldError> = more
         .iter()
         .map(|source| source.forbidden("may not specify more than 1 volume type"))
         .collect();
+
     if ["hostPath", "local"]
         .iter()
         .any(|name| first.path == spec.path.child(name))
     {
         errors.extend(template::validate_host_path(first));
     }
+
     errors
 }
 
@@ -204,5 +216,6 @@ fn validate_affinity(spec: &Field<'_>) -> Vec<FieldError> {
     if spec.value.has("local") && !affinity.is_set() {
         return vec![affinity.required("Local volume requires node affinity")];
     }
+
     template::validate_node_selector(&required)
 }

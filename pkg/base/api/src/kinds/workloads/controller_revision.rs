@@ -36,10 +36,12 @@ fn controller(revision: &Value) -> String {
     let Some(owner) = owners.iter().find(|owner| owner.flag("controller")) else {
         return String::new();
     };
-    let group = owner.text("apiVersion").split_once('/').map(|(group, _)| group);
-    let kind = [Some(owner.text("kind")), group].into_iter().flatten();
-    let kind = kind.collect::<Vec<_>>().join(".").to_lowercase();
-    format!("{kind}/{}", owner.text("name"))
+
+    let kind = match owner.text("apiVersion").split_once('/') {
+        Some((group, _)) => format!("{}.{group}", owner.text("kind")),
+        None => owner.text("kind").to_string(),
+    };
+    format!("{}/{}", kind.to_lowercase(), owner.text("name"))
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -48,6 +50,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if !data.is_set() {
         errors.push(data.required("data is mandatory"));
     }
+
     errors.extend(Field::of(new, "revision").check_not_negative());
     errors.extend(old.and_then(|old| data.check_unchanged(&old["data"])));
     errors

@@ -74,22 +74,26 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     set_default(spec, "suspend", false);
     set_default(spec, "successfulJobsHistoryLimit", 3);
     set_default(spec, "failedJobsHistoryLimit", 1);
+
     let job = &mut new["spec"];
     object_in(job, "jobTemplate");
     object_in(&mut job["jobTemplate"], "metadata");
     object_in(&mut job["jobTemplate"], "spec");
     template::default(&mut job["jobTemplate"]["spec"]);
     job_policies::default(&mut job["jobTemplate"]["spec"]);
+
     object_in(new, "status");
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = Vec::new();
+
     let name = Field::of(new, "metadata").get("name");
     if old.is_none() && name.text().len() > NAME_LENGTH_MAX {
         errors.push(name.invalid(format!("must be no more than {NAME_LENGTH_MAX} characters")));
     }
+
     let schedule = spec.get("schedule");
     errors.extend(match schedule.text() {
         "" => Some(schedule.required("")),
@@ -106,34 +110,44 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         spec.get("concurrencyPolicy")
             .check_known(&["Allow", "Forbid", "Replace"]),
     );
+
     let counts = [
         "startingDeadlineSeconds",
         "successfulJobsHistoryLimit",
         "failedJobsHistoryLimit",
     ];
     errors.extend(validate_not_negative(&spec, &counts));
+
     let job = spec.get("jobTemplate").get("spec");
     errors.extend(job_spec::validate(&job));
-    let (selector, is_manual) = (job.get("selector"), job.get("manualSelector"));
+
+    let selector = job.get("selector");
+    let is_manual = job.get("manualSelector");
     if selector.is_set() {
         errors.push(selector.invalid("`selector` will be auto-generated"));
     }
     if is_manual.value == &Value::Bool(true) {
         errors.push(FieldError::not_supported(is_manual.path, true, &["nil", "false"]));
     }
+
     errors
 }
 
 fn validate_time_zone(zone: &Field<'_>) -> Option<FieldError> {
+    if !zone.is_set() {
+        return None;
+    }
+
     let name = zone.text();
-    let detail = match name {
-        _ if !zone.is_set() => return None,
-        "" => "timeZone must be nil or non-empty string".to_string(),
-        _ if name.eq_ignore_ascii_case("local") => {
-            "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".to_string()
-        }
-        _ if time_zone(name).is_some() => return None,
-        _ => format!("unknown time zone {name}"),
+    let detail = if name.is_empty() {
+        "timeZone must be nil or non-empty string".to_string()
+    } else if name.eq_ignore_ascii_case("local") {
+        "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".to_string()
+    } else if time_zone(name).is_none() {
+        format!("unknown time zone {name}")
+    } else {
+        return None;
     };
+
     Some(zone.invalid(detail))
 }

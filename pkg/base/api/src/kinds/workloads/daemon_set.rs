@@ -6,7 +6,7 @@ use super::{
     CONTAINERS, IMAGES, SELECTOR, share_amount, validate_at_most_all, validate_not_negative, validate_share,
     validate_template, validate_template_labels,
 };
-use crate::columns::{AGE, NAME, column, integer, or_none};
+use crate::columns::{AGE, NAME, column, format_labels, integer};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
@@ -59,11 +59,7 @@ const COLUMNS: [Column; 11] = [
     column(
         "Node Selector",
         "NodeSelector is a selector which must be true for the pod to fit on a node.",
-        |set, _| {
-            let labels = set["spec"]["template"]["spec"].entries("nodeSelector");
-            let labels: Vec<String> = labels.map(|(key, value)| format!("{key}={value}")).collect();
-            or_none(&labels.join(","))
-        },
+        |set, _| format_labels(&set["spec"]["template"]["spec"], "nodeSelector"),
     ),
     AGE,
     CONTAINERS,
@@ -74,6 +70,7 @@ const COLUMNS: [Column; 11] = [
 fn default(new: &mut Value, old: Option<&Value>) {
     let spec = object_in(new, "spec");
     set_default(spec, "revisionHistoryLimit", 10);
+
     let strategy = object_in(&mut new["spec"], "updateStrategy");
     set_default(strategy, "type", "RollingUpdate");
     if strategy.get("type").is_some_and(|kind| kind == "RollingUpdate") {
@@ -82,6 +79,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
         set_default(rolling, "maxSurge", 0);
     }
     template::default(&mut new["spec"]);
+
     let status = object_in(new, "status");
     for count in [
         "currentNumberScheduled",
@@ -91,23 +89,30 @@ fn default(new: &mut Value, old: Option<&Value>) {
     ] {
         set_default(status, count, 0);
     }
+
     let generation = match old {
         None => 1,
         Some(old) => {
-            let former: i64 = old["metadata"]["annotations"]
+            let stored: i64 = old["metadata"]["annotations"]
                 .text(GENERATION)
                 .parse()
                 .unwrap_or(1);
-            let [old, new] = [old, new].map(|set| {
-                let mut template = set["spec"]["template"].clone();
-                remove_unset(&mut template);
-                template
-            });
-            former + i64::from(old != new)
+            if normalized_template(old) == normalized_template(new) {
+                stored
+            } else {
+                stored + 1
+            }
         }
     };
+
     let annotations = object_in(&mut new["metadata"], "annotations");
     annotations.insert(GENERATION.to_string(), generation.to_string().into());
+}
+
+fn normalized_template(daemon_set: &Value) -> Value {
+    let mut template = daemon_set["spec"]["template"].clone();
+    remove_unset(&mut template);
+    template
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -115,10 +120,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let selector = spec.get("selector");
     let mut errors = selector.check_label_selector();
     errors.extend(validate_template_labels(&spec));
+
     let is_empty = LabelSelector::from_json(selector.value).is_ok_and(|parsed| parsed.is_everything());
     if selector.is_set() && is_empty {
         errors.push(selector.invalid("empty selector is invalid for daemonset"));
     }
+
     errors.extend(validate_template(&spec.get("template"), "DaemonSet"));
     errors.extend(validate_not_negative(
         &spec,
@@ -126,6 +133,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     ));
     errors.extend(validate_strategy(&spec.get("updateStrategy")));
     errors.extend(old.and_then(|old| selector.check_unchanged(&old["spec"]["selector"])));
+
     errors
 }
 
@@ -142,17 +150,21 @@ fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
             )];
         }
     }
+
     let rolling = strategy.get("rollingUpdate");
-    let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
+    let unavailable = rolling.get("maxUnavailable");
+    let surge = rolling.get("maxSurge");
     let mut errors = validate_share(&unavailable);
     errors.extend(validate_share(&surge));
     errors.extend(validate_at_most_all(&unavailable));
     errors.extend(validate_at_most_all(&surge));
+
     match (share_amount(unavailable.value), share_amount(surge.value)) {
         (0, 0) => errors.push(unavailable.required("cannot be 0 when maxSurge is 0")),
         (0, _) | (_, 0) => {}
         _ => errors.push(surge.invalid("may not be set when maxUnavailable is non-zero")),
     }
+
     errors
 }
 

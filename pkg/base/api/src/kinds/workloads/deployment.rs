@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, READY, SELECTOR, share_amount, validate_at_most_all, validate_not_negative,
-    validate_selector, validate_share, validate_template, validate_template_labels,
+    CONTAINERS, IMAGES, INVALID_SELECTOR, READY, SELECTOR, share_amount, validate_at_most_all,
+    validate_not_negative, validate_selector, validate_share, validate_template, validate_template_labels,
 };
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
@@ -51,6 +51,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     set_default(spec, "replicas", 1);
     set_default(spec, "revisionHistoryLimit", 10);
     set_default(spec, "progressDeadlineSeconds", 600);
+
     let strategy = object_in(&mut new["spec"], "strategy");
     set_default(strategy, "type", "RollingUpdate");
     if strategy.get("type").is_some_and(|kind| kind == "RollingUpdate") {
@@ -58,16 +59,18 @@ fn default(new: &mut Value, _old: Option<&Value>) {
         set_default(rolling, "maxUnavailable", "25%");
         set_default(rolling, "maxSurge", "25%");
     }
+
     template::default(&mut new["spec"]);
     object_in(new, "status");
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
-    let mut errors = validate_selector(&spec, "deployment");
+    let mut errors = validate_selector(&spec, "deployment", INVALID_SELECTOR);
     errors.extend(validate_template_labels(&spec));
     errors.extend(validate_template(&spec.get("template"), "ReplicaSet"));
     errors.extend(validate_strategy(&spec.get("strategy")));
+
     let counts = [
         "replicas",
         "minReadySeconds",
@@ -75,10 +78,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         "progressDeadlineSeconds",
     ];
     errors.extend(validate_not_negative(&spec, &counts));
+
     let deadline = spec.get("progressDeadlineSeconds");
     if deadline.is_set() && deadline.number() <= spec.value.number("minReadySeconds") {
         errors.push(deadline.invalid("must be greater than minReadySeconds"));
     }
+
     let selector = spec.get("selector");
     errors.extend(old.and_then(|old| selector.check_unchanged(&old["spec"]["selector"])));
     errors
@@ -93,7 +98,9 @@ fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
         }
         "Recreate" => Vec::new(),
         "RollingUpdate" => {
-            let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
+            let unavailable = rolling.get("maxUnavailable");
+            let surge = rolling.get("maxSurge");
+
             let mut errors = validate_share(&unavailable);
             errors.extend(validate_share(&surge));
             if errors.is_empty() && share_amount(unavailable.value) == 0 && share_amount(surge.value) == 0 {

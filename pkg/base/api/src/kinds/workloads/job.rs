@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::job_status::has_condition;
 use super::{CONTAINERS, IMAGES, SELECTOR, job_policies, job_spec, job_status, validate_template_labels};
 use crate::columns::{AGE, NAME, age_since, column};
 use crate::field::FieldError;
@@ -62,21 +63,18 @@ const COLUMNS: [Column; 8] = [
 ];
 
 fn status(job: &Value) -> &'static str {
-    let conditions = job["status"].list("conditions");
-    let has = |type_: &str| {
-        let mut found = conditions
-            .iter()
-            .filter(|condition| condition.text("type") == type_);
-        found.any(|condition| condition.text("status") == "True")
-    };
-    match () {
-        () if has("Complete") => "Complete",
-        () if has("Failed") => "Failed",
-        () if job["metadata"].has("deletionTimestamp") => "Terminating",
-        () if has("Suspended") => "Suspended",
-        () if has("FailureTarget") => "FailureTarget",
-        () if has("SuccessCriteriaMet") => "SuccessCriteriaMet",
-        () => "Running",
+    let status = &job["status"];
+    if has_condition(status, "Complete", "True") {
+        "Complete"
+    } else if has_condition(status, "Failed", "True") {
+        "Failed"
+    } else if job["metadata"].has("deletionTimestamp") {
+        "Terminating"
+    } else {
+        ["Suspended", "FailureTarget", "SuccessCriteriaMet"]
+            .into_iter()
+            .find(|type_| has_condition(status, type_, "True"))
+            .unwrap_or("Running")
     }
 }
 
@@ -93,7 +91,9 @@ fn completions(job: &Value) -> String {
 }
 
 fn duration(job: &Value, now: i64) -> String {
-    let [start, end] = ["startTime", "completionTime"].map(|field| job["status"].text(field));
+    let start = job["status"].text("startTime");
+    let end = job["status"].text("completionTime");
+
     match (start, end.parse::<jiff::Timestamp>()) {
         ("", _) => String::new(),
         (start, Ok(end)) => age_since(start, end.as_second()),
@@ -103,31 +103,35 @@ fn duration(job: &Value, now: i64) -> String {
 
 fn default(new: &mut Value, old: Option<&Value>) {
     let has_labels = new["metadata"].entries("labels").next().is_some();
+
     let spec = object_in(new, "spec");
-    let is_unset = |spec: &Map<String, Value>, name: &str| spec.get(name).is_none_or(Value::is_null);
-    if is_unset(spec, "completions") && is_unset(spec, "parallelism") {
+    if !has_field(spec, "completions") && !has_field(spec, "parallelism") {
         spec.insert("completions".to_string(), 1.into());
     }
     set_default(spec, "parallelism", 1);
-    let per_index = !is_unset(spec, "backoffLimitPerIndex");
+
+    let per_index = has_field(spec, "backoffLimitPerIndex");
     // Each index has its own limit then.
     set_default(spec, "backoffLimit", if per_index { i32::MAX } else { 6 });
+
     set_default(spec, "completionMode", "NonIndexed");
     set_default(spec, "suspend", false);
     set_default(spec, "manualSelector", false);
-    let has_policy = !is_unset(spec, "podFailurePolicy");
-    let replacement = if has_policy {
+    let replacement = if has_field(spec, "podFailurePolicy") {
         "Failed"
     } else {
         "TerminatingOrFailed"
     };
     set_default(spec, "podReplacementPolicy", replacement);
+
     template::default(&mut new["spec"]);
     job_policies::default(&mut new["spec"]);
     object_in(new, "status");
+
     if old.is_none() && !new["spec"].flag("manualSelector") {
         generate_selector(new);
     }
+
     if !has_labels {
         let labels = new["spec"]["template"]["metadata"]["labels"].clone();
         if labels.is_object() {
@@ -136,9 +140,15 @@ fn default(new: &mut Value, old: Option<&Value>) {
     }
 }
 
+fn has_field(spec: &Map<String, Value>, name: &str) -> bool {
+    spec.get(name).is_some_and(|value| !value.is_null())
+}
+
 /// Selects the Job's own pods by its uid, so that Jobs never share pods (`generateSelector`).
 fn generate_selector(job: &mut Value) {
-    let [uid, name] = ["uid", "name"].map(|field| job["metadata"].text(field).to_string());
+    let uid = job["metadata"].text("uid").to_string();
+    let name = job["metadata"].text("name").to_string();
+
     let labels = object_in(&mut job["spec"]["template"]["metadata"], "labels");
     for (label, value) in [
         (LABEL_UID, &uid),
@@ -148,6 +158,7 @@ fn generate_selector(job: &mut Value) {
     ] {
         labels.entry(label).or_insert_with(|| value.as_str().into());
     }
+
     let selector = object_in(&mut job["spec"], "selector");
     let labels = selector.entry("matchLabels").or_insert_with(|| json!({}));
     if let Value::Object(labels) = labels {
@@ -159,21 +170,26 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let selector = spec.get("selector");
     let mut errors = Vec::new();
+
     if !spec.value.flag("manualSelector") && selector.is_set() {
         errors.extend(validate_generated(&spec, &new["metadata"]));
     }
+
     errors.extend(job_spec::validate(&spec));
     if selector.is_set() {
         errors.extend(selector.check_label_selector());
     } else {
         errors.push(selector.required(""));
     }
+
     errors.extend(validate_template_labels(&spec));
     errors.extend(validate_hostnames(new));
+
     if let Some(old) = old {
         errors.extend(validate_change(&spec, &old["spec"], is_waiting(old)));
         errors.extend(job_status::validate(new, old));
     }
+
     errors
 }
 
@@ -186,20 +202,19 @@ fn validate_hostnames(job: &Value) -> Option<FieldError> {
 
     let name = Field::of(job, "metadata").get("name");
     let longest = format!("{}-{}", name.text(), completions - 1);
-    let is_invalid = !names::dns_label(&longest).is_empty();
-    is_invalid.then(|| {
-        name.invalid(format!(
-            "will not able to create pod with invalid DNS label: {longest}"
-        ))
-    })
+    if names::dns_label(&longest).is_empty() {
+        return None;
+    }
+
+    Some(name.invalid(format!(
+        "will not able to create pod with invalid DNS label: {longest}"
+    )))
 }
 
 /// `ValidateGeneratedSelector`
 fn validate_generated(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
-    let (selector, labels) = (
-        spec.get("selector"),
-        spec.get("template").get("metadata").get("labels"),
-    );
+    let selector = spec.get("selector");
+    let labels = spec.get("template").get("metadata").get("labels");
     let mut errors = Vec::new();
     let expected = [
         (LABEL_UID, "uid"),
@@ -207,6 +222,7 @@ fn validate_generated(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
         (FORMER_UID, "uid"),
         (FORMER_NAME, "name"),
     ];
+
     for (label, field) in expected {
         let value = metadata.text(field);
         if labels.value[label] != value {
@@ -218,28 +234,30 @@ fn validate_generated(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
             ));
         }
     }
-    let generated = |key: &str| {
-        let (_, field) = expected.iter().find(|(label, _)| *label == key)?;
-        Some(metadata.text(field))
-    };
-    if LabelSelector::from_json(selector.value).is_ok_and(|parsed| !parsed.matches(generated)) {
-        errors.push(selector.invalid("`selector` not auto-generated"));
+
+    if let Ok(parsed) = LabelSelector::from_json(selector.value) {
+        let matches = parsed.matches(|key| {
+            let (_, field) = expected.iter().find(|(label, _)| *label == key)?;
+            Some(metadata.text(field))
+        });
+        if !matches {
+            errors.push(selector.invalid("`selector` not auto-generated"));
+        }
     }
+
     errors
 }
 
 /// Whether a Job is suspended, and its controller has stopped its pods (`shouldAllowMutablePodTemplate`).
 fn is_waiting(job: &Value) -> bool {
     let status = &job["status"];
-    let mut conditions = status.list("conditions").iter();
-    let is_stopped = !status.has("startTime")
-        || conditions.any(|condition| condition["type"] == "Suspended" && condition["status"] == "True");
+    let is_stopped = !status.has("startTime") || has_condition(status, "Suspended", "True");
     job["spec"].flag("suspend") && is_stopped && status.number("active") == 0
 }
 
 /// `ValidateJobSpecUpdate`
 fn validate_change(spec: &Field<'_>, old: &Value, is_waiting: bool) -> Vec<FieldError> {
-    let fixed = [
+    let immutable = [
         "selector",
         "completionMode",
         "podFailurePolicy",
@@ -247,10 +265,10 @@ fn validate_change(spec: &Field<'_>, old: &Value, is_waiting: bool) -> Vec<Field
         "managedBy",
         "successPolicy",
     ];
-    let changed = fixed
+    let mut errors: Vec<FieldError> = immutable
         .into_iter()
-        .filter_map(|name| spec.get(name).check_unchanged(&old[name]));
-    let mut errors: Vec<FieldError> = changed.collect();
+        .filter_map(|name| spec.get(name).check_unchanged(&old[name]))
+        .collect();
 
     let completions = spec.get("completions");
     if spec.value.text("completionMode") != "Indexed" {
@@ -265,24 +283,26 @@ fn validate_change(spec: &Field<'_>, old: &Value, is_waiting: bool) -> Vec<Field
     let template = spec.get("template");
     if !is_waiting {
         errors.extend(template.check_unchanged(&old["template"]));
-    } else if fixed_part(&template.value["spec"]) != fixed_part(&old["template"]["spec"]) {
+    } else if immutable_fields(&template.value["spec"]) != immutable_fields(&old["template"]["spec"]) {
         errors.push(template.get("spec").invalid("field is immutable"));
     }
     errors
 }
 
 /// The spec of a pod without its scheduling constraints and the resources of its containers.
-fn fixed_part(spec: &Value) -> Value {
+fn immutable_fields(spec: &Value) -> Value {
     let mut spec = spec.clone();
     object_in(&mut spec, "affinity").remove("nodeAffinity");
     for field in ["nodeSelector", "schedulingGates", "tolerations"] {
         spec[field] = Value::Null;
     }
+
     for list in ["containers", "initContainers"] {
         for container in spec.objects_mut(list) {
             container.remove("resources");
         }
     }
+
     spec
 }
 

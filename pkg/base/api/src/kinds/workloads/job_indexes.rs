@@ -2,16 +2,37 @@
 
 use std::ops::RangeInclusive;
 
-/// Parses ascending ranges of indexes below `completions`. The errors are kube-apiserver's.
-pub(super) fn parse(text: &str, completions: i64) -> Result<Vec<RangeInclusive<i64>>, String> {
+/// The messages are kube-apiserver's.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum IndexError {
+    #[error("too large index: {0:?}")]
+    TooLarge(String),
+    #[error("cannot convert string to integer for index: {0:?}")]
+    NotAnInteger(String),
+    #[error(
+        "the fragment {0:?} violates the requirement that an index interval can have at most two parts \
+         separated by '-'"
+    )]
+    TooManyParts(String),
+    #[error("non-increasing order, previous: {previous}, current: {current}")]
+    NotIncreasing { previous: i64, current: i64 },
+}
+
+/// Parses ascending ranges of indexes below `completions`.
+pub(super) fn parse(text: &str, completions: i64) -> Result<Vec<RangeInclusive<i64>>, IndexError> {
+    if text.is_empty() {
+        return Ok(Vec::new());
+    }
+
     let mut ranges: Vec<RangeInclusive<i64>> = Vec::new();
-    for fragment in text.split(',').filter(|_| !text.is_empty()) {
+    for fragment in text.split(',') {
         let range = parse_range(fragment, completions)?;
         if let Some(previous) = ranges.last() {
             ascending(*previous.end(), *range.start())?;
         }
         ranges.push(range);
     }
+
     Ok(ranges)
 }
 
@@ -23,34 +44,39 @@ pub(super) fn count(ranges: &[RangeInclusive<i64>]) -> i64 {
 pub(super) fn first_common(a: &[RangeInclusive<i64>], b: &[RangeInclusive<i64>]) -> Option<i64> {
     a.iter().find_map(|range| {
         let other = b.get(b.partition_point(|other| other.end() < range.start()))?;
-        (other.start() <= range.end()).then(|| *range.start().max(other.start()))
+        if other.start() > range.end() {
+            return None;
+        }
+        Some(*range.start().max(other.start()))
     })
 }
 
-fn parse_range(fragment: &str, completions: i64) -> Result<RangeInclusive<i64>, String> {
-    let index = |text: &str| match text.parse::<i64>() {
-        Ok(index) if index < completions => Ok(index),
-        Ok(_) => Err(format!("too large index: {text:?}")),
-        Err(_) => Err(format!("cannot convert string to integer for index: {text:?}")),
+fn parse_range(fragment: &str, completions: i64) -> Result<RangeInclusive<i64>, IndexError> {
+    let Some((first, last)) = fragment.split_once('-') else {
+        let index = parse_index(fragment, completions)?;
+        return Ok(index..=index);
     };
+    if last.contains('-') {
+        return Err(IndexError::TooManyParts(fragment.to_string()));
+    }
 
-    match fragment.split_once('-') {
-        None => index(fragment).map(|index| index..=index),
-        Some((_, last)) if last.contains('-') => Err(format!(
-            "the fragment {fragment:?} violates the requirement that an index interval can have at most two parts separated by '-'"
-        )),
-        Some((first, last)) => {
-            let (first, last) = (index(first)?, index(last)?);
-            ascending(first, last).map(|()| first..=last)
-        }
+    let first = parse_index(first, completions)?;
+    let last = parse_index(last, completions)?;
+    ascending(first, last)?;
+    Ok(first..=last)
+}
+
+fn parse_index(text: &str, completions: i64) -> Result<i64, IndexError> {
+    match text.parse::<i64>() {
+        Ok(index) if index < completions => Ok(index),
+        Ok(_) => Err(IndexError::TooLarge(text.to_string())),
+        Err(_) => Err(IndexError::NotAnInteger(text.to_string())),
     }
 }
 
-fn ascending(previous: i64, current: i64) -> Result<(), String> {
-    if previous < current {
-        return Ok(());
+fn ascending(previous: i64, current: i64) -> Result<(), IndexError> {
+    if previous >= current {
+        return Err(IndexError::NotIncreasing { previous, current });
     }
-    Err(format!(
-        "non-increasing order, previous: {previous}, current: {current}"
-    ))
+    Ok(())
 }

@@ -25,8 +25,12 @@ pub(super) fn default(spec: &mut Value) {
 
 pub(super) fn validate_failure_policy(spec: &Field<'_>) -> Vec<FieldError> {
     let pod = &spec.value["template"]["spec"];
-    let containers = pod.list("containers").iter().chain(pod.list("initContainers"));
-    let containers: HashSet<&str> = containers.map(|container| container.text("name")).collect();
+    let containers: HashSet<&str> = pod
+        .list("containers")
+        .iter()
+        .chain(pod.list("initContainers"))
+        .map(|container| container.text("name"))
+        .collect();
 
     let rules = spec.get("podFailurePolicy").get("rules");
     let mut errors = Vec::from_iter(rules.check_count(RULES_MAX));
@@ -40,7 +44,8 @@ pub(super) fn validate_failure_policy(spec: &Field<'_>) -> Vec<FieldError> {
             errors.push(action.invalid("requires the backoffLimitPerIndex to be set"));
         }
 
-        let (codes, patterns) = (rule.get("onExitCodes"), rule.get("onPodConditions"));
+        let codes = rule.get("onExitCodes");
+        let patterns = rule.get("onPodConditions");
         if codes.is_set() {
             errors.extend(validate_exit_codes(&codes, &containers));
         }
@@ -61,6 +66,7 @@ pub(super) fn validate_failure_policy(spec: &Field<'_>) -> Vec<FieldError> {
         // kube-apiserver omits the value.
         errors.push(FieldError::invalid_struct(rule.path, detail, ""));
     }
+
     errors
 }
 
@@ -73,11 +79,10 @@ fn check_choice(field: &Field<'_>, known: &[&str]) -> Option<FieldError> {
 }
 
 fn validate_exit_codes(codes: &Field<'_>, containers: &HashSet<&str>) -> Vec<FieldError> {
-    let (operator, container, values) = (
-        codes.get("operator"),
-        codes.get("containerName"),
-        codes.get("values"),
-    );
+    let operator = codes.get("operator");
+    let container = codes.get("containerName");
+    let values = codes.get("values");
+
     let mut errors = Vec::from_iter(check_choice(&operator, &["In", "NotIn"]));
     if container.is_set() && !containers.contains(container.text()) {
         errors.push(
@@ -90,13 +95,17 @@ fn validate_exit_codes(codes: &Field<'_>, containers: &HashSet<&str>) -> Vec<Fie
     }
     errors.extend(values.check_count(EXIT_CODES_MAX));
     if operator.text() == "In" {
-        let zero = values.items().filter(|value| value.number() == 0);
-        errors.extend(zero.map(|value| value.invalid("must not be 0 for the In operator")));
+        for value in values.items() {
+            if value.number() == 0 {
+                errors.push(value.invalid("must not be 0 for the In operator"));
+            }
+        }
     }
     errors.extend(values.duplicates());
     if !values.items().map(|value| value.number()).is_sorted() {
         errors.push(values.invalid("must be ordered"));
     }
+
     errors
 }
 
@@ -112,11 +121,13 @@ pub(super) fn validate_success_policy(policy: &Field<'_>, completions: i64) -> V
             .items()
             .flat_map(|rule| validate_success_rule(&rule, completions)),
     );
+
     errors
 }
 
 fn validate_success_rule(rule: &Field<'_>, completions: i64) -> Vec<FieldError> {
-    let (indexes, count) = (rule.get("succeededIndexes"), rule.get("succeededCount"));
+    let indexes = rule.get("succeededIndexes");
+    let count = rule.get("succeededCount");
     if !indexes.is_set() && !count.is_set() {
         return vec![rule.required("at least one of succeededCount or succeededIndexes must be specified")];
     }
@@ -131,18 +142,17 @@ fn validate_success_rule(rule: &Field<'_>, completions: i64) -> Vec<FieldError> 
     });
 
     errors.extend(count.check_not_negative());
-    let listed = indexes.is_set().then(|| job_indexes::count(&ranges));
-    let limits = [
-        (Some(completions), "the number of specified completions"),
-        (
-            listed,
-            "the number of indexes in the specified succeededIndexes field",
-        ),
-    ];
-    for (limit, meaning) in limits {
-        if let Some(limit) = limit.filter(|limit| count.is_set() && count.number() > *limit) {
-            errors.push(count.invalid(format!("must be less than or equal to {limit} ({meaning})")));
-        }
+    if count.is_set() && count.number() > completions {
+        errors.push(count.invalid(format!(
+            "must be less than or equal to {completions} (the number of specified completions)"
+        )));
     }
+
+    let listed = job_indexes::count(&ranges);
+    if indexes.is_set() && count.is_set() && count.number() > listed {
+        let meaning = "the number of indexes in the specified succeededIndexes field";
+        errors.push(count.invalid(format!("must be less than or equal to {listed} ({meaning})")));
+    }
+
     errors
 }

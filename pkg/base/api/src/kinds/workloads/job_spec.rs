@@ -3,8 +3,7 @@
 use super::{job_policies, validate_not_negative};
 use crate::field::FieldError;
 use crate::kinds::pod::template;
-use crate::names;
-use crate::rules::{Field, Fields, check_text};
+use crate::rules::{Field, Fields};
 
 const COUNTS: [&str; 7] = [
     "parallelism",
@@ -47,24 +46,16 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
         }
         _ => restarts.check_supported(&["OnFailure", "Never"]),
     });
+
     errors
 }
 
-/// `IsDomainPrefixedPath`
 fn validate_manager(manager: &Field<'_>) -> Vec<FieldError> {
-    let mut errors = match manager.text().split_once('/') {
-        _ if !manager.is_set() => return Vec::new(),
-        _ if manager.is_empty() => vec![manager.required("")],
-        None | Some(("", _) | (_, "")) => {
-            vec![manager.invalid("must be a domain-prefixed path (such as \"acme.io/foo\")")]
-        }
-        Some((domain, path)) => {
-            let mut errors = check_text(&manager.path, domain, names::dns_subdomain);
-            errors.extend(check_text(&manager.path, path, names::http_path));
-            errors
-        }
-    };
+    if !manager.is_set() {
+        return Vec::new();
+    }
 
+    let mut errors = manager.check_domain_prefixed_path();
     if manager.text().len() > MANAGER_BYTES_MAX {
         errors.push(FieldError::too_long(manager.path.clone(), MANAGER_BYTES_MAX));
     }
@@ -74,7 +65,9 @@ fn validate_manager(manager: &Field<'_>) -> Vec<FieldError> {
 fn validate_mode(spec: &Field<'_>) -> Vec<FieldError> {
     let mode = spec.get("completionMode");
     let mut errors = Vec::from_iter(mode.check_supported(&["NonIndexed", "Indexed"]));
-    let (per_index, failed) = (spec.get("backoffLimitPerIndex"), spec.get("maxFailedIndexes"));
+
+    let per_index = spec.get("backoffLimitPerIndex");
+    let failed = spec.get("maxFailedIndexes");
     if failed.is_set() && !per_index.is_set() {
         errors.push(per_index.required("when maxFailedIndexes is specified"));
     }
@@ -82,19 +75,20 @@ fn validate_mode(spec: &Field<'_>) -> Vec<FieldError> {
     if mode.text() == "Indexed" {
         errors.extend(validate_indexed(spec));
     } else {
-        let fields = [per_index, failed, spec.get("successPolicy")].into_iter();
-        let set = fields.filter(Field::is_set);
-        errors.extend(set.map(|field| field.invalid("requires indexed completion mode")));
+        for field in [per_index, failed, spec.get("successPolicy")] {
+            if field.is_set() {
+                errors.push(field.invalid("requires indexed completion mode"));
+            }
+        }
     }
+
     errors
 }
 
 fn validate_indexed(spec: &Field<'_>) -> Vec<FieldError> {
-    let [completions, parallelism, failed] =
-        ["completions", "parallelism", "maxFailedIndexes"].map(|name| spec.get(name));
-    let at_most = |field: &Field<'_>, max: i64, when: &str| {
-        (field.number() > max).then(|| field.invalid(format!("must be less than or equal to {max}{when}")))
-    };
+    let completions = spec.get("completions");
+    let parallelism = spec.get("parallelism");
+    let failed = spec.get("maxFailedIndexes");
 
     let mut errors = Vec::from_iter(at_most(
         &parallelism,
@@ -128,5 +122,14 @@ fn validate_indexed(spec: &Field<'_>) -> Vec<FieldError> {
             completions.number(),
         ));
     }
+
     errors
+}
+
+/// `when` is appended to the message.
+fn at_most(field: &Field<'_>, max: i64, when: &str) -> Option<FieldError> {
+    if field.number() <= max {
+        return None;
+    }
+    Some(field.invalid(format!("must be less than or equal to {max}{when}")))
 }

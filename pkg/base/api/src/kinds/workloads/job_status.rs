@@ -16,7 +16,9 @@ const FAILURE_TARGET: &str = "FailureTarget";
 const CRITERIA_MET: &str = "SuccessCriteriaMet";
 
 pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
-    let (spec, status, old) = (&new["spec"], Field::of(new, "status"), Field::of(old, "status"));
+    let spec = &new["spec"];
+    let status = Field::of(new, "status");
+    let old = Field::of(old, "status");
     if status.value == old.value {
         return Vec::new();
     }
@@ -27,13 +29,15 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn has_condition(status: &Field<'_>, type_: &str, value: &str) -> bool {
-    let mut conditions = status.value.list("conditions").iter();
-    conditions.any(|condition| condition["type"] == type_ && condition["status"] == value)
+pub(super) fn has_condition(status: &Value, type_: &str, value: &str) -> bool {
+    status
+        .list("conditions")
+        .iter()
+        .any(|condition| condition["type"] == type_ && condition["status"] == value)
 }
 
 fn is_true(status: &Field<'_>, type_: &str) -> bool {
-    has_condition(status, type_, "True")
+    has_condition(status.value, type_, "True")
 }
 
 fn invalid_conditions(status: &Field<'_>, detail: &str) -> FieldError {
@@ -56,6 +60,7 @@ fn validate_state(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
     if ready.is_set() && ready.number() > status.value.number("active") {
         errors.push(ready.invalid("cannot set more ready pods than active"));
     }
+
     errors
 }
 
@@ -71,12 +76,16 @@ fn validate_uncounted(uncounted: &Field<'_>) -> Vec<FieldError> {
             }
         }
     }
+
     errors
 }
 
 fn validate_conditions(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
-    let [complete, failed, target, met] =
-        [COMPLETE, FAILED, FAILURE_TARGET, CRITERIA_MET].map(|type_| is_true(status, type_));
+    let complete = is_true(status, COMPLETE);
+    let failed = is_true(status, FAILED);
+    let target = is_true(status, FAILURE_TARGET);
+    let met = is_true(status, CRITERIA_MET);
+
     let rules = [
         (
             complete && failed,
@@ -108,8 +117,9 @@ fn validate_conditions(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
         ),
     ];
 
-    let broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
-    broken
+    rules
+        .into_iter()
+        .filter(|(is_violated, _)| *is_violated)
         .map(|(_, detail)| invalid_conditions(status, detail))
         .collect()
 }
@@ -124,10 +134,13 @@ fn validate_completion_time(status: &Field<'_>) -> Vec<FieldError> {
         _ => Vec::new(),
     };
 
-    let times = ["startTime", "completionTime"].map(|name| status.value.text(name).parse::<Timestamp>());
-    if matches!(times, [Ok(start), Ok(end)] if end < start) {
+    if let Ok(start) = status.value.text("startTime").parse::<Timestamp>()
+        && let Ok(end) = completion.text().parse::<Timestamp>()
+        && end < start
+    {
         errors.push(completion.invalid("must be equal to or after `startTime`"));
     }
+
     errors
 }
 
@@ -150,11 +163,13 @@ fn validate_finished(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
     if !uncounted.get("succeeded").is_empty() || !uncounted.get("failed").is_empty() {
         errors.push(uncounted.invalid("must be empty for finished job"));
     }
+
     errors
 }
 
 fn validate_indexes(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
-    let (completed, failed) = (status.get("completedIndexes"), status.get("failedIndexes"));
+    let completed = status.get("completedIndexes");
+    let failed = status.get("failedIndexes");
     let is_per_index = spec.has("backoffLimitPerIndex");
     let mut errors = Vec::new();
     if !completed.is_empty() && spec.text("completionMode") != "Indexed" {
@@ -169,20 +184,24 @@ fn validate_indexes(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
     let Some(completions) = spec["completions"].as_i64() else {
         return errors;
     };
-    let parsed = [&completed, &failed].map(|list| job_indexes::parse(list.text(), completions));
-    if let Err(why) = &parsed[0] {
+
+    let completed_ranges = job_indexes::parse(completed.text(), completions);
+    let failed_ranges = job_indexes::parse(failed.text(), completions);
+    if let Err(why) = &completed_ranges {
         errors.push(completed.invalid(format!("error parsing completedIndexes: {why}")));
     }
-    if is_per_index && let Err(why) = &parsed[1] {
+    if is_per_index && let Err(why) = &failed_ranges {
         errors.push(failed.invalid(format!("error parsing failedIndexes: {why}")));
     }
-    if let [Ok(a), Ok(b)] = &parsed
-        && let Some(index) = job_indexes::first_common(a, b)
+    if let Ok(completed_ranges) = &completed_ranges
+        && let Ok(failed_ranges) = &failed_ranges
+        && let Some(index) = job_indexes::first_common(completed_ranges, failed_ranges)
     {
         errors.push(failed.invalid(format!(
             "failedIndexes and completedIndexes overlap at index: {index}"
         )));
     }
+
     errors
 }
 
@@ -218,10 +237,11 @@ fn validate_transition(spec: &Value, status: &Field<'_>, old: &Field<'_>) -> Vec
     }
 
     let start = status.get("startTime");
-    let is_resumed = is_true(old, "Suspended") && has_condition(status, "Suspended", "False");
+    let is_resumed = is_true(old, "Suspended") && has_condition(status.value, "Suspended", "False");
     let is_fixed = old.value.has("startTime") && !spec.flag("suspend") && !is_resumed;
     if is_fixed && *start.value != old.value["startTime"] {
         errors.push(start.invalid("field is immutable for unsuspended job once set"));
     }
+
     errors
 }

@@ -59,9 +59,16 @@ fn from_containers(workload: &Value, field: &str) -> Value {
         Value::Null => &workload["spec"]["template"],
         jobs => &jobs["spec"]["template"],
     };
-    let containers = template["spec"].list("containers").iter();
-    let texts: Vec<&str> = containers.map(|container| container.text(field)).collect();
-    or_none(&texts.join(","))
+    or_none(&join_containers(template, field))
+}
+
+fn join_containers(template: &Value, field: &str) -> String {
+    template["spec"]
+        .list("containers")
+        .iter()
+        .map(|container| container.text(field))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// `2/3`: the ready pods and the desired ones.
@@ -73,21 +80,25 @@ const READY: Column = column("Ready", "Number of the pod with ready state", |wor
     ))
 });
 
-/// Validates a required selector in the group `apps`. `kind` appears in the message for an empty selector.
-fn validate_selector(spec: &Field<'_>, kind: &str) -> Vec<FieldError> {
+const INVALID_SELECTOR: &str = "invalid label selector";
+
+/// Validates a required selector in the group `apps`. `kind` appears in the message for an empty selector, and
+/// `invalid_detail` is the message for a malformed one.
+fn validate_selector(spec: &Field<'_>, kind: &str, invalid_detail: &str) -> Vec<FieldError> {
     let selector = spec.get("selector");
     if !selector.is_set() {
         return vec![selector.required("")];
     }
+
     let mut errors = selector.check_label_selector();
     match LabelSelector::from_json(selector.value) {
         Ok(parsed) if parsed.is_everything() => {
             errors.push(selector.invalid(format!("empty selector is invalid for {kind}")));
         }
         Ok(_) => {}
-        Err(_) if kind == "statefulset" => errors.push(selector.invalid("")),
-        Err(_) => errors.push(selector.invalid("invalid label selector")),
+        Err(_) => errors.push(selector.invalid(invalid_detail)),
     }
+
     errors
 }
 
@@ -96,8 +107,11 @@ fn validate_template_labels(spec: &Field<'_>) -> Option<FieldError> {
     let selector = spec.get("selector");
     let labels = spec.get("template").get("metadata").get("labels");
     let parsed = LabelSelector::from_json(selector.value).ok()?;
-    let matches = selector.is_set() && parsed.matches(|key| labels.value.get(key).and_then(Value::as_str));
-    (!matches).then(|| labels.invalid("`selector` does not match template `labels`"))
+    if selector.is_set() && parsed.matches(|key| labels.value.get(key).and_then(Value::as_str)) {
+        return None;
+    }
+
+    Some(labels.invalid("`selector` does not match template `labels`"))
 }
 
 /// Validates the template of long-running pods. `kind` appears in the message about `activeDeadlineSeconds`.
@@ -105,17 +119,21 @@ fn validate_template(template: &Field<'_>, kind: &str) -> Vec<FieldError> {
     let mut errors = template::validate(template);
     let spec = template.get("spec");
     errors.extend(spec.get("restartPolicy").check_supported(&["Always"]));
+
     let deadline = spec.get("activeDeadlineSeconds");
     if deadline.is_set() {
         let detail = format!("activeDeadlineSeconds in {kind} is not Supported");
         errors.push(deadline.forbidden(&detail));
     }
+
     errors
 }
 
 fn validate_not_negative(spec: &Field<'_>, names: &[&str]) -> Vec<FieldError> {
-    let fields = names.iter().map(|name| spec.get(name));
-    fields.filter_map(|field| field.check_not_negative()).collect()
+    names
+        .iter()
+        .filter_map(|name| spec.get(name).check_not_negative())
+        .collect()
 }
 
 /// A number of pods, or a percentage of them (`ValidatePositiveIntOrPercent`).
@@ -129,8 +147,10 @@ pub(super) fn validate_share(share: &Field<'_>) -> Vec<FieldError> {
 
 /// Rejects percentages above 100% (`IsNotMoreThan100Percent`).
 pub(super) fn validate_at_most_all(share: &Field<'_>) -> Option<FieldError> {
-    let is_more = share.value.is_string() && share_amount(share.value) > 100;
-    is_more.then(|| share.invalid("must not be greater than 100%"))
+    if share.value.is_string() && share_amount(share.value) > 100 {
+        return Some(share.invalid("must not be greater than 100%"));
+    }
+    None
 }
 
 /// The number in `3` or `"25%"`; 0 for invalid texts, as in Go.

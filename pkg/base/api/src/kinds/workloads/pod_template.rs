@@ -2,11 +2,12 @@
 
 use serde_json::{Value, json};
 
-use crate::columns::{NAME, column, or_none};
+use super::join_containers;
+use crate::columns::{NAME, column, format_labels};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
-use crate::rules::{Field, Fields};
+use crate::rules::Field;
 
 pub(crate) const KIND: Kind = Kind {
     kind: "PodTemplate",
@@ -24,25 +25,17 @@ const COLUMNS: [Column; 4] = [
     column(
         "Containers",
         "Names of each container in the template.",
-        |template, _| from_containers(template, "name"),
+        |template, _| json!(join_containers(&template["template"], "name")),
     ),
     column(
         "Images",
         "Images referenced by each container in the template.",
-        |template, _| from_containers(template, "image"),
+        |template, _| json!(join_containers(&template["template"], "image")),
     ),
     column("Pod Labels", "The labels for the pod template.", |template, _| {
-        let labels = template["template"]["metadata"].entries("labels");
-        let labels: Vec<String> = labels.map(|(key, value)| format!("{key}={value}")).collect();
-        or_none(&labels.join(","))
+        format_labels(&template["template"]["metadata"], "labels")
     }),
 ];
-
-fn from_containers(template: &Value, field: &str) -> Value {
-    let containers = template["template"]["spec"].list("containers").iter();
-    let texts: Vec<&str> = containers.map(|container| container.text(field)).collect();
-    json!(texts.join(","))
-}
 
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     template::validate(&Field::of(new, "template"))

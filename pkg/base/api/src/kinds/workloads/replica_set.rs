@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, SELECTOR, validate_not_negative, validate_selector, validate_template,
-    validate_template_labels,
+    CONTAINERS, IMAGES, INVALID_SELECTOR, SELECTOR, validate_not_negative, validate_selector,
+    validate_template, validate_template_labels,
 };
 use crate::columns::{AGE, NAME, column, integer};
 use crate::field::FieldError;
@@ -55,9 +55,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = validate_not_negative(&spec, &["replicas", "minReadySeconds"]);
     // kube-apiserver's message also says "deployment".
-    errors.extend(validate_selector(&spec, "deployment"));
+    errors.extend(validate_selector(&spec, "deployment", INVALID_SELECTOR));
     errors.extend(validate_template_labels(&spec));
     errors.extend(validate_template(&spec.get("template"), "ReplicaSet"));
+
     let selector = spec.get("selector");
     errors.extend(old.and_then(|old| selector.check_unchanged(&old["spec"]["selector"])));
     errors

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::replica_set::{CURRENT, DESIRED, READY};
 use super::{CONTAINERS, IMAGES, validate_not_negative, validate_template};
-use crate::columns::{AGE, NAME, column, or_none, wide};
+use crate::columns::{AGE, NAME, column, format_labels, wide};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::rules::{Field, Fields, object_in};
@@ -34,11 +34,7 @@ const COLUMNS: [Column; 8] = [
     wide(column(
         "Selector",
         "Selector is a label query over pods that should match the Replicas count.",
-        |controller, _| {
-            let labels = controller["spec"].entries("selector");
-            let labels: Vec<String> = labels.map(|(key, value)| format!("{key}={value}")).collect();
-            or_none(&labels.join(","))
-        },
+        |controller, _| format_labels(&controller["spec"], "selector"),
     )),
 ];
 
@@ -51,10 +47,12 @@ fn default(new: &mut Value, old: Option<&Value>) {
         object_in(new, "spec").remove("template");
         return;
     }
+
     let labels = new["spec"]["template"]["metadata"]["labels"].clone();
     if labels.as_object().is_none_or(serde_json::Map::is_empty) {
         return;
     }
+
     if new["spec"].entries("selector").next().is_none() {
         new["spec"]["selector"] = labels.clone();
     }
@@ -67,19 +65,27 @@ fn default(new: &mut Value, old: Option<&Value>) {
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = validate_not_negative(&spec, &["minReadySeconds", "replicas"]);
-    let (selector, template) = (spec.get("selector"), spec.get("template"));
+
+    let selector = spec.get("selector");
+    let template = spec.get("template");
     if spec.value.entries("selector").next().is_none() {
         errors.push(selector.required(""));
     }
+
     if !template.is_set() {
         errors.push(template.required(""));
         return errors;
     }
+
     let labels = template.get("metadata").get("labels");
-    let mut required = spec.value.entries("selector");
-    if !required.all(|(key, value)| labels.value[key] == value) {
+    if !spec
+        .value
+        .entries("selector")
+        .all(|(key, value)| labels.value[key] == value)
+    {
         errors.push(labels.invalid("`selector` does not match template `labels`"));
     }
+
     errors.extend(validate_template(&template, "ReplicationController"));
     errors
 }

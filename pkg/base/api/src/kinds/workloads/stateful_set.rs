@@ -47,25 +47,27 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     set_default(spec, "podManagementPolicy", "OrderedReady");
     set_default(spec, "replicas", 1);
     set_default(spec, "revisionHistoryLimit", 10);
+
     let strategy = object_in(&mut new["spec"], "updateStrategy");
-    let is_unset = strategy
-        .get("type")
-        .is_none_or(|kind| kind.is_null() || kind == "");
+    let has_no_type = is_unset(strategy.get("type"));
     set_default(strategy, "type", "RollingUpdate");
     let is_rolling = strategy.get("type").is_some_and(|kind| kind == "RollingUpdate");
-    if is_unset || is_rolling && strategy.get("rollingUpdate").is_some_and(Value::is_object) {
+    if has_no_type || (is_rolling && strategy.get("rollingUpdate").is_some_and(Value::is_object)) {
         let rolling = object_in(&mut new["spec"]["updateStrategy"], "rollingUpdate");
         set_default(rolling, "partition", 0);
     }
+
     let retention = object_in(&mut new["spec"], "persistentVolumeClaimRetentionPolicy");
     set_default(retention, "whenDeleted", "Retain");
     set_default(retention, "whenScaled", "Retain");
+
     template::default(&mut new["spec"]);
     for claim in objects(new["spec"].get_mut("volumeClaimTemplates")) {
         set_default(claim, "apiVersion", "v1");
         set_default(claim, "kind", "PersistentVolumeClaim");
         claim::default_fields(claim);
     }
+
     let status = object_in(new, "status");
     set_default(status, "replicas", 0);
     set_default(status, "availableReplicas", 0);
@@ -74,74 +76,77 @@ fn default(new: &mut Value, _old: Option<&Value>) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = Vec::new();
+
     let policy = spec.get("podManagementPolicy");
     if !["OrderedReady", "Parallel"].contains(&policy.text()) {
         errors.push(policy.invalid("must be 'OrderedReady' or 'Parallel'"));
     }
     errors.extend(validate_strategy(&spec.get("updateStrategy")));
+
     let retention = spec.get("persistentVolumeClaimRetentionPolicy");
-    let policies = ["whenDeleted", "whenScaled"].map(|name| retention.get(name));
-    errors.extend(
-        policies
-            .iter()
-            .filter_map(|policy| policy.check_supported(&["Retain", "Delete"])),
-    );
+    for name in ["whenDeleted", "whenScaled"] {
+        errors.extend(retention.get(name).check_supported(&["Retain", "Delete"]));
+    }
+
     errors.extend(validate_not_negative(&spec, &["replicas", "minReadySeconds"]));
     errors.extend(spec.get("ordinals").get("start").check_not_negative());
-    errors.extend(validate_selector(&spec, "statefulset"));
+    errors.extend(validate_selector(&spec, "statefulset", ""));
     errors.extend(validate_template_labels(&spec));
-    let claims = spec.get("volumeClaimTemplates");
-    let (template, volumes) = (spec.get("template"), with_claims(&spec));
-    errors.extend(validate_template(
-        &Field {
-            value: &volumes,
-            ..template
-        },
-        "StatefulSet",
-    ));
-    errors.extend(
-        claims
-            .items()
-            .flat_map(|claim| claim::validate_spec(&claim.get("spec"))),
-    );
+
+    let template = Field {
+        path: spec.path.child("template"),
+        value: &with_claims(&spec),
+    };
+    errors.extend(validate_template(&template, "StatefulSet"));
+    for claim in spec.get("volumeClaimTemplates").items() {
+        errors.extend(claim::validate_spec(&claim.get("spec")));
+    }
+
     match old {
         None => errors.extend(spec.get("serviceName").check_optional(names::dns_label)),
-        Some(old) if fixed(&old["spec"]) != fixed(spec.value) => errors.push(spec.forbidden(
-            "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', \
-             'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden",
-        )),
+        Some(old) if immutable_fields(&old["spec"]) != immutable_fields(spec.value) => {
+            let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', \
+                          'template', 'updateStrategy', 'revisionHistoryLimit', \
+                          'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
+            errors.push(spec.forbidden(detail));
+        }
         Some(_) => {}
     }
+
     errors
 }
 
 /// The template with a volume for each claim, which its containers may mount.
 fn with_claims(spec: &Field<'_>) -> Value {
     let mut template = spec.value["template"].clone();
-    let claims = spec.value.list("volumeClaimTemplates").iter();
-    let mut names = HashSet::new();
-    let claims = claims
-        .map(|claim| claim["metadata"].text("name"))
-        .filter(|name| names.insert(*name));
-    let claims: Vec<Value> = claims
-        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
-        .collect();
 
-    let own = template["spec"]
+    let mut names = HashSet::new();
+    let mut claims = Vec::new();
+    for claim in spec.value.list("volumeClaimTemplates") {
+        let name = claim["metadata"].text("name");
+        if names.insert(name) {
+            claims.push(json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+        }
+    }
+
+    let volumes: Vec<Value> = template["spec"]
         .list("volumes")
         .iter()
-        .filter(|volume| !names.contains(volume.text("name")));
-    let volumes: Vec<Value> = own.cloned().chain(claims).collect();
+        .filter(|volume| !names.contains(volume.text("name")))
+        .cloned()
+        .chain(claims)
+        .collect();
     if !volumes.is_empty() {
         object_in(&mut template, "spec").insert("volumes".to_string(), volumes.into());
     }
+
     template
 }
 
-/// The immutable fields.
-fn fixed(spec: &Value) -> Vec<(&String, &Value)> {
-    let fields = spec.as_object().into_iter().flatten();
-    fields
+fn immutable_fields(spec: &Value) -> Vec<(&String, &Value)> {
+    spec.as_object()
+        .into_iter()
+        .flatten()
         .filter(|(name, value)| !(MUTABLE.contains(&name.as_str()) || is_unset(Some(value))))
         .filter(|(_, value)| !value.as_array().is_some_and(Vec::is_empty))
         .collect()
@@ -160,6 +165,7 @@ fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
                 .check_not_negative()
                 .into_iter()
                 .collect();
+
             let unavailable = rolling.get("maxUnavailable");
             if unavailable.is_set() {
                 errors.extend(validate_share(&unavailable));
@@ -168,6 +174,7 @@ fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
                 }
                 errors.extend(validate_at_most_all(&unavailable));
             }
+
             errors
         }
         _ => vec![strategy.invalid("must be 'RollingUpdate' or 'OnDelete'")],
@@ -182,6 +189,6 @@ mod tests {
     fn an_empty_service_name_is_no_change() {
         let old = json!({"spec": {"selector": {"matchLabels": {"a": "b"}}}});
         let new = json!({"spec": {"selector": {"matchLabels": {"a": "b"}}, "serviceName": ""}});
-        assert_eq!(fixed(&old["spec"]), fixed(&new["spec"]));
+        assert_eq!(immutable_fields(&old["spec"]), immutable_fields(&new["spec"]));
     }
 }

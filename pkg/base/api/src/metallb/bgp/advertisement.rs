@@ -41,7 +41,9 @@ pub struct Attributes {
 
 impl Advertisement {
     pub fn read(object: &Value) -> Result<Self, Vec<FieldError>> {
-        let (spec, mut errors) = (Field::of(object, "spec"), Vec::new());
+        let spec = Field::of(object, "spec");
+        let mut errors = Vec::new();
+
         let lengths = (
             number(&spec.get("aggregationLength"), 1, 32, &mut errors).unwrap_or(32),
             number(&spec.get("aggregationLengthV6"), 1, 128, &mut errors).unwrap_or(128),
@@ -58,18 +60,17 @@ impl Advertisement {
         errors.extend(listed.check_count(COMMUNITIES_MAX));
         let communities = listed
             .items()
-            .filter_map(|item| parsed(&item, CommunityRef::parse, FORMAT, &mut errors));
-        let communities = communities.collect();
+            .filter_map(|item| parsed(&item, CommunityRef::parse, FORMAT, &mut errors))
+            .collect();
 
-        let selection = match Self::selectors(object).map(|selectors| layer2::Advertisement::read(&selectors))
-        {
-            Ok(Ok(selection)) => selection,
-            Ok(Err(error)) => return Err(vec![spec.invalid(error.to_string())]),
-            Err(error) => return Err(vec![spec.invalid(error.to_string())]),
+        let selectors = Self::selectors(object).map_err(|error| vec![spec.invalid(error.to_string())])?;
+        let selection =
+            layer2::Advertisement::read(&selectors).map_err(|error| vec![spec.invalid(error.to_string())])?;
+        let selection = match selection {
+            Some(selection) if errors.is_empty() => selection,
+            _ => return Err(errors),
         };
-        let Some(selection) = selection.filter(|_| errors.is_empty()) else {
-            return Err(errors);
-        };
+
         Ok(Self {
             selection,
             peers: spec

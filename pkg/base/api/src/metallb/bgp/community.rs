@@ -48,18 +48,25 @@ impl CommunityRef {
 
 /// The names that a Community object defines.
 pub fn aliases(object: &Value) -> Result<BTreeMap<String, Community>, Vec<FieldError>> {
-    let (mut aliases, mut errors) = (BTreeMap::new(), Vec::new());
+    let mut aliases = BTreeMap::new();
+    let mut errors = Vec::new();
+
     for alias in Field::of(object, "spec").get("communities").items() {
-        let (name, value) = (alias.get("name"), alias.get("value"));
+        let name = alias.get("name");
+        let value = alias.get("value");
         for field in [&name, &value] {
-            errors.extend(field.text().is_empty().then(|| field.required("")));
+            if field.text().is_empty() {
+                errors.push(field.required(""));
+            }
         }
+
         if let Some(value) = parsed(&value, Community::parse, FORMAT, &mut errors)
             && aliases.insert(name.text().to_string(), value).is_some()
         {
             errors.push(name.duplicate());
         }
     }
+
     if errors.is_empty() {
         Ok(aliases)
     } else {

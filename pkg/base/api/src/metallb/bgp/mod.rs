@@ -24,13 +24,15 @@ fn number<T: TryFrom<i64>>(field: &Field<'_>, min: i64, max: i64, errors: &mut V
     if field.value.is_null() {
         return None;
     }
-    let valid = field.value.as_i64().filter(|number| (min..=max).contains(number));
-    let valid = valid.and_then(|number| T::try_from(number).ok());
-    errors.extend(
-        valid
-            .is_none()
-            .then(|| field.invalid(format!("must be from {min} to {max}"))),
-    );
+
+    let valid = field
+        .value
+        .as_i64()
+        .filter(|number| (min..=max).contains(number))
+        .and_then(|number| T::try_from(number).ok());
+    if valid.is_none() {
+        errors.push(field.invalid(format!("must be from {min} to {max}")));
+    }
     valid
 }
 
@@ -44,12 +46,11 @@ fn parsed<T>(
     if field.text().is_empty() {
         return None;
     }
+
     let valid = parse(field.text());
-    errors.extend(
-        valid
-            .is_none()
-            .then(|| field.invalid(format!("must be {expected}"))),
-    );
+    if valid.is_none() {
+        errors.push(field.invalid(format!("must be {expected}")));
+    }
     valid
 }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{ANNOTATION_POD_NETWORK, number, parsed};
 use crate::field::FieldError;
-use crate::metallb::layer2::Labels;
+use crate::metallb::layer2::{Labels, admits};
 use crate::rules::{Field, Fields as _};
 use crate::selector::LabelSelector;
 use crate::types::GoDuration;
@@ -68,7 +68,9 @@ impl fmt::Debug for Password {
 
 impl Peer {
     pub fn read(object: &Value) -> Result<Self, Vec<FieldError>> {
-        let (spec, mut errors) = (Field::of(object, "spec"), Vec::new());
+        let spec = Field::of(object, "spec");
+        let mut errors = Vec::new();
+
         for unsupported in ["interface", "vrf"].map(|name| spec.get(name)) {
             if !unsupported.text().is_empty() {
                 errors.push(
@@ -80,15 +82,22 @@ impl Peer {
         let (address, source) = addresses(&spec, &mut errors);
         let port = number(&spec.get("peerPort"), 1, u16::MAX.into(), &mut errors).unwrap_or(PORT);
         let asns = asns(&spec, &mut errors);
-        let is_valid_id = |text: &str| text.parse().ok().filter(|id: &Ipv4Addr| !id.is_unspecified());
-        let router_id = parsed(&spec.get("routerID"), is_valid_id, "an IPv4 address", &mut errors);
+        let router_id = parsed(&spec.get("routerID"), router_id, "an IPv4 address", &mut errors);
 
         let timers = Timers::read(&spec, &mut errors);
         let password = password(&spec, &mut errors);
         let node_selectors = node_selectors(&spec, &mut errors);
-        let Some((address, (local_asn, remote_asn))) = address.zip(asns).filter(|_| errors.is_empty()) else {
+
+        if !errors.is_empty() {
+            return Err(errors);
+        }
+        let Some(address) = address else {
             return Err(errors);
         };
+        let Some((local_asn, remote_asn)) = asns else {
+            return Err(errors);
+        };
+
         Ok(Self {
             address: SocketAddr::new(address, port),
             source,
@@ -120,8 +129,7 @@ impl Peer {
     }
 
     pub fn selects_node(&self, node: &Labels) -> bool {
-        let mut selectors = self.node_selectors.iter();
-        self.node_selectors.is_empty() || selectors.any(|selector| selector.matches_labels(Some(node)))
+        admits(&self.node_selectors, node)
     }
 
     /// Whether the session carries routes for the address's family.
@@ -187,20 +195,26 @@ fn seconds(duration: Duration) -> Option<u16> {
     u16::try_from(duration.as_secs()).ok()
 }
 
+fn router_id(text: &str) -> Option<Ipv4Addr> {
+    text.parse().ok().filter(|id: &Ipv4Addr| !id.is_unspecified())
+}
+
+fn unicast(text: &str) -> Option<IpAddr> {
+    let address = text.parse::<IpAddr>().ok()?.to_canonical();
+    let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+    if address.is_unspecified() || address.is_multicast() || is_link_local {
+        return None;
+    }
+
+    Some(address)
+}
+
 /// The peer's address and the source address.
 fn addresses(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> (Option<IpAddr>, Option<IpAddr>) {
-    let unicast = |text: &str| {
-        let address = text.parse::<IpAddr>().ok()?.to_canonical();
-        let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
-        (!address.is_unspecified() && !address.is_multicast() && !is_link_local).then_some(address)
-    };
     let field = spec.get("peerAddress");
-    errors.extend(
-        field
-            .text()
-            .is_empty()
-            .then(|| field.required("the router's IP address")),
-    );
+    if field.text().is_empty() {
+        errors.push(field.required("the router's IP address"));
+    }
     let address = parsed(
         &field,
         unicast,
@@ -208,12 +222,9 @@ fn addresses(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> (Option<IpAddr>,
         errors,
     );
 
-    let of_family = |text: &str| {
-        unicast(text).filter(|source| address.is_none_or(|peer| peer.is_ipv4() == source.is_ipv4()))
-    };
     let source = parsed(
         &spec.get("sourceAddress"),
-        of_family,
+        |text| unicast(text).filter(|source| address.is_none_or(|peer| peer.is_ipv4() == source.is_ipv4())),
         "an IP address of the same family as peerAddress",
         errors,
     );
@@ -222,31 +233,34 @@ fn addresses(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> (Option<IpAddr>,
 
 fn asns(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<(u32, RemoteAsn)> {
     let max = u32::MAX.into();
-    let (own, peer, dynamic) = (spec.get("myASN"), spec.get("peerASN"), spec.get("dynamicASN"));
-    errors.extend(
-        own.value
-            .is_null()
-            .then(|| own.required("the cluster's AS number")),
-    );
+    let own = spec.get("myASN");
+    let peer = spec.get("peerASN");
+    let dynamic = spec.get("dynamicASN");
+    if !own.is_set() {
+        errors.push(own.required("the cluster's AS number"));
+    }
+
     let own: u32 = number(&own, 1, max, errors)?;
     let local = number(&spec.get("localASN"), 1, max, errors).unwrap_or(own);
 
-    let remote = match (
-        number::<u32>(&peer, 0, max, errors).filter(|asn| *asn != 0),
-        dynamic.text(),
-    ) {
-        (Some(asn), "") => Ok(RemoteAsn::Exactly(asn)),
-        (None, "internal") => Ok(RemoteAsn::Exactly(local)),
-        (None, "external") => Ok(RemoteAsn::External),
-        (None, "") => Err(peer.required("the router's AS number, unless dynamicASN is set")),
-        (Some(_), _) => Err(dynamic.forbidden("may not be set together with peerASN")),
-        (None, _) => Err(dynamic.invalid("must be internal or external")),
+    let peer_asn = number::<u32>(&peer, 0, max, errors).filter(|asn| *asn != 0);
+    let error = match (peer_asn, dynamic.text()) {
+        (Some(asn), "") => return Some((local, RemoteAsn::Exactly(asn))),
+        (None, "internal") => return Some((local, RemoteAsn::Exactly(local))),
+        (None, "external") => return Some((local, RemoteAsn::External)),
+        (None, "") => peer.required("the router's AS number, unless dynamicASN is set"),
+        (Some(_), _) => dynamic.forbidden("may not be set together with peerASN"),
+        (None, _) => dynamic.invalid("must be internal or external"),
     };
-    Some((local, remote.map_err(|error| errors.push(error)).ok()?))
+
+    errors.push(error);
+    None
 }
 
 fn password(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<Password> {
-    let (inline, secret) = (spec.get("password"), spec.get("passwordSecret"));
+    let inline = spec.get("password");
+    let secret = spec.get("passwordSecret");
+
     let namespace = secret.get("namespace");
     if !["", NAMESPACE_METALLB].contains(&namespace.text()) {
         errors.push(namespace.invalid(format!("must be {NAMESPACE_METALLB}")));
@@ -270,11 +284,19 @@ fn password(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<Password> 
 fn node_selectors(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Vec<LabelSelector> {
     let mut selectors = Vec::new();
     for item in spec.get("nodeSelectors").items() {
-        let typed = meta::LabelSelector::deserialize(item.value).map_err(|error| error.to_string());
-        match typed.and_then(|typed| LabelSelector::try_from(&typed).map_err(|error| error.to_string())) {
+        let typed = match meta::LabelSelector::deserialize(item.value) {
+            Ok(typed) => typed,
+            Err(error) => {
+                errors.push(item.invalid(error.to_string()));
+                continue;
+            }
+        };
+
+        match LabelSelector::try_from(&typed) {
             Ok(selector) => selectors.push(selector),
-            Err(error) => errors.push(item.invalid(error)),
+            Err(error) => errors.push(item.invalid(error.to_string())),
         }
     }
+
     selectors
 }

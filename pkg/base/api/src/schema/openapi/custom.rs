@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Map, Value, json};
 
-use super::paths::{META, SCALE, SCHEMAS, definition, list_definition, list_kind};
+use super::paths::{META, SCALE, SCHEMAS, definition, list_definition};
 use crate::kind::Kind;
 use crate::rules::Fields;
 use crate::schema::{SOURCES, inflate};
@@ -31,12 +31,11 @@ impl Published {
     #[expect(clippy::expect_used, reason = "writing to memory cannot fail")]
     pub fn new(schema: Value) -> Self {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        let written = encoder.write_all(schema.to_string().as_bytes());
-        Self(
-            written
-                .and_then(|()| encoder.finish())
-                .expect("invariant: memory takes it"),
-        )
+        let compressed = encoder
+            .write_all(schema.to_string().as_bytes())
+            .and_then(|()| encoder.finish())
+            .expect("invariant: writing to memory succeeds");
+        Self(compressed)
     }
 
     /// The definitions of the kind and of its list, by name.
@@ -55,17 +54,18 @@ impl Published {
         }
 
         let mut list = list(kind, format);
-        for (schema, name) in [(&mut schema, kind.kind), (&mut list, list_kind(kind).as_str())] {
+        for (schema, name) in [(&mut schema, kind.kind), (&mut list, kind.list_kind().as_str())] {
             schema["x-kubernetes-group-version-kind"] =
                 json!([{"group": kind.group, "kind": name, "version": kind.version}]);
             if !kind.selectable_fields.is_empty() {
-                let fields = kind
+                schema["x-kubernetes-selectable-fields"] = kind
                     .selectable_fields
                     .iter()
-                    .map(|path| json!({"fieldPath": path}));
-                schema["x-kubernetes-selectable-fields"] = fields.collect();
+                    .map(|path| json!({"fieldPath": path}))
+                    .collect();
             }
         }
+
         [(definition(kind), schema), (list_definition(kind), list)]
     }
 }
@@ -75,6 +75,7 @@ fn convert(schema: &mut Value, format: Format) {
     if !schema.is_object() {
         return;
     }
+
     remove(schema, &["example", "externalDocs"]);
     match format {
         Format::V2 => restrict_to_v2(schema),
@@ -101,21 +102,22 @@ fn restrict_to_v2(schema: &mut Value) {
     if schema.flag("nullable") || schema.flag(PRESERVES) {
         remove(schema, &["items", "properties"]);
     }
+
     let is_untyped = match schema.text("type") {
         "array" => !schema.has("items"),
         "object" => schema.flag(PRESERVES),
         _ => false,
     };
+
     if is_untyped || schema.flag("nullable") {
         remove(schema, &["type"]);
     }
     remove(schema, &["allOf", "anyOf", "oneOf", "not", "nullable", "default"]);
 
-    let is_nullable = |name: &Value| schema["properties"][name.as_str().unwrap_or_default()].flag("nullable");
     let required: Vec<Value> = schema
         .list("required")
         .iter()
-        .filter(|name| !is_nullable(name))
+        .filter(|name| !schema["properties"][name.as_str().unwrap_or_default()].flag("nullable"))
         .cloned()
         .collect();
     if required.is_empty() || schema["additionalProperties"].flag("nullable") {
@@ -168,7 +170,7 @@ fn describe_embedded(schema: &mut Value, format: Format) {
 fn list(kind: &Kind, format: Format) -> Value {
     let metadata = format!("Standard list metadata. {CONVENTIONS}#types-kinds");
     let mut list = json!({
-        "description": format!("{} is a list of {}", list_kind(kind), kind.kind),
+        "description": format!("{} is a list of {}", kind.list_kind(), kind.kind),
         "type": "object",
         "required": ["items"],
         "properties": {
@@ -180,6 +182,7 @@ fn list(kind: &Kind, format: Format) -> Value {
             "metadata": described(&format!("{META}ListMeta"), &metadata, format),
         },
     });
+
     add_properties(&mut list, type_properties());
     list
 }
@@ -246,9 +249,9 @@ pub(super) fn shared_definitions() -> Map<String, Value> {
         let apps = SOURCES.iter().find(|source| source.group == "apps");
         let text = apps.map(|source| source.inflate()).unwrap_or_default();
         let mut all: Map<String, Value> = serde_json::from_slice(&text).unwrap_or_default();
-        all.retain(|name, _| {
-            let is_unused = |name: &str| name.starts_with("LabelSelector") || name == "WatchEvent";
-            name.starts_with(SCALE) || name.strip_prefix(META).is_some_and(|name| !is_unused(name))
+        all.retain(|name, _| match name.strip_prefix(META) {
+            Some(name) => !name.starts_with("LabelSelector") && name != "WatchEvent",
+            None => name.starts_with(SCALE),
         });
         Published::new(all.into())
     });

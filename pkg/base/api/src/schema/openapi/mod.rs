@@ -54,11 +54,14 @@ pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0
 /// `/openapi/v3/apis/GROUP/VERSION` for the custom kinds of one group version. It includes the built-in kinds of
 /// that group version, if there are any.
 pub fn custom_document(kinds: &[(&Kind, Published)]) -> Document {
-    let is_shared = |source: &&Source| {
-        let mut kinds = kinds.iter();
-        kinds.any(|(kind, _)| (kind.group, kind.version) == (source.group, source.version))
-    };
-    let sources: Vec<&Source> = SOURCES.iter().filter(is_shared).collect();
+    let sources: Vec<&Source> = SOURCES
+        .iter()
+        .filter(|source| {
+            kinds
+                .iter()
+                .any(|(kind, _)| kind.group == source.group && kind.version == source.version)
+        })
+        .collect();
 
     let mut writer = Writer::new();
     writer.section(&format!(
@@ -72,11 +75,13 @@ pub fn custom_document(kinds: &[(&Kind, Published)]) -> Document {
     for (name, schema) in built_in.chain([custom::shared_definitions()]).flatten() {
         writer.member(&name, &schema);
     }
+
     for (kind, published) in kinds {
         for (name, schema) in published.definitions(kind, Format::V3) {
             writer.member(&name, &schema);
         }
     }
+
     writer.section("}}}");
     writer.finish()
 }
@@ -117,11 +122,13 @@ pub fn custom_v2_protobuf(kinds: &[(&Kind, Published)]) -> Document {
             writer.write(&v2::encode_path(path, &v2::path_item(item)));
         }
     });
+
     each_v2_definition(kinds, &mut |name, schema| {
         if writer.claim(name) {
             writer.write(&v2::encode_definition(name, schema));
         }
     });
+
     writer.finish()
 }
 
@@ -135,6 +142,7 @@ fn each_path(sources: &[&Source], kinds: &[(&Kind, Published)], visit: &mut dyn 
         paths::add(source.group_version(), &mut paths);
         paths.iter().for_each(|(path, item)| visit(path, item));
     }
+
     for (kind, _) in kinds {
         let mut paths = Map::new();
         paths::add_custom(kind, &mut paths);
@@ -147,6 +155,7 @@ fn each_v2_definition(kinds: &[(&Kind, Published)], visit: &mut dyn FnMut(&str, 
     for (name, schema) in SOURCES.iter().flat_map(Source::parse) {
         visit(&name, &v2::schema(&schema));
     }
+
     for (kind, published) in kinds {
         for (name, schema) in published.definitions(kind, Format::V2) {
             visit(&name, &schema);
@@ -171,6 +180,7 @@ impl Source {
         let definitions = String::from_utf8(self.inflate()).expect("invariant: built-in schemas are UTF-8");
         let mut paths = Map::new();
         paths::add(self.group_version(), &mut paths);
+
         let info = info();
         let paths = Value::Object(paths);
         let text = format!(

@@ -25,7 +25,7 @@ pub(super) fn add(version: GroupVersion, paths: &mut Map<String, Value>) {
     }
 
     for kind in unstored::reviews().iter().copied().chain([&BINDING]) {
-        if (kind.group, kind.version) == (version.group, version.version) {
+        if kind.group == version.group && kind.version == version.version {
             paths.insert(collection_path(kind, &root), create_only(kind));
         }
     }
@@ -44,8 +44,7 @@ pub(super) fn add(version: GroupVersion, paths: &mut Map<String, Value>) {
 
 /// The path item of a kind whose only verb is `create`.
 fn create_only(kind: &Kind) -> Value {
-    let schema = format!("{SCHEMAS}{}", definition(kind));
-    let content = json!({"application/json": {"schema": {"$ref": schema}}});
+    let content = json_content(&definition(kind));
     let item = json!({"post": {
         "parameters": Verb::Create.parameters(),
         "requestBody": {"content": content, "required": true},
@@ -93,8 +92,10 @@ fn add_paths(paths: &mut Map<String, Value>, kind: &Kind, root: &str) {
         let all = format!("/{root}/{}", kind.plural);
         paths.insert(all, json!({"get": operation(kind, Verb::List)}));
     }
+
     let item = json!({
-        "get": operation(kind, Verb::List), "post": operation(kind, Verb::Create),
+        "get": operation(kind, Verb::List),
+        "post": operation(kind, Verb::Create),
         "delete": operation(kind, Verb::DeleteCollection),
     });
     paths.insert(
@@ -106,26 +107,33 @@ fn add_paths(paths: &mut Map<String, Value>, kind: &Kind, root: &str) {
     paths.insert(
         format!("{collection}/{{name}}"),
         json!({
-            "get": operation(kind, Verb::Get), "put": operation(kind, Verb::Update),
-            "patch": operation(kind, Verb::Patch), "delete": operation(kind, Verb::Delete),
+            "get": operation(kind, Verb::Get),
+            "put": operation(kind, Verb::Update),
+            "patch": operation(kind, Verb::Patch),
+            "delete": operation(kind, Verb::Delete),
             "parameters": shared,
         }),
     );
+
     if kind.status {
         paths.insert(
             format!("{collection}/{{name}}/status"),
             json!({
-                "get": operation(kind, Verb::Get), "put": operation(kind, Verb::Update),
-                "patch": operation(kind, Verb::Patch), "parameters": shared,
+                "get": operation(kind, Verb::Get),
+                "put": operation(kind, Verb::Update),
+                "patch": operation(kind, Verb::Patch),
+                "parameters": shared,
             }),
         );
     }
+
     if kind.scales && kind.defined.is_some() {
-        let scale = |verb| operation_on(kind, verb, SCALE);
         paths.insert(
             format!("{collection}/{{name}}/scale"),
             json!({
-                "get": scale(Verb::Get), "put": scale(Verb::Update), "patch": scale(Verb::Patch),
+                "get": operation_on(kind, Verb::Get, SCALE),
+                "put": operation_on(kind, Verb::Update, SCALE),
+                "patch": operation_on(kind, Verb::Patch, SCALE),
                 "parameters": shared,
             }),
         );
@@ -171,8 +179,12 @@ impl Verb {
             Self::Create | Self::Update => &WRITE_PARAMETERS[..3],
             Self::Patch => &WRITE_PARAMETERS,
         };
-        let all = listing.iter().chain(selecting).chain(writing);
-        all.map(|[name, type_, what]| parameter(name, "query", type_, what))
+
+        listing
+            .iter()
+            .chain(selecting)
+            .chain(writing)
+            .map(|[name, type_, description]| parameter(name, "query", type_, description))
             .collect()
     }
 }
@@ -241,27 +253,29 @@ fn operation(kind: &Kind, verb: Verb) -> Value {
 
 /// `object` is the name of the definition that the operation reads and writes.
 fn operation_on(kind: &Kind, verb: Verb, object: &str) -> Value {
-    let schema = |name: String| json!({"application/json": {"schema": {"$ref": format!("{SCHEMAS}{name}")}}});
-    let meta = |name: &str| format!("{META}{name}");
-    let answer = match verb {
+    let response = match verb {
         Verb::List => list_definition(kind),
-        Verb::Delete | Verb::DeleteCollection => meta("Status"),
+        Verb::Delete | Verb::DeleteCollection => format!("{META}Status"),
         _ => object.to_string(),
     };
     let operation = json!({
-        "responses": {"200": {"description": "OK", "content": schema(answer)}},
+        "responses": {"200": {"description": "OK", "content": json_content(&response)}},
         "x-kubernetes-action": verb.action(),
         "x-kubernetes-group-version-kind": {"group": kind.group, "kind": kind.kind, "version": kind.version},
     });
     let mut operation = with_parameters(operation, verb.parameters());
+
     let body = match verb {
         Verb::Get | Verb::List => return operation,
-        Verb::Create | Verb::Update => json!({"content": schema(object.to_string()), "required": true}),
-        Verb::Delete | Verb::DeleteCollection => json!({"content": schema(meta("DeleteOptions"))}),
+        Verb::Create | Verb::Update => json!({"content": json_content(object), "required": true}),
+        Verb::Delete | Verb::DeleteCollection => {
+            json!({"content": json_content(&format!("{META}DeleteOptions"))})
+        }
         Verb::Patch => {
-            let patch = json!({"schema": {"$ref": format!("#/components/schemas/{}", meta("Patch"))}});
+            let patch = json!({"schema": {"$ref": format!("{SCHEMAS}{META}Patch")}});
             let mut content = json!({
-                "application/json-patch+json": patch, "application/merge-patch+json": patch,
+                "application/json-patch+json": patch,
+                "application/merge-patch+json": patch,
             });
             // kubectl uses only the patch types that are listed here.
             if kind.defined.is_some() {
@@ -272,8 +286,14 @@ fn operation_on(kind: &Kind, verb: Verb, object: &str) -> Value {
             json!({"content": content, "required": true})
         }
     };
+
     operation["requestBody"] = body;
     operation
+}
+
+/// The `content` of a request or response whose JSON body has this definition.
+fn json_content(definition: &str) -> Value {
+    json!({"application/json": {"schema": {"$ref": format!("{SCHEMAS}{definition}")}}})
 }
 
 /// Name of a kind's schema.
@@ -282,14 +302,7 @@ pub(in crate::schema) fn definition(kind: &Kind) -> String {
 }
 
 pub(super) fn list_definition(kind: &Kind) -> String {
-    qualified(kind, &list_kind(kind))
-}
-
-pub(super) fn list_kind(kind: &Kind) -> String {
-    match &kind.defined {
-        Some(defined) => defined.list_kind.to_string(),
-        None => format!("{}List", kind.kind),
-    }
+    qualified(kind, &kind.list_kind())
 }
 
 fn qualified(kind: &Kind, name: &str) -> String {
@@ -318,11 +331,17 @@ fn qualified(kind: &Kind, name: &str) -> String {
         "metrics.k8s.io" => "io.k8s.metrics.pkg.apis.metrics",
         _ => reversed.as_str(),
     };
+
     format!("{package}.{}.{name}", kind.version)
 }
 
 fn parameter(name: &str, place: &str, type_: &str, description: &str) -> Value {
-    let mut parameter = json!({"name": name, "in": place, "schema": {"type": type_, "uniqueItems": true}, "description": description});
+    let mut parameter = json!({
+        "name": name,
+        "in": place,
+        "schema": {"type": type_, "uniqueItems": true},
+        "description": description,
+    });
     if place == "path" {
         parameter["required"] = json!(true);
     }

@@ -14,14 +14,16 @@ const KEPT: [&str; 4] = ["description", "format", "required", "type"];
 
 /// Converts a path from [`super::paths`].
 pub(super) fn path_item(item: &Value) -> Value {
-    let convert = |(name, part): (&String, &Value)| {
+    let mut converted = Map::new();
+    for (name, part) in item.as_object().into_iter().flatten() {
         let part = match part {
             Value::Array(parameters) => parameters.iter().map(parameter).collect(),
             part => operation(part),
         };
-        (name.clone(), part)
-    };
-    item.as_object().into_iter().flatten().map(convert).collect()
+        converted.insert(name.clone(), part);
+    }
+
+    converted.into()
 }
 
 fn operation(operation: &Value) -> Value {
@@ -32,18 +34,19 @@ fn operation(operation: &Value) -> Value {
         parameters.push(json!({"in": "body", "name": "body", "required": required, "schema": body}));
         converted.insert("consumes".to_string(), json!(media));
     }
+
     converted.insert("produces".to_string(), json!(["application/json"]));
-    let answers = operation["responses"].as_object().into_iter().flatten();
-    let answers: Map<String, Value> = answers
-        .map(|(code, answer)| {
-            let mut converted = json!({"description": answer["description"]});
-            if let Some((_, schema)) = content(answer) {
-                converted["schema"] = schema;
-            }
-            (code.clone(), converted)
-        })
-        .collect();
-    converted.insert("responses".to_string(), answers.into());
+
+    let mut responses = Map::new();
+    for (code, response) in operation["responses"].as_object().into_iter().flatten() {
+        let mut converted = json!({"description": response["description"]});
+        if let Some((_, schema)) = content(response) {
+            converted["schema"] = schema;
+        }
+        responses.insert(code.clone(), converted);
+    }
+    converted.insert("responses".to_string(), responses.into());
+
     with_parameters(converted.into(), parameters)
 }
 
@@ -63,6 +66,7 @@ fn parameter(parameter: &Value) -> Value {
     for (name, value) in schema.as_ref().and_then(Value::as_object).into_iter().flatten() {
         converted[name] = value.clone();
     }
+
     converted
 }
 
@@ -79,13 +83,16 @@ pub(super) fn schema(schema: &Value) -> Value {
     if let Some(name) = reference.strip_prefix(SCHEMAS) {
         converted.insert("$ref".to_string(), format!("#/definitions/{name}").into());
     }
+
     for name in KEPT.into_iter().filter(|name| schema.has(name)) {
         converted.insert(name.to_string(), schema[name].clone());
     }
+
     // Version 2 has no oneOf: quantities and int-or-string are strings.
     if schema.has("oneOf") {
         converted.insert("type".to_string(), "string".into());
     }
+
     for name in ["additionalProperties", "items"] {
         if schema.has(name) {
             converted.insert(name.to_string(), self::schema(&schema[name]));
@@ -94,13 +101,16 @@ pub(super) fn schema(schema: &Value) -> Value {
     if let Some(properties) = schema["properties"].as_object() {
         converted.insert("properties".to_string(), schemas(properties).into());
     }
+
     converted.into()
 }
 
 /// Fields with the prefix `x-`.
 fn extensions(value: &Value) -> Map<String, Value> {
-    let fields = value.as_object().into_iter().flatten();
-    fields
+    value
+        .as_object()
+        .into_iter()
+        .flatten()
         .filter(|(name, _)| name.starts_with("x-"))
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect()
@@ -135,13 +145,17 @@ fn path_item_message(item: &Value) -> Message {
             message.message(field, &operation_message(&item[method]));
         }
     }
+
     message
 }
 
 fn operation_message(operation: &Value) -> Message {
     let mut message = Message::default();
-    let parameters = operation.list("parameters").iter();
-    for parameter in parameters.filter(|p| p.text("in") != "body") {
+    for parameter in operation.list("parameters") {
+        if parameter.text("in") == "body" {
+            continue;
+        }
+
         let mut query = Message::default();
         query.text(2, parameter.text("in"));
         query.text(3, parameter.text("description"));
@@ -150,6 +164,7 @@ fn operation_message(operation: &Value) -> Message {
         // ParametersItem, Parameter and NonBodyParameter, nested as oneofs.
         message.message(8, &wrapped(1, &wrapped(2, &wrapped(3, &query))));
     }
+
     extension_messages(&mut message, 13, operation);
     message
 }
@@ -161,9 +176,11 @@ fn schema_message(schema: &Value) -> Message {
     message.text(3, schema.text("title"));
     message.text(4, schema.text("description"));
     constraints(&mut message, schema);
+
     for name in schema.list("required") {
         message.text(19, name.as_str().unwrap_or_default());
     }
+
     if let Some(is_allowed) = schema["additionalProperties"].as_bool() {
         let mut inner = Message::default();
         inner.integer(2, is_allowed.into());
@@ -172,6 +189,7 @@ fn schema_message(schema: &Value) -> Message {
         let inner = schema_message(&schema["additionalProperties"]);
         message.message(21, &wrapped(1, &inner));
     }
+
     if schema.has("type") {
         let mut types = Message::default();
         types.text(1, schema.text("type"));
@@ -180,6 +198,7 @@ fn schema_message(schema: &Value) -> Message {
     if schema.has("items") {
         message.message(23, &wrapped(1, &schema_message(&schema["items"])));
     }
+
     let mut properties = Message::default();
     for (name, property) in schema["properties"].as_object().into_iter().flatten() {
         properties.message(1, &named(name, &schema_message(property)));
@@ -187,6 +206,7 @@ fn schema_message(schema: &Value) -> Message {
     if !properties.0.is_empty() {
         message.message(25, &properties);
     }
+
     extension_messages(&mut message, 31, schema);
     message
 }
@@ -198,11 +218,13 @@ fn constraints(message: &mut Message, schema: &Value) {
             message.double(field, number);
         }
     }
+
     for (field, name) in [(8, "exclusiveMaximum"), (10, "exclusiveMinimum")] {
         if schema.flag(name) {
             message.integer(field, 1);
         }
     }
+
     for (field, name) in [
         (11, "maxLength"),
         (12, "minLength"),

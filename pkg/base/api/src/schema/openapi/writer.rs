@@ -53,7 +53,9 @@ impl Writer {
 
     pub(super) fn write(&mut self, bytes: &[u8]) {
         self.digest.update(bytes);
-        self.encoder.write_all(bytes).expect("invariant: memory takes it");
+        self.encoder
+            .write_all(bytes)
+            .expect("invariant: writing to memory succeeds");
     }
 
     /// Writes the text that closes one object and opens the next.
@@ -77,8 +79,12 @@ impl Writer {
     }
 
     pub(super) fn finish(self) -> Document {
-        let mut gzip = self.encoder.finish().expect("invariant: memory takes it");
+        let mut gzip = self
+            .encoder
+            .finish()
+            .expect("invariant: writing to memory succeeds");
         gzip.shrink_to_fit();
+
         let hash = self
             .digest
             .finalize()

@@ -15,11 +15,14 @@ const UNIT: i128 = 1_000_000_000;
 
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     let volumes = volumes::names(spec);
-    let (main, init) = (spec.get("containers"), spec.get("initContainers"));
+    let main = spec.get("containers");
+    let init = spec.get("initContainers");
+
     let mut errors = Vec::new();
     if main.is_empty() {
         errors.push(main.required(""));
     }
+
     let mut known = HashSet::new();
     for container in [&init, &main].into_iter().flat_map(Field::items) {
         let name = container.get("name");
@@ -35,11 +38,13 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
             spec.value.text("restartPolicy"),
         ));
     }
+
     errors.extend(
         init.items()
             .flat_map(|container| probes::validate_init(&container)),
     );
     errors.extend(validate_host_ports(&main, spec.value.flag("hostNetwork")));
+
     errors
 }
 
@@ -52,6 +57,7 @@ pub(super) fn validate_container(container: &Field<'_>, volumes: &HashSet<&str>)
         }
         _ => Vec::new(),
     };
+
     errors.extend(probes::validate(container));
     errors.extend(
         container
@@ -80,16 +86,21 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
         if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
+
         let number = port.get("containerPort");
         if number.number() == 0 {
             errors.push(number.required(""));
         } else {
             errors.extend(number.check_port());
         }
+
         let host_port = port.get("hostPort");
-        errors.extend(host_port.check_port().filter(|_| host_port.number() != 0));
+        if host_port.number() != 0 {
+            errors.extend(host_port.check_port());
+        }
         errors.extend(port.get("protocol").check_known(&PROTOCOLS));
     }
+
     errors
 }
 
@@ -105,15 +116,19 @@ fn validate_host_ports(containers: &Field<'_>, has_host_network: bool) -> Vec<Fi
         if host_port.number() == 0 {
             continue;
         }
+
         if has_host_network && host_port.value != &port.value["containerPort"] {
             errors.push(host_port.invalid("must match `containerPort` when `hostNetwork` is true"));
         }
-        let (protocol, ip) = (port.value.text("protocol"), port.value.text("hostIP"));
+
+        let protocol = port.value.text("protocol");
+        let ip = port.value.text("hostIP");
         let text = format!("{protocol}/{ip}/{}", host_port.number());
         if !known.insert(text.clone()) {
             errors.push(FieldError::duplicate(host_port.path, text));
         }
     }
+
     errors
 }
 
@@ -127,24 +142,29 @@ pub(crate) fn validate_overhead(overhead: &Field<'_>, amounts: &Value) -> Vec<Fi
 
 /// `ValidateContainerResourceRequirements`
 pub(super) fn validate_resources(resources: &Field<'_>) -> Vec<FieldError> {
-    let (limits, requests) = (resources.get("limits"), resources.get("requests"));
+    let limits = resources.get("limits");
+    let requests = resources.get("requests");
     let mut errors: Vec<FieldError> = [&limits, &requests]
         .into_iter()
         .flat_map(validate_amounts)
         .collect();
+
     for (name, request) in requests.value.as_object().into_iter().flatten() {
         let limit = &limits.value[name];
+        if limit.is_null() {
+            if !may_overcommit(name) {
+                errors.push(limits.required("Limit must be set for non overcommitable resources"));
+            }
+            continue;
+        }
+
         let amounts = [request, limit].map(|text| nano_quantity(text.as_str().unwrap_or_default()));
         let relation = match amounts {
-            _ if limit.is_null() => {
-                let detail = "Limit must be set for non overcommitable resources";
-                errors.extend((!may_overcommit(name)).then(|| limits.required(detail)));
-                continue;
-            }
             [Ok(request), Ok(limit)] if request != limit && !may_overcommit(name) => "equal to",
             [Ok(request), Ok(limit)] if request > limit => "less than or equal to",
             _ => continue,
         };
+
         let detail = format!(
             "must be {relation} {name} limit of {}",
             limit.as_str().unwrap_or_default()
@@ -155,16 +175,21 @@ pub(super) fn validate_resources(resources: &Field<'_>) -> Vec<FieldError> {
             detail,
         ));
     }
-    let has = |matches: fn(&str) -> bool| {
-        let lists = [limits.value, requests.value]
-            .into_iter()
-            .filter_map(|list| list.as_object());
-        lists.flatten().any(|(name, _)| matches(name))
-    };
-    if has(is_huge_pages) && !has(|name| matches!(name, "cpu" | "memory")) {
+
+    if has_resource(resources.value, is_huge_pages)
+        && !has_resource(resources.value, |name| matches!(name, "cpu" | "memory"))
+    {
         errors.push(resources.forbidden("HugePages require cpu or memory"));
     }
+
     errors
+}
+
+fn has_resource(resources: &Value, matches: fn(&str) -> bool) -> bool {
+    resources
+        .entries("limits")
+        .chain(resources.entries("requests"))
+        .any(|(name, _)| matches(name))
 }
 
 fn validate_amounts(list: &Field<'_>) -> Vec<FieldError> {
@@ -172,6 +197,7 @@ fn validate_amounts(list: &Field<'_>) -> Vec<FieldError> {
     for (name, amount) in list.value.as_object().into_iter().flatten() {
         let path: FieldPath = list.path.key(name);
         errors.extend(validate_container_resource_name(&path, name));
+
         let nano = nano_quantity(amount.as_str().unwrap_or_default()).unwrap_or_default();
         let detail = match nano {
             ..0 => "must be greater than or equal to 0",
@@ -180,6 +206,7 @@ fn validate_amounts(list: &Field<'_>) -> Vec<FieldError> {
         };
         errors.push(FieldError::invalid(path, amount.clone(), detail));
     }
+
     errors
 }
 
@@ -194,6 +221,7 @@ pub(crate) fn validate_container_resource_name(path: &FieldPath, name: &str) -> 
             errors.push(FieldError::invalid(path.clone(), name, detail));
         }
     }
+
     errors
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::volumes::no_steps_back;
+use super::volumes::no_backsteps;
 use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Field, Fields};
@@ -44,37 +44,53 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
             variable.value.text("value"),
         ));
     }
+
     let all = container.get("envFrom");
     for source in all.items() {
-        let references = ["configMapRef", "secretRef"].map(|name| source.get(name));
-        let set: Vec<&Field<'_>> = references.iter().filter(|reference| reference.is_set()).collect();
-        let names = set.iter().map(|reference| reference.get("name"));
-        errors.extend(names.filter(Field::is_empty).map(|name| name.required("")));
-        let detail = match set.len() {
+        let mut count = 0;
+        for field in ["configMapRef", "secretRef"] {
+            let reference = source.get(field);
+            if !reference.is_set() {
+                continue;
+            }
+
+            count += 1;
+            let name = reference.get("name");
+            if name.is_empty() {
+                errors.push(name.required(""));
+            }
+        }
+
+        let detail = match count {
             0 => "must specify one of: `configMapRef` or `secretRef`",
             1 => continue,
             _ => "may not have more than one field specified at a time",
         };
         errors.push(FieldError::invalid(all.path.clone(), "", detail));
     }
+
     errors
 }
 
 /// Requires the volume of each `fileKeyRef` to be an `emptyDir` (`validateFileKeyRefVolumes`).
 pub(super) fn validate_files(spec: &Field<'_>) -> Vec<FieldError> {
-    let volumes = spec.value.list("volumes").iter();
-    let is_empty_dir: HashMap<&str, bool> = volumes
+    let is_empty_dir: HashMap<&str, bool> = spec
+        .value
+        .list("volumes")
+        .iter()
         .map(|volume| (volume.text("name"), volume.has("emptyDir")))
         .collect();
 
     let mut errors = Vec::new();
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for container in spec.get(list).items() {
-            let variables = container.get("env");
-            let files = variables
-                .items()
-                .map(|variable| variable.get("valueFrom").get("fileKeyRef"));
-            for name in files.filter(Field::is_set).map(|file| file.get("volumeName")) {
+            for variable in container.get("env").items() {
+                let file = variable.get("valueFrom").get("fileKeyRef");
+                if !file.is_set() {
+                    continue;
+                }
+
+                let name = file.get("volumeName");
                 match is_empty_dir.get(name.text()) {
                     None => errors.push(FieldError::not_found(name.path.clone(), name.text())),
                     Some(false) => errors.push(name.invalid("referenced volume must be of type emptyDir")),
@@ -83,6 +99,7 @@ pub(super) fn validate_files(spec: &Field<'_>) -> Vec<FieldError> {
             }
         }
     }
+
     errors
 }
 
@@ -90,6 +107,7 @@ fn variable_name(name: &str) -> Vec<String> {
     if name.chars().all(|c| (' '..='~').contains(&c) && c != '=') {
         return Vec::new();
     }
+
     let problem =
         "a valid environment variable name must consist only of printable ASCII characters other than '='";
     vec![problem.to_string()]
@@ -99,6 +117,7 @@ fn validate_source(source: &Field<'_>, value: &str) -> Vec<FieldError> {
     if !source.is_set() {
         return Vec::new();
     }
+
     let mut errors = Vec::new();
     let field = source.get("fieldRef").get("fieldPath");
     if source.value.has("fieldRef") {
@@ -115,6 +134,7 @@ fn validate_source(source: &Field<'_>, value: &str) -> Vec<FieldError> {
             errors.push(field.invalid(detail));
         }
     }
+
     let resource = source.get("resourceFieldRef").get("resource");
     let is_huge_pages = ["limits.hugepages-", "requests.hugepages-"]
         .iter()
@@ -122,18 +142,21 @@ fn validate_source(source: &Field<'_>, value: &str) -> Vec<FieldError> {
     if source.value.has("resourceFieldRef") && !is_huge_pages {
         errors.extend(resource.check_known(&RESOURCES));
     }
+
     for name in ["configMapKeyRef", "secretKeyRef"] {
         let reference = source.get(name);
         if reference.is_set() {
             errors.extend(reference.get("key").check_required(names::config_key));
         }
     }
+
     let file = source.get("fileKeyRef");
     if file.is_set() {
         errors.extend(file.get("key").check_required(variable_name));
         errors.extend(file.get("volumeName").check_required(names::dns_label));
-        errors.extend(file.get("path").check_required(no_steps_back));
+        errors.extend(file.get("path").check_required(no_backsteps));
     }
+
     let detail = match SOURCES.iter().filter(|name| source.value.has(name)).count() {
         0 => {
             "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
@@ -142,6 +165,7 @@ fn validate_source(source: &Field<'_>, value: &str) -> Vec<FieldError> {
         1 => return errors,
         _ => "may not have more than one field specified at a time",
     };
+
     errors.push(FieldError::invalid(source.path.clone(), "", detail));
     errors
 }

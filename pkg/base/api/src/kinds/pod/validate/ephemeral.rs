@@ -25,13 +25,16 @@ const NOT_ALLOWED: [&str; 8] = [
 /// Checks an update. `old` is the stored spec.
 pub(super) fn validate(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     let list = spec.get("ephemeralContainers");
-    let (before, after) = (old.list("ephemeralContainers"), list.value);
-    if before == after.as_array().map(Vec::as_slice).unwrap_or_default() {
+    let before = old.list("ephemeralContainers");
+    let after = spec.value.list("ephemeralContainers");
+    if before == after {
         return Vec::new();
     }
+
     let mut errors = Vec::new();
-    let current = spec.value.list("ephemeralContainers").iter().rev();
-    let current: HashMap<&str, &Value> = current
+    let current: HashMap<&str, &Value> = after
+        .iter()
+        .rev()
         .map(|container| (container.text("name"), container))
         .collect();
     for container in before {
@@ -45,28 +48,41 @@ pub(super) fn validate(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
             "existing ephemeral containers \"{name}\" may not be {change}\n"
         )));
     }
-    let names = |list: &str| spec.value.list(list).iter().map(|other| other.text("name"));
-    let targets: HashSet<&str> = names("containers").collect();
-    let mut known: HashSet<&str> = names("containers").chain(names("initContainers")).collect();
+
+    let targets: HashSet<&str> = container_names(spec, "containers").collect();
+    let mut known = targets.clone();
+    known.extend(container_names(spec, "initContainers"));
     let volumes = volumes::names(spec);
+
     for container in list.items() {
         let target = container.get("targetContainerName");
         if !target.is_empty() && !targets.contains(target.text()) {
             errors.push(FieldError::not_found(target.path.clone(), target.text()));
         }
+
         let name = container.get("name");
         errors.extend(name.check_required(names::dns_label));
         if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
-        let set = NOT_ALLOWED
-            .into_iter()
-            .map(|field| container.get(field))
-            .filter(|field| !field.is_empty() && !field.value.as_object().is_some_and(Map::is_empty));
-        errors.extend(set.map(|field| field.forbidden("cannot be set for an Ephemeral Container")));
+
+        for name in NOT_ALLOWED {
+            let field = container.get(name);
+            if !field.is_empty() && !field.value.as_object().is_some_and(Map::is_empty) {
+                errors.push(field.forbidden("cannot be set for an Ephemeral Container"));
+            }
+        }
         errors.extend(validate_container(&container, &volumes));
     }
+
     errors
+}
+
+fn container_names<'a>(spec: &Field<'a>, list: &str) -> impl Iterator<Item = &'a str> {
+    spec.value
+        .list(list)
+        .iter()
+        .map(|container| container.text("name"))
 }
 
 #[cfg(test)]

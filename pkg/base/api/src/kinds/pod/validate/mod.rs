@@ -35,23 +35,30 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         None => {
             errors.extend(validate_spec(&spec));
             errors.extend(volumes::validate_image_references(&spec.get("volumes")));
+
             let ephemeral = spec.get("ephemeralContainers");
-            errors.extend((!ephemeral.is_empty()).then(|| ephemeral.forbidden("cannot be set on create")));
+            if !ephemeral.is_empty() {
+                errors.push(ephemeral.forbidden("cannot be set on create"));
+            }
         }
         Some(old) if old["spec"] != new["spec"] => {
             // Earlier versions set fewer defaults.
             let mut filled = old.clone();
             default(&mut filled, Some(old));
-            let known = || validate_spec(&Field::of(&filled, "spec"));
-            errors.extend(without_known(validate_spec(&spec), known));
+
+            errors.extend(without_known(validate_spec(&spec), || {
+                validate_spec(&Field::of(&filled, "spec"))
+            }));
             errors.extend(validate_change(&spec, &filled["spec"]));
             errors.extend(ephemeral::validate(&spec, &filled["spec"]));
         }
         Some(_) => {}
     }
+
     if let Some(old) = old {
         errors.extend(security::validate_app_armor_change(new, old));
     }
+
     let status = Field::of(new, "status");
     errors.extend(validate_addresses(&status));
     errors.extend(validate_conditions(&status.get("conditions")));
@@ -99,10 +106,12 @@ pub(super) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
             .check_optional(names::dns_subdomain),
     );
     errors.extend(spec.get("nodeName").check_optional(names::dns_subdomain));
+
     let deadline = spec.get("activeDeadlineSeconds");
     if deadline.is_set() && !(1..=i64::from(i32::MAX)).contains(&deadline.number()) {
         errors.push(deadline.invalid("must be between 1 and 2147483647, inclusive"));
     }
+
     errors
 }
 
@@ -114,6 +123,7 @@ fn validate_conditions(conditions: &Field<'_>) -> Vec<FieldError> {
         if generation.number() < 0 {
             errors.push(generation.invalid("must be a non-negative integer"));
         }
+
         // kube-apiserver capitalises this path.
         let path = condition.path.child("Type");
         errors.extend(check_text(
@@ -122,6 +132,7 @@ fn validate_conditions(conditions: &Field<'_>) -> Vec<FieldError> {
             names::qualified_name,
         ));
     }
+
     errors
 }
 
@@ -130,42 +141,53 @@ fn validate_addresses(status: &Field<'_>) -> Vec<FieldError> {
     if addresses.is_empty() {
         return status.get("podIP").check_optional(names::ip_address);
     }
-    let check = |address: Field<'_>| check_text(&address.path, address.value.text("ip"), names::ip_address);
-    addresses.items().flat_map(check).collect()
+
+    addresses
+        .items()
+        .flat_map(|address| check_text(&address.path, address.value.text("ip"), names::ip_address))
+        .collect()
 }
 
 /// Most of a pod's spec is immutable. Unlike in Kubernetes, the node can be set later: without a scheduler,
 /// the process that runs the pod reports it.
 fn validate_change(spec: &Field<'_>, old: &Value) -> Option<FieldError> {
-    let fixed = |spec: &Value| {
-        let mut spec = spec.clone();
-        for list in ["containers", "initContainers"] {
-            for container in spec.objects_mut(list) {
-                container.remove("image");
-                // Derived from the image.
-                container.remove("imagePullPolicy");
-            }
-        }
-        if let Value::Object(fields) = &mut spec {
-            let free = [
-                "activeDeadlineSeconds",
-                "tolerations",
-                "terminationGracePeriodSeconds",
-                "schedulingGates",
-                "ephemeralContainers",
-            ];
-            fields.retain(|name, value| !(free.contains(&name.as_str()) || value.is_null()));
-            if old.text("nodeName").is_empty() {
-                fields.remove("nodeName");
-            }
-        }
-        spec
-    };
+    if immutable_fields(spec.value, old) == immutable_fields(old, old) {
+        return None;
+    }
+
     let detail = "pod updates may not change fields other than `spec.containers[*].image`,\
                   `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to \
                   existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was \
                   previously negative)";
-    (fixed(spec.value) != fixed(old)).then(|| spec.forbidden(detail))
+    Some(spec.forbidden(detail))
+}
+
+/// The part of `spec` that an update of the stored spec `old` must not change.
+fn immutable_fields(spec: &Value, old: &Value) -> Value {
+    let mut spec = spec.clone();
+    for list in ["containers", "initContainers"] {
+        for container in spec.objects_mut(list) {
+            container.remove("image");
+            // Derived from the image.
+            container.remove("imagePullPolicy");
+        }
+    }
+
+    if let Value::Object(fields) = &mut spec {
+        let mutable = [
+            "activeDeadlineSeconds",
+            "tolerations",
+            "terminationGracePeriodSeconds",
+            "schedulingGates",
+            "ephemeralContainers",
+        ];
+        fields.retain(|name, value| !(mutable.contains(&name.as_str()) || value.is_null()));
+        if old.text("nodeName").is_empty() {
+            fields.remove("nodeName");
+        }
+    }
+
+    spec
 }
 
 #[cfg(test)]

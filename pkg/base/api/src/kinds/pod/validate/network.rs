@@ -20,11 +20,13 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     errors.extend(spec.get("hostname").check_optional(names::dns_label));
     errors.extend(spec.get("subdomain").check_optional(names::dns_label));
     errors.extend(validate_hostname_override(spec));
+
     for alias in spec.get("hostAliases").items() {
         errors.extend(alias.get("ip").check(names::ip_address));
         let names = alias.get("hostnames");
         errors.extend(names.items().flat_map(|name| name.check(names::dns_subdomain)));
     }
+
     errors
 }
 
@@ -40,6 +42,7 @@ fn validate_hostname_override(spec: &Field<'_>) -> Vec<FieldError> {
             errors.push(name.forbidden(&format!("may not be specified when {other} is true")));
         }
     }
+
     if name.text().len() > HOSTNAME_BYTES_MAX {
         errors.push(FieldError::too_long(name.path.clone(), HOSTNAME_BYTES_MAX));
     }
@@ -47,15 +50,17 @@ fn validate_hostname_override(spec: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-fn validate_dns_config(config: &Field<'_>, is_only: bool) -> Vec<FieldError> {
-    let (servers, searches) = (config.get("nameservers"), config.get("searches"));
-    if is_only && !config.is_set() {
+fn validate_dns_config(config: &Field<'_>, is_required: bool) -> Vec<FieldError> {
+    let servers = config.get("nameservers");
+    let searches = config.get("searches");
+    if is_required && !config.is_set() {
         return vec![config.required("must provide `dnsConfig` when `dnsPolicy` is None")];
     }
-    if is_only && servers.is_empty() {
+    if is_required && servers.is_empty() {
         let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         return vec![servers.required(detail)];
     }
+
     let mut errors = Vec::new();
     let limits = [
         (&servers, NAMESERVERS_MAX, "nameservers"),
@@ -63,25 +68,22 @@ fn validate_dns_config(config: &Field<'_>, is_only: bool) -> Vec<FieldError> {
     ];
     for (list, max, what) in limits {
         if list.value.as_array().is_some_and(|items| items.len() > max) {
-            let detail = format!("must not have more than {max} {what}");
-            // Go prints this list as JSON.
-            errors.push(FieldError::invalid_struct(
-                list.path.clone(),
-                list.value.to_string(),
-                detail,
-            ));
+            errors.push(list.invalid_json(&format!("must not have more than {max} {what}")));
         }
     }
+
     errors.extend(servers.items().flat_map(|server| server.check(names::ip_address)));
     for search in searches.items().filter(|search| search.text() != ".") {
         // A trailing dot marks a fully qualified name, and some domains contain underscores.
         let text = search.text().strip_suffix('.').unwrap_or(search.text());
         errors.extend(search.check(|_| names::dns_subdomain(&text.replace('_', "x"))));
     }
-    let options = config.get("options");
-    let unnamed = options
-        .items()
-        .filter(|option| option.value.text("name").is_empty());
-    errors.extend(unnamed.map(|option| option.required("must not be empty")));
+
+    for option in config.get("options").items() {
+        if option.value.text("name").is_empty() {
+            errors.push(option.required("must not be empty"));
+        }
+    }
+
     errors
 }

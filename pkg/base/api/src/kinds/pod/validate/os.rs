@@ -32,9 +32,12 @@ const LINUX_CONTAINER_FIELDS: [&str; 10] = [
 
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     let os = spec.get("os");
+    if !os.is_set() {
+        return Vec::new();
+    }
+
     let name = os.get("name");
     let (fields, detail) = match name.text() {
-        _ if !os.is_set() => return Vec::new(),
         "" => return vec![name.required("")],
         "linux" => (
             context_fields(spec, &["windowsOptions"], &["windowsOptions"]),
@@ -50,8 +53,11 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
         other => return vec![FieldError::not_supported(os.path, other, &["linux", "windows"])],
     };
 
-    let set = fields.into_iter().filter(|field| !field.is_empty());
-    set.map(|field| field.forbidden(detail)).collect()
+    fields
+        .into_iter()
+        .filter(|field| !field.is_empty())
+        .map(|field| field.forbidden(detail))
+        .collect()
 }
 
 /// Fields of the security contexts of the pod and of all its containers.
@@ -64,5 +70,6 @@ fn context_fields<'a>(spec: &Field<'a>, of_pod: &[&str], of_containers: &[&str])
             fields.extend(of_containers.iter().map(|name| context.get(name)));
         }
     }
+
     fields
 }

@@ -19,6 +19,7 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     if !claims.is_empty() {
         errors.push(claims.forbidden("claims may not be set for Resources at pod-level"));
     }
+
     for part in ["limits", "requests"] {
         for (name, _) in resources
             .value
@@ -46,7 +47,10 @@ fn validate_containers_fit(spec: &Field<'_>, resources: &Field<'_>) -> Vec<Field
         for (name, amount) in listed(resources.value, part) {
             // The limits of containers may add up to more, except for huge pages.
             let is_summed = part == "requests" || name.starts_with("hugepages-");
-            if let Some(sum) = needed.get(&name).filter(|sum| is_summed && sum.exceeds(amount)) {
+            if is_summed
+                && let Some(sum) = needed.get(&name)
+                && sum.exceeds(amount)
+            {
                 let detail = format!("must be greater than or equal to aggregate container {part} of {sum}");
                 let path = resources.get(part).path.key(&name);
                 errors.push(FieldError::invalid(path, amount.to_string(), detail));
@@ -57,7 +61,9 @@ fn validate_containers_fit(spec: &Field<'_>, resources: &Field<'_>) -> Vec<Field
     let limits = listed(resources.value, "limits");
     for (index, container) in spec.value.list("containers").iter().enumerate() {
         for (name, amount) in listed(&container["resources"], "limits") {
-            if let Some(limit) = limits.get(&name).filter(|limit| amount.exceeds(**limit)) {
+            if let Some(limit) = limits.get(&name)
+                && amount.exceeds(*limit)
+            {
                 // kube-apiserver's path, although there is no such field.
                 let path = resources
                     .path
@@ -70,5 +76,6 @@ fn validate_containers_fit(spec: &Field<'_>, resources: &Field<'_>) -> Vec<Field
             }
         }
     }
+
     errors
 }

@@ -17,15 +17,18 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
             ));
         }
     }
+
     for name in PROBES {
         let probe = container.get(name);
         if !probe.is_set() {
             continue;
         }
+
         errors.extend(validate_handler(
             &probe,
             &["exec", "httpGet", "tcpSocket", "grpc"],
         ));
+
         let numbers = [
             "initialDelaySeconds",
             "timeoutSeconds",
@@ -33,16 +36,15 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
             "successThreshold",
             "failureThreshold",
         ];
-        let numbers = numbers.map(|name| probe.get(name)).into_iter();
-        errors.extend(
-            numbers
-                .filter(|number| number.number() < 0)
-                .map(|number| number.invalid("must be greater than or equal to 0")),
-        );
+        for number in numbers {
+            errors.extend(probe.get(number).check_not_negative());
+        }
+
         let successes = probe.get("successThreshold");
         if name != "readinessProbe" && successes.number() > 1 {
             errors.push(successes.invalid("must be 1"));
         }
+
         let grace = probe.get("terminationGracePeriodSeconds");
         if grace.is_set() && grace.number() <= 0 {
             errors.push(grace.invalid("must be greater than 0"));
@@ -51,6 +53,7 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
             errors.push(grace.invalid("must not be set for readinessProbes"));
         }
     }
+
     errors
 }
 
@@ -59,16 +62,21 @@ pub(super) fn validate_sleeps(container: &Field<'_>, spec: &Field<'_>) -> Vec<Fi
     let Some(grace) = spec.value["terminationGracePeriodSeconds"].as_i64() else {
         return Vec::new();
     };
+
     // Kubernetes reads a negative grace period as one second.
     let grace = if grace < 0 { 1 } else { grace };
     let detail = format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
-    let sleeps = HOOKS.map(|name| container.get("lifecycle").get(name).get("sleep"));
-    let sleeps = sleeps.into_iter().filter(Field::is_set);
-    sleeps
-        .map(|sleep| (sleep.get("seconds").number(), sleep.path))
-        .filter(|(seconds, _)| !(0..=grace).contains(seconds))
-        .map(|(seconds, path)| FieldError::invalid(path, seconds, &detail))
-        .collect()
+
+    let mut errors = Vec::new();
+    for hook in HOOKS {
+        let sleep = container.get("lifecycle").get(hook).get("sleep");
+        let seconds = sleep.get("seconds").number();
+        if sleep.is_set() && !(0..=grace).contains(&seconds) {
+            errors.push(FieldError::invalid(sleep.path, seconds, &detail));
+        }
+    }
+
+    errors
 }
 
 /// An init container exits before it could be probed, unless it is a sidecar.
@@ -76,12 +84,12 @@ pub(super) fn validate_init(container: &Field<'_>) -> Vec<FieldError> {
     if container.value.text("restartPolicy") == "Always" {
         return Vec::new();
     }
-    let fields = ["lifecycle"]
+
+    let detail = "may not be set for init containers without restartPolicy=Always";
+    ["lifecycle"]
         .iter()
         .chain(&PROBES)
-        .map(|name| container.get(name));
-    let detail = "may not be set for init containers without restartPolicy=Always";
-    fields
+        .map(|name| container.get(name))
         .filter(Field::is_set)
         .map(|field| field.forbidden(detail))
         .collect()
@@ -95,14 +103,15 @@ fn validate_handler(owner: &Field<'_>, kinds: &[&str]) -> Vec<FieldError> {
     let Some((kind, action)) = set.next() else {
         return vec![owner.required("must specify a handler type")];
     };
+
     let mut errors = match kind {
         "exec" => {
             let command = action.get("command");
-            command
-                .is_empty()
-                .then(|| command.required(""))
-                .into_iter()
-                .collect()
+            if command.is_empty() {
+                vec![command.required("")]
+            } else {
+                Vec::new()
+            }
         }
         "httpGet" => {
             let mut errors = validate_port(&action.get("port"));
@@ -113,6 +122,7 @@ fn validate_handler(owner: &Field<'_>, kinds: &[&str]) -> Vec<FieldError> {
         "tcpSocket" | "grpc" => validate_port(&action.get("port")),
         _ => Vec::new(),
     };
+
     errors.extend(set.map(|(_, action)| action.forbidden("may not specify more than 1 handler type")));
     errors
 }
@@ -120,18 +130,19 @@ fn validate_handler(owner: &Field<'_>, kinds: &[&str]) -> Vec<FieldError> {
 fn validate_header_names(headers: &Field<'_>) -> Vec<FieldError> {
     let detail = "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', \
                   regex used for validation is '[-A-Za-z0-9]+')";
-    let is_valid = |name: &str| {
-        !name.is_empty()
-            && name
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    };
     headers
         .items()
         .map(|header| header.value.text("name"))
-        .filter(|name| !is_valid(name))
+        .filter(|name| !is_header_name(name))
         .map(|name| FieldError::invalid(headers.path.clone(), name, detail))
         .collect()
+}
+
+fn is_header_name(name: &str) -> bool {
+    !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
 /// A number, or the name of a port.

@@ -21,10 +21,8 @@ pub(super) fn validate_policy(container: &Field<'_>, restart_policy: &str) -> Ve
     let mut errors = Vec::new();
     let mut known = HashSet::new();
     for policy in policies.items() {
-        let (resource, restart) = (
-            policy.get("resourceName").text(),
-            policy.get("restartPolicy").text(),
-        );
+        let resource = policy.get("resourceName").text();
+        let restart = policy.get("restartPolicy").text();
         if !known.insert(resource) {
             errors.push(FieldError::duplicate(policy.path.clone(), resource));
         }
@@ -37,6 +35,7 @@ pub(super) fn validate_policy(container: &Field<'_>, restart_policy: &str) -> Ve
                 errors.push(FieldError::not_supported(policies.path.clone(), value, supported));
             }
         }
+
         if restart_policy == "Never" && restart != "NotRequired" {
             let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
             errors.push(FieldError::invalid(policies.path.clone(), restart, detail));
@@ -57,6 +56,7 @@ pub(super) fn validate_pod(old: &Value) -> Option<FieldError> {
     } else {
         return None;
     };
+
     // This is how kube-apiserver prints an empty path.
     Some(FieldError::forbidden(FieldPath::new("[]"), detail))
 }
@@ -74,8 +74,10 @@ pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> 
     }
 
     // A kubelet that can resize reports the resources of its running containers.
-    let mut statuses = old["status"].list("containerStatuses").iter();
-    let running = statuses.find(|status| status["state"].has("running"));
+    let running = old["status"]
+        .list("containerStatuses")
+        .iter()
+        .find(|status| status["state"].has("running"));
     if running.is_some_and(|status| !status.has("resources")) {
         errors.push(spec.forbidden("Pod running on node without support for resize"));
     }
@@ -89,11 +91,9 @@ pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> 
         return errors;
     }
 
-    let pairs = |list: &'static str| {
-        let new: Vec<Field<'_>> = spec.get(list).items().collect();
-        new.into_iter().zip(old["spec"].list(list))
-    };
-    for (new, old) in pairs("initContainers").chain(pairs("containers")) {
+    let init_containers = container_pairs(spec, &old["spec"], "initContainers");
+    let containers = container_pairs(spec, &old["spec"], "containers");
+    for (new, old) in init_containers.iter().chain(&containers) {
         errors.extend(validate_kept(
             &new.get("resources"),
             &old["resources"],
@@ -104,13 +104,24 @@ pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> 
 
     // A mutating webhook may have changed any field.
     let is_rest_changed = without_resources(spec.value) != without_resources(&old["spec"]);
-    if is_rest_changed || pairs("containers").any(|(new, old)| differs(new.value, old, &RESIZABLE)) {
+    if is_rest_changed
+        || containers
+            .iter()
+            .any(|(new, old)| differs(new.value, old, &RESIZABLE))
+    {
         errors.push(spec.forbidden("only cpu and memory resources are mutable"));
     }
-    for (new, old) in pairs("initContainers") {
-        errors.extend(validate_init_container(&new, old));
+
+    for (new, old) in &init_containers {
+        errors.extend(validate_init_container(new, old));
     }
+
     errors
+}
+
+/// Pairs each container of a list with the stored one at the same index.
+fn container_pairs<'a>(spec: &Field<'a>, old: &'a Value, list: &str) -> Vec<(Field<'a>, &'a Value)> {
+    spec.get(list).items().zip(old.list(list)).collect()
 }
 
 fn validate_pod_level(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
@@ -123,6 +134,7 @@ fn validate_pod_level(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     if differs(spec.value, old, &RESIZABLE) {
         errors.push(spec.forbidden("only cpu and memory resources are mutable at pod-level"));
     }
+
     errors
 }
 
@@ -133,12 +145,16 @@ fn validate_init_container(new: &Field<'_>, old: &Value) -> Vec<FieldError> {
             .push(new.forbidden("only cpu and memory resources for init or sidecar containers are mutable"));
     }
 
-    let mut policies = new.value.list("resizePolicy").iter();
-    let restarts = policies.any(|policy| policy["restartPolicy"] == "RestartContainer");
+    let restarts = new
+        .value
+        .list("resizePolicy")
+        .iter()
+        .any(|policy| policy["restartPolicy"] == "RestartContainer");
     if restarts && !is_sidecar(old) && differs(new.value, old, &[]) {
         let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
         errors.push(new.forbidden(detail));
     }
+
     errors
 }
 
@@ -151,6 +167,7 @@ fn without_resources(spec: &Value) -> Value {
             container.remove("resizePolicy");
         }
     }
+
     spec
 }
 
@@ -165,8 +182,9 @@ fn validate_order(spec: &Field<'_>, old: &Value, list: &str) -> Vec<FieldError> 
     }
 
     let detail = format!("{list} may not be renamed or reordered on resize");
-    let pairs = containers.items().zip(old.list(list));
-    pairs
+    containers
+        .items()
+        .zip(old.list(list))
         .filter(|(new, old)| new.value["name"] != old["name"])
         .map(|(new, _)| new.get("name").forbidden(&detail))
         .collect()
@@ -184,19 +202,27 @@ fn validate_kept(resources: &Field<'_>, old: &Value, noun: &str) -> Vec<FieldErr
             errors.push(resources.get(part).forbidden(&detail));
         }
     }
+
     errors
 }
 
 /// Whether the resize policy or the resources of a container or pod differ, apart from the `mutable` ones.
 fn differs(new: &Value, old: &Value, mutable: &[&str]) -> bool {
-    let amounts = |container: &Value, part: &str| -> Vec<(String, Option<i128>)> {
-        let entries = container["resources"].entries(part);
-        entries
-            .filter(|(name, _)| !mutable.contains(&name.as_str()))
-            .map(|(name, amount)| (name.clone(), nano_quantity(amount).ok()))
-            .collect()
-    };
     new.list("resizePolicy") != old.list("resizePolicy")
         || new["resources"].list("claims") != old["resources"].list("claims")
-        || PARTS.iter().any(|part| amounts(new, part) != amounts(old, part))
+        || PARTS
+            .iter()
+            .any(|part| immutable_amounts(new, part, mutable) != immutable_amounts(old, part, mutable))
+}
+
+fn immutable_amounts<'a>(
+    owner: &'a Value,
+    part: &'a str,
+    mutable: &[&str],
+) -> Vec<(&'a String, Option<i128>)> {
+    owner["resources"]
+        .entries(part)
+        .filter(|(name, _)| !mutable.contains(&name.as_str()))
+        .map(|(name, amount)| (name, nano_quantity(amount).ok()))
+        .collect()
 }

@@ -20,22 +20,16 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
 
     errors.extend(rules.check_count(RULES_MAX));
     for rule in rules.items() {
-        errors.extend(check_one_of(&rule.get("action"), &ACTIONS));
+        errors.extend(rule.get("action").check_one_of(&ACTIONS));
+
         let codes = rule.get("exitCodes");
         if codes.is_set() {
-            errors.extend(check_one_of(&codes.get("operator"), &OPERATORS));
+            errors.extend(codes.get("operator").check_one_of(&OPERATORS));
             errors.extend(codes.get("values").check_count(EXIT_CODES_MAX));
         } else {
             errors.push(codes.required("must be specified"));
         }
     }
-    errors
-}
 
-/// kube-apiserver reports a missing value as an unsupported one here.
-fn check_one_of(field: &Field<'_>, known: &[&str]) -> Option<FieldError> {
-    if known.contains(&field.text()) {
-        return None;
-    }
-    Some(FieldError::not_supported(field.path.clone(), field.text(), known))
+    errors
 }

@@ -10,24 +10,28 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     let affinity = spec.get("affinity");
     let mut errors = validate_node_selector(&affinity.get("nodeAffinity").get(REQUIRED));
     for name in ["podAffinity", "podAntiAffinity"] {
-        let terms = affinity.get(name).get(REQUIRED);
-        let keys = terms.items().map(|term| term.get("topologyKey"));
-        errors.extend(
-            keys.filter(Field::is_empty)
-                .map(|key| key.required("can not be empty")),
-        );
+        for term in affinity.get(name).get(REQUIRED).items() {
+            let key = term.get("topologyKey");
+            if key.is_empty() {
+                errors.push(key.required("can not be empty"));
+            }
+        }
     }
+
     for spread in spec.get("topologySpreadConstraints").items() {
-        let (skew, key) = (spread.get("maxSkew"), spread.get("topologyKey"));
+        let skew = spread.get("maxSkew");
+        let key = spread.get("topologyKey");
         if skew.number() <= 0 {
             errors.push(skew.invalid("must be greater than zero"));
         }
         if key.is_empty() {
             errors.push(key.required("can not be empty"));
         }
+
         let action = spread.get("whenUnsatisfiable");
         errors.extend(action.check_known(&["DoNotSchedule", "ScheduleAnyway"]));
     }
+
     let tolerations = spec.get("tolerations");
     errors.extend(
         tolerations
@@ -42,12 +46,14 @@ pub(crate) fn validate_node_selector(required: &Field<'_>) -> Vec<FieldError> {
     if required.is_set() && terms.is_empty() {
         return vec![terms.required("must have at least one node selector term")];
     }
+
     let mut errors = Vec::new();
     let expressions = terms
         .items()
         .flat_map(|term| term.get("matchExpressions").items().collect::<Vec<_>>());
     for expression in expressions {
-        let (operator, values) = (expression.get("operator"), expression.get("values"));
+        let operator = expression.get("operator");
+        let values = expression.get("values");
         let count = values.items().count();
         match operator.text() {
             "In" | "NotIn" if count == 0 => {
@@ -65,29 +71,31 @@ pub(crate) fn validate_node_selector(required: &Field<'_>) -> Vec<FieldError> {
             "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt" => {}
             _ => errors.push(operator.invalid("not a valid selector operator")),
         }
+
         errors.extend(expression.get("key").check(names::qualified_name));
     }
+
     errors
 }
 
 /// `ValidateTolerations`
 pub(crate) fn validate_toleration(toleration: &Field<'_>) -> Vec<FieldError> {
-    let (key, value) = (toleration.get("key"), toleration.get("value"));
-    let (operator, effect) = (toleration.get("operator"), toleration.get("effect"));
+    let key = toleration.get("key");
+    let value = toleration.get("value");
+    let operator = toleration.get("operator");
+    let effect = toleration.get("effect");
+
     let mut errors = key.check_optional(names::qualified_name);
     if key.is_empty() && operator.text() != "Exists" {
         let detail =
             "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
-        errors.push(FieldError::invalid(
-            operator.path.clone(),
-            operator.text(),
-            detail,
-        ));
+        errors.push(operator.invalid_text(detail));
     }
     if toleration.value.has("tolerationSeconds") && effect.text() != "NoExecute" {
         let detail = "effect must be 'NoExecute' when `tolerationSeconds` is set";
-        errors.push(FieldError::invalid(effect.path.clone(), effect.text(), detail));
+        errors.push(effect.invalid_text(detail));
     }
+
     match operator.text() {
         "" | "Equal" => {
             let problems = names::label_value(value.text());
@@ -103,8 +111,10 @@ pub(crate) fn validate_toleration(toleration: &Field<'_>) -> Vec<FieldError> {
         "Exists" => {}
         _ => errors.extend(operator.check_known(&["Equal", "Exists"])),
     }
+
     if !effect.is_empty() {
         errors.extend(effect.check_known(&["NoSchedule", "PreferNoSchedule", "NoExecute"]));
     }
+
     errors
 }

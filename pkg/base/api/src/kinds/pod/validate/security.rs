@@ -42,11 +42,13 @@ pub(super) fn validate_pod(spec: &Field<'_>) -> Vec<FieldError> {
             .get("supplementalGroupsPolicy")
             .check_supported(&["Merge", "Strict"]),
     );
+
     if spec.value.flag("shareProcessNamespace") && spec.value.flag("hostPID") {
         let shared = context.get("shareProcessNamespace").path;
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
         errors.push(FieldError::invalid(shared, true, detail));
     }
+
     errors.extend(validate_sysctls(spec));
     errors.extend(validate_seccomp(&context.get("seccompProfile")));
     errors
@@ -63,10 +65,13 @@ fn validate_sysctls(spec: &Field<'_>) -> Vec<FieldError> {
         }
         errors.extend(malformed);
 
-        if let Some(field) = host_namespace_field(name.text()).filter(|field| spec.value.flag(field)) {
+        if let Some(field) = host_namespace_field(name.text())
+            && spec.value.flag(field)
+        {
             errors.push(name.invalid(format!("may not be specified when '{field}' is true")));
         }
     }
+
     errors
 }
 
@@ -85,33 +90,37 @@ fn host_namespace_field(sysctl: &str) -> Option<&'static str> {
 pub(super) fn validate_app_armor_change(new: &Value, old: &Value) -> Vec<FieldError> {
     let annotations = Field::of(new, "metadata").get("annotations");
     let old = &old["metadata"];
-    let changed = old
-        .entries("annotations")
-        .filter(|(key, value)| annotations.value[*key] != *value);
-    let changed = changed.map(|(key, _)| (key, "may not remove or update AppArmor annotations"));
-    let added = new["metadata"]
-        .entries("annotations")
-        .filter(|(key, _)| !old["annotations"].has(key));
-    let added = added.map(|(key, _)| (key, "may not add AppArmor annotations"));
+    let mut errors = Vec::new();
 
-    let refused = changed
-        .chain(added)
-        .filter(|(key, _)| key.starts_with(app_armor::ANNOTATION_PREFIX));
-    refused
-        .map(|(key, detail)| FieldError::forbidden(annotations.path.key(key), detail))
-        .collect()
+    for (key, value) in old.entries("annotations") {
+        if key.starts_with(app_armor::ANNOTATION_PREFIX) && annotations.value[key] != value {
+            let detail = "may not remove or update AppArmor annotations";
+            errors.push(FieldError::forbidden(annotations.path.key(key), detail));
+        }
+    }
+
+    for (key, _) in new["metadata"].entries("annotations") {
+        if key.starts_with(app_armor::ANNOTATION_PREFIX) && !old["annotations"].has(key) {
+            let detail = "may not add AppArmor annotations";
+            errors.push(FieldError::forbidden(annotations.path.key(key), detail));
+        }
+    }
+
+    errors
 }
 
 pub(super) fn validate_container(context: &Field<'_>) -> Vec<FieldError> {
     let mut errors = validate_ids(context, &["runAsUser", "runAsGroup"]);
     errors.extend(context.get("procMount").check_supported(&["Default", "Unmasked"]));
     errors.extend(validate_seccomp(&context.get("seccompProfile")));
+
     if context.value["allowPrivilegeEscalation"] == false {
         if context.value.flag("privileged") {
             errors.push(
                 context.invalid("cannot set `allowPrivilegeEscalation` to false and `privileged` to true"),
             );
         }
+
         let added = context.value["capabilities"].list("add");
         if added.iter().any(|capability| capability == "CAP_SYS_ADMIN") {
             let detail =
@@ -119,6 +128,7 @@ pub(super) fn validate_container(context: &Field<'_>) -> Vec<FieldError> {
             errors.push(context.invalid(detail));
         }
     }
+
     errors
 }
 
@@ -130,19 +140,23 @@ fn validate_ids(context: &Field<'_>, names: &[&str]) -> Vec<FieldError> {
 }
 
 fn validate_id(id: &Field<'_>) -> Option<FieldError> {
-    let is_valid = (0..=i64::from(i32::MAX)).contains(&id.number());
-    (!is_valid).then(|| id.invalid("must be between 0 and 2147483647, inclusive"))
+    if (0..=i64::from(i32::MAX)).contains(&id.number()) {
+        return None;
+    }
+    Some(id.invalid("must be between 0 and 2147483647, inclusive"))
 }
 
 fn validate_seccomp(profile: &Field<'_>) -> Vec<FieldError> {
     if !profile.is_set() {
         return Vec::new();
     }
+
     let type_ = profile.get("type");
     let mut errors: Vec<FieldError> = type_
         .check_known(&["Localhost", "RuntimeDefault", "Unconfined"])
         .into_iter()
         .collect();
+
     let file = profile.get("localhostProfile");
     match (type_.text(), file.is_set()) {
         ("Localhost", false) => errors.push(file.required("must be set when seccomp type is Localhost")),
@@ -151,5 +165,6 @@ fn validate_seccomp(profile: &Field<'_>) -> Vec<FieldError> {
         }
         _ => {}
     }
+
     errors
 }

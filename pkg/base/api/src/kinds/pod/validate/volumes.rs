@@ -46,26 +46,34 @@ pub(super) fn validate(volumes: &Field<'_>) -> Vec<FieldError> {
             errors.push(name.duplicate());
         }
     }
+
     errors
 }
 
 /// Only a pod needs them. A template may leave them to a mutating webhook.
 pub(super) fn validate_image_references(volumes: &Field<'_>) -> Vec<FieldError> {
-    let images = volumes
+    volumes
         .items()
         .map(|volume| volume.get("image"))
-        .filter(Field::is_set);
-    images.flat_map(|image| required(&image, "reference")).collect()
+        .filter(Field::is_set)
+        .flat_map(|image| required(&image, "reference"))
+        .collect()
 }
 
 pub(super) fn names<'a>(spec: &Field<'a>) -> HashSet<&'a str> {
-    let volumes = spec.value.list("volumes").iter();
-    volumes.map(|volume| volume.text("name")).collect()
+    spec.value
+        .list("volumes")
+        .iter()
+        .map(|volume| volume.text("name"))
+        .collect()
 }
 
 fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
-    let sources = volume.value.as_object().into_iter().flatten();
-    let mut sources: Vec<&str> = sources
+    let mut sources: Vec<&str> = volume
+        .value
+        .as_object()
+        .into_iter()
+        .flatten()
         .filter(|(name, source)| *name != "name" && !source.is_null())
         .map(|(name, _)| name.as_str())
         .collect();
@@ -75,22 +83,28 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
             .position(|known| known == name)
             .unwrap_or(SOURCES.len())
     });
-    let mut errors = match &sources[..] {
-        [] => return vec![volume.required("must specify a volume type")],
-        [name, rest @ ..] => {
-            let more = rest.iter().map(|name| volume.get(name));
-            let more = more.map(|source| source.forbidden("may not specify more than 1 volume type"));
-            let errors: Vec<FieldError> = more.collect();
-            (*name, errors)
-        }
+    let Some((&first, others)) = sources.split_first() else {
+        return vec![volume.required("must specify a volume type")];
     };
-    let source = volume.get(errors.0);
-    errors.1.extend(match errors.0 {
+
+    let mut errors: Vec<FieldError> = others
+        .iter()
+        .map(|name| {
+            volume
+                .get(name)
+                .forbidden("may not specify more than 1 volume type")
+        })
+        .collect();
+
+    let source = volume.get(first);
+    errors.extend(match first {
         "emptyDir" => {
             let size = source.get("sizeLimit");
-            let is_negative = size.text().starts_with('-');
-            let detail = "SizeLimit field must be a valid resource quantity";
-            is_negative.then(|| size.forbidden(detail)).into_iter().collect()
+            if size.text().starts_with('-') {
+                vec![size.forbidden("SizeLimit field must be a valid resource quantity")]
+            } else {
+                Vec::new()
+            }
         }
         "hostPath" => validate_host_path(&source),
         "image" => Vec::from_iter(source.get("pullPolicy").check_supported(&PULL_POLICIES)),
@@ -106,19 +120,24 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
             .collect(),
         _ => Vec::new(),
     });
-    errors.1
+
+    errors
 }
 
 fn required(source: &Field<'_>, name: &str) -> Vec<FieldError> {
-    let name = source.get(name);
-    name.is_empty().then(|| name.required("")).into_iter().collect()
+    let field = source.get(name);
+    if field.is_empty() {
+        vec![field.required("")]
+    } else {
+        Vec::new()
+    }
 }
 
 pub(crate) fn validate_host_path(source: &Field<'_>) -> Vec<FieldError> {
     let path = source.get("path");
     let mut errors = match path.text() {
         "" => vec![path.required("")],
-        _ => path.check(no_steps_back),
+        _ => path.check(no_backsteps),
     };
     errors.extend(source.get("type").check_supported(&HOST_PATH_TYPES));
     errors
@@ -126,20 +145,26 @@ pub(crate) fn validate_host_path(source: &Field<'_>) -> Vec<FieldError> {
 
 /// The modes, keys and paths of files.
 fn validate_files(source: &Field<'_>) -> Vec<FieldError> {
-    let mode = |mode: Field<'_>| {
-        let detail = "must be a number between 0 and 0777 (octal), both inclusive";
-        (mode.is_set() && !(0..=MODE_MAX).contains(&mode.number())).then(|| mode.invalid(detail))
-    };
-    let mut errors: Vec<FieldError> = mode(source.get("defaultMode")).into_iter().collect();
+    let mut errors = Vec::new();
+    errors.extend(validate_mode(&source.get("defaultMode")));
+
     for item in source.get("items").items() {
         let path = item.get("path");
         if path.is_empty() {
             errors.push(path.required(""));
         }
         errors.extend(path.check_optional(inner_path));
-        errors.extend(mode(item.get("mode")));
+        errors.extend(validate_mode(&item.get("mode")));
     }
+
     errors
+}
+
+fn validate_mode(mode: &Field<'_>) -> Option<FieldError> {
+    if !mode.is_set() || (0..=MODE_MAX).contains(&mode.number()) {
+        return None;
+    }
+    Some(mode.invalid("must be a number between 0 and 0777 (octal), both inclusive"))
 }
 
 fn validate_projected(source: &Field<'_>) -> Vec<FieldError> {
@@ -147,6 +172,7 @@ fn validate_projected(source: &Field<'_>) -> Vec<FieldError> {
         .iter()
         .flat_map(|name| validate_files(&source.get(name)))
         .collect();
+
     let token = source.get("serviceAccountToken");
     let lifetime = token.get("expirationSeconds");
     if lifetime.is_set() && lifetime.number() < TOKEN_LIFETIME_MIN {
@@ -155,17 +181,21 @@ fn validate_projected(source: &Field<'_>) -> Vec<FieldError> {
     if token.is_set() {
         errors.extend(required(&token, "path"));
     }
+
     errors
 }
 
 /// `ValidateVolumeMounts`, `ValidateVolumeDevices`
 pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) -> Vec<FieldError> {
-    let (mounts, devices) = (container.get("volumeMounts"), container.get("volumeDevices"));
+    let mounts = container.get("volumeMounts");
+    let devices = container.get("volumeDevices");
+
     let mut errors = Vec::new();
     for (list, path) in [(&mounts, "mountPath"), (&devices, "devicePath")] {
         let mut known = HashSet::new();
         for mount in list.items() {
-            let (name, path) = (mount.get("name"), mount.get(path));
+            let name = mount.get("name");
+            let path = mount.get(path);
             if name.is_empty() {
                 errors.push(name.required(""));
             }
@@ -180,44 +210,38 @@ pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) ->
             }
         }
     }
+
     for mount in mounts.items() {
-        // kube-apiserver leaves out the index in the paths of these fields.
-        let inner = |name: &str| Field {
-            path: mounts.path.child(name),
-            value: &mount.value[name],
-        };
         let expression = mount.get("subPathExpr");
         if !mount.get("subPath").is_empty() && !expression.is_empty() {
             errors.push(expression.invalid("subPathExpr and subPath are mutually exclusive"));
         } else {
-            errors.extend(
-                ["subPath", "subPathExpr"]
-                    .iter()
-                    .flat_map(|name| inner(name).check_optional(inner_path)),
-            );
+            // kube-apiserver leaves out the index in the paths of these fields, and of `mountPropagation`.
+            for name in ["subPath", "subPathExpr"] {
+                errors.extend(mount.get_below(&mounts.path, name).check_optional(inner_path));
+            }
         }
-        errors.extend(inner("mountPropagation").check_supported(&[
-            "Bidirectional",
-            "HostToContainer",
-            "None",
-        ]));
+
+        let propagation = mount.get_below(&mounts.path, "mountPropagation");
+        errors.extend(propagation.check_supported(&["Bidirectional", "HostToContainer", "None"]));
     }
+
     errors
 }
 
 /// A path within a volume (`validateLocalDescendingPath`).
 fn inner_path(path: &str) -> Vec<String> {
-    let mut problems = no_steps_back(path);
+    let mut problems = no_backsteps(path);
     if path.starts_with('/') {
         problems.insert(0, "must be a relative path".to_string());
     }
     problems
 }
 
-pub(super) fn no_steps_back(path: &str) -> Vec<String> {
-    let goes_back = path.split('/').any(|part| part == "..");
-    goes_back
-        .then(|| "must not contain '..'".to_string())
-        .into_iter()
-        .collect()
+pub(super) fn no_backsteps(path: &str) -> Vec<String> {
+    if path.split('/').any(|part| part == "..") {
+        vec!["must not contain '..'".to_string()]
+    } else {
+        Vec::new()
+    }
 }
