@@ -59,6 +59,7 @@ impl Downloads {
             if since.elapsed() < self.age_max {
                 return;
             }
+
             if !abort.is_cancelled() {
                 metrics::counter!("svcnet_apiserver_slow_readers_total").increment(1);
                 abort.cancel();
@@ -102,6 +103,7 @@ impl Download {
         let Some(grant) = memory.try_take(&self.allowance.client, 0, bytes) else {
             return false;
         };
+
         self.hold(grant);
         true
     }

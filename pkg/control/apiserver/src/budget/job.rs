@@ -82,6 +82,7 @@ impl Job {
         if Self::current().is_some() {
             return future.await;
         }
+
         CURRENT.scope(self.clone(), self.drive(future)).await
     }
 
@@ -138,9 +139,11 @@ impl Job {
             let grant = lane.jobs.take(client, held, bytes - held).await?;
             self.state().reservation.add(grant);
         }
+
         if bytes > INLINE_MEMORY_MAX {
             self.offload().await;
         }
+
         Ok(())
     }
 
@@ -193,6 +196,7 @@ impl Job {
             }
             is_used_up
         };
+
         if must_yield {
             tokio::task::yield_now().await;
         }
@@ -204,6 +208,7 @@ impl Job {
         if json.len() <= INLINE_BYTES_MAX {
             return Ok(());
         }
+
         self.reserve_read(weight::of_json(json, usize::MAX)).await
     }
 
@@ -230,6 +235,7 @@ impl Job {
     ) -> Result<(), ApiError> {
         let revision = stored.as_ref().map(|entry| entry.revision);
         let mut weight = body_weight;
+
         if let Some(entry) = stored {
             self.pace(entry.value.len()).await;
             let stored_weight = weight::of_json(&entry.value, usize::MAX);
@@ -251,6 +257,7 @@ impl Job {
             }
             state.is_offloaded
         };
+
         if !is_offloaded && stored.value.len() > INLINE_BYTES_MAX {
             return false;
         }

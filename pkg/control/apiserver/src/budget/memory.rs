@@ -51,9 +51,11 @@ impl Memory {
         if let Some(share) = self.pool.try_take(client, missing) {
             return Some(Grant::Bytes(missing, share));
         }
+
         if !may_overdraw(held, missing) {
             return None;
         }
+
         self.overdraft.try_take(client, 1).map(Grant::Overdraft)
     }
 

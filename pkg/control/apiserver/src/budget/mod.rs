@@ -101,6 +101,7 @@ impl Budget {
             Some(from) if user.is_anonymous() => from.to_string().into(),
             _ => client_name(&user.name).into(),
         };
+
         Allowance {
             lane: lane.clone(),
             client,
@@ -136,6 +137,7 @@ impl Lane {
         } else {
             UPLOAD_BYTES.max(bytes_for_requests(limits.watches_max))
         };
+
         Self {
             is_system,
             uploads: Pool::new(Capacity::Bytes(uploads)),
@@ -164,17 +166,18 @@ impl Allowance {
 
     /// Like [`Self::request`], for a request that may last for hours.
     pub(crate) fn watch(&self, head_bytes: usize) -> Result<Share, ApiError> {
-        let share = self
-            .lane
+        self.lane
             .watches
-            .try_take(&self.client, REQUEST_BYTES + head_bytes);
-        share.ok_or_else(too_many_requests)
+            .try_take(&self.client, REQUEST_BYTES + head_bytes)
+            .ok_or_else(too_many_requests)
     }
 
     /// Counts the bytes of a request's body.
     pub(crate) fn upload(&self, bytes: usize) -> Result<Share, ApiError> {
-        let share = self.lane.uploads.try_take(&self.client, bytes);
-        share.ok_or_else(too_many_requests)
+        self.lane
+            .uploads
+            .try_take(&self.client, bytes)
+            .ok_or_else(too_many_requests)
     }
 
     /// A download that holds nothing yet.

@@ -125,6 +125,7 @@ impl Pool {
         if !self.has_room(&state, &holder, amount) {
             return None;
         }
+
         Some(self.grant(&mut state, holder, amount))
     }
 
@@ -198,6 +199,7 @@ impl Pool {
                 state.holders.remove(&share.holder);
             }
         }
+
         if is_contended {
             self.serve_waiters(state);
         }
@@ -236,12 +238,14 @@ impl Pool {
                 usage.waiters.pop_front();
                 state.waiters -= 1;
             }
+
             let Some(waiter) = usage.waiters.front() else {
                 continue;
             };
             if !self.capacity.admits(state.used, usage.held, waiter.amount) {
                 continue;
             }
+
             let rank = (usage.held, usage.service);
             if next
                 .as_ref()

@@ -2,7 +2,7 @@
 //! (pkg/registry/core/pod/storage).
 
 use serde_json::{Map, Value, json};
-use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 
 use super::{meta_text, metadata, text};
 
@@ -13,87 +13,113 @@ pub(crate) struct Binding {
     /// The Pod's UID. Empty matches any Pod with the name.
     uid: String,
     /// Annotations and labels for the Pod.
-    marks: [(&'static str, Map<String, Value>); 2],
+    metadata: [(&'static str, Map<String, Value>); 2],
 }
 
 impl Binding {
     pub(crate) fn parse(body: &Value, name: &str) -> Result<Self, ApiError> {
-        let (version, kind) = (text(body, "/apiVersion"), text(body, "/kind"));
+        let version = text(body, "/apiVersion");
+        let kind = text(body, "/kind");
         if !body.is_object() || !["", "v1"].contains(&version) || !["", "Binding"].contains(&kind) {
             let given = format!("{kind} of {version}");
             return Err(ApiError::bad_request(format!(
                 "the object provided is unrecognized (must be of type Binding): {given}"
             )));
         }
+
         let given = meta_text(body, "name");
         if !given.is_empty() && given != name {
             return Err(ApiError::bad_request(format!(
                 "the name of the object ({given}) does not match the name on the URL ({name})"
             )));
         }
-        let (target, node) = (text(body, "/target/kind"), text(body, "/target/name"));
-        let problem = if !["", "Node"].contains(&target) {
-            format!("target.kind: Unsupported value: {target:?}: supported values: \"Node\", \"<empty>\"")
-        } else if node.is_empty() {
-            "target.name: Required value".to_string()
-        } else {
-            let marks = ["annotations", "labels"].map(|field| {
-                let marks = body["metadata"][field].as_object().cloned();
-                (field, marks.unwrap_or_default())
-            });
-            return Ok(Self {
-                node: node.to_string(),
-                uid: meta_text(body, "uid").to_string(),
-                marks,
-            });
-        };
-        let message = format!("Binding \"{name}\" is invalid: {problem}");
-        Err(ApiError::new(Reason::Invalid, message))
+
+        let target = text(body, "/target/kind");
+        if !["", "Node"].contains(&target) {
+            let problem = format!(
+                "target.kind: Unsupported value: {target:?}: supported values: \"Node\", \"<empty>\""
+            );
+            return Err(invalid(name, &problem));
+        }
+
+        let node = text(body, "/target/name");
+        if node.is_empty() {
+            return Err(invalid(name, "target.name: Required value"));
+        }
+
+        let metadata = ["annotations", "labels"].map(|field| {
+            let entries = body["metadata"][field].as_object().cloned();
+            (field, entries.unwrap_or_default())
+        });
+        Ok(Self {
+            node: node.to_string(),
+            uid: meta_text(body, "uid").to_string(),
+            metadata,
+        })
     }
 
     /// Returns the Pod, bound to its node.
     pub(crate) fn apply(&self, kind: &Kind, pod: &Value) -> Result<Value, ApiError> {
-        let (name, uid, node) = (
-            meta_text(pod, "name"),
-            meta_text(pod, "uid"),
-            text(pod, "/spec/nodeName"),
-        );
-        let has_gates = pod["spec"]["schedulingGates"]
-            .as_array()
-            .is_some_and(|gates| !gates.is_empty());
-        let why = if !self.uid.is_empty() && self.uid != uid {
-            format!(
+        if let Some(why) = self.conflict(pod) {
+            let name = meta_text(pod, "name");
+            let mut error = ApiError::conflict(kind, name, &why);
+            error.message = format!(
+                "Operation cannot be fulfilled on {}/binding \"{name}\": {why}",
+                kind.resource()
+            );
+            return Err(error);
+        }
+
+        let mut pod = pod.clone();
+        pod["spec"]["nodeName"] = self.node.as_str().into();
+        if let Some(Value::Object(status)) = pod.get_mut("status") {
+            status.remove("nominatedNodeName");
+        }
+
+        for (field, entries) in &self.metadata {
+            if entries.is_empty() {
+                continue;
+            }
+            let all = metadata(&mut pod).entry(*field).or_insert_with(|| json!({}));
+            if let Some(all) = all.as_object_mut() {
+                all.extend(entries.clone());
+            }
+        }
+
+        super::set_condition(&mut pod, &json!({"type": "PodScheduled", "status": "True"}));
+        Ok(pod)
+    }
+
+    /// The reason why the Pod cannot be bound, if any.
+    fn conflict(&self, pod: &Value) -> Option<String> {
+        let name = meta_text(pod, "name");
+        let uid = meta_text(pod, "uid");
+        let node = text(pod, "/spec/nodeName");
+
+        if !self.uid.is_empty() && self.uid != uid {
+            Some(format!(
                 "Precondition failed: UID in precondition: {}, UID in object meta: {uid}",
                 self.uid
-            )
+            ))
         } else if super::is_terminating(pod) {
-            format!("pod {name} is being deleted, cannot be assigned to a host")
+            Some(format!(
+                "pod {name} is being deleted, cannot be assigned to a host"
+            ))
         } else if !node.is_empty() {
-            format!("pod {name} is already assigned to node {node:?}")
-        } else if has_gates {
-            format!("pod {name} has non-empty .spec.schedulingGates")
+            Some(format!("pod {name} is already assigned to node {node:?}"))
+        } else if !pod["spec"].list("schedulingGates").is_empty() {
+            Some(format!("pod {name} has non-empty .spec.schedulingGates"))
         } else {
-            let mut pod = pod.clone();
-            pod["spec"]["nodeName"] = self.node.as_str().into();
-            if let Some(Value::Object(status)) = pod.get_mut("status") {
-                status.remove("nominatedNodeName");
-            }
-            for (field, marks) in self.marks.iter().filter(|(_, marks)| !marks.is_empty()) {
-                let all = metadata(&mut pod).entry(*field).or_insert_with(|| json!({}));
-                if let Some(all) = all.as_object_mut() {
-                    all.extend(marks.clone());
-                }
-            }
-            super::set_condition(&mut pod, &json!({"type": "PodScheduled", "status": "True"}));
-            return Ok(pod);
-        };
-        let mut error = ApiError::conflict(kind, name, &why);
-        error.message = format!(
-            "Operation cannot be fulfilled on {}/binding \"{name}\": {why}",
-            kind.resource()
-        );
-        Err(error)
+            None
+        }
     }
+}
+
+fn invalid(name: &str, problem: &str) -> ApiError {
+    ApiError::new(
+        Reason::Invalid,
+        format!("Binding \"{name}\" is invalid: {problem}"),
+    )
 }
 
 #[cfg(test)]

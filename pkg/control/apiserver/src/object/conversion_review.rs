@@ -1,6 +1,7 @@
 //! ConversionReview: the request to a conversion webhook, and the checks of its response
 //! (apiextensions-apiserver, pkg/apiserver/conversion).
 
+use anyhow::{anyhow, bail};
 use serde_json::{Value, json};
 use svcnet_api::{FieldError, Fields as _, Kind};
 
@@ -18,14 +19,15 @@ pub(crate) struct Review<'a> {
 
 impl<'a> Review<'a> {
     /// `webhook` is `spec.conversion.webhook` of the definition.
-    pub(crate) fn new(webhook: &'a Value, uid: &'a str, to: &'a Kind) -> Result<Self, String> {
-        let mut versions = webhook
+    ///
+    /// Returns `None` if the webhook supports no known version of the review.
+    pub(crate) fn new(webhook: &'a Value, uid: &'a str, to: &'a Kind) -> Option<Self> {
+        let version = webhook
             .list("conversionReviewVersions")
             .iter()
-            .filter_map(Value::as_str);
-        let version = versions.find(|version| matches!(*version, "v1" | "v1beta1"));
-        let version = version.ok_or("no supported conversion review versions")?;
-        Ok(Self { version, uid, to })
+            .filter_map(Value::as_str)
+            .find(|version| matches!(*version, "v1" | "v1beta1"))?;
+        Some(Self { version, uid, to })
     }
 
     pub(crate) fn request(&self, objects: &[&Value]) -> Vec<u8> {
@@ -36,6 +38,7 @@ impl<'a> Review<'a> {
             r#"{{"desiredAPIVersion":{desired},"objects":{objects},"uid":"{}"}}"#,
             self.uid
         );
+
         format!(
             r#"{{"apiVersion":"{GROUP}/{}","kind":"{KIND}","request":{request}}}"#,
             self.version
@@ -44,83 +47,85 @@ impl<'a> Review<'a> {
     }
 
     /// The converted objects. Of the metadata, a webhook may change only labels and annotations.
-    pub(crate) fn converted(&self, originals: &[&Value], body: &[u8]) -> Result<Vec<Value>, String> {
-        let mut review: Value = serde_json::from_slice(body).map_err(|error| format!("failed: {error}"))?;
+    pub(crate) fn converted(&self, originals: &[&Value], body: &[u8]) -> anyhow::Result<Vec<Value>> {
+        let mut review: Value = serde_json::from_slice(body).map_err(|error| anyhow!("failed: {error}"))?;
         self.check_response(&review)
-            .map_err(|why| format!("failed: {why}"))?;
-        let objects = review
+            .map_err(|why| anyhow!("failed: {why}"))?;
+
+        let mut objects = review
             .pointer_mut("/response/convertedObjects")
-            .and_then(Value::as_array_mut);
-        let mut objects = objects.map(std::mem::take).unwrap_or_default();
+            .and_then(Value::as_array_mut)
+            .map(std::mem::take)
+            .unwrap_or_default();
         if objects.len() != originals.len() {
-            return Err(format!(
-                "returned {} objects, expected {}",
-                objects.len(),
-                originals.len()
-            ));
+            bail!("returned {} objects, expected {}", objects.len(), originals.len());
         }
 
         for (index, (object, original)) in objects.iter_mut().zip(originals).enumerate() {
             self.check_identity(original, object)
                 .and_then(|()| self.restore_metadata(original, object))
-                .map_err(|why| format!("returned invalid converted object at index {index}: {why}"))?;
+                .map_err(|why| anyhow!("returned invalid converted object at index {index}: {why}"))?;
         }
+
         Ok(objects)
     }
 
-    fn check_response(&self, review: &Value) -> Result<(), String> {
-        let (response, is_strict) = (&review["response"], self.version == "v1");
-        let (version, kind) = (review.text("apiVersion"), review.text("kind"));
-        if is_strict && (version.strip_prefix(GROUP), kind) != (Some("/v1"), KIND) {
-            return Err(format!(
-                "expected webhook response of {GROUP}/v1, Kind={KIND}, got {version}, Kind={kind}"
-            ));
+    fn check_response(&self, review: &Value) -> anyhow::Result<()> {
+        let is_strict = self.version == "v1";
+        let version = review.text("apiVersion");
+        let kind = review.text("kind");
+        if is_strict && (version.strip_prefix(GROUP) != Some("/v1") || kind != KIND) {
+            bail!("expected webhook response of {GROUP}/v1, Kind={KIND}, got {version}, Kind={kind}");
         }
+
+        let response = &review["response"];
         if !response.is_object() {
-            return Err("no response provided".to_string());
+            bail!("no response provided");
         }
         if is_strict && response.text("uid") != self.uid {
-            return Err(format!(
+            bail!(
                 "expected response.uid={:?}, got {:?}",
                 self.uid,
                 response.text("uid")
-            ));
+            );
         }
 
-        match (
-            response["result"].text("status"),
-            response["result"].text("message"),
-        ) {
+        let result = &response["result"];
+        match (result.text("status"), result.text("message")) {
             ("Success", _) => Ok(()),
-            (status, "") => Err(format!("response.result.status was '{status}', not 'Success'")),
-            (_, message) => Err(message.to_string()),
+            (status, "") => bail!("response.result.status was '{status}', not 'Success'"),
+            (_, message) => bail!("{message}"),
         }
     }
 
-    fn check_identity(&self, original: &Value, object: &Value) -> Result<(), String> {
-        let (expected, received) = (self.to.api_version(), object.text("apiVersion"));
+    fn check_identity(&self, original: &Value, object: &Value) -> anyhow::Result<()> {
+        let expected = self.to.api_version();
+        let received = object.text("apiVersion");
         if expected != received {
-            return Err(format!(
-                "invalid groupVersion (expected {expected}, received {received})"
-            ));
+            bail!("invalid groupVersion (expected {expected}, received {received})");
         }
-        let (expected, received) = (original.text("kind"), object.text("kind"));
+
+        let expected = original.text("kind");
+        let received = object.text("kind");
         if expected != received {
-            return Err(format!("invalid kind (expected {expected}, received {received})"));
+            bail!("invalid kind (expected {expected}, received {received})");
         }
+
         for (field, label) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
-            let (expected, received) = (original["metadata"].text(field), object["metadata"].text(field));
+            let expected = original["metadata"].text(field);
+            let received = object["metadata"].text(field);
             if expected != received {
-                return Err(format!("must have the same {label}: {expected} != {received}"));
+                bail!("must have the same {label}: {expected} != {received}");
             }
         }
+
         if nests_deeper(object, DEPTH_MAX) {
-            return Err(format!("it nests deeper than {DEPTH_MAX} levels"));
+            bail!("it nests deeper than {DEPTH_MAX} levels");
         }
         Ok(())
     }
 
-    fn restore_metadata(&self, original: &Value, object: &mut Value) -> Result<(), String> {
+    fn restore_metadata(&self, original: &Value, object: &mut Value) -> anyhow::Result<()> {
         let mut returned = std::mem::replace(&mut object["metadata"], original["metadata"].clone());
         let metadata = super::metadata(object);
         for field in ["labels", "annotations"] {
@@ -129,7 +134,7 @@ impl<'a> Review<'a> {
                 Value::Object(map) if map.values().all(Value::is_string) => {
                     metadata.insert(field.to_string(), map.into())
                 }
-                _ => return Err(format!("metadata.{field} must be a map of strings")),
+                _ => bail!("metadata.{field} must be a map of strings"),
             };
         }
 
@@ -137,13 +142,13 @@ impl<'a> Review<'a> {
         if object["metadata"] == original["metadata"] {
             return Ok(());
         }
+
         let mut errors = self.to.validate(object, None);
         let known = self.to.validate(original, None);
         errors.retain(|error| !known.contains(error));
-        if errors.is_empty() {
-            Ok(())
-        } else {
-            Err(FieldError::list(&errors))
+        if !errors.is_empty() {
+            bail!(FieldError::list(&errors));
         }
+        Ok(())
     }
 }

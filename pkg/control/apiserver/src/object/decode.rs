@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
 use svcnet_api::schema::Check;
-use svcnet_api::{ApiError, FieldError, FieldPath, Kind, Reason, registry, schema};
+use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _, Kind, Reason, registry, schema};
 use svcnet_crd::schema::Schema;
 
 use super::protobuf;
@@ -46,7 +46,7 @@ pub(crate) fn is_yaml(media: &str) -> bool {
 
 /// Decodes YAML as Go does: the last of duplicate keys wins, and the first strict decoding error is returned.
 fn yaml(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
-    // Most clients apply JSON, which its own parser reads five times as fast. Errors have the words of YAML's.
+    // Most clients apply JSON, which the JSON parser reads five times as fast. Errors come from the YAML parser.
     if let Ok((value, duplicates)) = schema::decode(body)
         && duplicates.is_empty()
     {
@@ -54,19 +54,23 @@ fn yaml(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     }
 
     let text = std::str::from_utf8(body).map_err(|_| ApiError::bad_request("the body is not UTF-8"))?;
-    let wrong = |error: serde_saphyr::Error| ApiError::bad_request(format!("error decoding YAML: {error}"));
-    match serde_saphyr::from_str(text) {
-        Ok(value) => Ok((value, Vec::new())),
-        Err(error) => {
-            let Some(strict_error) = duplicate_key_error(&error) else {
-                // The YAML parser stops at 64 levels. Clients send server-side apply as JSON, which may be deeper.
-                return schema::decode(body).map_err(|_| wrong(error));
-            };
-            let lenient = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-            let value = serde_saphyr::from_str_with_options(text, lenient).map_err(wrong)?;
-            Ok((value, vec![strict_error]))
-        }
-    }
+    let error = match serde_saphyr::from_str(text) {
+        Ok(value) => return Ok((value, Vec::new())),
+        Err(error) => error,
+    };
+
+    let Some(strict_error) = duplicate_key_error(&error) else {
+        // The YAML parser stops at 64 levels. Clients send server-side apply as JSON, which may be deeper.
+        return schema::decode(body).map_err(|_| yaml_error(error));
+    };
+
+    let lenient = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
+    let value = serde_saphyr::from_str_with_options(text, lenient).map_err(yaml_error)?;
+    Ok((value, vec![strict_error]))
+}
+
+fn yaml_error(error: serde_saphyr::Error) -> ApiError {
+    ApiError::bad_request(format!("error decoding YAML: {error}"))
 }
 
 /// Go's message about a duplicate key.
@@ -109,39 +113,28 @@ pub(crate) fn object(
     if custom.is_some() && media == PROTOBUF {
         return Err(unsupported(&["application/json", "application/yaml"]));
     }
-    let unrecognized = |why: &str| {
-        let (kind, summary) = (kind.kind, summary(body));
-        let why = format!("the object provided is unrecognized (must be of type {kind}): {why} ({summary})");
-        ApiError::bad_request(why)
-    };
+
     let (mut value, strict_errors) = value(media, body).map_err(|error| match error.reason {
-        Reason::BadRequest => unrecognized(&error.message),
+        Reason::BadRequest => unrecognized(kind, body, &error.message),
         _ => error,
     })?;
-    let Some(fields) = value.as_object_mut() else {
-        return Err(unrecognized(
-            "couldn't get version/kind; json parse error: not an object",
-        ));
-    };
-    let said = |fields: &Map<String, Value>, name: &str| {
-        fields
-            .get(name)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .to_string()
-    };
-    let (version, name) = (said(fields, "apiVersion"), said(fields, "kind"));
+    if !value.is_object() {
+        let why = "couldn't get version/kind; json parse error: not an object";
+        return Err(unrecognized(kind, body, why));
+    }
+
+    let version = value.text("apiVersion");
     if !version.is_empty() && version != kind.api_version() {
         return Err(ApiError::bad_request(format!(
             "the API version in the data ({version}) does not match the expected API version ({})",
             kind.api_version()
         )));
     }
+
+    let name = value.text("kind");
     if custom.is_some() && name.is_empty() {
-        return Err(unrecognized(&format!(
-            "Object 'Kind' is missing in '{}'",
-            summary(body)
-        )));
+        let why = format!("Object 'Kind' is missing in '{}'", summary(body));
+        return Err(unrecognized(kind, body, &why));
     }
     if custom.is_some() && name != kind.kind {
         let error = FieldError::invalid(FieldPath::new("kind"), name, format!("must be {}", kind.kind));
@@ -152,12 +145,21 @@ pub(crate) fn object(
         ));
     }
     if !name.is_empty() && name != kind.kind {
-        return Err(ApiError::bad_request(other_kind(kind, &version, &name)));
+        return Err(ApiError::bad_request(other_kind(kind, version, name)));
     }
-    fields.insert("apiVersion".to_string(), kind.api_version().into());
-    fields.insert("kind".to_string(), kind.kind.into());
+
+    value["apiVersion"] = kind.api_version().into();
+    value["kind"] = kind.kind.into();
     let warnings = checked(kind, custom, &mut value, &strict_errors, validation)?;
     Ok((value, warnings))
+}
+
+fn unrecognized(kind: &Kind, body: &[u8], why: &str) -> ApiError {
+    ApiError::bad_request(format!(
+        "the object provided is unrecognized (must be of type {}): {why} ({})",
+        kind.kind,
+        summary(body)
+    ))
 }
 
 /// kube-apiserver's message for an object whose kind differs from the URL's, which results from its attempt
@@ -166,22 +168,18 @@ fn other_kind(kind: &Kind, version: &str, name: &str) -> String {
     let version = if version.is_empty() { kind.version } else { version };
     let why = match registry::by_kind(version, name) {
         Some(other) => {
-            let group = |kind: &Kind| {
-                if kind.group.is_empty() {
-                    "core"
-                } else {
-                    kind.group.split('.').next().unwrap_or_default()
-                }
-                .to_string()
+            let group = if kind.group.is_empty() {
+                "core"
+            } else {
+                kind.group.split('.').next().unwrap_or_default()
             };
-            let (from, to) = (
-                format!("({}.{name})", other.version),
-                format!("({}.{})", group(kind), kind.kind),
-            );
+            let from = format!("({}.{name})", other.version);
+            let to = format!("({group}.{})", kind.kind);
             format!("converting {from} to {to}: unknown conversion")
         }
         None => format!("no kind {name:?} is registered for version {version:?}"),
     };
+
     let version = version.rsplit('/').next().unwrap_or_default();
     format!(
         "{name} in version {version:?} cannot be handled as a {}: {why}",
@@ -191,15 +189,17 @@ fn other_kind(kind: &Kind, version: &str, name: &str) -> String {
 
 /// The first 30 bytes of a body: as text if they look like JSON, else in hexadecimal.
 fn summary(body: &[u8]) -> String {
-    let (head, more) = body.split_at_checked(30).map_or((body, ""), |(head, rest)| {
-        (head, if rest.is_empty() { "" } else { " ..." })
-    });
-    let text = if head.first() == Some(&b'{') {
+    let head = body.get(..30).unwrap_or(body);
+    let mut text: String = if head.first() == Some(&b'{') {
         String::from_utf8_lossy(head).into_owned()
     } else {
         head.iter().map(|byte| format!("{byte:02x}")).collect()
     };
-    text + more
+
+    if head.len() < body.len() {
+        text.push_str(" ...");
+    }
+    text
 }
 
 /// Checks an object against the schema of its kind, and drops unknown fields. `strict_errors` come from the
@@ -231,14 +231,20 @@ pub(crate) fn check_schema(
     if let Some(error) = check.type_error {
         return Err(error);
     }
+
     let warnings = match validation {
         FieldValidation::Ignore => Vec::new(),
         FieldValidation::Warn => check.warnings(strict_errors),
-        FieldValidation::Strict => check.strict_error(strict_errors).map_or(Ok(Vec::new()), Err)?,
+        FieldValidation::Strict => match check.strict_error(strict_errors) {
+            Some(error) => return Err(error),
+            None => Vec::new(),
+        },
     };
+
     if custom.is_none() {
         schema::prune(kind, value);
     }
+
     match value.get_mut("metadata") {
         Some(Value::Object(metadata)) => metadata.retain(|name, value| {
             let is_empty =
@@ -247,20 +253,24 @@ pub(crate) fn check_schema(
         }),
         _ => value["metadata"] = Value::Object(Map::new()),
     }
+
     Ok(warnings)
 }
 
 /// Removes the unknown fields of a custom resource, and reports them.
 fn prune_custom(custom: &Schema, value: &mut Value) -> Check {
     let mut check = Check::default();
+
     // Any built-in kind provides the schema of the metadata.
-    if let (Some(carrier), Some(metadata)) = (registry::by_kind("v1", "ConfigMap"), value.get_mut("metadata"))
+    if let Some(carrier) = registry::by_kind("v1", "ConfigMap")
+        && let Some(metadata) = value.get_mut("metadata")
     {
         let mut carried = Value::Object(Map::from_iter([("metadata".to_string(), metadata.take())]));
         check = schema::check(carrier, &carried);
         schema::prune(carrier, &mut carried);
         *metadata = carried["metadata"].take();
     }
+
     check.unknown.extend(custom.prune(value));
     check
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use svcnet_api::selector::LabelSelector;
-use svcnet_api::{ApiError, Reason};
+use svcnet_api::{ApiError, Fields as _, Reason};
 
 use super::{meta_text, metadata, now, text};
 
@@ -21,12 +21,8 @@ pub(crate) fn decide(pod: &Value, budgets: impl Iterator<Item = Value>) -> Resul
     if has_ended || super::is_terminating(pod) {
         return Ok(Decision::Free);
     }
-    let selects = |budget: &Value| {
-        let selector = &budget["spec"]["selector"];
-        !selector.is_null()
-            && LabelSelector::from_json(selector).is_ok_and(|selector| selector.matches_object(pod))
-    };
-    let mut selecting = budgets.filter(selects);
+
+    let mut selecting = budgets.filter(|budget| selects(budget, pod));
     let Some(budget) = selecting.next() else {
         return Ok(Decision::Free);
     };
@@ -35,59 +31,73 @@ pub(crate) fn decide(pod: &Value, budgets: impl Iterator<Item = Value>) -> Resul
             "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
         ));
     }
+
     if !is_ready(pod) && may_evict_unready(&budget) {
         return Ok(Decision::Free);
     }
+
     take_one(&budget, pod)?;
     Ok(Decision::Takes(meta_text(&budget, "name").to_string()))
 }
 
+fn selects(budget: &Value, pod: &Value) -> bool {
+    let selector = &budget["spec"]["selector"];
+    !selector.is_null()
+        && LabelSelector::from_json(selector).is_ok_and(|selector| selector.matches_object(pod))
+}
+
 fn is_ready(pod: &Value) -> bool {
-    let conditions = pod["status"]["conditions"].as_array();
-    let mut conditions = conditions.into_iter().flatten();
-    conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    pod["status"]
+        .list("conditions")
+        .iter()
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
 /// Whether unready pods can be evicted without being counted: always, or while enough others are ready.
 fn may_evict_unready(budget: &Value) -> bool {
-    let count = |name: &str| budget["status"][name].as_i64().unwrap_or_default();
-    let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
+    let healthy = budget["status"].number("currentHealthy");
+    let desired = budget["status"].number("desiredHealthy");
     text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow" || desired > 0 && healthy >= desired
 }
 
 /// The budget with one fewer allowed disruption.
 pub(crate) fn take_one(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
-    let (name, status) = (meta_text(budget, "name"), &budget["status"]);
-    let count = |name: &str| status[name].as_i64().unwrap_or_default();
-    let generation = budget["metadata"]["generation"].as_i64().unwrap_or_default();
-    if count("observedGeneration") < generation {
+    let name = meta_text(budget, "name");
+    let status = &budget["status"];
+    if status.number("observedGeneration") < budget["metadata"].number("generation") {
         let why = format!("The disruption budget {name} is still being processed by the server.");
         return Err(refusal(why));
     }
-    let allowed = count("disruptionsAllowed");
+
+    let allowed = status.number("disruptionsAllowed");
     if allowed <= 0 {
-        // The counts mean nothing then.
-        let mut conditions = status["conditions"].as_array().into_iter().flatten();
-        if let Some(failed) =
-            conditions.find(|c| c["type"] == "DisruptionAllowed" && c["reason"] == "SyncFailed")
-        {
+        // The counts are meaningless after a failed sync.
+        let failed = status.list("conditions").iter().find(|condition| {
+            condition["type"] == "DisruptionAllowed" && condition["reason"] == "SyncFailed"
+        });
+        if let Some(failed) = failed {
             return Err(refusal(format!(
                 "The disruption budget {name} does not allow evicting pods currently because it failed sync: {}",
                 text(failed, "/message")
             )));
         }
-        let (needs, has) = (count("desiredHealthy"), count("currentHealthy"));
+
+        let needs = status.number("desiredHealthy");
+        let has = status.number("currentHealthy");
         return Err(refusal(format!(
             "The disruption budget {name} needs {needs} healthy pods and has {has} currently"
         )));
     }
+
     let mut new = budget.clone();
     new["status"]["disruptionsAllowed"] = (allowed - 1).into();
+
     // The controller counts the pod as disrupted until it observes the deletion.
     if !new["status"]["disruptedPods"].is_object() {
         new["status"]["disruptedPods"] = json!({});
     }
     new["status"]["disruptedPods"][meta_text(pod, "name")] = now().into();
+
     // Another eviction may have changed the budget; what matters is what it allows now.
     metadata(&mut new).remove("resourceVersion");
     Ok(new)

@@ -19,7 +19,7 @@ pub(crate) mod weight;
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
-use svcnet_api::{ApiError, FieldError, FieldPath, Reason};
+use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _, Reason};
 use svcnet_store::{Entry, Template};
 
 /// Letters of generated names, without vowels and characters that look alike.
@@ -54,6 +54,7 @@ pub(crate) fn nests_deeper(value: &Value, levels: usize) -> bool {
             Value::Object(fields) => &mut fields.values(),
             _ => continue,
         };
+
         let Some(left) = left.checked_sub(1) else {
             return true;
         };
@@ -123,6 +124,7 @@ pub(crate) fn metadata(object: &mut Value) -> &mut Map<String, Value> {
     if !object.is_object() {
         *object = json!({});
     }
+
     let slot = &mut object["metadata"];
     if !slot.is_object() {
         *slot = json!({});
@@ -169,12 +171,8 @@ pub(crate) fn generated_name(base: &str) -> String {
 /// Whether a finalizer in `metadata` (or in `spec`, for kinds that have them there) blocks the object's
 /// deletion.
 pub(crate) fn is_held(object: &Value, spec_too: bool) -> bool {
-    let some = |part: &str| {
-        object[part]["finalizers"]
-            .as_array()
-            .is_some_and(|list| !list.is_empty())
-    };
-    some("metadata") || spec_too && some("spec")
+    let has_finalizers = !object["metadata"].list("finalizers").is_empty();
+    has_finalizers || (spec_too && !object["spec"].list("finalizers").is_empty())
 }
 
 /// Whether the object is being deleted.
@@ -187,6 +185,7 @@ pub(crate) fn set_condition(pod: &mut Value, condition: &Value) {
     let mut condition = condition.clone();
     condition["lastProbeTime"] = Value::Null;
     condition["lastTransitionTime"] = now().into();
+
     match pod["status"]["conditions"].as_array_mut() {
         Some(conditions) => {
             conditions.retain(|known| known["type"] != condition["type"]);
@@ -199,16 +198,25 @@ pub(crate) fn set_condition(pod: &mut Value, condition: &Value) {
 /// Whether objects differ in fields that `metadata.generation` counts: all but metadata and status.
 pub(crate) fn spec_differs(a: &Value, b: &Value) -> bool {
     let empty = Map::new();
-    let (a, b) = (a.as_object().unwrap_or(&empty), b.as_object().unwrap_or(&empty));
-    let counted = |name: &&String| !matches!(name.as_str(), "metadata" | "status");
-    let differ = |name: &String| a.get(name) != b.get(name);
-    a.keys().filter(counted).any(differ) || b.keys().filter(counted).any(differ)
+    let a = a.as_object().unwrap_or(&empty);
+    let b = b.as_object().unwrap_or(&empty);
+
+    a.keys()
+        .chain(b.keys())
+        .filter(|name| !matches!(name.as_str(), "metadata" | "status"))
+        .any(|name| a.get(name) != b.get(name))
 }
 
 /// Validates `dryRun` of a query or of `DeleteOptions`.
 pub(crate) fn dry_run_error(given: &[&str]) -> Option<FieldError> {
-    let wrong = given.iter().any(|v| *v != "All");
-    wrong.then(|| FieldError::not_supported(FieldPath::new("dryRun"), json!(given), &["All"]))
+    if given.iter().all(|value| *value == "All") {
+        return None;
+    }
+    Some(FieldError::not_supported(
+        FieldPath::new("dryRun"),
+        json!(given),
+        &["All"],
+    ))
 }
 
 /// 422 for invalid options: `PatchOptions.meta.k8s.io "" is invalid: …`.

@@ -15,27 +15,33 @@ pub(crate) enum DuplicateSource {
 /// Removes duplicates, and returns the warning if there were any. References to one owner that differ in
 /// content stay.
 pub(crate) fn dedup(object: &mut Value, found: DuplicateSource) -> Option<String> {
-    let owners = object.get_mut("metadata")?.get_mut("ownerReferences")?;
-    let owners = owners.as_array_mut()?;
-    let (mut seen, mut twice) = (HashSet::new(), Vec::new());
+    let owners = object
+        .get_mut("metadata")?
+        .get_mut("ownerReferences")?
+        .as_array_mut()?;
+
+    let mut seen = HashSet::new();
+    let mut duplicates = Vec::new();
     owners.retain(|owner| {
         let is_new = seen.insert(owner.clone());
         if !is_new {
-            twice.push(owner["uid"].as_str().unwrap_or_default().to_string());
+            duplicates.push(owner["uid"].as_str().unwrap_or_default().to_string());
         }
         is_new
     });
+    if duplicates.is_empty() {
+        return None;
+    }
+
     let moment = match found {
         DuplicateSource::InRequest => "",
         DuplicateSource::InPatched => " after mutating admission happens",
     };
-    (!twice.is_empty()).then(|| {
-        format!(
-            ".metadata.ownerReferences contains duplicate entries{moment}; API server dedups owner references in 1.20+, and may \
-             reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
-            twice.join(", ")
-        )
-    })
+    Some(format!(
+        ".metadata.ownerReferences contains duplicate entries{moment}; API server dedups owner references in 1.20+, and may \
+         reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
+        duplicates.join(", ")
+    ))
 }
 
 #[cfg(test)]

@@ -69,6 +69,7 @@ impl Projection {
                 keeps_others: false,
             };
         }
+
         let Self::Map { named, .. } = self else { return };
         if let Some((_, field)) = named.iter_mut().find(|(other, _)| other == name) {
             field.add(rest);

@@ -20,10 +20,13 @@ impl RequiredText {
         };
 
         // An empty value also selects objects without the field, and JSON may escape other characters.
-        let is_literal = |byte: u8| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte);
-        if value.is_empty() || !value.bytes().all(is_literal) {
+        let is_literal = value
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte));
+        if value.is_empty() || !is_literal {
             return None;
         }
+
         let text = format!(r#""{key}":"{value}""#);
         Some(Self(Box::new(Finder::new(&text).into_owned())))
     }

@@ -1,5 +1,6 @@
 //! The subresource `scale` of workloads and custom resources: an `autoscaling/v1` Scale, which has the same form for all of them.
 
+use anyhow::anyhow;
 use serde_json::{Value, json};
 use svcnet_api::registry::SCALE;
 use svcnet_api::selector::LabelSelector;
@@ -12,14 +13,13 @@ use super::{meta_text, metadata};
 
 /// The Scale of a workload. `paths` locates the fields of a custom resource.
 pub(crate) fn of(workload: &Value, paths: Option<&Paths>) -> Value {
-    let kept = ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"];
-    let kept = kept
-        .into_iter()
-        .filter_map(|name| Some((name.to_string(), workload["metadata"].get(name)?.clone())));
-    let metadata: Value = kept.collect();
-    let number = |path: &str| field(workload, path).as_i64().unwrap_or_default();
-    let mut status =
-        json!({"replicas": number(paths.map_or(".status.replicas", |paths| &paths.status_replicas_path))});
+    let metadata = copy_metadata(
+        workload,
+        &["name", "namespace", "uid", "resourceVersion", "creationTimestamp"],
+    );
+
+    let status_path = paths.map_or(".status.replicas", |paths| &paths.status_replicas_path);
+    let mut status = json!({"replicas": field(workload, status_path).as_i64().unwrap_or_default()});
     let selector = match paths.map(|paths| paths.label_selector_path.as_ref()) {
         None => selector(&workload["spec"]["selector"]),
         Some(path) => path
@@ -30,15 +30,24 @@ pub(crate) fn of(workload: &Value, paths: Option<&Paths>) -> Value {
     if !selector.is_empty() {
         status["selector"] = selector.into();
     }
+
     // Go omits a zero.
-    let spec = match number(replicas_path(paths)) {
+    let spec = match field(workload, replicas_path(paths)).as_i64().unwrap_or_default() {
         0 => json!({}),
         replicas => json!({"replicas": replicas}),
     };
+
     json!({
         "kind": SCALE.kind, "apiVersion": SCALE.api_version(), "metadata": metadata,
         "spec": spec, "status": status,
     })
+}
+
+fn copy_metadata(object: &Value, names: &[&str]) -> Value {
+    names
+        .iter()
+        .filter_map(|name| Some((name.to_string(), object["metadata"].get(name)?.clone())))
+        .collect()
 }
 
 /// Fails if a field of the Scale has another type in a custom resource, as one that was written in another
@@ -48,10 +57,10 @@ pub(crate) fn check_types(workload: &Value, paths: Option<&Paths>) -> Result<(),
         return Ok(());
     };
 
-    let failed = |why: String| ApiError::new(Reason::Unknown, why);
-    read_count(workload, &paths.spec_replicas_path).map_err(failed)?;
-    read_count(workload, &paths.status_replicas_path).map_err(failed)?;
-    check_selector(workload, paths).map_err(failed)
+    read_count(workload, &paths.spec_replicas_path)
+        .and_then(|_| read_count(workload, &paths.status_replicas_path))
+        .and_then(|_| check_selector(workload, paths))
+        .map_err(|why| ApiError::new(Reason::Unknown, why.to_string()))
 }
 
 /// Fails if a custom resource has no replica count.
@@ -70,16 +79,21 @@ pub(crate) fn check_present(workload: &Value, paths: Option<&Paths>) -> Result<(
 
 /// Validates the fields of a custom resource that its Scale shows.
 pub(crate) fn validate(object: &Value, paths: &Paths, part: Part) -> Vec<FieldError> {
-    let spec = Some(&paths.spec_replicas_path).filter(|_| part == Part::Object);
+    let counts: &[&str] = if part == Part::Object {
+        &[&paths.spec_replicas_path, &paths.status_replicas_path]
+    } else {
+        &[&paths.status_replicas_path]
+    };
+
     let mut errors = Vec::new();
-    for path in spec.into_iter().chain([&paths.status_replicas_path]) {
+    for &path in counts {
         let (shown, detail) = match read_count(object, path) {
             Ok(count) if count < 0 => (count, "should be a non-negative integer".to_string()),
             Ok(count) if count > i32::MAX.into() => {
                 (count, format!("should be less than or equal to {}", i32::MAX))
             }
             Ok(_) => continue,
-            Err(why) => (0, why),
+            Err(why) => (0, why.to_string()),
         };
         errors.push(FieldError::invalid(FieldPath::new(path), shown, detail));
     }
@@ -87,23 +101,24 @@ pub(crate) fn validate(object: &Value, paths: &Paths, part: Part) -> Vec<FieldEr
     if let Some(path) = &paths.label_selector_path
         && let Err(why) = check_selector(object, paths)
     {
-        errors.push(FieldError::invalid(FieldPath::new(path), "", why));
+        errors.push(FieldError::invalid(FieldPath::new(path), "", why.to_string()));
     }
     errors
 }
 
 /// A missing count is zero.
-fn read_count(object: &Value, path: &str) -> Result<i64, String> {
+fn read_count(object: &Value, path: &str) -> anyhow::Result<i64> {
     match field(object, path) {
         Value::Null => Ok(0),
         value => value.as_i64().ok_or_else(|| type_error(path, value, "int64")),
     }
 }
 
-fn check_selector(object: &Value, paths: &Paths) -> Result<(), String> {
+fn check_selector(object: &Value, paths: &Paths) -> anyhow::Result<()> {
     let Some(path) = &paths.label_selector_path else {
         return Ok(());
     };
+
     match field(object, path) {
         Value::Null | Value::String(_) => Ok(()),
         value => Err(type_error(path, value, "string")),
@@ -111,10 +126,10 @@ fn check_selector(object: &Value, paths: &Paths) -> Result<(), String> {
 }
 
 /// The error of `unstructured.NestedInt64` and `NestedString` in Kubernetes.
-fn type_error(path: &str, value: &Value, expected: &str) -> String {
+fn type_error(path: &str, value: &Value, expected: &str) -> anyhow::Error {
     let text = go_text(value);
     let found = go_type(value);
-    format!("{path} accessor error: {text} is of the type {found}, expected {expected}")
+    anyhow!("{path} accessor error: {text} is of the type {found}, expected {expected}")
 }
 
 pub(crate) fn replicas_path(paths: Option<&Paths>) -> &str {
@@ -137,6 +152,7 @@ fn set_field(object: &mut Value, path: &str, new: Value) -> Result<(), ApiError>
         }
         value = &mut value[name];
     }
+
     *value = new;
     Ok(())
 }
@@ -146,6 +162,7 @@ fn selector(selector: &Value) -> String {
     let is_typed = ["matchLabels", "matchExpressions"]
         .iter()
         .any(|field| selector[*field].is_object() || selector[*field].is_array());
+
     let parsed = if is_typed {
         LabelSelector::from_json(selector)
     } else {
@@ -163,25 +180,26 @@ pub(crate) fn apply(workload: &Value, scale: &Value, paths: Option<&Paths>) -> R
         let error = FieldError::invalid(path, replicas, "must be greater than or equal to 0");
         return Err(ApiError::invalid(&SCALE, meta_text(workload, "name"), &[error]));
     }
+
     let mut new = workload.clone();
     set_field(&mut new, replicas_path(paths), replicas.into())?;
+
     // The write fails if the client has seen another revision.
     for field in ["resourceVersion", "uid"] {
-        match meta_text(scale, field) {
-            "" => {}
-            given => _ = metadata(&mut new).insert(field.to_string(), given.into()),
+        let given = meta_text(scale, field);
+        if !given.is_empty() {
+            metadata(&mut new).insert(field.to_string(), given.into());
         }
     }
+
     Ok(new)
 }
 
 /// The applied configuration of a workload that has the fields of an applied Scale.
 pub(crate) fn applied(kind: &Kind, scale: &Value, paths: Option<&Paths>) -> Result<Value, ApiError> {
-    let kept = ["name", "namespace", "uid", "resourceVersion"].into_iter();
-    let metadata: Value = kept
-        .filter_map(|name| Some((name.to_string(), scale["metadata"].get(name)?.clone())))
-        .collect();
+    let metadata = copy_metadata(scale, &["name", "namespace", "uid", "resourceVersion"]);
     let mut workload = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata});
+
     if let Some(replicas) = scale["spec"].get("replicas") {
         set_field(&mut workload, replicas_path(paths), replicas.clone())?;
     }

@@ -44,6 +44,7 @@ pub(crate) fn check(
     if weight > OBJECT_BYTES_MAX / ESCAPE_FACTOR_MAX {
         check_size(kind, old, new)?;
     }
+
     if weight > weight_max {
         check_weight(old, new, weight_max, 0)?;
     }
@@ -53,10 +54,9 @@ pub(crate) fn check(
 /// Whether a write changes only a small status. That is allowed at any size, so that a controller can still
 /// report on an object at or beyond a limit.
 pub(crate) fn is_small_status_change(old: &Value, new: &Value) -> bool {
-    let is_kept = |field: &&str| old["metadata"][*field] == new["metadata"][*field];
     let has_same_metadata = ["annotations", "finalizers", "labels", "ownerReferences"]
-        .iter()
-        .all(is_kept);
+        .into_iter()
+        .all(|field| old["metadata"][field] == new["metadata"][field]);
     has_same_metadata && weight::of(&new["status"]) <= SMALL_STATUS_WEIGHT_MAX
 }
 
@@ -65,6 +65,7 @@ fn check_size(kind: &Kind, old: Option<&Value>, new: &Value) -> Result<(), ApiEr
     if size <= OBJECT_BYTES_MAX || old.is_some_and(|old| size <= stored_size(kind, old)) {
         return Ok(());
     }
+
     Err(ApiError::new(
         Reason::RequestEntityTooLarge,
         format!(
@@ -118,6 +119,7 @@ fn protobuf_size(value: &Value, schema: Option<SchemaNode>) -> usize {
     let Some(schema) = schema else {
         return json_size(value);
     };
+
     let content = match (schema.type_(), value) {
         (Type::Object, Value::Object(fields)) => fields
             .iter()
@@ -135,6 +137,7 @@ fn protobuf_size(value: &Value, schema: Option<SchemaNode>) -> usize {
         (_, Value::Object(_) | Value::Array(_)) => json_size(value),
         _ => 0,
     };
+
     FIELD_BYTES + content
 }
 

@@ -228,6 +228,7 @@ impl<'de> Visitor<'de> for Node<'_> {
             access.next_value_seed(Node::new(self.scale, Place::Member))?;
             index += 1;
         }
+
         if index == 0 {
             return self.empty();
         }

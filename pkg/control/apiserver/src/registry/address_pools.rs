@@ -22,14 +22,14 @@ const CONFLICTS_MAX: usize = 100;
 /// The ranges of a pool that are not free, with their users. A pool whose addresses do not change is not
 /// checked again, so that its labels can be changed.
 pub(super) fn conflicts(registry: &Registry, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let addresses = |pool: &Value| pool["spec"]["addresses"].clone();
-    let unchanged = old.is_some_and(|old| addresses(old) == addresses(new));
+    let unchanged = old.is_some_and(|old| old["spec"]["addresses"] == new["spec"]["addresses"]);
     let Ok(pool) = IPAddressPool::deserialize(new) else {
         return Vec::new();
     };
     if unchanged || NamespaceEffect::of(&pool.metadata) == NamespaceEffect::Ignored {
         return Vec::new();
     }
+
     let neighbours = neighbours(registry, &pool);
     // Searching all pools for each range is quadratic, so only ranges that overlap one search for it.
     let pooled = Coverage::of(neighbours.pools.iter().flat_map(|(_, ranges)| ranges));
@@ -37,26 +37,33 @@ pub(super) fn conflicts(registry: &Registry, new: &Value, old: Option<&Value>) -
         pools: Vec::new(),
         ..neighbours.clone()
     };
+
     let name = pool.metadata.name.as_deref().unwrap_or_default();
     let path = FieldPath::new("spec").child("addresses");
-    let texts = pool.spec.addresses.iter().enumerate();
-    texts
-        .filter_map(|(index, text)| {
-            let range = text.parse().ok()?;
-            let searched = if pooled.overlaps(range) {
-                &neighbours
-            } else {
-                &others
-            };
-            let conflict = searched.conflict(name, range)?;
-            Some(FieldError::invalid(
+    let mut errors = Vec::new();
+    for (index, text) in pool.spec.addresses.iter().enumerate() {
+        let Ok(range) = text.parse() else {
+            continue;
+        };
+
+        let searched = if pooled.overlaps(range) {
+            &neighbours
+        } else {
+            &others
+        };
+        if let Some(conflict) = searched.conflict(name, range) {
+            errors.push(FieldError::invalid(
                 path.index(index),
                 text.as_str(),
                 conflict.to_string(),
-            ))
-        })
-        .take(CONFLICTS_MAX)
-        .collect()
+            ));
+            if errors.len() == CONFLICTS_MAX {
+                break;
+            }
+        }
+    }
+
+    errors
 }
 
 /// The first address of each range in ascending order, with the highest last address up to that range.
@@ -77,6 +84,7 @@ impl Coverage {
 
     fn overlaps(&self, range: AddressRange) -> bool {
         let end = self.0.partition_point(|(first, _)| *first <= range.last());
+
         self.0[..end]
             .last()
             .is_some_and(|(_, last)| *last >= range.first())
@@ -84,32 +92,9 @@ impl Coverage {
 }
 
 fn neighbours(registry: &Registry, pool: &IPAddressPool) -> Neighbours {
-    let own = Rank::of(&pool.metadata);
-    let objects = |group, version, plural| registry.objects(by_resource(group, version, plural), None);
-    let pools = objects("metallb.io", "v1beta1", "ipaddresspools");
-    let pools = pools.filter_map(|other| {
-        let other = IPAddressPool::deserialize(&other).ok()?;
-        let rank = Rank::of(&other.metadata);
-        // A pool in another namespace has lower precedence: this may be the same pool, being moved to the
-        // right namespace.
-        let itself = (rank.namespace(), rank.name()) == (own.namespace(), own.name());
-        let counts = rank.standing() != NamespaceEffect::Ignored && rank.standing() <= own.standing();
-        let ranges = other.ranges().ok().filter(|_| counts && !itself)?;
-        Some((rank.name().to_string(), ranges))
-    });
-    let nodes = objects("", "v1", "nodes").flat_map(|node| {
-        let name = object::meta_text(&node, "name").to_string();
-        let addresses = node["status"]["addresses"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default();
-        let internal = addresses.into_iter().filter(|a| a["type"] == "InternalIP");
-        let parsed = internal.filter_map(|a| a["address"].as_str()?.parse::<IpAddr>().ok());
-        parsed.map(|address| (name.clone(), address)).collect::<Vec<_>>()
-    });
     let mut neighbours = Neighbours {
-        pools: pools.collect(),
-        nodes: nodes.collect(),
+        pools: competing_pools(registry, pool),
+        nodes: node_addresses(registry),
         servers: registry.servers.all(0).iter().map(SocketAddr::ip).collect(),
         ..Neighbours::default()
     };
@@ -117,13 +102,52 @@ fn neighbours(registry: &Registry, pool: &IPAddressPool) -> Neighbours {
     // With an invalid entry, the allocator assigns no address from any pool.
     let of_all_servers = reserved_by_servers(registry).unwrap_or_default();
     for reserved in [reserved_here(registry), of_all_servers] {
-        neighbours
-            .servers
-            .extend(reserved.api.into_iter().chain(reserved.servers));
+        neighbours.servers.extend(reserved.api);
+        neighbours.servers.extend(reserved.servers);
         neighbours.services.extend(reserved.services);
         neighbours.pods.extend(reserved.pods);
     }
+
     neighbours
+}
+
+/// The name and the ranges of each other pool with at least the precedence of this one.
+fn competing_pools(registry: &Registry, pool: &IPAddressPool) -> Vec<(String, Vec<AddressRange>)> {
+    let own = Rank::of(&pool.metadata);
+    let mut pools = Vec::new();
+    for other in registry.objects(by_resource("metallb.io", "v1beta1", "ipaddresspools"), None) {
+        let Ok(other) = IPAddressPool::deserialize(&other) else {
+            continue;
+        };
+
+        // A pool in another namespace has lower precedence: this may be the same pool, being moved to the
+        // right namespace.
+        let rank = Rank::of(&other.metadata);
+        let itself = rank.namespace() == own.namespace() && rank.name() == own.name();
+        let counts = rank.standing() != NamespaceEffect::Ignored && rank.standing() <= own.standing();
+        if counts
+            && !itself
+            && let Ok(ranges) = other.ranges()
+        {
+            pools.push((rank.name().to_string(), ranges));
+        }
+    }
+    pools
+}
+
+/// The internal addresses of all Nodes, each with the name of its Node.
+fn node_addresses(registry: &Registry) -> Vec<(String, IpAddr)> {
+    let mut addresses = Vec::new();
+    for node in registry.objects(by_resource("", "v1", "nodes"), None) {
+        for entry in node["status"].list("addresses") {
+            if entry["type"] == "InternalIP"
+                && let Ok(address) = entry.text("address").parse()
+            {
+                addresses.push((object::meta_text(&node, "name").to_string(), address));
+            }
+        }
+    }
+    addresses
 }
 
 /// This server's part of the ConfigMap from which the allocator learns the reserved addresses.
@@ -147,23 +171,26 @@ pub(crate) fn reserved_in_cluster(registry: &Registry) -> Result<Reserved, ApiEr
 
 fn reserved_here(registry: &Registry) -> Reserved {
     let mut reserved = Reserved::default();
-    reserved
-        .api
-        .extend(registry.servers.virtual_address.get().copied().flatten());
+    if let Some(Some(address)) = registry.servers.virtual_address.get() {
+        reserved.api.insert(*address);
+    }
     reserved.servers.insert(registry.servers.address());
 
-    let pods = registry.config.cluster_cidr.split(',');
-    reserved
-        .pods
-        .extend(pods.filter_map(|net| net.trim().parse::<IpNet>().ok()));
+    for net in registry.config.cluster_cidr.split(',') {
+        if let Ok(net) = net.trim().parse::<IpNet>() {
+            reserved.pods.insert(net);
+        }
+    }
 
     reserved.services.extend(&registry.config.service_cidrs);
     for cidr in registry.objects(by_resource("networking.k8s.io", "v1", "servicecidrs"), None) {
-        let nets = cidr["spec"].list("cidrs").iter();
-        reserved
-            .services
-            .extend(nets.filter_map(|net| net.as_str()?.parse::<IpNet>().ok()));
+        for net in cidr["spec"].list("cidrs").iter().filter_map(Value::as_str) {
+            if let Ok(net) = net.parse::<IpNet>() {
+                reserved.services.insert(net);
+            }
+        }
     }
+
     reserved
 }
 

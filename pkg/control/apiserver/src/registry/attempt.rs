@@ -44,24 +44,33 @@ impl<'a> Attempt<'a> {
         operation: Operation,
     ) -> Result<Self, ApiError> {
         let custom = registry.catalog.custom(request.kind)?;
-        let guard = custom
-            .as_ref()
-            .and_then(|custom| registry.catalog.guard(&custom.installed));
+        let mut guards = Vec::new();
+        if let Some(custom) = &custom
+            && let Some(guard) = registry.catalog.guard(&custom.installed)
+        {
+            guards.push(guard);
+        }
+
+        let key = registry.key(request.kind, &request.namespace, &request.name);
+        let chain = if request.is_admitted {
+            None
+        } else {
+            Chain::of(registry, request, operation)
+        };
         let mut attempt = Self {
             registry,
             lock: None,
-            key: registry.key(request.kind, &request.namespace, &request.name),
-            chain: (!request.is_admitted)
-                .then(|| Chain::of(registry, request, operation))
-                .flatten(),
+            key,
+            chain,
             custom,
-            guards: guard.into_iter().collect(),
+            guards,
         };
 
         let job = registry.budget.job();
         if attempt.evaluates_user_code(request) {
             job.offload().await;
         }
+
         loop {
             if !attempt.calls_out() {
                 attempt.lock = Some(registry.lock(&attempt.key).await);
@@ -70,6 +79,7 @@ impl<'a> Attempt<'a> {
             if stored.as_ref().is_none_or(|entry| job.try_prepare_write(entry)) {
                 return Ok(attempt);
             }
+
             attempt.unlock();
             job.prepare_write(0, stored).await?;
         }
@@ -84,8 +94,11 @@ impl<'a> Attempt<'a> {
 
     /// Whether the write may wait for a webhook.
     pub(super) fn calls_out(&self) -> bool {
-        let converts = |custom: &CustomKind| custom.installed.definition.conversion.is_some();
-        self.chain.is_some() || self.custom.as_ref().is_some_and(converts)
+        self.chain.is_some()
+            || self
+                .custom
+                .as_ref()
+                .is_some_and(|custom| custom.installed.definition.conversion.is_some())
     }
 
     /// Locks the object, which must still be as it was read.
@@ -93,7 +106,9 @@ impl<'a> Attempt<'a> {
         if self.lock.is_some() {
             return Ok(());
         }
+
         self.lock = Some(self.registry.lock(&self.key).await);
+
         let current = self.registry.store.get(&self.key).map(|entry| entry.revision);
         if current == read.map(|stored| stored.entry.revision) {
             Ok(())
@@ -108,8 +123,12 @@ impl<'a> Attempt<'a> {
 
     /// Reads the object. A custom resource stays in the version in which it is stored.
     pub(super) fn read(&self, request: &WriteRequest) -> Result<Stored, ApiError> {
-        let entry = self.registry.store.get(&self.key);
-        let entry = entry.ok_or_else(|| ApiError::not_found(request.kind, &request.name))?;
+        let entry = self
+            .registry
+            .store
+            .get(&self.key)
+            .ok_or_else(|| ApiError::not_found(request.kind, &request.name))?;
+
         let mut object = object::parse(&entry)?;
         match &self.custom {
             Some(custom) if custom.is_current(&entry) => {}
@@ -117,6 +136,7 @@ impl<'a> Attempt<'a> {
             // A server of an earlier release may have written it since this one started.
             None => _ = schema::complete(request.kind, &mut object),
         }
+
         Ok(Stored { entry, object })
     }
 

@@ -25,6 +25,7 @@ pub(super) fn set(
     if !is_signing_request(request.kind) {
         return Ok(());
     }
+
     let Some(old) = old else {
         copy(
             &mut new["spec"],
@@ -34,30 +35,40 @@ pub(super) fn set(
         return Ok(());
     };
 
-    let (before, status) = (&old["status"], &mut new["status"]);
+    let before = &old["status"];
+    let status = &mut new["status"];
     let approves = request.subresource == "approval";
     if approves {
         copy(status, before, &["certificate"]);
     }
 
     let now = object::now();
-    let stored = before.list("conditions").iter();
-    let by_type: HashMap<&str, &Value> = stored.map(|stored| (stored.text("type"), stored)).collect();
+    let by_type: HashMap<&str, &Value> = before
+        .list("conditions")
+        .iter()
+        .map(|stored| (stored.text("type"), stored))
+        .collect();
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     for current in conditions.into_iter().flatten() {
         let stored = by_type.get(current.text("type")).copied();
-        if let Some(stored) = stored.filter(|stored| !approves && DECISIONS.contains(&stored.text("type"))) {
+        if !approves
+            && let Some(stored) = stored
+            && DECISIONS.contains(&stored.text("type"))
+        {
             *current = stored.clone();
         }
+
         if !current.has("lastUpdateTime") {
             current["lastUpdateTime"] = now.as_str().into();
         }
         if !current.has("lastTransitionTime") {
-            let same = stored.filter(|stored| stored["status"] == current["status"]);
-            let since = same.and_then(|stored| stored["lastTransitionTime"].as_str());
+            let since = stored
+                .filter(|stored| stored["status"] == current["status"])
+                .and_then(|stored| stored["lastTransitionTime"].as_str());
             current["lastTransitionTime"] = since.unwrap_or(&now).into();
         }
     }
+
     Ok(())
 }
 
@@ -71,11 +82,13 @@ pub(super) fn check(
     if !is_signing_request(request.kind) {
         return Ok(());
     }
+
     let Some(old) = old else {
         return check_new(request, &new["spec"]);
     };
 
-    let (before, status) = (&old["status"], &new["status"]);
+    let before = &old["status"];
+    let status = &new["status"];
     let errors = validate_status(&request.subresource, before, status);
     if !errors.is_empty() {
         return Err(ApiError::invalid(request.kind, &request.name, &errors));
@@ -124,24 +137,26 @@ fn check_new(request: &WriteRequest, spec: &Value) -> Result<(), ApiError> {
 
     let signer = spec.text("signerName");
     if signer == CLIENT_SIGNER {
-        let forbidden = |why: String| ApiError::forbidden(request.kind, &request.name, &why);
-        let groups = parsed.groups().map_err(forbidden)?;
+        let groups = parsed
+            .groups()
+            .map_err(|why| ApiError::forbidden(request.kind, &request.name, &why))?;
         if let Some(group) = groups.iter().find(|group| auth::is_reserved_group(group)) {
-            return Err(forbidden(format!(
-                "use of {CLIENT_SIGNER} signer with {group} group is not allowed"
-            )));
+            let why = format!("use of {CLIENT_SIGNER} signer with {group} group is not allowed");
+            return Err(ApiError::forbidden(request.kind, &request.name, &why));
         }
     } else if signer.starts_with("kubernetes.io/") {
         request.notes.warn(format!(
             "spec.signerName: svcnet signs only requests for {CLIENT_SIGNER}; nodes get their certificates when they join"
         ));
     }
+
     Ok(())
 }
 
 fn validate_status(subresource: &str, before: &Value, status: &Value) -> Vec<FieldError> {
     let path = FieldPath::new("status");
     let mut errors = Vec::new();
+
     let certificate = status.text("certificate");
     if certificate != before.text("certificate") {
         let path = path.child("certificate");
@@ -155,7 +170,11 @@ fn validate_status(subresource: &str, before: &Value, status: &Value) -> Vec<Fie
         }
     }
 
-    for type_ in DECISIONS.into_iter().filter(|_| subresource != "approval") {
+    if subresource == "approval" {
+        return errors;
+    }
+
+    for type_ in DECISIONS {
         let change = match (condition(before, type_), condition(status, type_)) {
             (None, Some(_)) => "add",
             (Some(before), Some(now)) if before != now => "modify",
@@ -164,6 +183,7 @@ fn validate_status(subresource: &str, before: &Value, status: &Value) -> Vec<Fie
         let detail = format!("updates may not {change} a condition of type {type_:?}");
         errors.push(FieldError::forbidden(path.child("conditions"), detail));
     }
+
     errors
 }
 
@@ -182,6 +202,7 @@ fn authorize(registry: &Registry, request: &WriteRequest, verb: &str, signer: &s
             return Ok(());
         }
     }
+
     let why = format!("user not permitted to {verb} requests with signerName {signer:?}");
     Err(ApiError::forbidden(request.kind, &request.name, &why))
 }

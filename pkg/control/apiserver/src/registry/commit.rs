@@ -33,6 +33,7 @@ impl Registry {
         let allocations = self.allocations.writes(request, &reservations);
         let mut writes = vec![durable(request, write)];
         writes.extend(allocations.iter().chain(charges).cloned());
+
         match self.store.commit_all(writes).await {
             Ok(committed) => {
                 reservations.into_iter().for_each(Reservation::commit);
@@ -65,6 +66,7 @@ impl Registry {
         attempt.lock(Some(&stored)).await?;
         let admission = request.admission(Operation::Delete, Some(&stored.object));
         let reservations = self.admit(&admission, None)?;
+
         let object = if request.dry_run {
             stored.entry.value
         } else {
@@ -77,6 +79,7 @@ impl Registry {
             self.commit(request, Operation::Delete, write, reservations, &[])
                 .await?
         };
+
         Ok(WriteResult::new(Outcome::Deleted, object))
     }
 
@@ -94,6 +97,7 @@ impl Registry {
             CommitError::Unknown(_) => ApiError::new(Reason::Timeout, error.to_string()),
             CommitError::Closed => ApiError::new(Reason::ServiceUnavailable, "the server is shutting down"),
         };
+
         Stop::Refused(refused)
     }
 }

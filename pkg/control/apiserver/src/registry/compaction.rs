@@ -40,7 +40,9 @@ impl UnfinishedLists {
 
     pub(crate) fn finish(&self, revision: u64) {
         let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = lists.remove(&revision).filter(|count| *count > 1) {
+        if let Some(count) = lists.remove(&revision)
+            && count > 1
+        {
             lists.insert(revision, count - 1);
         }
     }
@@ -106,6 +108,7 @@ impl Registry {
             .oldest_listable
             .load(Ordering::Relaxed)
             .min(self.store.revision());
+
         match at {
             Some(asked) if asked < oldest => Err(ListError::Compacted(Compacted { asked, oldest })),
             _ => place.list(&self.store, range, at),

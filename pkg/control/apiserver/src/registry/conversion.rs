@@ -28,6 +28,7 @@ impl Registry {
         if let Some(custom) = self.catalog.custom(to)? {
             return self.convert_custom(object, &custom).await;
         }
+
         let from = registry::by_kind(object.text("apiVersion"), object.text("kind")).unwrap_or(to);
         Ok(to.to_served(from.to_stored(object)))
     }
@@ -41,9 +42,13 @@ impl Registry {
 
     /// Converts a custom resource to the form in which it is stored.
     pub(super) async fn encode(&self, object: Value, of: &CustomKind) -> Result<Value, ApiError> {
-        let Some(storage) = of.installed.storage().filter(|_| !of.version().storage) else {
+        if of.version().storage {
+            return Ok(object);
+        }
+        let Some(storage) = of.installed.storage() else {
             return Ok(object);
         };
+
         let mut object = self.convert_custom(object, &storage).await?;
         storage.complete(&mut object)?;
         Ok(object)
@@ -55,15 +60,18 @@ impl Registry {
         let Some(to) = to else {
             return Ok(());
         };
+
         let mut outdated: Vec<&mut Entry> =
             entries.iter_mut().filter(|entry| !to.is_current(entry)).collect();
         let job = self.budget.job();
         let mut rest = outdated.as_mut_slice();
+
         while !rest.is_empty() {
             // The schema may have to be compiled.
             job.offload().await;
             let (count, weight) = first_batch(rest);
             job.reserve_read(weight).await?;
+
             let (batch, more) = rest.split_at_mut(count);
             rest = more;
 
@@ -73,12 +81,15 @@ impl Registry {
                 to.installed.refresh(&mut object)?;
                 objects.push(object);
             }
+
             self.convert_all(&mut objects, to).await?;
             for (entry, object) in batch.iter_mut().zip(objects) {
                 entry.value = object.to_string().into();
             }
+
             job.pace(batch.iter().map(|entry| entry.value.len()).sum()).await;
         }
+
         Ok(())
     }
 
@@ -91,6 +102,7 @@ impl Registry {
         if others.is_empty() {
             return Ok(());
         }
+
         if let Some(unknown) = others
             .iter()
             .find(|object| to.installed.version_of(object).is_none())
@@ -125,16 +137,22 @@ impl Registry {
     ) -> Result<Vec<Value>, ApiError> {
         let uid = uuid::Uuid::new_v4().to_string();
         let call = async {
-            let review = Review::new(webhook, &uid, to.kind())?;
+            let Some(review) = Review::new(webhook, &uid, to.kind()) else {
+                return Err(CallError::Failed(
+                    "no supported conversion review versions".to_string(),
+                ));
+            };
             let target = Target::parse(&webhook["clientConfig"])?;
             let request = review.request(originals);
             let body = self
                 .outbound
-                .exchange(&self.budget, &target, request, WEBHOOK_TIMEOUT);
-            Ok((review, body.await?))
+                .exchange(&self.budget, &target, request, WEBHOOK_TIMEOUT)
+                .await?;
+            Ok((review, body))
         };
+
         let converted = match call.await {
-            Ok((review, body)) => review.converted(originals, &body),
+            Ok((review, body)) => review.converted(originals, &body).map_err(|why| why.to_string()),
             Err(CallError::Failed(why)) => Err(format!("failed: {why}")),
             Err(CallError::Overloaded) => return Err(too_many_requests()),
         };
@@ -142,6 +160,7 @@ impl Registry {
         let caller = format!("{CALLER}{}", to.installed.definition.name);
         self.outbound
             .record(&caller, converted.as_ref().err().map(String::as_str));
+
         converted.map_err(|why| {
             let from = originals.first().map_or("", |object| object.text("apiVersion"));
             let why = format!("conversion webhook for {from}, Kind={} {why}", to.kind().kind);
@@ -160,5 +179,6 @@ fn first_batch(entries: &[&mut Entry]) -> (usize, usize) {
         }
         total += weight;
     }
+
     (entries.len(), total)
 }

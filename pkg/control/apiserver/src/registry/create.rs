@@ -53,6 +53,7 @@ impl Registry {
         if let Some(why) = request.kind.always_empty {
             return Err(ApiError::new(Reason::MethodNotAllowed, why));
         }
+
         set_namespace(&request, &mut new)?;
         let prefix = object::meta_text(&new, "generateName").to_string();
         let mut given = object::meta_text(&new, "name").to_string();
@@ -62,6 +63,7 @@ impl Registry {
         if given.is_empty() {
             given.clone_from(&request.name);
         }
+
         let generates = given.is_empty() && !prefix.is_empty();
         let mut new = Draft::new(new);
         for _ in 0..GENERATE_TRIES {
@@ -75,6 +77,7 @@ impl Registry {
                 done => return done,
             }
         }
+
         Err(ApiError::already_exists(request.kind, &request.name))
     }
 
@@ -102,6 +105,7 @@ impl Registry {
                 done => return done.map_err(Stop::into_error),
             }
         }
+
         Err(ApiError::new(
             Reason::ServiceUnavailable,
             "the namespace keeps changing; try again",
@@ -117,6 +121,7 @@ impl Registry {
         let guards = namespace::guard(self, request)?;
         let mut attempt = Attempt::begin(self, request, interception::Operation::Create).await?;
         attempt.guards.extend(guards);
+
         if attempt
             .custom
             .as_ref()
@@ -125,22 +130,12 @@ impl Registry {
             let why = "create not allowed while custom resource definition is terminating";
             return Err(ApiError::forbidden(request.kind, &request.name, why).into());
         }
-        let vacant = |attempt: &Attempt<'_>, name: &str| match self.store.get(&attempt.key) {
-            Some(entry) => {
-                let mut error = ApiError::already_exists(request.kind, name);
-                if object::parse(&entry)
-                    .is_ok_and(|old| !object::meta_text(&old, "deletionTimestamp").is_empty())
-                {
-                    error.message.insert_str(0, "object is being deleted: ");
-                }
-                Err(error)
-            }
-            None => Ok(()),
-        };
-        if let Err(duplicate) = vacant(&attempt, &request.name) {
+
+        if let Err(duplicate) = self.check_vacant(request, &attempt, &request.name) {
             if attempt.custom.is_none() && !has_revision(request, &new) {
                 return Err(duplicate.into());
             }
+
             // As in Kubernetes, the other errors of a duplicate take precedence.
             let new = self.mutate(request, &attempt, None, is_named, new).await?;
             self.check(request, &attempt, None, &new).await?;
@@ -149,21 +144,41 @@ impl Registry {
                 self.within_quota(request, None, &new).await?;
                 return Err(revision_on_create().into());
             }
+
             return Err(duplicate.into());
         }
 
         let new = self.mutate(request, &attempt, None, is_named, new).await?;
         let name = object::meta_text(&new, "name");
-        let renamed = (name != request.name).then(|| WriteRequest {
+        if name == request.name {
+            return self.finish(request, attempt, None, new).await;
+        }
+
+        // Only a webhook changes the name, so no lock is held.
+        let renamed = WriteRequest {
             name: name.to_string(),
             ..request.clone()
-        });
-        if let Some(renamed) = &renamed {
-            // Only a webhook changes the name, so no lock is held.
-            attempt.key = self.key(request.kind, &request.namespace, &renamed.name);
-            vacant(&attempt, &renamed.name)?;
+        };
+        attempt.key = self.key(request.kind, &request.namespace, &renamed.name);
+        self.check_vacant(request, &attempt, &renamed.name)?;
+        self.finish(&renamed, attempt, None, new).await
+    }
+
+    /// Fails if an object is stored under the key of the attempt.
+    fn check_vacant(
+        &self,
+        request: &WriteRequest,
+        attempt: &Attempt<'_>,
+        name: &str,
+    ) -> Result<(), ApiError> {
+        let Some(entry) = self.store.get(&attempt.key) else {
+            return Ok(());
+        };
+
+        let mut error = ApiError::already_exists(request.kind, name);
+        if object::parse(&entry).is_ok_and(|old| object::is_terminating(&old)) {
+            error.message.insert_str(0, "object is being deleted: ");
         }
-        self.finish(renamed.as_ref().unwrap_or(request), attempt, None, new)
-            .await
+        Err(error)
     }
 }

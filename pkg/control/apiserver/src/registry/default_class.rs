@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 
 use serde_json::Value;
 use svcnet_api::Kind;
+use svcnet_api::meta::annotation;
 use svcnet_api::registry::by_kind;
 
 use super::Registry;
@@ -20,28 +21,30 @@ pub(super) fn set(registry: &Registry, kind: &Kind, new: &mut Value) {
     if named || annotation(new, rule.annotation).is_some() {
         return;
     }
-    let classes = registry.objects(by_kind(rule.class.0, rule.class.1), None);
+
     // StorageClasses may still have the annotation's beta name.
     let beta = rule.marked_by.replace("storageclass.", "storageclass.beta.");
-    let is_default = |class: &Value| {
-        [rule.marked_by, &beta]
-            .iter()
-            .any(|name| annotation(class, name) == Some("true"))
-    };
-    if let Some(name) = newest(classes.filter(is_default)) {
+    let defaults = registry
+        .objects(by_kind(rule.class.0, rule.class.1), None)
+        .filter(|class| {
+            annotation(class, rule.marked_by) == Some("true") || annotation(class, &beta) == Some("true")
+        });
+
+    if let Some(name) = newest(defaults) {
         new["spec"][rule.field] = name.into();
     }
 }
 
-fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
-    object.get("metadata")?.get("annotations")?.get(name)?.as_str()
-}
-
 /// Timestamps in metadata have one format, so their text sorts by time.
 fn newest(classes: impl Iterator<Item = Value>) -> Option<String> {
-    let text = |class: &Value, field| object::meta_text(class, field).to_string();
-    let all = classes.map(|class| (Reverse(text(&class, "creationTimestamp")), text(&class, "name")));
-    all.min().map(|(_, name)| name)
+    classes
+        .map(|class| {
+            let created = object::meta_text(&class, "creationTimestamp").to_string();
+            let name = object::meta_text(&class, "name").to_string();
+            (Reverse(created), name)
+        })
+        .min()
+        .map(|(_, name)| name)
 }
 
 #[cfg(test)]

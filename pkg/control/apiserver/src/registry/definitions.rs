@@ -30,6 +30,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     let Some(kind) = by_kind("apiextensions.k8s.io/v1", "CustomResourceDefinition") else {
         return;
     };
+
     // Separate, so that a long deletion does not delay new definitions.
     let loops = futures::future::join(keep_status(&registry, kind), keep_deleting(&registry, kind));
     shutdown.run_until_cancelled(loops).await;
@@ -43,9 +44,12 @@ async fn keep_status(registry: &Registry, kind: &'static Kind) {
         let changes = registry.catalog.changes();
         let all = registry.catalog.all_installed();
         let before = std::mem::take(&mut reconciled);
+
         let mut failure = None;
         for installed in &all {
-            let (definition, revision) = (&installed.definition, installed.entry.revision);
+            let definition = &installed.definition;
+            let revision = installed.entry.revision;
+
             // Another definition may have released a name.
             let is_waiting = definition.names != definition.accepted;
             if (is_waiting || before.get(&definition.name) != Some(&revision))
@@ -58,15 +62,12 @@ async fn keep_status(registry: &Registry, kind: &'static Kind) {
         }
 
         registry.outbound.forget(&|caller| {
-            let calls = |name| {
-                all.iter()
-                    .any(|i| i.definition.name == name && i.definition.conversion.is_some())
-            };
             caller
                 .strip_prefix(conversion::CALLER)
-                .is_some_and(|name| !calls(name))
+                .is_some_and(|name| !has_conversion_webhook(&all, name))
         });
         drop(all);
+
         is_failing = report(
             failure,
             is_failing,
@@ -76,25 +77,32 @@ async fn keep_status(registry: &Registry, kind: &'static Kind) {
     }
 }
 
+fn has_conversion_webhook(all: &[Arc<Installed>], name: &str) -> bool {
+    all.iter()
+        .any(|installed| installed.definition.name == name && installed.definition.conversion.is_some())
+}
+
+fn desired_status(registry: &Registry, own: &Definition, current: &Value) -> Value {
+    let all = registry.catalog.all_installed();
+    let others: Vec<&Definition> = all
+        .iter()
+        .map(|other| &other.definition)
+        .filter(|other| other.group == own.group && other.name != own.name)
+        .collect();
+    status::desired(current, &others, &object::now())
+}
+
 async fn update_status(
     registry: &Registry,
     kind: &'static Kind,
     installed: &Installed,
 ) -> Result<(), ApiError> {
     let own = &installed.definition;
-    let desired = |current: &Value| {
-        let all = registry.catalog.all_installed();
-        let others = all.iter().map(|other| &other.definition);
-        let others: Vec<&Definition> = others
-            .filter(|o| o.group == own.group && o.name != own.name)
-            .collect();
-        status::desired(current, &others, &object::now())
-    };
     let job = registry.budget.job();
     let comparison = pin!(async {
         job.prepare_read(&installed.entry.value).await?;
         let current = object::parse(&installed.entry)?;
-        Ok::<_, ApiError>(desired(&current) == current["status"])
+        Ok::<_, ApiError>(desired_status(registry, own, &current) == current["status"])
     });
     if job.run(comparison).await? {
         return Ok(());
@@ -104,12 +112,14 @@ async fn update_status(
         subresource: "status".to_string(),
         ..WriteRequest::internal("update", kind, "", &own.name)
     };
-    let change = |current: &Value| {
-        let mut new = current.clone();
-        new["status"] = desired(current);
-        Ok(new)
-    };
-    registry.modify(request, change).await.map(drop)
+    registry
+        .modify(request, |current| {
+            let mut new = current.clone();
+            new["status"] = desired_status(registry, own, current);
+            Ok(new)
+        })
+        .await?;
+    Ok(())
 }
 
 async fn keep_deleting(registry: &Registry, kind: &'static Kind) {
@@ -125,6 +135,7 @@ async fn keep_deleting(registry: &Registry, kind: &'static Kind) {
                 failure = Some((installed.definition.name.clone(), error));
             }
         }
+
         is_failing = report(
             failure,
             is_failing,
@@ -142,28 +153,34 @@ async fn clean_up(
     installed: &Arc<Installed>,
 ) -> Result<(), ApiError> {
     if let Some(stored) = installed.storage().map(|storage| storage.kind()) {
-        let deletions = futures::stream::iter(registry.entries(stored, None));
-        let deletions = deletions.map(|entry| delete(registry, stored, entry));
-        let results: Vec<_> = deletions.buffer_unordered(DELETIONS_MAX).collect().await;
+        let results: Vec<_> = futures::stream::iter(registry.entries(stored, None))
+            .map(|entry| delete(registry, stored, entry))
+            .buffer_unordered(DELETIONS_MAX)
+            .collect()
+            .await;
         results.into_iter().try_for_each(ignore_missing)?;
         if registry.entries(stored, None).next().is_some() {
             return Ok(());
         }
     }
 
-    let release = |current: &Value| {
-        let mut new = current.clone();
-        let is_same = meta_text(current, "uid") == installed.definition.uid;
-        if let Some(finalizers) = new
-            .pointer_mut("/metadata/finalizers")
-            .and_then(Value::as_array_mut)
-        {
-            finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER || !is_same);
-        }
-        Ok(new)
-    };
-    let request = WriteRequest::internal("update", kind, "", &installed.definition.name);
-    registry.modify(request, release).await.map(drop)
+    let definition = &installed.definition;
+    let request = WriteRequest::internal("update", kind, "", &definition.name);
+    registry
+        .modify(request, |current| Ok(without_finalizer(current, &definition.uid)))
+        .await?;
+    Ok(())
+}
+
+/// Keeps the finalizer if the definition has been recreated with another uid.
+fn without_finalizer(current: &Value, uid: &str) -> Value {
+    let mut new = current.clone();
+    if meta_text(current, "uid") == uid
+        && let Some(Value::Array(finalizers)) = new.pointer_mut("/metadata/finalizers")
+    {
+        finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER);
+    }
+    new
 }
 
 async fn delete(registry: &Registry, kind: &'static Kind, entry: Entry) -> Result<(), ApiError> {
@@ -179,7 +196,10 @@ async fn delete_parsed(registry: &Registry, kind: &'static Kind, object: Value) 
     if object::is_terminating(&object) {
         return Ok(());
     }
-    let (namespace, name) = (meta_text(&object, "namespace"), meta_text(&object, "name"));
+
+    let namespace = meta_text(&object, "namespace");
+    let name = meta_text(&object, "name");
+
     // As in Kubernetes. An operator's webhook is usually gone by the time its definitions are deleted.
     let request = WriteRequest {
         is_admitted: true,
@@ -192,7 +212,7 @@ async fn delete_parsed(registry: &Registry, kind: &'static Kind, object: Value) 
     registry.delete(request, &options).await.map(drop)
 }
 
-fn ignore_missing(result: Result<(), ApiError>) -> Result<(), ApiError> {
+pub(super) fn ignore_missing(result: Result<(), ApiError>) -> Result<(), ApiError> {
     match result {
         Err(error) if error.reason == Reason::NotFound => Ok(()),
         result => result,
@@ -201,7 +221,7 @@ fn ignore_missing(result: Result<(), ApiError>) -> Result<(), ApiError> {
 
 /// Logs the first of a series of failures. Returns whether there was one.
 fn report(failure: Option<(String, ApiError)>, was_failing: bool, message: &str) -> bool {
-    if let (Some((name, error)), false) = (&failure, was_failing) {
+    if !was_failing && let Some((name, error)) = &failure {
         tracing::warn!(object.name = name, reason = %error, "{message}; retrying");
     }
     failure.is_some()
@@ -211,6 +231,7 @@ async fn wait(changes: Option<Watcher>, retries: bool) {
     let Some(mut changes) = changes else {
         return sleep(RETRY_INTERVAL).await;
     };
+
     tokio::select! {
         changed = changes.next() => if changed.is_err() {
             sleep(RETRY_INTERVAL).await;

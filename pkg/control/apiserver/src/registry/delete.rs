@@ -49,19 +49,18 @@ pub(crate) struct DeleteOptions {
 
 impl DeleteOptions {
     pub(crate) fn of(given: &Value) -> Result<Self, ApiError> {
-        let precondition = |pointer: &str| text(given, pointer).to_string();
-        let dry_runs = given["dryRun"].as_array();
-        let dry_runs: Vec<&str> = dry_runs.into_iter().flatten().filter_map(Value::as_str).collect();
+        let dry_runs: Vec<&str> = given.list("dryRun").iter().filter_map(Value::as_str).collect();
         if let Some(error) = object::dry_run_error(&dry_runs) {
             return Err(object::invalid_options("DeleteOptions", &[error]));
         }
+
         // As in kube-apiserver, a negative period counts as one second.
         let seconds = given["gracePeriodSeconds"].as_i64();
         Ok(Self {
             grace_period_seconds: seconds.map(|s| if s < 0 { 1 } else { s }),
             propagation: Propagation::of(given)?,
-            uid: precondition("/preconditions/uid"),
-            revision: precondition("/preconditions/resourceVersion"),
+            uid: text(given, "/preconditions/uid").to_string(),
+            revision: text(given, "/preconditions/resourceVersion").to_string(),
             dry_run: !dry_runs.is_empty(),
         })
     }
@@ -80,8 +79,7 @@ enum GracePeriod {
 
 /// The grace period of an object that is being deleted, in seconds.
 pub(super) fn grace_period(object: &Value) -> i64 {
-    let seconds = &object["metadata"]["deletionGracePeriodSeconds"];
-    seconds.as_i64().unwrap_or_default()
+    object["metadata"].number("deletionGracePeriodSeconds")
 }
 
 /// Whether a terminating object can be removed: it has no finalizers and no pending grace period.
@@ -111,7 +109,10 @@ fn has_kubelet(pod: &Value, node: &Value) -> bool {
 /// Whether the server deletes a terminating pod without a confirmation. `node` is `None` if the Node does not
 /// exist.
 fn is_overdue(pod: &Value, node: Option<&Value>, now: Timestamp) -> bool {
-    let Some(deadline) = deletion_time(pod).filter(|_| grace_period(pod) > 0) else {
+    if grace_period(pod) <= 0 {
+        return false;
+    }
+    let Some(deadline) = deletion_time(pod) else {
         return false;
     };
     let Some(node) = node else {
@@ -140,18 +141,21 @@ fn grace(
     if !kind.graceful {
         return GracePeriod::Over;
     }
+
     if object::is_terminating(object) {
-        let is = grace_period(object);
-        let ends = deletion_time(object).unwrap_or(now);
+        let current = grace_period(object);
+        let deadline = deletion_time(object).unwrap_or(now);
         return match asked {
-            _ if is == 0 => GracePeriod::Over,
+            _ if current == 0 => GracePeriod::Over,
             // A later deletion can only shorten the period.
             Some(0) => GracePeriod::Over,
-            Some(asked) if asked < is => match later(ends, SignedDuration::from_secs(asked - is)) {
-                // The shorter period has passed already, but only zero would skip the node's confirmation.
-                shortened if shortened < now => GracePeriod::Until(now, 1),
-                shortened => GracePeriod::Until(shortened, asked),
-            },
+            Some(asked) if asked < current => {
+                match later(deadline, SignedDuration::from_secs(asked - current)) {
+                    // The shorter period has passed already, but only zero would skip the node's confirmation.
+                    shortened if shortened < now => GracePeriod::Until(now, 1),
+                    shortened => GracePeriod::Until(shortened, asked),
+                }
+            }
             _ => GracePeriod::Pending,
         };
     }
@@ -162,9 +166,13 @@ fn grace(
     let over = text(object, "/spec/nodeName").is_empty()
         || !may_run
         || matches!(text(object, "/status/phase"), "Failed" | "Succeeded");
+
+    if over {
+        return GracePeriod::Over;
+    }
+
     let own = object["spec"]["terminationGracePeriodSeconds"].as_i64();
     match asked.or(own).unwrap_or_default() {
-        _ if over => GracePeriod::Over,
         0 => GracePeriod::Over,
         seconds => {
             let seconds = if seconds < 0 { 1 } else { seconds };
@@ -181,6 +189,7 @@ fn marked(mut object: Value, kind: &Kind, grace: &GracePeriod, now: Timestamp) -
         GracePeriod::Over if first || kind.graceful => (now, 0),
         _ => return object,
     };
+
     let metadata = object::metadata(&mut object);
     metadata.insert("deletionTimestamp".to_string(), object::time(at).into());
     if kind.finalize {
@@ -188,6 +197,7 @@ fn marked(mut object: Value, kind: &Kind, grace: &GracePeriod, now: Timestamp) -
     } else {
         metadata.insert("deletionGracePeriodSeconds".to_string(), seconds.into());
     }
+
     if first && metadata_generation(&object).is_some() {
         bump_generation(&mut object);
     }
@@ -223,12 +233,14 @@ impl Registry {
         let stored = attempt.read(request)?;
         self.authorizer
             .admit(&request.user, &request.attributes(), Some(&stored.object), None)?;
+
         let kind = request.kind;
         if kind.undeletable.contains(&request.name.as_str()) {
             let why = format!("this {} may not be deleted", request.kind.singular);
             return Err(ApiError::forbidden(request.kind, &request.name, &why).into());
         }
         preconditions(request, &stored, options)?;
+
         if let Some(chain) = &attempt.chain {
             let old = attempt.in_requested_version(stored.object.clone()).await?;
             chain.mutate(self, request, Some(&old), None).await?;
@@ -249,6 +261,7 @@ impl Registry {
             options.grace_period_seconds,
             now,
         );
+
         let mut new = stored.object.clone();
         if !object::is_terminating(&new) {
             options.propagation.mark(&mut new);
@@ -257,6 +270,7 @@ impl Registry {
         if grace == GracePeriod::Over && !object::is_held(&new, kind.finalize) {
             return self.remove(request, attempt, stored).await;
         }
+
         let new = marked(new, kind, &grace, now);
         let object = if request.dry_run || new == stored.object {
             new.to_string().into()
@@ -271,6 +285,7 @@ impl Registry {
             self.commit(request, Operation::Update, write, Vec::new(), &[])
                 .await?
         };
+
         Ok(WriteResult::new(Outcome::Terminating, object))
     }
 
@@ -293,22 +308,24 @@ impl Registry {
     /// The [`NODE_FIELDS`] of the Node that a pod is bound to, if it exists.
     fn node_of(&self, pod: &Value) -> Result<Option<Value>, ApiError> {
         let nodes = by_resource("", "v1", "nodes");
-        let entry = nodes.and_then(|nodes| self.get(nodes, "", text(pod, "/spec/nodeName")));
-        let node = entry.map(|entry| NODE_FIELDS.decode(&entry.value));
-        node.transpose().map_err(object::damaged)
+        let Some(entry) = nodes.and_then(|nodes| self.get(nodes, "", text(pod, "/spec/nodeName"))) else {
+            return Ok(None);
+        };
+
+        let node = NODE_FIELDS.decode(&entry.value).map_err(object::damaged)?;
+        Ok(Some(node))
     }
 
     async fn delete_unconfirmed(&self, kind: &'static Kind, object: &Value) {
-        let (namespace, name) = (
-            object::meta_text(object, "namespace"),
-            object::meta_text(object, "name"),
-        );
+        let namespace = object::meta_text(object, "namespace");
+        let name = object::meta_text(object, "name");
         let request = WriteRequest::internal("delete", kind, namespace, name);
         let options = DeleteOptions {
             grace_period_seconds: Some(0),
             uid: object::meta_text(object, "uid").to_string(),
             ..DeleteOptions::default()
         };
+
         match self.delete(request, &options).await {
             Ok(_) => {
                 tracing::info!(

@@ -36,11 +36,13 @@ pub(super) fn set(
 
     let mut is_changed = false;
     for range in ranges(registry, request, old) {
-        let limits = range["spec"].list("limits").iter();
-        let notes: Vec<String> = limits
+        let notes: Vec<String> = range["spec"]
+            .list("limits")
+            .iter()
             .filter(|limit| limit["type"] == "Container")
             .flat_map(|limit| set_defaults(&mut new["spec"], limit))
             .collect();
+
         is_changed |= !notes.is_empty();
         // A resize does not change annotations.
         if old.is_none() && !notes.is_empty() {
@@ -80,6 +82,7 @@ pub(super) fn check(
         };
         return Err(ApiError::forbidden(request.kind, &request.name, &why));
     }
+
     Ok(())
 }
 
@@ -99,9 +102,14 @@ fn ranges(
         ("", "pods", "resize") | ("", "persistentvolumeclaims", "") => true,
         _ => false,
     };
+
     // The finalizers of a terminating object must remain removable.
     let applies = is_limited && old.is_none_or(|old| !old["metadata"].has("deletionTimestamp"));
-    let kind = applies.then(|| by_resource("", "v1", "limitranges")).flatten();
+    let kind = if applies {
+        by_resource("", "v1", "limitranges")
+    } else {
+        None
+    };
     registry.objects(kind, Some(&request.namespace))
 }
 
@@ -122,6 +130,7 @@ fn set_defaults(spec: &mut Value, limit: &Value) -> Vec<String> {
                         names.push(name.as_str());
                     }
                 }
+
                 if !names.is_empty() {
                     notes.push(format!(
                         "{} {what} for {noun} {}",
@@ -138,14 +147,14 @@ fn set_defaults(spec: &mut Value, limit: &Value) -> Vec<String> {
 /// The parts of an object that a type of limit applies to.
 fn subjects(kind: &str, spec: &Value, type_: &str) -> Vec<Amounts> {
     match (kind, type_) {
-        ("Pod", "Container") => {
-            let containers = LISTS.iter().flat_map(|(list, _)| spec.list(list));
-            let amounts = |container: &Value| Amounts {
+        ("Pod", "Container") => LISTS
+            .iter()
+            .flat_map(|(list, _)| spec.list(list))
+            .map(|container| Amounts {
                 requests: listed(&container["resources"], "requests"),
                 limits: listed(&container["resources"], "limits"),
-            };
-            containers.map(amounts).collect()
-        }
+            })
+            .collect(),
         ("Pod", "Pod") => vec![Amounts {
             requests: declared(spec, "requests"),
             limits: declared(spec, "limits"),
@@ -159,37 +168,54 @@ fn subjects(kind: &str, spec: &Value, type_: &str) -> Vec<Amounts> {
 }
 
 impl Amounts {
+    /// The request of a resource, with its label for messages.
+    fn request(&self, name: &str) -> (&'static str, Option<Total>) {
+        ("request", self.requests.get(name).copied())
+    }
+
+    /// The limit of a resource, with its label for messages.
+    fn limit(&self, name: &str) -> (&'static str, Option<Total>) {
+        ("limit", self.limits.get(name).copied())
+    }
+
     fn violations(&self, limit: &Value) -> Vec<String> {
         let type_ = limit.text("type");
         let is_claim = type_ == "PersistentVolumeClaim";
-        let of = |name: &str| {
-            let request = ("request", self.requests.get(name).copied());
-            (request, ("limit", self.limits.get(name).copied()))
-        };
-
         let mut violations = Vec::new();
+
         for (name, min) in limit.entries("min") {
-            let (request, limit) = of(name);
-            let why = beyond(request, limit, &|millis| millis < Total::of(min).millis());
-            violations.extend(why.map(|why| format!("minimum {name} usage per {type_} is {min}{why}")));
+            let bound = Total::of(min).millis();
+            if let Some(why) = beyond(self.request(name), self.limit(name), &|millis| millis < bound) {
+                violations.push(format!("minimum {name} usage per {type_} is {min}{why}"));
+            }
         }
+
         for (name, max) in limit.entries("max") {
-            let (request, limit) = of(name);
-            let required = if is_claim { request } else { limit };
-            let why = beyond(required, request, &|millis| millis > Total::of(max).millis());
-            violations.extend(why.map(|why| format!("maximum {name} usage per {type_} is {max}{why}")));
+            let bound = Total::of(max).millis();
+            let required = if is_claim {
+                self.request(name)
+            } else {
+                self.limit(name)
+            };
+            if let Some(why) = beyond(required, self.request(name), &|millis| millis > bound) {
+                violations.push(format!("maximum {name} usage per {type_} is {max}{why}"));
+            }
         }
-        for (name, max) in limit.entries("maxLimitRequestRatio").filter(|_| !is_claim) {
-            let ((_, request), (_, limit)) = of(name);
-            let why = beyond_ratio(
-                request.unwrap_or_default(),
-                limit.unwrap_or_default(),
-                Total::of(max),
-            );
-            violations.extend(
-                why.map(|why| format!("{name} max limit to request ratio per {type_} is {max}, but {why}")),
-            );
+
+        if is_claim {
+            return violations;
         }
+
+        for (name, max) in limit.entries("maxLimitRequestRatio") {
+            let request = self.requests.get(name).copied().unwrap_or_default();
+            let limit = self.limits.get(name).copied().unwrap_or_default();
+            if let Some(why) = beyond_ratio(request, limit, Total::of(max)) {
+                violations.push(format!(
+                    "{name} max limit to request ratio per {type_} is {max}, but {why}"
+                ));
+            }
+        }
+
         violations
     }
 }
@@ -204,10 +230,15 @@ fn beyond(
     if let (what, None) = required {
         return Some(format!(".  No {what} is specified"));
     }
-    [required, optional].into_iter().find_map(|(what, amount)| {
-        let amount = amount.filter(|amount| is_beyond(amount.millis()))?;
-        Some(format!(", but {what} is {amount}"))
-    })
+
+    for (what, amount) in [required, optional] {
+        if let Some(amount) = amount
+            && is_beyond(amount.millis())
+        {
+            return Some(format!(", but {what} is {amount}"));
+        }
+    }
+    None
 }
 
 fn beyond_ratio(request: Total, limit: Total, max: Total) -> Option<String> {
@@ -216,6 +247,10 @@ fn beyond_ratio(request: Total, limit: Total, max: Total) -> Option<String> {
             return Some(format!("no {what} is specified or {what} is 0"));
         }
     }
+
     let ratio = limit.millis() as f64 / request.millis() as f64;
-    (ratio * 1000.0 > max.millis() as f64).then(|| format!("provided ratio is {ratio:.6}"))
+    if ratio * 1000.0 > max.millis() as f64 {
+        return Some(format!("provided ratio is {ratio:.6}"));
+    }
+    None
 }

@@ -64,6 +64,7 @@ impl<K> Locks<K> {
 impl<K: Eq + Hash> Drop for Guard<'_, K> {
     fn drop(&mut self) {
         self.held = None;
+
         let mut in_use = self.locks.in_use();
         if let Some(lock) = in_use.get_mut(&self.key) {
             lock.users -= 1;

@@ -34,13 +34,15 @@ impl Registry {
                     continue;
                 }
 
-                let [namespace, name] = ["namespace", "name"].map(|field| object::meta_text(&stored, field));
+                let namespace = object::meta_text(&stored, "namespace");
+                let name = object::meta_text(&stored, "name");
                 let write = Write {
                     key: self.key(kind, namespace, name),
                     change: Change::Put(object::template(&stored)),
                     expect: Some(entry.revision),
                     guards: Vec::new(),
                 };
+
                 let store = self.store.clone();
                 in_flight.spawn(async move {
                     match store.commit_all(vec![write]).await {
@@ -71,6 +73,7 @@ fn complete(kind: &Kind, stored: &mut Value) -> bool {
     if !schema::complete(kind, stored) {
         return false;
     }
+
     match before.get("status") {
         Some(status) => stored["status"] = status.clone(),
         None => _ = stored.as_object_mut().and_then(|fields| fields.remove("status")),

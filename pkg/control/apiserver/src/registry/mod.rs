@@ -85,19 +85,20 @@ pub(crate) struct Registry {
 
 /// The collections to open the store with.
 pub(crate) fn collection_specs() -> Vec<CollectionSpec> {
-    let spec = |kind: &Kind| CollectionSpec {
+    let built_in = stored_kinds().map(|kind| CollectionSpec {
         name: kind.resource(),
         volatile: kind.volatile,
         encrypted: kind.encrypted,
-    };
+    });
+
     // The volatile ones are used only with a shared datastore: they are never on this host's disk, nor in a
     // snapshot.
     let own = [
         (TOKEN_COLLECTION, false),
         (shared_allocations::COLLECTION, true),
         (servers::COLLECTION, true),
-    ];
-    let own = own.map(|(name, volatile)| CollectionSpec {
+    ]
+    .map(|(name, volatile)| CollectionSpec {
         name: name.to_string(),
         volatile,
         encrypted: false,
@@ -106,15 +107,21 @@ pub(crate) fn collection_specs() -> Vec<CollectionSpec> {
         name,
         ..CollectionSpec::default()
     });
-    stored_kinds().map(spec).chain(own).chain(custom).collect()
+
+    built_in.chain(own).chain(custom).collect()
 }
 
 impl Registry {
     pub(crate) fn new(config: Arc<Config>, store: Store) -> Self {
-        let collections =
-            stored_kinds().filter_map(|k| Some(((k.group, k.plural), store.collection(&k.resource())?)));
+        let collections = stored_kinds()
+            .filter_map(|kind| {
+                let collection = store.collection(&kind.resource())?;
+                Some(((kind.group, kind.plural), collection))
+            })
+            .collect();
+
         Self {
-            collections: collections.collect(),
+            collections,
             budget: Budget::new(config.limits),
             servers: Servers::new(&store, config.advertise_address),
             authorizer: Authorizer::new(&store, config.ingress_secrets.clone()),
@@ -150,6 +157,7 @@ impl Registry {
                 }
             }
         }
+
         self.allocations.follow();
         Ok(())
     }
@@ -197,9 +205,10 @@ impl Registry {
         kind: Option<&Kind>,
         namespace: Option<&str>,
     ) -> impl Iterator<Item = Value> + use<> {
-        let entries = kind.map(|kind| self.entries(kind, namespace));
-        let entries = entries.into_iter().flatten();
-        entries.filter_map(|entry| object::parse(&entry).ok())
+        kind.map(|kind| self.entries(kind, namespace))
+            .into_iter()
+            .flatten()
+            .filter_map(|entry| object::parse(&entry).ok())
     }
 
     /// Locks an object against other writers, from reading it until the admission hooks know the outcome. The

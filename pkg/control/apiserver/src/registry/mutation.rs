@@ -36,8 +36,12 @@ pub(super) fn clear_server_fields(request: &WriteRequest, new: &mut Value) {
     {
         metadata.remove(*field);
     }
-    if request.kind.status && !request.kind.status_on_create {
-        new.as_object_mut().map(|fields| fields.remove("status"));
+
+    if request.kind.status
+        && !request.kind.status_on_create
+        && let Some(fields) = new.as_object_mut()
+    {
+        fields.remove("status");
     }
 }
 
@@ -51,9 +55,11 @@ impl Registry {
         is_named: bool,
         mut new: Value,
     ) -> Result<Value, ApiError> {
-        let (old, custom) = (stored.map(|stored| &stored.object), attempt.custom.as_ref());
+        let old = stored.map(|stored| &stored.object);
+        let custom = attempt.custom.as_ref();
         self.authorizer
             .admit(&request.user, &request.attributes(), old, Some(&new))?;
+
         let before = match old {
             Some(old) => Before::Stored(old),
             None => Before::Given(managed::Given::of(request.kind, &new)),
@@ -92,6 +98,7 @@ impl Registry {
         if old.is_none() {
             namespace::add_finalizer(request.kind, &mut new);
         }
+
         if is_edited && old.is_some_and(|old| counts(request, old, &new)) {
             bump_generation(&mut new);
         }
@@ -103,6 +110,7 @@ impl Registry {
     fn check_growth(&self, kind: &Kind, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
         let weight_max = size::weight_max(kind, self.budget.weight_max());
         let weight = size::check_weight(old, new, weight_max, WEIGHT_SLACK)?;
+
         // A write that holds its lock cannot wait. The reservation has room for the usual defaults.
         let job = self.budget.job();
         if weight > job.reserved().max(WEIGHT_SLACK) && !job.try_reserve(weight * WRITE_COPIES) {
@@ -120,11 +128,13 @@ impl Registry {
         if request.kind.defined.is_some() {
             return Ok(());
         }
+
         if old.is_none() {
             default_class::set(self, request.kind, new);
             service_account::set(self, request, new)?;
             runtime_class::set(self, request, new)?;
         }
+
         topology_labels::set(self, request.kind, old, new)?;
         limit_range::set(self, request, old, new)?;
         certificates::set(self, request, old, new)?;
@@ -145,15 +155,18 @@ impl Registry {
             .iter()
             .filter_map(|field| metadata.remove_entry(*field))
             .collect();
+
         let mut shown = request.clone();
         if !is_named {
             metadata.remove("name");
             shown.name.clear();
         }
-        let status = new
-            .get("status")
-            .filter(|_| request.kind.status && !request.kind.status_on_create)
-            .cloned();
+
+        let status = if request.kind.status && !request.kind.status_on_create {
+            new.get("status").cloned()
+        } else {
+            None
+        };
 
         chain.mutate(self, &shown, None, Some(&mut new)).await?;
 
@@ -162,6 +175,7 @@ impl Registry {
         if let Some(status) = status {
             new["status"] = status;
         }
+
         if meta_text(&new, "name").is_empty() {
             new["metadata"]["name"] = request.name.as_str().into();
         }
@@ -179,7 +193,8 @@ impl Registry {
     ) -> Result<Value, ApiError> {
         if request.subresource == "scale" {
             let paths = custom.and_then(|custom| custom.version().scale.as_ref());
-            let (old, mut wanted) = (scale::of(&stored.object, paths), scale::of(&new, paths));
+            let old = scale::of(&stored.object, paths);
+            let mut wanted = scale::of(&new, paths);
             chain.mutate(self, request, Some(&old), Some(&mut wanted)).await?;
             return scale::apply(&new, &wanted, paths);
         }
@@ -190,6 +205,7 @@ impl Registry {
         if !is_changed {
             return Ok(new);
         }
+
         // A webhook can change no more than the client.
         prepare(request, stored, new)
     }
@@ -211,6 +227,7 @@ fn track_fields(
         manager: &request.manager,
         now: &now,
     };
+
     match before {
         _ if request.applies => {}
         Before::Stored(old) if request.subresource == "scale" => {

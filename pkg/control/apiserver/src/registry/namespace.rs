@@ -28,15 +28,19 @@ pub(super) fn add_finalizer(kind: &Kind, new: &mut Value) {
 /// Checks the namespace of a new object. The write is committed only if the namespace is still at the
 /// returned revision.
 pub(super) fn guard(registry: &Registry, request: &WriteRequest) -> Result<Vec<(Key, u64)>, ApiError> {
-    let kind = by_resource("", "v1", "namespaces").filter(|_| !request.namespace.is_empty());
-    let Some(kind) = kind else {
+    if request.namespace.is_empty() {
+        return Ok(Vec::new());
+    }
+    let Some(kind) = by_resource("", "v1", "namespaces") else {
         return Ok(Vec::new());
     };
+
     let namespace = &request.namespace;
     let key = registry.key(kind, "", namespace);
     let Some(entry) = registry.store.get(&key) else {
         return Err(ApiError::not_found(kind, namespace));
     };
+
     if object::is_terminating(&object::parse(&entry)?) {
         let why =
             format!("unable to create new content in namespace {namespace} because it is being terminated");
@@ -49,5 +53,6 @@ pub(super) fn guard(registry: &Registry, request: &WriteRequest) -> Result<Vec<(
         }
         return Err(error);
     }
+
     Ok(vec![(key, entry.revision)])
 }

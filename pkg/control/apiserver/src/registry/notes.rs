@@ -33,7 +33,9 @@ impl AdmissionNotes {
 
     /// Adds warnings and audit annotations.
     pub(super) fn set(&self, warnings: Vec<String>, annotations: Vec<(String, String)>) {
-        warnings.into_iter().for_each(|warning| self.warn(warning));
+        for warning in warnings {
+            self.warn(warning);
+        }
         for (key, value) in annotations {
             self.annotate(key, value);
         }

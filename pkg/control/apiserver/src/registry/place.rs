@@ -47,8 +47,10 @@ impl Place {
 
     /// Whether a change of the collection concerns this kind and namespace. An empty namespace matches all.
     pub(crate) fn concerns(&self, event: &Event, namespace: &str) -> bool {
-        let own = event.namespace().strip_prefix(&self.prefix);
-        own.is_some_and(|own| namespace.is_empty() || own == namespace)
+        event
+            .namespace()
+            .strip_prefix(&self.prefix)
+            .is_some_and(|own| namespace.is_empty() || own == namespace)
     }
 }
 

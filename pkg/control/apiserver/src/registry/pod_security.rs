@@ -30,7 +30,9 @@ pub(super) async fn admit(
     let template = pod_security::template_pointer(kind).and_then(|pointer| new.pointer(pointer));
     let verdict = if kind.is_pod() && old.is_none_or(|old| pod_security::starts_containers(old, new)) {
         pod_security::admit_pod(&policy(registry, &request.namespace)?, new)
-    } else if let Some(template) = template.filter(|_| request.subresource.is_empty()) {
+    } else if request.subresource.is_empty()
+        && let Some(template) = template
+    {
         // Templates are never denied, so a workload stays writable if its namespace is missing.
         let Ok(policy) = policy(registry, &request.namespace) else {
             return Ok(());
@@ -40,11 +42,13 @@ pub(super) async fn admit(
         return Ok(());
     };
 
-    let annotations = verdict.annotations.into_iter();
-    let annotations = annotations.map(|(key, value)| (format!("{PREFIX}{key}"), value));
-    request
-        .notes
-        .set(verdict.warning.into_iter().collect(), annotations.collect());
+    if let Some(warning) = verdict.warning {
+        request.notes.warn(warning);
+    }
+    for (key, value) in verdict.annotations {
+        request.notes.annotate(format!("{PREFIX}{key}"), value);
+    }
+
     match verdict.denial {
         Some(why) => Err(ApiError::forbidden(kind, &request.name, &why)),
         None => Ok(()),
@@ -52,9 +56,9 @@ pub(super) async fn admit(
 }
 
 fn policy(registry: &Registry, namespace: &str) -> Result<Policy, ApiError> {
-    let entry = by_resource("", "v1", "namespaces").and_then(|kind| registry.get(kind, "", namespace));
-    let entry =
-        entry.ok_or_else(|| ApiError::internal(format!("failed to lookup namespace {namespace:?}")))?;
+    let entry = by_resource("", "v1", "namespaces")
+        .and_then(|kind| registry.get(kind, "", namespace))
+        .ok_or_else(|| ApiError::internal(format!("failed to lookup namespace {namespace:?}")))?;
     Ok(Policy::of(&object::parse(&entry)?))
 }
 
@@ -64,7 +68,9 @@ async fn admit_namespace(
     old: Option<&Value>,
     new: &Value,
 ) -> Result<(), ApiError> {
-    let (old, new) = (old.map(Policy::of), Policy::of(new));
+    let old = old.map(Policy::of);
+    let new = Policy::of(new);
+
     // An update may keep the invalid labels of the stored namespace.
     if !new.errors.is_empty() && old.as_ref().is_none_or(|old| old.errors != new.errors) {
         return Err(ApiError::invalid(request.kind, &request.name, &new.errors));
@@ -79,8 +85,10 @@ async fn admit_namespace(
 
 /// Warnings about the existing pods that violate a standard. They keep running.
 async fn survey(registry: &Registry, namespace: &str, standard: Standard) -> Vec<String> {
-    let pods = by_resource("", "v1", "pods").map(|kind| registry.entries(kind, Some(namespace)));
-    let pods: Vec<_> = pods.into_iter().flatten().collect();
+    let pods: Vec<_> = match by_resource("", "v1", "pods") {
+        Some(kind) => registry.entries(kind, Some(namespace)).collect(),
+        None => Vec::new(),
+    };
 
     let deadline = Instant::now() + SURVEY_TIMEOUT;
     let mut survey = Survey::new(standard);
@@ -93,5 +101,6 @@ async fn survey(registry: &Registry, namespace: &str, standard: Standard) -> Vec
         }
         registry.budget.job().pace(entry.value.len()).await;
     }
+
     survey.warnings(namespace, pods.len())
 }

@@ -25,11 +25,13 @@ pub(super) fn merged(old: &Value, wanted: &Value) -> Value {
     }
 
     for list in LISTS {
-        let (stored, given) = (old["spec"].list(list), wanted["spec"].list(list));
+        let stored = old["spec"].list(list);
+        let given = wanted["spec"].list(list);
         if !stored.iter().map(name).eq(given.iter().map(name)) {
             new["spec"][list] = given.into();
             continue;
         }
+
         for (container, given) in new["spec"].objects_mut(list).zip(given) {
             for field in ["resources", "resizePolicy"] {
                 match given.get(field) {
@@ -39,6 +41,7 @@ pub(super) fn merged(old: &Value, wanted: &Value) -> Value {
             }
         }
     }
+
     new
 }
 
@@ -55,6 +58,7 @@ pub(super) fn check(
     new: &Value,
 ) -> Result<(), ApiError> {
     let Some(old) = old else { return Ok(()) };
+
     let name = new["spec"].text("nodeName");
     if request.subresource != "resize" || name.is_empty() || old["spec"] == new["spec"] {
         return Ok(());
@@ -75,8 +79,9 @@ pub(super) fn check(
         return Err(refusal(request, &why, None));
     }
 
-    let os = node["metadata"]["labels"]["kubernetes.io/os"].as_str();
-    if let Some(os) = os.filter(|os| *os != "linux") {
+    if let Some(os) = node["metadata"]["labels"]["kubernetes.io/os"].as_str()
+        && os != "linux"
+    {
         let why = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
         return Err(refusal(request, &why, Some("UnsupportedPlatform")));
     }
@@ -86,6 +91,7 @@ pub(super) fn check(
         let why = format!("node didn't have enough allocatable resources: {shortages}");
         return Err(refusal(request, &why, Some("NodeCapacity")));
     }
+
     Ok(())
 }
 
@@ -98,22 +104,28 @@ fn shortages(spec: &Value, node: &Value) -> Vec<String> {
 
     let mut shortages = Vec::new();
     for (name, millis_per_unit) in [("cpu", 1), ("memory", 1000)] {
-        let amounts = [&declared, &overhead]
+        let millis: u128 = [&declared, &overhead]
             .into_iter()
-            .filter_map(|list| list.get(name));
-        let millis: u128 = amounts.map(|amount| amount.millis()).sum();
+            .filter_map(|list| list.get(name))
+            .map(|amount| amount.millis())
+            .sum();
         let requested = millis.div_ceil(millis_per_unit);
-        if let Some(limit) = allocatable.get(name).filter(|limit| requested > *limit) {
+        if let Some(limit) = allocatable.get(name)
+            && requested > limit
+        {
             shortages.push(format!("{name}, requested: {requested}, allocatable: {limit}"));
         }
     }
+
     shortages
 }
 
 /// Autoscalers read the cause to decide whether to evict the Pod instead.
 fn refusal(request: &WriteRequest, why: &str, cause: Option<&str>) -> ApiError {
     let mut error = ApiError::forbidden(request.kind, &request.name, why);
-    if let (Some(details), Some(cause)) = (&mut error.details, cause) {
+    if let Some(cause) = cause
+        && let Some(details) = &mut error.details
+    {
         details["causes"] = json!([{"reason": cause}]);
     }
     error

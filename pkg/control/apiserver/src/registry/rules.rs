@@ -63,12 +63,12 @@ pub(super) fn hold_definition(kind: &Kind, object: &mut Value) {
     if !is_definition(kind) || catalog::is_built_in(meta_text(object, "name")) {
         return;
     }
+
     let finalizers = object::metadata(object)
         .entry("finalizers")
         .or_insert_with(|| json!([]));
-    if let Some(list) = finalizers
-        .as_array_mut()
-        .filter(|list| !list.contains(&json!(CLEANUP_FINALIZER)))
+    if let Some(list) = finalizers.as_array_mut()
+        && !list.iter().any(|finalizer| finalizer == CLEANUP_FINALIZER)
     {
         list.push(CLEANUP_FINALIZER.into());
     }
@@ -115,6 +115,7 @@ impl Registry {
         } else if request.served.is_view() {
             errors.extend(request.served.validate(new, old));
         }
+
         if errors.is_empty() && kind.exclusive_addresses {
             errors = address_pools::conflicts(self, new, old);
         }
@@ -122,6 +123,7 @@ impl Registry {
         if errors.is_empty() {
             return Ok(());
         }
+
         errors.truncate(ERRORS_MAX);
         Err(ApiError::invalid(kind, &request.name, &errors))
     }
@@ -158,6 +160,7 @@ impl Registry {
         let schema = custom.as_ref().map(CustomKind::schema).transpose()?;
         decode::check_schema(kind, schema, object, &[], FieldValidation::Ignore)
             .map_err(ApiError::internal)?;
+
         // Defaults that depend on the stored object, or on the name and uid of a new one, follow after the
         // last webhook.
         let is_identified = !meta_text(object, "uid").is_empty();

@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use anyhow::bail;
 use serde_json::Value;
 use svcnet_api::quota::listed;
 use svcnet_api::registry::by_resource;
@@ -21,16 +22,19 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
     if !request.kind.is_pod() {
         return Ok(());
     }
-    let forbidden = |why: &str| ApiError::forbidden(request.kind, &request.name, why);
-    let (class, spec) = (class_of(registry, request, new)?, &mut new["spec"]);
 
+    let class = class_of(registry, request, new)?;
+    let spec = &mut new["spec"];
     if class.has("overhead") && has_overhead(spec) && !has_overhead_of(spec, &class) {
-        return Err(forbidden(OTHER_OVERHEAD));
+        return Err(ApiError::forbidden(request.kind, &request.name, OTHER_OVERHEAD));
     }
+
     if class["overhead"].entries("podFixed").next().is_some() {
         spec["overhead"] = class["overhead"]["podFixed"].clone();
     }
-    set_scheduling(spec, &class["scheduling"]).map_err(|why| forbidden(&why))
+
+    set_scheduling(spec, &class["scheduling"])
+        .map_err(|why| ApiError::forbidden(request.kind, &request.name, &why.to_string()))
 }
 
 /// Requires the overhead of the class, either of which a mutating webhook may have changed.
@@ -45,9 +49,11 @@ pub(super) fn check(
     }
 
     let class = class_of(registry, request, new)?;
-    let why = if has_overhead_of(&new["spec"], &class) {
+    if has_overhead_of(&new["spec"], &class) {
         return Ok(());
-    } else if class.has("overhead") {
+    }
+
+    let why = if class.has("overhead") {
         OTHER_OVERHEAD
     } else {
         "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"
@@ -60,6 +66,7 @@ fn class_of(registry: &Registry, request: &WriteRequest, pod: &Value) -> Result<
     let Some(name) = pod["spec"]["runtimeClassName"].as_str() else {
         return Ok(Value::Null);
     };
+
     let classes = by_resource("node.k8s.io", "v1", "runtimeclasses");
     let Some(entry) = classes.and_then(|kind| registry.get(kind, "", name)) else {
         let why = format!("pod rejected: RuntimeClass {name:?} not found");
@@ -73,21 +80,27 @@ fn has_overhead(spec: &Value) -> bool {
 }
 
 fn has_overhead_of(spec: &Value, class: &Value) -> bool {
-    let (given, fixed) = (listed(spec, "overhead"), listed(&class["overhead"], "podFixed"));
-    let mut pairs = given.values().zip(fixed.values());
-    given.keys().eq(fixed.keys()) && pairs.all(|(a, b)| !a.exceeds(*b) && !b.exceeds(*a))
+    let given = listed(spec, "overhead");
+    let fixed = listed(&class["overhead"], "podFixed");
+    given.keys().eq(fixed.keys())
+        && given
+            .values()
+            .zip(fixed.values())
+            .all(|(a, b)| !a.exceeds(*b) && !b.exceeds(*a))
 }
 
-fn set_scheduling(spec: &mut Value, scheduling: &Value) -> Result<(), String> {
+fn set_scheduling(spec: &mut Value, scheduling: &Value) -> anyhow::Result<()> {
     if scheduling.is_null() {
         return Ok(());
     }
 
     for (key, value) in scheduling.entries("nodeSelector") {
-        if let Some(own) = spec["nodeSelector"][key].as_str().filter(|own| *own != value) {
-            return Err(format!(
+        if let Some(own) = spec["nodeSelector"][key].as_str()
+            && own != value
+        {
+            bail!(
                 "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {own}"
-            ));
+            );
         }
         spec["nodeSelector"][key] = value.into();
     }
@@ -112,25 +125,32 @@ fn merged_tolerations(own: &[Value], of_class: &[Value]) -> Vec<Value> {
 
     let mut kept: Vec<Value> = Vec::new();
     for (index, toleration) in all.iter().enumerate() {
-        let mut others = kept.iter().chain(all.iter().copied().skip(index + 1));
-        if !others.any(|other| covers(other, toleration)) {
+        let is_covered = kept
+            .iter()
+            .chain(all.iter().copied().skip(index + 1))
+            .any(|other| covers(other, toleration));
+        if !is_covered {
             kept.push((*toleration).clone());
         }
     }
+
     kept
 }
 
 /// Whether `wide` tolerates every taint that `narrow` tolerates, for at least as long.
 fn covers(wide: &Value, narrow: &Value) -> bool {
-    let is_same = |field: &str| wide.text(field) == narrow.text(field);
+    let key = wide.text("key");
+    let effect = wide.text("effect");
     let exists = wide.text("operator") == "Exists";
 
-    let has_key = is_same("key") || exists && wide.text("key").is_empty();
-    let has_effect = is_same("effect") || wide.text("effect").is_empty();
-    let has_value = exists || narrow.text("operator") == "Equal" && is_same("value");
+    let has_key = key == narrow.text("key") || (exists && key.is_empty());
+    let has_effect = effect == narrow.text("effect") || effect.is_empty();
+    let has_value =
+        exists || (narrow.text("operator") == "Equal" && wide.text("value") == narrow.text("value"));
     let lasts = wide["tolerationSeconds"].as_i64().is_none_or(|limit| {
         let seconds = narrow["tolerationSeconds"].as_i64();
         seconds.is_some_and(|seconds| seconds <= limit)
     });
+
     has_key && has_effect && has_value && lasts
 }

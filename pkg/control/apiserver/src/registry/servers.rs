@@ -65,6 +65,7 @@ impl Servers {
         if !self.records.store.is_shared() || self.is_leaving() {
             return;
         }
+
         let address = self.address();
         let record = records::template(&json!({
             "address": address,
@@ -74,6 +75,7 @@ impl Servers {
         }));
         let key = self.records.key(&format!("{address}_{port}"));
         let present = self.records.store.present(&key, &record);
+
         let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(previous) = std::mem::replace(&mut *announced, present) {
             previous.cancel();
@@ -84,7 +86,9 @@ impl Servers {
     pub(crate) fn leave(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
         let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
-        announced.iter().for_each(CancellationToken::cancel);
+        if let Some(token) = &*announced {
+            token.cancel();
+        }
     }
 
     pub(crate) fn is_leaving(&self) -> bool {
@@ -97,6 +101,7 @@ impl Servers {
         if watcher.is_none() {
             *watcher = self.records.watch(None);
         }
+
         while let Some(changes) = watcher {
             match changes.pending() {
                 Ok(pending) if pending.events.is_empty() => {}
@@ -106,10 +111,12 @@ impl Servers {
                     return;
                 }
             }
+
             if changes.changed().await.is_err() {
                 break;
             }
         }
+
         std::future::pending().await
     }
 
@@ -118,8 +125,12 @@ impl Servers {
     pub(crate) fn all(&self, port: u16) -> BTreeSet<SocketAddr> {
         let own = SocketAddr::new(self.address(), port);
         let mut all = BTreeSet::from([own]);
-        let announced = self.announced().into_iter();
-        all.extend(announced.filter(|a| a.is_ipv4() == own.is_ipv4() && !a.ip().is_loopback()));
+        for server in self.announced() {
+            if server.is_ipv4() == own.is_ipv4() && !server.ip().is_loopback() {
+                all.insert(server);
+            }
+        }
+
         if self.is_leaving() && all.len() > 1 {
             all.remove(&own);
         }
@@ -128,12 +139,15 @@ impl Servers {
 
     /// The names in the certificates of the servers that have a record. Those of earlier releases report none.
     pub(crate) fn announced_names(&self) -> Vec<String> {
-        let records = self.records.all().into_iter();
-        let names = records.filter_map(|(_, entry)| {
-            let mut record: Value = serde_json::from_slice(&entry.value).ok()?;
-            serde_json::from_value::<Vec<String>>(record.get_mut("names")?.take()).ok()
-        });
-        names.flatten().collect()
+        self.records
+            .all()
+            .into_iter()
+            .filter_map(|(_, entry)| {
+                let mut record: Value = serde_json::from_slice(&entry.value).ok()?;
+                serde_json::from_value::<Vec<String>>(record.get_mut("names")?.take()).ok()
+            })
+            .flatten()
+            .collect()
     }
 
     /// Whether a server with a record is of a release that does not sign the heartbeats of `--api-address`.
@@ -146,14 +160,15 @@ impl Servers {
 
     /// The servers that have a record. Without a shared datastore there are none.
     pub(crate) fn announced(&self) -> Vec<SocketAddr> {
-        let announced = self.records.all().into_iter().filter_map(|(_, entry)| {
-            let record: Value = serde_json::from_slice(&entry.value).ok()?;
-            let address: IpAddr = record["address"].as_str()?.parse().ok()?;
-            Some(SocketAddr::new(
-                address,
-                record["port"].as_u64()?.try_into().ok()?,
-            ))
-        });
-        announced.collect()
+        self.records
+            .all()
+            .into_iter()
+            .filter_map(|(_, entry)| {
+                let record: Value = serde_json::from_slice(&entry.value).ok()?;
+                let address: IpAddr = record["address"].as_str()?.parse().ok()?;
+                let port = record["port"].as_u64()?.try_into().ok()?;
+                Some(SocketAddr::new(address, port))
+            })
+            .collect()
     }
 }

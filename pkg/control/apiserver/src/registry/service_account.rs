@@ -19,22 +19,24 @@ const TOKEN_TTL_SECONDS: u32 = 3607;
 
 /// Applies the ServiceAccount to a new Pod: its token and its image pull Secrets.
 pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
-    let accounts = by_resource("", "v1", "serviceaccounts").filter(|_| request.kind.is_pod());
-    let Some(accounts) = accounts else {
-        return Ok(());
-    };
-    let annotations = &new["metadata"]["annotations"];
-    let runs = request.user.node().is_some()
-        || [ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS]
-            .iter()
-            .any(|name| annotations.has(name));
-    if runs {
+    if !request.kind.is_pod() {
         return Ok(());
     }
-    let (namespace, name) = (
-        &request.namespace,
-        new["spec"].text("serviceAccountName").to_string(),
-    );
+    let Some(accounts) = by_resource("", "v1", "serviceaccounts") else {
+        return Ok(());
+    };
+
+    let annotations = &new["metadata"]["annotations"];
+    let is_already_running = request.user.node().is_some()
+        || annotations.has(ANNOTATION_MIRROR)
+        || annotations.has(ANNOTATION_NOT_FOR_KUBELETS);
+    if is_already_running {
+        return Ok(());
+    }
+
+    let namespace = &request.namespace;
+    let name = new["spec"].text("serviceAccountName").to_string();
+
     let account = match registry.get(accounts, namespace, &name) {
         Some(entry) => object::parse(&entry)?,
         // The default account is created shortly after its namespace.
@@ -46,17 +48,18 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
             return Err(ApiError::forbidden(request.kind, &request.name, &why));
         }
     };
+
     let spec = &mut new["spec"];
     // The deprecated name of the field. It also records this admission, without which the pod gets no token
     // (`auth::node::has_identity`).
     spec["serviceAccount"] = name.into();
+
     if spec.list("imagePullSecrets").is_empty() && !account.list("imagePullSecrets").is_empty() {
         spec["imagePullSecrets"] = account["imagePullSecrets"].clone();
     }
+
     let field = "automountServiceAccountToken";
-    let chosen = [&spec[field], &account[field]]
-        .into_iter()
-        .find_map(Value::as_bool);
+    let chosen = spec[field].as_bool().or(account[field].as_bool());
     if chosen.unwrap_or(true) {
         mount(spec);
     }
@@ -65,11 +68,14 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
 
 /// Mounts the token into all containers that mount nothing else there.
 fn mount(spec: &mut Value) {
-    let mut volumes = spec.list("volumes").iter().map(|volume| volume.text("name"));
-    let known = volumes
+    let known = spec
+        .list("volumes")
+        .iter()
+        .map(|volume| volume.text("name"))
         .find(|name| name.starts_with(VOLUME_PREFIX))
         .map(str::to_string);
     let volume = known.clone().unwrap_or_else(|| generated_name(VOLUME_PREFIX));
+
     let mut is_used = false;
     for list in ["containers", "initContainers"] {
         for container in spec[list].as_array_mut().into_iter().flatten() {
@@ -80,6 +86,7 @@ fn mount(spec: &mut Value) {
             {
                 continue;
             }
+
             is_used = true;
             push(
                 container,
@@ -88,9 +95,11 @@ fn mount(spec: &mut Value) {
             );
         }
     }
+
     if !is_used || known.is_some() {
         return;
     }
+
     let namespace =
         json!({"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
     let sources = json!([

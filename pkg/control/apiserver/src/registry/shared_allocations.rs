@@ -51,6 +51,7 @@ impl KnownRecords {
                 Err(_) => self.watcher = None,
             }
         }
+
         for (path, exists) in &changes {
             if *exists {
                 self.paths.insert(path.clone());
@@ -58,9 +59,11 @@ impl KnownRecords {
                 self.paths.remove(path);
             }
         }
+
         if self.watcher.is_none() {
             changes.extend(self.relist(records));
         }
+
         changes
     }
 
@@ -68,6 +71,7 @@ impl KnownRecords {
         let Some(snapshot) = records.snapshot() else {
             return Vec::new();
         };
+
         self.watcher = records.watch(Some(snapshot.revision));
         let paths: BTreeSet<Arc<str>> = snapshot.entries.into_iter().map(|(path, _)| path).collect();
         let gone = self.paths.difference(&paths).map(|path| (path.clone(), false));
@@ -92,6 +96,7 @@ impl SharedAllocations {
         if !self.records.store.is_shared() {
             return;
         }
+
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         for (path, exists) in known.changes(&self.records) {
             self.observe(records::name(&path), exists);
@@ -110,11 +115,16 @@ impl SharedAllocations {
         if !self.records.store.is_shared() {
             return writes;
         }
+
         for Claims { taken, freed } in reservations.iter().map(|r| r.claims()) {
-            let take = |name: &String| self.take(name, &request.namespace, &request.name);
-            writes.extend(taken.iter().map(take));
+            writes.extend(
+                taken
+                    .iter()
+                    .map(|name| self.take(name, &request.namespace, &request.name)),
+            );
             writes.extend(freed.iter().filter_map(|name| self.free(name, request)));
         }
+
         writes
     }
 
@@ -130,8 +140,13 @@ impl SharedAllocations {
     /// Deletes a record, if it belongs to this object.
     fn free(&self, allocation: &str, request: &WriteRequest) -> Option<Write> {
         let (owner, revision) = self.records.get::<Value>(allocation)?;
-        let (namespace, name) = (&request.namespace, &request.name);
-        (owner["namespace"] == **namespace && owner["name"] == **name).then(|| Write {
+        let namespace = request.namespace.as_str();
+        let name = request.name.as_str();
+        if owner["namespace"] != namespace || owner["name"] != name {
+            return None;
+        }
+
+        Some(Write {
             key: self.records.key(allocation),
             change: Change::Delete(record(namespace, name)),
             expect: Some(revision),
@@ -145,9 +160,11 @@ impl SharedAllocations {
         if writes.is_empty() {
             return;
         }
+
         // If the datastore is unavailable, the next write reports it.
         _ = self.records.store.sync().await;
         self.follow();
+
         for write in writes.iter().filter(|w| matches!(w.change, Change::Put(_))) {
             if self.records.store.get(&write.key).is_some() {
                 self.observe(records::name(write.key.path()), true);
@@ -162,6 +179,7 @@ impl Registry {
         if !self.store.is_shared() || self.config.admissions.is_empty() {
             return Ok(());
         }
+
         for kind in stored_kinds() {
             let collection = self.collection(kind);
             let snapshot = self.store.list(collection, &Range::default(), None);
@@ -169,12 +187,18 @@ impl Registry {
                 let Ok(object) = object::parse(&entry) else {
                     continue;
                 };
+
                 let (namespace, name) = path.split_once('/').unwrap_or(("", &path));
-                let admissions = self.config.admissions.iter();
-                for allocation in admissions.flat_map(|a| a.claims(kind, &object)) {
+                let allocations = self
+                    .config
+                    .admissions
+                    .iter()
+                    .flat_map(|admission| admission.claims(kind, &object));
+                for allocation in allocations {
                     if self.allocations.records.get::<Value>(&allocation).is_some() {
                         continue;
                     }
+
                     let write = Write {
                         guards: vec![(Key::new(collection, namespace, name), entry.revision)],
                         ..self.allocations.take(&allocation, namespace, name)
@@ -187,6 +211,7 @@ impl Registry {
                 }
             }
         }
+
         Ok(())
     }
 }

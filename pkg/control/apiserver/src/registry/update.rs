@@ -18,6 +18,7 @@ pub(crate) fn set_namespace(request: &WriteRequest, new: &mut Value) -> Result<(
             "the namespace of the provided object does not match the namespace sent on the request",
         ));
     }
+
     let metadata = object::metadata(new);
     if request.namespace.is_empty() {
         metadata.remove("namespace");
@@ -38,18 +39,23 @@ pub(super) fn name_mismatch(object: &str, url: &str) -> ApiError {
 pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value) -> Result<Value, ApiError> {
     let old = &stored.object;
     set_namespace(request, &mut wanted)?;
+
     let name = object::meta_text(&wanted, "name");
     if !name.is_empty() && name != request.name {
         return Err(name_mismatch(name, &request.name));
     }
+
     let revision = object::meta_text(&wanted, "resourceVersion");
     if !revision.is_empty() && revision != stored.entry.revision.to_string() {
         return Err(ApiError::conflict(request.kind, &request.name, MODIFIED));
     }
-    let (uid, old_uid) = (object::meta_text(&wanted, "uid"), object::meta_text(old, "uid"));
+
+    let uid = object::meta_text(&wanted, "uid");
+    let old_uid = object::meta_text(old, "uid");
     if !uid.is_empty() && uid != old_uid {
         return Err(uid_conflict(request, uid, old_uid));
     }
+
     let metadata = object::metadata(&mut wanted);
     for field in [
         "name",
@@ -67,10 +73,12 @@ pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value
             None => metadata.remove(field),
         };
     }
+
     if request.subresource.is_empty() && request.kind.is_pod() {
-        let same = same_ephemeral_containers(old, &wanted);
-        same.map_err(|error| ApiError::invalid(request.kind, &request.name, &[error]))?;
+        same_ephemeral_containers(old, &wanted)
+            .map_err(|error| ApiError::invalid(request.kind, &request.name, &[error]))?;
     }
+
     let mut new = merged(request, old, wanted);
     for field in ["apiVersion", "kind"] {
         new[field] = old[field].clone();
@@ -126,18 +134,20 @@ fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
 }
 
 fn clone_without(object: &Value, omitted: &[&str]) -> Value {
-    let fields = object.as_object().into_iter().flatten();
-    fields
+    object
+        .as_object()
+        .into_iter()
+        .flatten()
         .filter(|(name, _)| !omitted.contains(&name.as_str()))
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect()
 }
 
 fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError> {
-    let of = |object: &Value| object["spec"]["ephemeralContainers"].clone();
-    if of(old) == of(new) {
+    if old["spec"]["ephemeralContainers"] == new["spec"]["ephemeralContainers"] {
         return Ok(());
     }
+
     let path = FieldPath::new("spec").child("ephemeralContainers");
     let detail = "ephemeral containers can only be added through the subresource ephemeralcontainers, as `kubectl \
          debug` does";
@@ -150,10 +160,12 @@ pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
     let is_reannotated = request.kind.annotations_count()
         && request.subresource.is_empty()
         && annotations_of(old) != annotations_of(new);
+
     // Binding by a scheduler does not count as a change of the spec. A custom resource's status does, unless it
     // has a subresource.
     let is_restated =
         request.kind.defined.is_some() && !request.kind.status && old["status"] != new["status"];
+
     let is_changed = relabelled
         || is_reannotated
         || is_restated
@@ -163,8 +175,9 @@ pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
 
 /// An empty map is the same as none.
 fn annotations_of(object: &Value) -> Option<&serde_json::Map<String, Value>> {
-    let annotations = object["metadata"]["annotations"].as_object();
-    annotations.filter(|annotations| !annotations.is_empty())
+    object["metadata"]["annotations"]
+        .as_object()
+        .filter(|annotations| !annotations.is_empty())
 }
 
 /// Moves a field to another object, or removes it there if the source lacks it.
@@ -214,13 +227,14 @@ pub(crate) fn no_uid(request: &WriteRequest, new: &Value) -> Result<(), ApiError
     if uid.is_empty() {
         return Ok(());
     }
+
     let why =
         format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
     Err(ApiError::conflict(request.kind, &request.name, &why))
 }
 
-fn uid_conflict(request: &WriteRequest, wanted: &str, is: &str) -> ApiError {
-    let why = format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {is}");
+fn uid_conflict(request: &WriteRequest, wanted: &str, actual: &str) -> ApiError {
+    let why = format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {actual}");
     ApiError::conflict(request.kind, &request.name, &why)
 }
 
@@ -229,16 +243,19 @@ pub(super) fn preconditions(
     stored: &Stored,
     options: &DeleteOptions,
 ) -> Result<(), ApiError> {
-    let is = object::meta_text(&stored.object, "uid");
-    if !options.uid.is_empty() && options.uid != is {
-        return Err(uid_conflict(request, &options.uid, is));
+    let uid = object::meta_text(&stored.object, "uid");
+    if !options.uid.is_empty() && options.uid != uid {
+        return Err(uid_conflict(request, &options.uid, uid));
     }
-    let (wanted, is) = (&options.revision, stored.entry.revision.to_string());
-    if !wanted.is_empty() && *wanted != is {
+
+    let wanted = &options.revision;
+    let actual = stored.entry.revision.to_string();
+    if !wanted.is_empty() && *wanted != actual {
         let why = format!(
-            "Precondition failed: ResourceVersion in precondition: {wanted}, ResourceVersion in object meta: {is}"
+            "Precondition failed: ResourceVersion in precondition: {wanted}, ResourceVersion in object meta: {actual}"
         );
         return Err(ApiError::conflict(request.kind, &request.name, &why));
     }
+
     Ok(())
 }

@@ -45,6 +45,7 @@ impl Registry {
         stored.object = attempt.in_requested_version(stored.object).await?;
         let wanted = change(&stored.object)?;
         let new = prepare(request, &stored, wanted)?;
+
         let is_last = delete::is_done(&new, request.kind) && !request.dry_run;
         let only_releases = is_last && changes_only_finalizers(request.kind, &stored.object, &new);
         let mut new = self.mutate(request, &attempt, Some(&stored), true, new).await?;
@@ -116,6 +117,7 @@ impl Registry {
             attempt.unlock();
             self.review(request, &attempt, old, &new).await?;
         }
+
         if let Some(custom) = &attempt.custom {
             // Reads rely on stored defaults, and a write to the scale is validated without them.
             if request.subresource == "scale" && custom.version().storage {
@@ -123,6 +125,7 @@ impl Registry {
             }
             new = self.encode(new, custom).await?;
         }
+
         if attempt.calls_out() {
             attempt.lock(stored.as_ref()).await?;
             // The object now names what was allocated. Another write may have taken that meanwhile.
@@ -136,6 +139,7 @@ impl Registry {
         if old.is_none() && has_revision(request, &new) {
             return Err(revision_on_create().into());
         }
+
         let before = stored.as_ref().map(|stored| stored.entry.value.clone());
         if let Some(stored) = &stored
             && is_unchanged(&attempt, stored, &new)?
@@ -143,6 +147,7 @@ impl Registry {
             let unchanged = WriteResult::new(Outcome::Unchanged, stored.entry.value.clone());
             return Ok(WriteResult { before, ..unchanged });
         }
+
         self.fit(request, old, &mut new)?;
         let object = if request.dry_run {
             new.to_string().into()
@@ -156,6 +161,7 @@ impl Registry {
             self.commit(request, operation, write, reservations, &charge.writes)
                 .await?
         };
+
         Ok(WriteResult {
             outcome,
             object,
@@ -170,11 +176,13 @@ impl Registry {
         let Err(too_large) = size::check(request.kind, old, new, weight_max) else {
             return Ok(());
         };
+
         // The owners of other writes are limited in number, so these cannot add up.
         let is_status_update = request.subresource == "status" && !request.applies;
         if is_status_update && old.is_some_and(|old| size::is_small_status_change(old, new)) {
             return Ok(());
         }
+
         if request.applies || object::metadata(new).remove("managedFields").is_none() {
             return Err(too_large);
         }
@@ -197,6 +205,7 @@ impl Registry {
         if attempt.custom.is_some() {
             return Ok(());
         }
+
         runtime_class::check(self, request, old, new)?;
         limit_range::check(self, request, old, new)?;
         resize::check(self, request, old, new)?;
@@ -215,6 +224,7 @@ impl Registry {
         let Some(chain) = &attempt.chain else {
             return Ok(());
         };
+
         if request.subresource != "scale" {
             return chain.validate(self, request, old, Some(new)).await;
         }
@@ -223,7 +233,8 @@ impl Registry {
             .custom
             .as_ref()
             .and_then(|custom| custom.version().scale.as_ref());
-        let (old, new) = (old.map(|old| scale::of(old, paths)), scale::of(new, paths));
+        let old = old.map(|old| scale::of(old, paths));
+        let new = scale::of(new, paths);
         chain.validate(self, request, old.as_ref(), Some(&new)).await
     }
 
@@ -234,15 +245,16 @@ impl Registry {
         request: &Request<'_>,
         mut new: Option<&mut Value>,
     ) -> Result<Vec<Box<dyn Reservation>>, ApiError> {
-        let mut reservations = Vec::new();
         // Hooks recognize kinds by name, which a custom kind may share.
-        for admission in self
-            .config
-            .admissions
-            .iter()
-            .filter(|_| request.kind.defined.is_none())
-        {
-            reservations.extend(admission.admit(request, new.as_deref_mut())?);
+        if request.kind.defined.is_some() {
+            return Ok(Vec::new());
+        }
+
+        let mut reservations = Vec::new();
+        for admission in &self.config.admissions {
+            if let Some(reservation) = admission.admit(request, new.as_deref_mut())? {
+                reservations.push(reservation);
+            }
         }
         Ok(reservations)
     }

@@ -40,6 +40,7 @@ impl<K: Ord + Clone, V: Default> Children<K, V> {
         if self.get(key).is_none() {
             self.insert(key.clone(), V::default());
         }
+
         match (self.position(key), self.many.get_mut(key)) {
             (Ok(index), _) => &mut self.few[index].1,
             (Err(_), Some(value)) => value,
@@ -51,6 +52,7 @@ impl<K: Ord + Clone, V: Default> Children<K, V> {
         if self.few.len() == FEW_MAX {
             self.many = std::mem::take(&mut self.few).into_iter().collect();
         }
+
         if !self.many.is_empty() {
             self.many.insert(key, value);
             return;
@@ -79,8 +81,10 @@ impl<K, V> Children<K, V> {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
-        let few = self.few.iter_mut().map(|(key, value)| (&*key, value));
-        few.chain(&mut self.many)
+        self.few
+            .iter_mut()
+            .map(|(key, value)| (&*key, value))
+            .chain(&mut self.many)
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) fn error(conflicts: &[Conflict]) -> ApiError {
                 ControlFlow::Break(())
             }
         });
+
         if listed.is_break() {
             break;
         }
@@ -44,6 +45,7 @@ pub(super) fn error(conflicts: &[Conflict]) -> ApiError {
         }
         _ => format!("Apply failed with {count} conflicts: {}", lines.join("\n")),
     };
+
     let mut error = ApiError::new(Reason::Conflict, message);
     error.details = Some(json!({"causes": causes}));
     error

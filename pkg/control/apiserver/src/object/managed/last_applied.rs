@@ -16,10 +16,15 @@ const ANNOTATIONS_SIZE_MAX: usize = 256 * 1024;
 
 /// The fields that client-side apply has set and that are unchanged.
 pub(super) fn fields(live: &Value, api_version: &str, schema: Option<Shape>) -> Set {
-    let last = meta::annotation(live, ANNOTATION).and_then(|text| serde_json::from_str::<Value>(text).ok());
-    let Some(last) = last.filter(|l| l.get("apiVersion").and_then(Value::as_str) == Some(api_version)) else {
+    let Some(last) =
+        meta::annotation(live, ANNOTATION).and_then(|text| serde_json::from_str::<Value>(text).ok())
+    else {
         return Set::default();
     };
+    if last["apiVersion"] != api_version {
+        return Set::default();
+    }
+
     let differ = compare(&last, live, schema);
     fields_of(&last, schema)
         .difference(&differ.modified)
@@ -32,11 +37,13 @@ pub(super) fn update(object: &mut Value, applied: &Value) {
     if meta::annotation(object, ANNOTATION).is_none_or(str::is_empty) {
         return;
     }
+
     let mut applied = applied.clone();
     let annotations = applied.get_mut("metadata").and_then(|m| m.get_mut("annotations"));
     if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
         annotations.remove(ANNOTATION);
     }
+
     // Go's encoder escapes these characters and appends a line feed.
     let text = applied
         .to_string()
@@ -44,10 +51,12 @@ pub(super) fn update(object: &mut Value, applied: &Value) {
         .replace('<', "\\u003c")
         .replace('>', "\\u003e")
         + "\n";
+
     let Some(annotations) = object["metadata"]["annotations"].as_object_mut() else {
         return;
     };
     annotations.insert(ANNOTATION.to_string(), text.into());
+
     let size: usize = annotations
         .iter()
         .map(|(k, v)| k.len() + v.as_str().map_or(0, str::len))

@@ -64,6 +64,7 @@ fn compare_at(both: [Option<&Value>; 2], schema: Option<Shape>, at: &mut Path, f
         (Some(_), Some(_)) if leaf => found.modified.insert(at),
         _ => {}
     }
+
     // An untyped field can change from a map to a leaf, or back. The map's entries are then removed or added.
     let is_map = [both, [old, None], [None, new]]
         .into_iter()
@@ -71,13 +72,9 @@ fn compare_at(both: [Option<&Value>; 2], schema: Option<Shape>, at: &mut Path, f
     if leaf && !is_map {
         return;
     }
+
     if is_map {
-        let names: BTreeSet<&String> = both
-            .into_iter()
-            .flat_map(|v| entries(v).into_iter().flatten())
-            .map(|(k, _)| k)
-            .collect();
-        for name in names {
+        for name in field_names(both) {
             let children = both.map(|v| v.and_then(|v| v.get(name)));
             let below = schema.and_then(|s| s.child(name));
             at.within(PathElement::Field(name.clone()), |at| {
@@ -86,10 +83,13 @@ fn compare_at(both: [Option<&Value>; 2], schema: Option<Shape>, at: &mut Path, f
         }
         return;
     }
-    let (old, new) = (indexed(schema, items(old)), indexed(schema, items(new)));
+
+    let old = indexed(schema, items(old));
+    let new = indexed(schema, items(new));
     let steps: BTreeSet<&PathElement> = old.keys().chain(new.keys()).collect();
     for step in steps {
-        let [old, new] = [&old, &new].map(|side| side.get(step).map(Vec::as_slice).unwrap_or_default());
+        let old = old.get(step).map(Vec::as_slice).unwrap_or_default();
+        let new = new.get(step).map(Vec::as_slice).unwrap_or_default();
         at.within(step.clone(), |at| match (old, new) {
             ([] | [_], [] | [_]) => {
                 let children = [old.first().copied(), new.first().copied()];
@@ -104,6 +104,11 @@ fn compare_at(both: [Option<&Value>; 2], schema: Option<Shape>, at: &mut Path, f
     }
 }
 
+/// The keys of both maps.
+fn field_names(both: [Option<&Value>; 2]) -> BTreeSet<&String> {
+    both.into_iter().filter_map(entries).flat_map(Map::keys).collect()
+}
+
 /// Merges an applied configuration into an object: nothing is removed, and the configuration's values win.
 /// [`validate`](super::walk::validate) has checked the configuration.
 pub(crate) fn merge(live: &Value, applied: &Value, schema: Option<Shape>) -> Value {
@@ -112,29 +117,32 @@ pub(crate) fn merge(live: &Value, applied: &Value, schema: Option<Shape>) -> Val
 
 fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Shape>) -> Option<Value> {
     let both = [live, applied];
-    let whole = || applied.or(live).cloned();
     match shape(schema, both) {
-        MergeType::Leaf => whole(),
-        MergeType::Map if entries(live).is_none() && entries(applied).is_none() => whole(),
-        MergeType::List if items(live).is_empty() && items(applied).is_empty() => whole(),
-        MergeType::Map => {
+        MergeType::Map if entries(live).is_some() || entries(applied).is_some() => {
             let mut out = Map::new();
-            let names: BTreeSet<&String> = both
-                .into_iter()
-                .flat_map(|v| entries(v).into_iter().flatten())
-                .map(|(k, _)| k)
-                .collect();
-            for name in names {
+            for name in field_names(both) {
                 let [live, applied] = both.map(|v| v.and_then(|v| v.get(name)));
-                let merged = merge_at(live, applied, schema.and_then(|s| s.child(name)));
-                out.extend(merged.map(|merged| (name.clone(), merged)));
+                if let Some(merged) = merge_at(live, applied, schema.and_then(|s| s.child(name))) {
+                    out.insert(name.clone(), merged);
+                }
             }
-            Some(Value::Object(out)).filter(|v| entries(Some(v)).is_some())
+
+            if out.is_empty() {
+                None
+            } else {
+                Some(Value::Object(out))
+            }
         }
-        MergeType::List => {
+        MergeType::List if !items(live).is_empty() || !items(applied).is_empty() => {
             let out = merge_lists(items(live), items(applied), schema);
-            Some(Value::Array(out)).filter(|v| !items(Some(v)).is_empty())
+            if out.is_empty() {
+                None
+            } else {
+                Some(Value::Array(out))
+            }
         }
+        // A leaf, or two empty containers.
+        _ => applied.or(live).cloned(),
     }
 }
 
@@ -143,6 +151,7 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
     let below = schema.and_then(Shape::items);
     let live = with_steps(live, schema);
     let applied = with_steps(applied, schema);
+
     let wanted: BTreeSet<&PathElement> = applied.iter().map(|(step, _)| step).collect();
     let mut had: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
     for (step, item) in &live {
@@ -151,20 +160,29 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
             .and_modify(|slot| *slot = None)
             .or_insert(Some(item));
     }
+
     let mut shared: VecDeque<&PathElement> = applied
         .iter()
         .map(|(s, _)| s)
         .filter(|s| had.contains_key(s))
         .collect();
     let mut next = shared.pop_front();
-    let (mut out, mut done) = (Vec::new(), BTreeSet::new());
-    let (mut l, mut r) = (0, 0);
+
+    let mut out = Vec::new();
+    let mut done = BTreeSet::new();
+    let mut l = 0;
+    let mut r = 0;
     while l < live.len() || r < applied.len() {
-        if let (Some((mine, _)), Some((theirs, item))) = (live.get(l), applied.get(r)) {
+        if let Some((mine, _)) = live.get(l)
+            && let Some((theirs, item)) = applied.get(r)
+        {
             if mine == theirs {
                 done.insert(mine);
-                out.extend(merge_at(had.get(mine).copied().flatten(), Some(item), below));
-                (l, r) = (l + 1, r + 1);
+                if let Some(merged) = merge_at(had.get(mine).copied().flatten(), Some(item), below) {
+                    out.push(merged);
+                }
+                l += 1;
+                r += 1;
                 next = shared.pop_front();
                 continue;
             }
@@ -173,9 +191,12 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
                 continue;
             }
         }
+
         if let Some((mine, item)) = live.get(l) {
             if !wanted.contains(mine) {
-                out.extend(merge_at(Some(item), None, below));
+                if let Some(merged) = merge_at(Some(item), None, below) {
+                    out.push(merged);
+                }
                 l += 1;
                 continue;
             }
@@ -183,25 +204,31 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
                 l += 1;
             }
         }
+
         if let Some((theirs, item)) = applied.get(r) {
             done.insert(theirs);
-            out.extend(merge_at(had.get(theirs).copied().flatten(), Some(item), below));
+            if let Some(merged) = merge_at(had.get(theirs).copied().flatten(), Some(item), below) {
+                out.push(merged);
+            }
             r += 1;
             if next == Some(theirs) {
                 next = shared.pop_front();
             }
         }
     }
+
     out
 }
 
 /// An item without its key, such as `{}` in `imagePullSecrets`, matches no other.
 fn with_steps<'a>(list: &'a [Value], schema: Option<Shape>) -> Vec<(PathElement, &'a Value)> {
-    let steps = list.iter().zip(0..).map(|(item, index)| {
-        let step = step_to(schema, item).unwrap_or(PathElement::Index(index));
-        (step, item)
-    });
-    steps.collect()
+    list.iter()
+        .zip(0..)
+        .map(|(item, index)| {
+            let step = step_to(schema, item).unwrap_or(PathElement::Index(index));
+            (step, item)
+        })
+        .collect()
 }
 
 /// The object without these fields. Containers that become empty are null, which the decoder drops.
@@ -210,21 +237,20 @@ pub(crate) fn remove(object: &Value, gone: &Set, schema: Option<Shape>) -> Value
         MergeType::Leaf if object.is_object() || object.is_array() => Value::Null,
         MergeType::Leaf => object.clone(),
         MergeType::Map => {
-            let kept = entries(Some(object))
-                .into_iter()
-                .flatten()
-                .filter_map(|(name, value)| {
-                    let step = PathElement::Field(name.clone());
-                    if gone.has(&step) {
-                        return None;
-                    }
-                    let value = match gone.below(&step) {
-                        Some(gone) => remove(value, gone, schema.and_then(|s| s.child(name))),
-                        None => value.clone(),
-                    };
-                    Some((name.clone(), value))
-                });
-            let kept: Map<String, Value> = kept.collect();
+            let mut kept = Map::new();
+            for (name, value) in object.as_object().into_iter().flatten() {
+                let step = PathElement::Field(name.clone());
+                if gone.has(&step) {
+                    continue;
+                }
+
+                let value = match gone.below(&step) {
+                    Some(gone) => remove(value, gone, schema.and_then(|s| s.child(name))),
+                    None => value.clone(),
+                };
+                kept.insert(name.clone(), value);
+            }
+
             if kept.is_empty() {
                 Value::Null
             } else {
@@ -232,19 +258,22 @@ pub(crate) fn remove(object: &Value, gone: &Set, schema: Option<Shape>) -> Value
             }
         }
         MergeType::List => {
-            let kept = items(Some(object)).iter().filter_map(|item| {
+            let mut kept = Vec::new();
+            for item in items(Some(object)) {
                 let Ok(step) = step_to(schema, item) else {
-                    return Some(item.clone());
+                    kept.push(item.clone());
+                    continue;
                 };
                 if gone.has(&step) {
-                    return None;
+                    continue;
                 }
-                Some(match gone.below(&step) {
+
+                kept.push(match gone.below(&step) {
                     Some(gone) => remove(item, gone, schema.and_then(Shape::items)),
                     None => item.clone(),
-                })
-            });
-            let kept: Vec<Value> = kept.collect();
+                });
+            }
+
             if kept.is_empty() {
                 Value::Null
             } else {

@@ -83,11 +83,13 @@ pub(crate) fn empty(kind: &Kind) -> Value {
     if kind.is_custom() {
         return object;
     }
+
     for name in ["spec", "status", "source", "involvedObject"] {
         if SchemaNode::root(kind).is_some_and(|root| root.property(name).is_some()) {
             object[name] = json!({});
         }
     }
+
     match kind.kind {
         "Pod" => object["spec"]["containers"] = Value::Null,
         "EndpointSlice" => {
@@ -105,6 +107,7 @@ pub(crate) fn empty(kind: &Kind) -> Value {
         "NetworkPolicy" => object["spec"]["podSelector"] = json!({}),
         _ => {}
     }
+
     schema::complete(kind, &mut object);
     object
 }
@@ -118,16 +121,19 @@ pub(crate) struct Given {
 
 impl Given {
     pub(crate) fn of(kind: &Kind, given: &Value) -> Self {
-        let filled_in = kind.filled_in.iter().map(|path| Path::fields(path));
         let owners = if owners::is_reset(given) {
             Owners::default()
         } else {
             Owners::of(given).unwrap_or_default()
         };
-        Self {
-            owners,
-            unowned: filled_in.filter(|path| !has_path(given, path)).collect(),
-        }
+        let unowned = kind
+            .filled_in
+            .iter()
+            .map(|path| Path::fields(path))
+            .filter(|path| !has_path(given, path))
+            .collect();
+
+        Self { owners, unowned }
     }
 }
 
@@ -142,16 +148,18 @@ pub(crate) fn create(writer: Writer<'_>, given: Given, new: &mut Value) {
 /// Updates the owners for an update or a patch. `new` has the managed fields that the client sent, and gets
 /// those to store.
 pub(crate) fn update(writer: Writer<'_>, live: &Value, new: &mut Value) {
-    let stored = || Owners::of(live).unwrap_or_default();
-    let owners = match () {
-        () if !writer.subresource.is_empty() => stored(),
-        () if owners::is_reset(new) => Owners::default(),
-        // If a client omits managed fields or sends invalid ones, the existing owners are kept.
-        () => Owners::of(new)
-            .ok()
-            .filter(|o| !o.is_empty())
-            .unwrap_or_else(stored),
+    let owners = if !writer.subresource.is_empty() {
+        Owners::of(live).unwrap_or_default()
+    } else if owners::is_reset(new) {
+        Owners::default()
+    } else {
+        match Owners::of(new) {
+            Ok(given) if !given.is_empty() => given,
+            // If a client omits managed fields or sends invalid ones, the existing owners are kept.
+            _ => Owners::of(live).unwrap_or_default(),
+        }
     };
+
     // Owners are not tracked before the first apply.
     let owners = if owners.is_empty() {
         owners
@@ -187,16 +195,17 @@ pub(crate) fn apply(
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
     check(writer.kind, writer.schema, applied)?;
+
     let mut owners =
         Owners::of(live).map_err(|e| ApiError::internal(format!("failed to decode managed fields: {e}")))?;
     if owners.is_empty() {
         owners = writer.updated(&empty(writer.kind), live, owners, BEFORE_APPLY, &Set::default());
     }
+
     let manager = writer.manager(writer.manager, Operation::Apply);
     let api_version = writer.kind.api_version();
     let updater = writer.updater(&api_version, &owners);
-    let done = updater.apply(live, applied, owners.clone(), &manager, force);
-    let done = match done {
+    let result = match updater.apply(live, applied, owners.clone(), &manager, force) {
         Err(mut others) if writer.manager == KUBECTL => {
             // Fields that client-side apply has set and that are unchanged belong to kubectl.
             let own = last_applied::fields(live, &api_version, schema);
@@ -210,9 +219,10 @@ pub(crate) fn apply(
                 Err(others)
             }
         }
-        done => done,
+        result => result,
     };
-    let mut done = done.map_err(|mut conflicts| {
+
+    let mut done = result.map_err(|mut conflicts| {
         if writer.subresource == "scale" {
             // kube-apiserver converts the owners to the version of the Scale (`ScaleHandler.ToSubresource`).
             for conflict in &mut conflicts {
@@ -221,6 +231,7 @@ pub(crate) fn apply(
         }
         conflicts::error(&conflicts)
     })?;
+
     strip(&mut done.owners, &manager);
     let mut new = match done.object {
         Some(object) => {
@@ -231,6 +242,7 @@ pub(crate) fn apply(
         }
         None => live.clone(),
     };
+
     if writer.manager == KUBECTL {
         last_applied::update(&mut new, applied);
     }
@@ -245,17 +257,21 @@ impl Writer<'_> {
     }
 
     fn updater<'a>(&'a self, api_version: &'a str, owners: &Owners) -> Updater<'a> {
-        let versions = owners.0.values().map(|owned| &owned.api_version);
-        let others = versions
+        let other_schemas = owners
+            .0
+            .values()
+            .map(|owned| &owned.api_version)
             .filter(|other| *other != api_version)
             .filter_map(|other| {
                 let schema = self.versions?.schema_in(other)?;
                 Some((other.clone(), Shape::root(self.kind, Some(schema))?))
-            });
+            })
+            .collect();
+
         Updater {
             schema: Shape::root(self.kind, self.schema),
             api_version,
-            other_schemas: others.collect(),
+            other_schemas,
             reset: reset_fields(self.kind, self.subresource),
             resets_one_version: self.kind.is_custom() && self.subresource.is_empty(),
         }
@@ -266,10 +282,12 @@ impl Writer<'_> {
         let api_version = self.kind.api_version();
         let mut updater = self.updater(&api_version, &owners);
         updater.reset = updater.reset.union(unowned);
+
         // The write is first attributed to a temporary manager, which shows whether it changed anything.
         let itself = Manager::new("", Operation::Update, &api_version, self.subresource);
         let (mut owners, _) = updater.update(live, new, owners, &itself);
         strip(&mut owners, &itself);
+
         if let Some(taken) = owners.0.remove(&itself) {
             let before = owners
                 .0
@@ -283,6 +301,7 @@ impl Writer<'_> {
             };
             owners.0.insert(manager, owned);
         }
+
         forget_ancient(&mut owners);
         owners
     }
@@ -305,9 +324,10 @@ fn strip(owners: &mut Owners, manager: &Manager) {
         .iter()
         .map(|name| Path::fields(&[name]))
         .collect();
-    metadata
-        .iter()
-        .for_each(|name| unowned.insert(&Path::fields(&["metadata", name])));
+    for name in metadata {
+        unowned.insert(&Path::fields(&["metadata", name]));
+    }
+
     if let Some(owned) = owners.0.get_mut(manager) {
         owned.fields = owned.fields.difference(&unowned);
         if owned.fields.is_empty() {
@@ -326,20 +346,24 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Set {
         "status" | "approval" => &["spec"],
         _ => &["status"],
     };
-    let kept = kind.status_keeps.iter().filter(|_| subresource == "status");
-    names
-        .iter()
-        .map(|name| Path::fields(&[name]))
-        .chain(kept.map(|field| Path::fields(&["metadata", field])))
-        .collect()
+
+    let mut fields: Set = names.iter().map(|name| Path::fields(&[name])).collect();
+    if subresource == "status" {
+        for field in kind.status_keeps {
+            fields.insert(&Path::fields(&["metadata", field]));
+        }
+    }
+    fields
 }
 
 fn has_path(object: &Value, path: &Path) -> bool {
-    let found = path.0.iter().try_fold(object, |value, step| match step {
-        path::PathElement::Field(name) => value.get(name),
-        _ => None,
-    });
-    found.is_some_and(|v| !v.is_null())
+    path.0
+        .iter()
+        .try_fold(object, |value, step| match step {
+            path::PathElement::Field(name) => value.get(name),
+            _ => None,
+        })
+        .is_some_and(|value| !value.is_null())
 }
 
 /// Merges the oldest update managers if there are too many (`capManagersManager`).
@@ -353,11 +377,13 @@ fn forget_ancient(owners: &mut Owners) {
     let mut count = updaters.len();
     // RFC 3339 timestamps in UTC sort as text.
     updaters.sort();
+
     let mut firsts: BTreeMap<String, Manager> = BTreeMap::new();
     for (time, manager) in updaters {
         if count <= UPDATERS_MAX {
             return;
         }
+
         let bucket = Manager::new(ANCIENT, Operation::Update, &manager.api_version, "");
         let Some(first) = firsts.get(&manager.api_version).cloned() else {
             firsts.insert(manager.api_version.clone(), manager);
@@ -368,7 +394,10 @@ fn forget_ancient(owners: &mut Owners) {
         {
             owners.0.insert(bucket.clone(), owned);
         }
-        if let (Some(old), Some(all)) = (owners.0.remove(&manager), owners.0.get_mut(&bucket)) {
+
+        if let Some(old) = owners.0.remove(&manager)
+            && let Some(all) = owners.0.get_mut(&bucket)
+        {
             all.fields.add_all(&old.fields);
             all.time = time;
             count -= 1;
@@ -377,12 +406,11 @@ fn forget_ancient(owners: &mut Owners) {
 }
 
 fn schema_error(kind: &Kind, applied: &Value, errors: &[String]) -> ApiError {
-    let meta = |name: &str| meta_text(applied, name);
     let text = walk::describe(errors);
     let why = format!(
         "failed to create typed patch object ({}/{}; {}/{}, Kind={}): {text}",
-        meta("namespace"),
-        meta("name"),
+        meta_text(applied, "namespace"),
+        meta_text(applied, "name"),
         kind.group,
         kind.version,
         kind.kind
@@ -406,6 +434,8 @@ fn equal_except(a: &Value, b: &Value, ignored: &[&str]) -> bool {
 }
 
 fn entries_except<'a>(map: &'a Value, ignored: &'a [&str]) -> impl Iterator<Item = (&'a String, &'a Value)> {
-    let entries = map.as_object().into_iter().flatten();
-    entries.filter(|(name, _)| !ignored.contains(&name.as_str()))
+    map.as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| !ignored.contains(&name.as_str()))
 }

@@ -1,6 +1,7 @@
 //! Merges the apply configuration of a MutatingAdmissionPolicy, which owns no fields (k8s.io/apiserver,
 //! pkg/admission/plugin/policy/mutating/patch/smd.go).
 
+use anyhow::bail;
 use serde_json::Value;
 use svcnet_api::Kind;
 use svcnet_api::schema::Type;
@@ -15,7 +16,7 @@ pub(crate) fn mutate(
     custom: Option<&Schema>,
     live: &Value,
     mut applied: Value,
-) -> Result<Value, String> {
+) -> anyhow::Result<Value> {
     for field in ["apiVersion", "kind"] {
         applied[field] = live[field].clone();
     }
@@ -24,7 +25,7 @@ pub(crate) fn mutate(
     let errors = walk::validate(&applied, schema);
     if !errors.is_empty() {
         let why = walk::describe(&errors);
-        return Err(format!("failed to convert patch object to typed object: {why}"));
+        bail!("failed to convert patch object to typed object: {why}");
     }
 
     // An atomic value is replaced as a whole, which would silently remove what the configuration omits.
@@ -33,11 +34,12 @@ pub(crate) fn mutate(
         find_atomics(&applied, schema, "", &mut atomics);
     }
     if !atomics.is_empty() {
-        return Err(format!(
+        bail!(
             "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {}",
             atomics.join(", ")
-        ));
+        );
     }
+
     Ok(merge::merge(live, &applied, schema))
 }
 
@@ -48,6 +50,7 @@ fn find_atomics(value: &Value, schema: Shape, path: &str, found: &mut Vec<String
             if schema.is_atomic() {
                 found.push(path.to_string());
             }
+
             for (name, value) in fields {
                 if let Some(below) = schema.property(name) {
                     find_atomics(value, below, &format!("{path}.{name}"), found);
@@ -58,6 +61,7 @@ fn find_atomics(value: &Value, schema: Shape, path: &str, found: &mut Vec<String
             if schema.is_atomic() || schema.type_() == Type::Any {
                 found.push(path.to_string());
             }
+
             let Some(below) = schema.items() else { return };
             for (index, item) in items.iter().enumerate() {
                 find_atomics(item, below, &format!("{path}[{index}]"), found);

@@ -6,6 +6,7 @@ use std::fmt;
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
+use svcnet_api::Fields as _;
 
 use super::set::{Set, SetError};
 use super::shape::Shape;
@@ -60,7 +61,7 @@ pub(crate) struct Conflict {
 }
 
 impl Operation {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Apply => "Apply",
             Self::Update => "Update",
@@ -90,31 +91,42 @@ impl Owners {
             None | Some(Value::Null) => return Ok(owners),
             Some(entries) => entries.as_array().ok_or(OwnersError::NoList)?,
         };
+
         for (index, entry) in entries.iter().enumerate() {
-            let text = |name: &str| entry.get(name).and_then(Value::as_str).unwrap_or_default();
-            if text("fieldsType") != "FieldsV1" {
-                return Err(OwnersError::FieldsType(index, text("fieldsType").to_string()));
+            let fields_type = entry.text("fieldsType");
+            if fields_type != "FieldsV1" {
+                return Err(OwnersError::FieldsType(index, fields_type.to_string()));
             }
-            let operation = match text("operation") {
+
+            let operation = match entry.text("operation") {
                 "Apply" => Operation::Apply,
                 "Update" => Operation::Update,
                 other => return Err(OwnersError::Operation(index, other.to_string())),
             };
-            let fields = entry.get("fieldsV1").map_or(Ok(Set::default()), Set::decode);
-            let fields = fields.map_err(|e| OwnersError::Fields(index, e))?;
+            let fields = match entry.get("fieldsV1") {
+                Some(fields) => Set::decode(fields).map_err(|error| OwnersError::Fields(index, error))?,
+                None => Set::default(),
+            };
+            let time = match entry.text("time") {
+                "" => None,
+                time => Some(time.to_string()),
+            };
+
+            let api_version = entry.text("apiVersion");
             let manager = Manager::new(
-                text("manager"),
+                entry.text("manager"),
                 operation,
-                text("apiVersion"),
-                text("subresource"),
+                api_version,
+                entry.text("subresource"),
             );
             let owned = ManagedFieldsEntry {
                 fields,
-                api_version: text("apiVersion").to_string(),
-                time: Some(text("time")).filter(|t| !t.is_empty()).map(String::from),
+                api_version: api_version.to_string(),
+                time,
             };
             owners.0.insert(manager, owned);
         }
+
         Ok(owners)
     }
 
@@ -128,11 +140,13 @@ impl Owners {
             crate::object::metadata(object).remove("managedFields");
             return;
         }
+
         let mut sorted: Vec<(&Manager, &ManagedFieldsEntry)> = self.0.iter().collect();
         sorted.sort_by_key(|(manager, owned)| {
             let order = (&manager.name, &manager.api_version, &manager.subresource);
             (manager.operation, owned.seconds(), order)
         });
+
         let entries = sorted
             .into_iter()
             .map(|(manager, owned)| manager.entry(owned))
@@ -165,12 +179,15 @@ impl Owners {
         manager: &Manager,
         fields: impl Fn(&ManagedFieldsEntry) -> Set,
     ) -> Vec<Conflict> {
-        let others = self.0.iter().filter(|(other, _)| *other != manager);
-        let found = others.map(|(other, owned)| Conflict {
-            manager: other.clone(),
-            fields: owned.fields.intersection(&fields(owned)),
-        });
-        found.filter(|conflict| !conflict.fields.is_empty()).collect()
+        self.0
+            .iter()
+            .filter(|(other, _)| *other != manager)
+            .map(|(other, owned)| Conflict {
+                manager: other.clone(),
+                fields: owned.fields.intersection(&fields(owned)),
+            })
+            .filter(|conflict| !conflict.fields.is_empty())
+            .collect()
     }
 }
 
@@ -188,18 +205,22 @@ impl Manager {
     }
 
     fn entry(&self, owned: &ManagedFieldsEntry) -> Value {
+        let texts = [
+            ("manager", self.name.as_str()),
+            ("operation", self.operation.as_str()),
+            ("apiVersion", &owned.api_version),
+            ("time", owned.time.as_deref().unwrap_or_default()),
+            ("fieldsType", "FieldsV1"),
+            ("subresource", &self.subresource),
+        ];
+
         let mut entry = Map::new();
-        let mut put = |name: &str, value: &str| {
+        for (name, value) in texts {
             if !value.is_empty() {
                 entry.insert(name.to_string(), value.into());
             }
-        };
-        put("manager", &self.name);
-        put("operation", self.operation.word());
-        put("apiVersion", &owned.api_version);
-        put("time", owned.time.as_deref().unwrap_or_default());
-        put("fieldsType", "FieldsV1");
-        put("subresource", &self.subresource);
+        }
+
         entry.insert("fieldsV1".to_string(), owned.fields.encode());
         Value::Object(entry)
     }
@@ -207,8 +228,10 @@ impl Manager {
 
 impl ManagedFieldsEntry {
     fn seconds(&self) -> i64 {
-        let time = self.time.as_deref().and_then(|t| t.parse::<Timestamp>().ok());
-        time.map_or(0, Timestamp::as_second)
+        self.time
+            .as_deref()
+            .and_then(|time| time.parse::<Timestamp>().ok())
+            .map_or(0, Timestamp::as_second)
     }
 
     /// The owned fields, including their parent structs.
@@ -235,10 +258,13 @@ pub(crate) fn is_reset(object: &Value) -> bool {
 
 /// Whether the managed fields of two objects are equal apart from their times.
 pub(crate) fn same_but_times(a: &Value, b: &Value) -> bool {
-    let timeless = |object: &Value| {
-        let owners = Owners::of(object).ok()?.0.into_iter();
-        let owners = owners.map(|(manager, owned)| (manager, ManagedFieldsEntry { time: None, ..owned }));
-        Some(owners.collect::<BTreeMap<_, _>>())
-    };
-    timeless(a).is_some_and(|a| timeless(b) == Some(a))
+    without_times(a).is_some_and(|a| without_times(b) == Some(a))
+}
+
+fn without_times(object: &Value) -> Option<Owners> {
+    let mut owners = Owners::of(object).ok()?;
+    for owned in owners.0.values_mut() {
+        owned.time = None;
+    }
+    Some(owners)
 }

@@ -53,6 +53,7 @@ impl PathElement {
             Value::Null => return Err(StepError::NullItem),
             _ => return Err(StepError::NoMap),
         };
+
         let mut keys = BTreeMap::new();
         for name in list.list_map_keys() {
             let value = match fields.get(name) {
@@ -63,6 +64,7 @@ impl PathElement {
             };
             keys.insert(name.as_str(), value);
         }
+
         Ok(Self::Key(serde_json::json!(keys).to_string()))
     }
 

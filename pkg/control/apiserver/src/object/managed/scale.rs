@@ -11,20 +11,18 @@ use super::{Writer, forget_ancient};
 /// `path` locates the count, as in `.spec.replicas`.
 pub(crate) fn rescale(writer: Writer<'_>, path: &str, live: &Value, new: &mut Value) {
     let names: Vec<&str> = path.split('.').skip(1).collect();
-    let count = |object: &Value| {
-        let value = names.iter().fold(object, |value, name| &value[*name]);
-        value.as_i64().unwrap_or_default()
-    };
+    let old_count = count(live, &names);
+    let new_count = count(new, &names);
     let path = Path::fields(&names);
     let mut owners = Owners::of(live).unwrap_or_default();
 
     // Like any object without owners, such a Scale is not tracked.
-    if count(live) != count(new) && owners.fields().has_path(&path) {
+    if old_count != new_count && owners.fields().has_path(&path) {
         let fields: Set = [path].into_iter().collect();
         owners.disown(|_| fields.clone(), None);
 
         // A Scale omits zero, so the write removes the field instead of taking it.
-        if count(new) != 0 {
+        if new_count != 0 {
             let owned = ManagedFieldsEntry {
                 fields,
                 api_version: writer.kind.api_version(),
@@ -35,5 +33,13 @@ pub(crate) fn rescale(writer: Writer<'_>, path: &str, live: &Value, new: &mut Va
             forget_ancient(&mut owners);
         }
     }
+
     owners.write(new);
+}
+
+fn count(object: &Value, path: &[&str]) -> i64 {
+    path.iter()
+        .fold(object, |value, name| &value[*name])
+        .as_i64()
+        .unwrap_or_default()
 }

@@ -23,8 +23,12 @@ struct Node {
 pub(crate) struct SetError(String);
 
 impl Node {
-    fn kept(self) -> Option<Self> {
-        (self.member || !self.below.is_empty()).then_some(self)
+    fn non_empty(self) -> Option<Self> {
+        if self.member || !self.below.is_empty() {
+            Some(self)
+        } else {
+            None
+        }
     }
 }
 
@@ -42,6 +46,7 @@ impl Set {
         let Some((first, rest)) = steps.split_first() else {
             return;
         };
+
         let node = self.0.get_or_default(first);
         if rest.is_empty() {
             node.member = true;
@@ -59,10 +64,11 @@ impl Set {
         let Some((last, before)) = path.0.split_last() else {
             return false;
         };
-        let parent = before
+
+        before
             .iter()
-            .try_fold(self, |set, step| set.0.get(step).map(|n| &n.below));
-        parent.is_some_and(|set| set.has(last))
+            .try_fold(self, |set, step| set.below(step))
+            .is_some_and(|parent| parent.has(last))
     }
 
     /// The members below a step.
@@ -96,7 +102,7 @@ impl Set {
                 member: ours.member && theirs.member,
                 below: ours.below.intersection(&theirs.below),
             };
-            Some((step.clone(), node.kept()?))
+            Some((step.clone(), node.non_empty()?))
         });
         Self(both.collect())
     }
@@ -121,11 +127,12 @@ impl Set {
             if recursive && theirs.member {
                 return None;
             }
+
             let node = Node {
                 member: ours.member && !theirs.member,
                 below: ours.below.without(&theirs.below, recursive),
             };
-            Some((step.clone(), node.kept()?))
+            Some((step.clone(), node.non_empty()?))
         });
         Self(left.collect())
     }
@@ -172,11 +179,10 @@ impl Set {
 
     /// The number of members.
     pub(crate) fn len(&self) -> usize {
-        let counts = self
-            .0
+        self.0
             .iter()
-            .map(|(_, node)| usize::from(node.member) + node.below.len());
-        counts.sum()
+            .map(|(_, node)| usize::from(node.member) + node.below.len())
+            .sum()
     }
 
     /// All members, in order.
@@ -227,15 +233,17 @@ impl Set {
             if name == "." {
                 continue;
             }
+
             let step = PathElement::decode(name).ok_or_else(|| SetError(name.clone()))?;
             let below = Self::decode(value)?;
             let member = value
                 .as_object()
                 .is_some_and(|inside| inside.is_empty() || inside.contains_key("."));
-            if let Some(node) = (Node { member, below }).kept() {
+            if let Some(node) = (Node { member, below }).non_empty() {
                 set.0.insert(step, node);
             }
         }
+
         Ok(set)
     }
 }
@@ -243,7 +251,9 @@ impl Set {
 impl FromIterator<Path> for Set {
     fn from_iter<T: IntoIterator<Item = Path>>(paths: T) -> Self {
         let mut set = Self::default();
-        paths.into_iter().for_each(|path| set.insert(&path));
+        for path in paths {
+            set.insert(&path);
+        }
         set
     }
 }

@@ -72,11 +72,15 @@ impl<'a> Shape<'a> {
                 is_open,
                 is_resource,
             } => {
-                let value = || node.additional_properties().map(|node| self.below(node));
-                let is_open = is_open || !is_resource && !node.has_properties();
-                self.property(name)
-                    .or_else(value)
-                    .or(is_open.then_some(Self::Unknown))
+                if let Some(property) = self.property(name) {
+                    Some(property)
+                } else if let Some(values) = node.additional_properties() {
+                    Some(self.below(values))
+                } else if is_open || (!is_resource && !node.has_properties()) {
+                    Some(Self::Unknown)
+                } else {
+                    None
+                }
             }
             Self::Unknown => Some(self),
         }
@@ -135,7 +139,8 @@ impl<'a> Shape<'a> {
     pub(crate) fn key_default(self, name: &str) -> Option<Value> {
         match self {
             Self::Custom { node, .. } => node.items()?.property(name)?.default_value().cloned(),
-            _ => (name == "protocol").then(|| "TCP".into()),
+            _ if name == "protocol" => Some("TCP".into()),
+            _ => None,
         }
     }
 }

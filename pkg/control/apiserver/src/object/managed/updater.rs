@@ -65,6 +65,7 @@ impl Updater<'_> {
         let changes = self.changes(live, new);
         owners.disown(|owned| changes.of(owned).taken(), Some(manager));
         owners.disown(|owned| changes.of(owned).removed.clone(), None);
+
         let taken = changes.own.taken();
         if !taken.is_empty() {
             let owned = owners
@@ -77,6 +78,7 @@ impl Updater<'_> {
                 });
             owned.fields = owned.fields.union(&taken);
         }
+
         (owners, changes.own)
     }
 
@@ -102,36 +104,42 @@ impl Updater<'_> {
             api_version: self.api_version.to_string(),
             time,
         };
+
         let last = owners.0.insert(manager.clone(), owned);
-        let new = match last.filter(|last| !last.fields.is_empty()) {
-            Some(last) => self.prune(merged, &owners, &last),
-            None => merged,
+        let new = match last {
+            Some(last) if !last.fields.is_empty() => self.prune(merged, &owners, &last),
+            _ => merged,
         };
+
         let changes = self.changes(live, &new);
         let conflicts = owners.conflicts(manager, |owned| changes.of(owned).taken());
         if !force && !conflicts.is_empty() {
             return Err(conflicts);
         }
+
         owners.disown(|owned| changes.of(owned).taken(), Some(manager));
         owners.disown(|owned| changes.of(owned).removed.clone(), Some(manager));
-        let object = (!changes.own.is_same()).then_some(new);
+
+        let object = if changes.own.is_same() { None } else { Some(new) };
         Ok(Applied { object, owners })
     }
 
     fn changes(&self, live: &Value, new: &Value) -> Changes<'_> {
         let all = compare(live, new, self.schema);
-        let others = self.other_schemas.iter().map(|(version, schema)| {
+        let mut others = BTreeMap::new();
+        for (version, schema) in &self.other_schemas {
             let mut changes = compare(live, new, Some(*schema));
             if !self.resets_one_version {
                 changes = changes.excluding(&self.reset);
             }
-            (version.as_str(), changes)
-        });
+            others.insert(version.as_str(), changes);
+        }
+
         Changes {
             updater: self,
             own: all.excluding(&self.reset),
             all,
-            others: others.collect(),
+            others,
         }
     }
 
@@ -140,6 +148,7 @@ impl Updater<'_> {
         let Some(own @ Shape::Custom { .. }) = self.schema else {
             return;
         };
+
         for owned in owners.0.values_mut() {
             let schema = self.other_schemas.get(&owned.api_version).unwrap_or(&own);
             owned.fields.collapse_atomic(*schema);
@@ -151,9 +160,11 @@ impl Updater<'_> {
         let merged = &merged;
         let all = self.named_fields(merged);
         let last = last.named(self.schema);
+
         // Restore what others own or the manager still applies …
         let mut kept = self.named_fields(&remove(merged, &last, self.schema));
         kept.add_all(&owners.fields().with_named_members(self.schema));
+
         // … and what was removed along with it, but was not the manager's.
         let left = self.named_fields(&remove(merged, &all.difference(&kept), self.schema));
         drop(kept);

@@ -25,14 +25,23 @@ pub(crate) enum MergeType {
 /// The shape of these values, which have the same path. Without a schema the values decide
 /// (`__untyped_deduced_`): maps are merged by key, lists are atomic.
 pub(crate) fn shape(schema: Option<Shape>, values: [Option<&Value>; 2]) -> MergeType {
-    let given = || values.into_iter().flatten().filter(|v| !v.is_null());
     match schema.map(Shape::type_) {
-        None | Some(Type::Any) if given().next().is_some() && given().all(Value::is_object) => MergeType::Map,
+        None | Some(Type::Any) if are_maps(values) => MergeType::Map,
         _ if schema.is_some_and(Shape::is_atomic) => MergeType::Leaf,
         Some(Type::Object | Type::Map) => MergeType::Map,
         Some(Type::List) => MergeType::List,
         _ => MergeType::Leaf,
     }
+}
+
+/// Whether there is a map, and no other value but null.
+fn are_maps(values: [Option<&Value>; 2]) -> bool {
+    let mut given = values
+        .into_iter()
+        .flatten()
+        .filter(|value| !value.is_null())
+        .peekable();
+    given.peek().is_some() && given.all(Value::is_object)
 }
 
 /// The entries of a map that is not empty.
@@ -141,9 +150,13 @@ pub(crate) fn describe(errors: &[String]) -> String {
 }
 
 fn check(value: &Value, schema: Option<Shape>, at: &mut Path, errors: &mut Errors) {
-    let Some(schema) = schema.filter(|s| s.type_() != Type::Any && !value.is_null()) else {
+    let Some(schema) = schema else {
         return;
     };
+    if schema.type_() == Type::Any || value.is_null() {
+        return;
+    }
+
     match (schema.type_(), value) {
         (Type::Object | Type::Map, Value::Object(fields)) => {
             for (name, value) in fields {
@@ -181,6 +194,7 @@ fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Errors
         } else {
             PathElement::Index(i64::try_from(index).unwrap_or_default())
         };
+
         if !seen.insert(step.clone()) {
             errors.push(format_args!("{at}: duplicate entries for key {step}"));
             continue;
@@ -191,14 +205,14 @@ fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Errors
 
 /// What is wrong with a scalar. The messages contain Go values.
 fn wrong_scalar(type_: Type, value: &Value) -> Option<String> {
-    let go_value = || format!("&value.valueUnstructured{{Value:{}}}", go_syntax(value));
     match type_ {
         Type::Int32 | Type::Int64 | Type::Number if !value.is_number() => {
             Some(format!("expected numeric (int or float), got {}", go_type(value)))
         }
-        Type::String | Type::Bytes | Type::Time if !value.is_string() => {
-            Some(format!("expected string, got {}", go_value()))
-        }
+        Type::String | Type::Bytes | Type::Time if !value.is_string() => Some(format!(
+            "expected string, got &value.valueUnstructured{{Value:{}}}",
+            go_syntax(value)
+        )),
         Type::Boolean if !value.is_boolean() => {
             Some(format!("expected boolean, got &{{{}}}", go_text(value)))
         }

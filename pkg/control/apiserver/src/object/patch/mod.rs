@@ -9,7 +9,7 @@ mod tests;
 use serde::Deserialize as _;
 use serde_json::Value;
 use svcnet_api::schema::SchemaNode;
-use svcnet_api::{ApiError, FieldError, FieldPath, Kind, Reason};
+use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _, Kind, Reason};
 
 use self::operations::Failure;
 use super::{decode, managed};
@@ -50,14 +50,16 @@ pub(crate) fn parse(how: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>),
         "application/json"
     };
     let (patch, strict_errors) = decode::value(media, body)?;
-    let right = if how == PatchKind::Json {
+
+    let has_expected_type = if how == PatchKind::Json {
         patch.is_array()
     } else {
         patch.is_object()
     };
-    if !right {
+    if !has_expected_type {
         return Err(ApiError::bad_request("the patch does not match its content type"));
     }
+
     Ok((patch, strict_errors))
 }
 
@@ -76,8 +78,8 @@ pub(crate) fn unreadable(how: PatchKind, patch: &Value, new: &Value, why: &str) 
 
 /// Checks that an applied configuration has the kind and version of its URL.
 pub(crate) fn check_applied(kind: &Kind, patch: &Value) -> Result<(), ApiError> {
-    let said = |name: &str| patch.get(name).and_then(Value::as_str).unwrap_or_default();
-    let (version, name) = (said("apiVersion"), said("kind"));
+    let version = patch.text("apiVersion");
+    let name = patch.text("kind");
     if name.is_empty() {
         return Err(ApiError::bad_request(
             "Object 'Kind' is missing in applied configuration",
@@ -86,6 +88,7 @@ pub(crate) fn check_applied(kind: &Kind, patch: &Value) -> Result<(), ApiError> 
     if name == kind.kind && version == kind.api_version() {
         return Ok(());
     }
+
     // Go prints a slash for the core group too.
     let version = if version.contains('/') {
         version.to_string()
@@ -114,6 +117,7 @@ pub(crate) fn apply(kind: &Kind, how: PatchKind, patch: &Value, current: &Value)
         // `managed::apply` handles these.
         PatchKind::Apply => {}
     }
+
     if new.is_object() {
         Ok(new)
     } else {
@@ -156,6 +160,10 @@ fn check_operation(operation: &Value) -> Result<(), serde_json::Error> {
 
 /// The number of operations that copy a value. Each may double the object.
 pub(crate) fn copies(patch: &Value) -> usize {
-    let operations = patch.as_array().into_iter().flatten();
-    operations.filter(|operation| operation["op"] == "copy").count()
+    patch
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|operation| operation["op"] == "copy")
+        .count()
 }

@@ -2,6 +2,7 @@
 //! (evanphx/json-patch v4). Unlike RFC 6902, it treats a missing member as null, and counts negative indices from
 //! the end of a list.
 
+use anyhow::{anyhow, bail};
 use serde_json::Value;
 use svcnet_api::Fields as _;
 
@@ -21,7 +22,7 @@ pub(crate) enum Failure {
     #[error("test failed")]
     Test,
     #[error("{0}")]
-    Operation(String),
+    Operation(anyhow::Error),
 }
 
 /// What the operations of a patch have copied so far.
@@ -30,6 +31,12 @@ struct Copied {
     /// The length of the JSON, including that of moved values.
     bytes: usize,
     weight: usize,
+}
+
+#[derive(Clone, Copy)]
+enum Transfer {
+    Copy,
+    Move,
 }
 
 /// The last step of a path, and the object or list that it applies to. The member may not exist.
@@ -52,25 +59,39 @@ pub(crate) fn apply(operations: &[Value], document: &mut Value) -> Result<(), Fa
             "add" => add(document, path, value),
             "remove" => remove(document, path),
             "replace" => replace(document, path, value),
-            verb @ ("copy" | "move") => transfer(document, verb, operation.text("from"), path, &mut copied),
+            "copy" => transfer(
+                document,
+                Transfer::Copy,
+                operation.text("from"),
+                path,
+                &mut copied,
+            ),
+            "move" => transfer(
+                document,
+                Transfer::Move,
+                operation.text("from"),
+                path,
+                &mut copied,
+            ),
             "test" => match test(document, path, value) {
                 Ok(false) => return Err(Failure::Test),
                 other => other.map(drop),
             },
-            other => Err(format!("Unexpected kind: {other}")),
+            other => Err(anyhow!("Unexpected kind: {other}")),
         };
         done.map_err(Failure::Operation)?;
     }
+
     Ok(())
 }
 
-fn add(document: &mut Value, path: &str, value: &Value) -> Result<(), String> {
+fn add(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()> {
     check_depth(path, value)?;
     let place = Place::find(document, path).ok_or_else(|| missing("add", "path", &format!("\"{path}\"")))?;
     place.add(value.clone()).map_err(|why| failed("add", path, &why))
 }
 
-fn remove(document: &mut Value, path: &str) -> Result<(), String> {
+fn remove(document: &mut Value, path: &str) -> anyhow::Result<()> {
     let place =
         Place::find(document, path).ok_or_else(|| missing("remove", "path", &format!("\"{path}\"")))?;
     place
@@ -79,7 +100,7 @@ fn remove(document: &mut Value, path: &str) -> Result<(), String> {
         .map_err(|why| failed("remove", path, &why))
 }
 
-fn replace(document: &mut Value, path: &str, value: &Value) -> Result<(), String> {
+fn replace(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()> {
     check_depth(path, value)?;
     if path.is_empty() {
         *document = value.clone();
@@ -95,30 +116,37 @@ fn replace(document: &mut Value, path: &str, value: &Value) -> Result<(), String
 /// Copies or moves a value.
 fn transfer(
     document: &mut Value,
-    verb: &str,
+    how: Transfer,
     from: &str,
     path: &str,
     copied: &mut Copied,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
+    let verb = match how {
+        Transfer::Copy => "copy",
+        Transfer::Move => "move",
+    };
     if from.is_empty() {
-        return Err(format!(
-            "{verb} operation failed to decode from: operation, missing from field: missing value"
-        ));
+        bail!("{verb} operation failed to decode from: operation, missing from field: missing value");
     }
+
     let source = Place::find(document, from).ok_or_else(|| missing(verb, "from path", from))?;
-    let value = if verb == "move" {
-        let key = source.key.clone();
-        source.remove().map_err(|why| failed(verb, &key, &why))?
-    } else {
-        let value = source.get();
-        let value = value.map_err(|why| format!("error in copy for from: '{from}': {why}"))?;
-        copied.weight += weight::of(value);
-        if copied.weight > OBJECT_MEMORY_MAX {
-            return Err(format!(
-                "Unable to complete the copy, the copies need more than {OBJECT_MEMORY_MAX} bytes of memory"
-            ));
+    let value = match how {
+        Transfer::Move => {
+            let key = source.key.clone();
+            source.remove().map_err(|why| failed(verb, &key, &why))?
         }
-        value.clone()
+        Transfer::Copy => {
+            let value = source
+                .get()
+                .map_err(|why| anyhow!("error in copy for from: '{from}': {why}"))?;
+            copied.weight += weight::of(value);
+            if copied.weight > OBJECT_MEMORY_MAX {
+                bail!(
+                    "Unable to complete the copy, the copies need more than {OBJECT_MEMORY_MAX} bytes of memory"
+                );
+            }
+            value.clone()
+        }
     };
 
     // A few operations that copy or move an object into itself could exhaust stack and memory.
@@ -126,53 +154,53 @@ fn transfer(
     copied.bytes += value.to_string().len();
     if copied.bytes > COPIED_MAX {
         let copied = copied.bytes;
-        return Err(format!(
+        bail!(
             "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit \
              {COPIED_MAX}"
-        ));
+        );
     }
 
     let target = Place::find(document, path).ok_or_else(|| missing(verb, "destination path", path))?;
-    target.add(value).map_err(|why| match verb {
-        "move" => failed(verb, path, &why),
-        _ => format!("error while adding value during copy: {why}"),
+    target.add(value).map_err(|why| match how {
+        Transfer::Move => failed(verb, path, &why),
+        Transfer::Copy => anyhow!("error while adding value during copy: {why}"),
     })
 }
 
-fn test(document: &mut Value, path: &str, value: &Value) -> Result<bool, String> {
+fn test(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<bool> {
     if path.is_empty() {
         return Ok(document == value);
     }
 
     let place = Place::find(document, path)
-        .ok_or_else(|| format!("test operation does not apply: is missing path: {path}: missing value"))?;
-    Ok(place.get().map_err(|why| failed("test", path, &why))? == value)
+        .ok_or_else(|| anyhow!("test operation does not apply: is missing path: {path}: missing value"))?;
+    let found = place.get().map_err(|why| failed("test", path, &why))?;
+    Ok(found == value)
 }
 
-fn check_depth(path: &str, value: &Value) -> Result<(), String> {
+fn check_depth(path: &str, value: &Value) -> anyhow::Result<()> {
     let levels = object::DEPTH_MAX.checked_sub(path.matches('/').count());
     if levels.is_none_or(|levels| object::nests_deeper(value, levels)) {
-        return Err(format!(
-            "the object nests deeper than {} levels",
-            object::DEPTH_MAX
-        ));
+        bail!("the object nests deeper than {} levels", object::DEPTH_MAX);
     }
     Ok(())
 }
 
-fn missing(verb: &str, what: &str, path: &str) -> String {
-    format!("{verb} operation does not apply: doc is missing {what}: {path}: missing value")
+fn missing(verb: &str, what: &str, path: &str) -> anyhow::Error {
+    anyhow!("{verb} operation does not apply: doc is missing {what}: {path}: missing value")
 }
 
-fn failed(verb: &str, path: &str, why: &str) -> String {
-    format!("error in {verb} for path: '{path}': {why}")
+fn failed(verb: &str, path: &str, why: &anyhow::Error) -> anyhow::Error {
+    anyhow!("error in {verb} for path: '{path}': {why}")
 }
 
 impl<'a> Place<'a> {
     fn find(document: &'a mut Value, path: &str) -> Option<Self> {
         // The library ignores whatever precedes the first slash.
-        let steps = path.split('/').skip(1);
-        let mut keys = steps.map(|step| step.replace("~1", "/").replace("~0", "~"));
+        let mut keys = path
+            .split('/')
+            .skip(1)
+            .map(|step| step.replace("~1", "/").replace("~0", "~"));
         let mut place = Self {
             container: document,
             key: keys.next()?,
@@ -188,17 +216,21 @@ impl<'a> Place<'a> {
             };
             place = Self { container, key };
         }
-        (place.container.is_object() || place.container.is_array()).then_some(place)
+
+        if !place.container.is_object() && !place.container.is_array() {
+            return None;
+        }
+        Some(place)
     }
 
-    fn get(&self) -> Result<&Value, String> {
+    fn get(&self) -> anyhow::Result<&Value> {
         match &*self.container {
             Value::Array(items) => Ok(&items[position(&self.key, items.len())?]),
             object => Ok(&object[&self.key]),
         }
     }
 
-    fn set(self, value: Value) -> Result<(), String> {
+    fn set(self, value: Value) -> anyhow::Result<()> {
         match self.container {
             Value::Array(items) => {
                 let index = position(&self.key, items.len())?;
@@ -209,12 +241,12 @@ impl<'a> Place<'a> {
         Ok(())
     }
 
-    fn add(self, value: Value) -> Result<(), String> {
+    fn add(self, value: Value) -> anyhow::Result<()> {
         let key = self.key;
         match self.container {
             Value::Array(items) if key == "-" => items.push(value),
             Value::Array(items) => {
-                integer(&key).map_err(|why| format!("value was not a proper array index: '{key}': {why}"))?;
+                integer(&key).map_err(|why| anyhow!("value was not a proper array index: '{key}': {why}"))?;
                 items.insert(position(&key, items.len() + 1)?, value);
             }
             object => object[key] = value,
@@ -222,31 +254,33 @@ impl<'a> Place<'a> {
         Ok(())
     }
 
-    fn remove(self) -> Result<Value, String> {
+    fn remove(self) -> anyhow::Result<Value> {
         let key = self.key;
         match self.container {
             Value::Array(items) => Ok(items.remove(position(&key, items.len())?)),
-            object => {
-                let removed = object.as_object_mut().and_then(|fields| fields.remove(&key));
-                removed.ok_or_else(|| format!("Unable to remove nonexistent key: {key}: missing value"))
-            }
+            object => object
+                .as_object_mut()
+                .and_then(|fields| fields.remove(&key))
+                .ok_or_else(|| anyhow!("Unable to remove nonexistent key: {key}: missing value")),
         }
     }
 }
 
 /// The index that a key denotes in a list of this length.
-fn position(key: &str, length: usize) -> Result<usize, String> {
+fn position(key: &str, length: usize) -> anyhow::Result<usize> {
     let given = integer(key)?;
     let index = match usize::try_from(given) {
         Ok(index) => Some(index),
         Err(_) => length.checked_add_signed(given),
     };
-    index
-        .filter(|index| *index < length)
-        .ok_or_else(|| format!("Unable to access invalid index: {given}: invalid index referenced"))
+
+    match index {
+        Some(index) if index < length => Ok(index),
+        _ => bail!("Unable to access invalid index: {given}: invalid index referenced"),
+    }
 }
 
-fn integer(key: &str) -> Result<isize, String> {
+fn integer(key: &str) -> anyhow::Result<isize> {
     key.parse()
-        .map_err(|_| format!("strconv.Atoi: parsing {key:?}: invalid syntax"))
+        .map_err(|_| anyhow!("strconv.Atoi: parsing {key:?}: invalid syntax"))
 }

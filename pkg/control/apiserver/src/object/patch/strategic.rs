@@ -61,8 +61,10 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
         Some(Value::String(how)) if how == "merge" => {}
         Some(other) => return Err(StrategicError::Directive(other.to_string())),
     }
+
     retain_keys(&mut original, &mut patch)?;
     set_orders(&mut original, &mut patch, schema)?;
+
     for (key, value) in patch {
         if let Some(list) = key.strip_prefix(DELETE_FROM) {
             let Value::Array(gone) = value else {
@@ -74,6 +76,7 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
             }
             continue;
         }
+
         let below = schema.and_then(|s| s.child(&key));
         let merged = match (original.remove(&key), value) {
             (_, Value::Null) => continue,
@@ -89,6 +92,7 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
         };
         original.insert(key, merged);
     }
+
     Ok(original)
 }
 
@@ -104,13 +108,15 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<()> {
     let Value::Array(keys) = list else {
         return Err(StrategicError::NoList(RETAIN_KEYS.to_string()));
     };
+
     let keys: HashSet<&str> = keys.iter().filter_map(Value::as_str).collect();
-    let kept = |key: &String| keys.contains(key.as_str());
-    let fields = patch.iter().filter(|(k, v)| !k.starts_with('$') && !v.is_null());
-    if fields.map(|(k, _)| k).any(|k| !kept(k)) {
-        return Err(StrategicError::RetainKeys(RETAIN_KEYS));
+    for (key, value) in patch.iter() {
+        if !key.starts_with('$') && !value.is_null() && !keys.contains(key.as_str()) {
+            return Err(StrategicError::RetainKeys(RETAIN_KEYS));
+        }
     }
-    original.retain(|key, _| kept(key));
+
+    original.retain(|key, _| keys.contains(key.as_str()));
     Ok(())
 }
 
@@ -125,6 +131,7 @@ fn set_orders(original: &mut Object, patch: &mut Object, schema: Option<SchemaNo
         let Some(Value::Array(order)) = patch.remove(&directive) else {
             return Err(StrategicError::NoList(directive));
         };
+
         let name = directive.trim_start_matches(ELEMENT_ORDER);
         let below = schema.and_then(|s| s.child(name));
         let key = below.and_then(SchemaNode::merge_key);
@@ -141,6 +148,7 @@ fn set_orders(original: &mut Object, patch: &mut Object, schema: Option<SchemaNo
             }
             None => Vec::new(),
         };
+
         if !follows(&change, &order, key) {
             return Err(StrategicError::Order(name.to_string()));
         }
@@ -179,24 +187,32 @@ fn positions<'a>(list: impl IntoIterator<Item = &'a Value>, key: Option<&str>) -
     positions
 }
 
+fn position_in(positions: &Positions, item: &Value, key: Option<&str>) -> Option<usize> {
+    positions.get(identity(item, key)).copied()
+}
+
 /// Sorts the items that `order` names. The others keep their position in `before` relative to those, where
 /// possible.
 fn ordered(items: Vec<Value>, order: &Positions, before: &Positions, key: Option<&str>) -> Vec<Value> {
-    let place = |positions: &Positions, item: &Value| positions.get(identity(item, key)).copied();
-    let (mut named, mut others): (Vec<Value>, Vec<Value>) =
-        items.into_iter().partition(|item| place(order, item).is_some());
-    named.sort_by_cached_key(|item| place(order, item));
-    others.sort_by_cached_key(|item| place(before, item));
+    let (mut named, mut others): (Vec<Value>, Vec<Value>) = items
+        .into_iter()
+        .partition(|item| position_in(order, item, key).is_some());
+    named.sort_by_cached_key(|item| position_in(order, item, key));
+    others.sort_by_cached_key(|item| position_in(before, item, key));
 
     let mut merged = Vec::with_capacity(named.len() + others.len());
     let mut others = others.into_iter().peekable();
     for item in named {
-        if let Some(at) = place(before, &item) {
-            let preceded = |other: &Value| place(before, other).is_some_and(|other| other < at);
-            merged.extend(std::iter::from_fn(|| others.next_if(preceded)));
+        if let Some(at) = position_in(before, &item, key) {
+            while let Some(other) =
+                others.next_if(|other| position_in(before, other, key).is_some_and(|other| other < at))
+            {
+                merged.push(other);
+            }
         }
         merged.push(item);
     }
+
     merged.extend(others);
     merged
 }
@@ -210,7 +226,11 @@ fn merge_lists(
     name: &str,
 ) -> Result<Vec<Value>> {
     let has_objects = original.iter().chain(&patch).any(Value::is_object);
-    let key = schema.and_then(SchemaNode::merge_key).filter(|_| has_objects);
+    let key = if has_objects {
+        schema.and_then(SchemaNode::merge_key)
+    } else {
+        None
+    };
     let (directives, patch): (Vec<Value>, Vec<Value>) =
         patch.into_iter().partition(|i| i.get(PATCH).is_some());
 
@@ -218,6 +238,7 @@ fn merge_lists(
     if apply_directives(&mut original, &directives, key, name)? {
         return Ok(patch.into_iter().map(without_directives).collect());
     }
+
     if has_objects && key.is_none() {
         return Err(StrategicError::NoMergeKey(name.to_string()));
     }
@@ -228,9 +249,12 @@ fn merge_lists(
     let order = positions(order.unwrap_or(&patch), key);
     let mut slots = positions(&original, key);
     for item in patch {
-        if let Some(key) = key.filter(|key| item.get(key).is_none()) {
+        if let Some(key) = key
+            && item.get(key).is_none()
+        {
             return Err(key_missing(&item, key));
         }
+
         if let Some(&at) = slots.get(identity(&item, key)) {
             original[at] = merge(original[at].take(), item, schema.and_then(SchemaNode::items))?;
         } else {
@@ -279,19 +303,21 @@ fn key_missing(item: &Value, key: &str) -> StrategicError {
 fn without_directives(value: Value) -> Value {
     match value {
         Value::Object(fields) => Value::Object(plain(fields)),
-        Value::Array(items) => {
-            let kept = items.into_iter().filter(|item| item.get(PATCH).is_none());
-            Value::Array(kept.map(without_directives).collect())
-        }
+        Value::Array(items) => items
+            .into_iter()
+            .filter(|item| item.get(PATCH).is_none())
+            .map(without_directives)
+            .collect(),
         other => other,
     }
 }
 
 fn plain(fields: Object) -> Object {
-    let kept = fields
+    fields
         .into_iter()
-        .filter(|(k, v)| !v.is_null() && !is_directive(k));
-    kept.map(|(k, v)| (k, without_directives(v))).collect()
+        .filter(|(key, value)| !value.is_null() && !is_directive(key))
+        .map(|(key, value)| (key, without_directives(value)))
+        .collect()
 }
 
 fn is_directive(key: &str) -> bool {

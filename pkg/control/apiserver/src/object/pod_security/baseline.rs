@@ -60,22 +60,34 @@ fn allows(table: &[(&str, u64)], value: &str, minor: u64) -> bool {
 /// The type of a seccomp or AppArmor profile that is set and does not confine.
 fn unconfined(profile: &Value) -> Option<&str> {
     let type_ = profile.text("type");
-    (!profile.is_null() && !matches!(type_, "Localhost" | "RuntimeDefault")).then_some(type_)
+    if profile.is_null() || matches!(type_, "Localhost" | "RuntimeDefault") {
+        return None;
+    }
+    Some(type_)
+}
+
+fn is_allowed_app_armor_annotation(value: &str) -> bool {
+    matches!(value, "" | "runtime/default") || value.starts_with("localhost/")
 }
 
 pub(super) fn app_armor(pod: Pod<'_>) -> Option<Violation> {
-    let owners = pod.owners_with(|context| unconfined(&context["appArmorProfile"]).is_some());
-    let mut owners: Vec<String> = owners.into_iter().collect();
+    let mut owners = Vec::new();
+    if let Some(contexts) = pod.owners_with(|context| unconfined(&context["appArmorProfile"]).is_some()) {
+        owners.push(contexts);
+    }
     let mut values = sorted(
         pod.contexts()
             .filter_map(|context| unconfined(&context["appArmorProfile"])),
     );
 
-    let is_allowed = |value: &str| matches!(value, "" | "runtime/default") || value.starts_with("localhost/");
-    let annotations = pod.metadata.entries("annotations");
-    let annotations =
-        annotations.filter(|(key, value)| key.starts_with(APP_ARMOR_PREFIX) && !is_allowed(value));
-    let annotations = sorted(annotations.map(|(key, value)| format!("{key}={value:?}")));
+    let annotations = sorted(
+        pod.metadata
+            .entries("annotations")
+            .filter(|(key, value)| {
+                key.starts_with(APP_ARMOR_PREFIX) && !is_allowed_app_armor_annotation(value)
+            })
+            .map(|(key, value)| format!("{key}={value:?}")),
+    );
     if !annotations.is_empty() {
         owners.push(plural("annotation", annotations.len()));
         values.extend(annotations.iter().map(String::as_str));
@@ -86,7 +98,9 @@ pub(super) fn app_armor(pod: Pod<'_>) -> Option<Violation> {
         1 => "forbidden AppArmor profile",
         _ => "forbidden AppArmor profiles",
     };
-    let (owners, values) = (owners.join(" and "), quoted(&values));
+
+    let owners = owners.join(" and ");
+    let values = quoted(&values);
     let detail = format!("{owners} must not set AppArmor profile type to {values}");
     Some(Violation::new(reason, detail))
 }
@@ -97,26 +111,40 @@ pub(super) fn capabilities(pod: Pod<'_>) -> Option<Violation> {
 }
 
 pub(super) fn host_namespaces(pod: Pod<'_>) -> Option<Violation> {
-    let fields = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
-    let set = fields.filter(|field| pod.spec.flag(field));
-    let set: Vec<String> = set.map(|field| format!("{field}=true")).collect();
-    (!set.is_empty()).then(|| Violation::new("host namespaces", set.join(", ")))
+    let set: Vec<String> = ["hostNetwork", "hostPID", "hostIPC"]
+        .into_iter()
+        .filter(|field| pod.spec.flag(field))
+        .map(|field| format!("{field}=true"))
+        .collect();
+    if set.is_empty() {
+        return None;
+    }
+
+    Some(Violation::new("host namespaces", set.join(", ")))
 }
 
 pub(super) fn host_path_volumes(pod: Pod<'_>) -> Option<Violation> {
-    let volumes = pod
+    let names: Vec<&str> = pod
         .spec
         .list("volumes")
         .iter()
-        .filter(|volume| volume.has("hostPath"));
-    let names: Vec<&str> = volumes.map(|volume| volume.text("name")).collect();
-    (!names.is_empty()).then(|| Violation::new("hostPath volumes", named("volume", &names)))
+        .filter(|volume| volume.has("hostPath"))
+        .map(|volume| volume.text("name"))
+        .collect();
+    if names.is_empty() {
+        return None;
+    }
+
+    Some(Violation::new("hostPath volumes", named("volume", &names)))
 }
 
 pub(super) fn host_ports(pod: Pod<'_>) -> Option<Violation> {
     fn ports_of(container: &Value) -> impl Iterator<Item = i64> {
-        let ports = container.list("ports").iter().map(|port| port.number("hostPort"));
-        ports.filter(|port| *port != 0)
+        container
+            .list("ports")
+            .iter()
+            .map(|port| port.number("hostPort"))
+            .filter(|port| *port != 0)
     }
 
     let names = pod.container_names(|container| ports_of(container).next().is_some());
@@ -126,7 +154,8 @@ pub(super) fn host_ports(pod: Pod<'_>) -> Option<Violation> {
 
     // Kubernetes sorts them as strings.
     let ports = sorted(pod.containers().flat_map(ports_of).map(|port| port.to_string()));
-    let (users, noun) = (users("container", &names), plural("hostPort", ports.len()));
+    let users = users("container", &names);
+    let noun = plural("hostPort", ports.len());
     Some(Violation::new(
         "hostPort",
         format!("{users} {noun} {}", ports.join(", ")),
@@ -138,10 +167,11 @@ pub(super) fn probe_hosts(pod: Pod<'_>) -> Option<Violation> {
     fn hosts_of(container: &Value) -> impl Iterator<Item = &str> {
         let probes = ["livenessProbe", "readinessProbe", "startupProbe"].map(|name| &container[name]);
         let hooks = ["postStart", "preStop"].map(|name| &container["lifecycle"][name]);
-        let handlers = probes.into_iter().chain(hooks);
-        let hosts =
-            handlers.flat_map(|handler| ["httpGet", "tcpSocket"].map(|action| handler[action].text("host")));
-        hosts.filter(|host| !host.is_empty())
+        probes
+            .into_iter()
+            .chain(hooks)
+            .flat_map(|handler| ["httpGet", "tcpSocket"].map(|action| handler[action].text("host")))
+            .filter(|host| !host.is_empty())
     }
 
     let names = sorted(pod.container_names(|container| hosts_of(container).next().is_some()));
@@ -175,22 +205,27 @@ pub(super) fn proc_mount(pod: Pod<'_>) -> Option<Violation> {
 }
 
 pub(super) fn se_linux(pod: Pod<'_>, minor: u64) -> Option<Violation> {
-    let is_forbidden = |type_: &str| !allows(&SE_LINUX_TYPES, type_, minor);
-    let sets = |context: &Value, field: &str| !context["seLinuxOptions"].text(field).is_empty();
+    fn option<'a>(context: &'a Value, field: &str) -> &'a str {
+        context["seLinuxOptions"].text(field)
+    }
+
     let owners = pod.owners_with(|context| {
-        is_forbidden(context["seLinuxOptions"].text("type")) || sets(context, "user") || sets(context, "role")
+        !allows(&SE_LINUX_TYPES, option(context, "type"), minor)
+            || !option(context, "user").is_empty()
+            || !option(context, "role").is_empty()
     })?;
 
     let mut problems = Vec::new();
-    let types = pod
-        .contexts()
-        .map(|context| context["seLinuxOptions"].text("type"));
-    let types = sorted(types.filter(|type_| is_forbidden(type_)));
+    let types = sorted(
+        pod.contexts()
+            .map(|context| option(context, "type"))
+            .filter(|type_| !allows(&SE_LINUX_TYPES, type_, minor)),
+    );
     if !types.is_empty() {
         problems.push(named("type", &types));
     }
     for field in ["user", "role"] {
-        if pod.contexts().any(|context| sets(context, field)) {
+        if pod.contexts().any(|context| !option(context, field).is_empty()) {
             problems.push(format!("{field} may not be set"));
         }
     }
@@ -202,24 +237,28 @@ pub(super) fn se_linux(pod: Pod<'_>, minor: u64) -> Option<Violation> {
 
 /// Before v1.19, annotations selected seccomp profiles.
 pub(super) fn seccomp_annotations(pod: Pod<'_>) -> Option<Violation> {
-    let of_containers = pod
+    let keys = pod
         .containers()
-        .map(|container| format!("{SECCOMP_CONTAINER_PREFIX}{}", container.text("name")));
-    let forbidden = of_containers.chain([SECCOMP_POD.to_string()]).filter_map(|key| {
-        let value = pod.metadata["annotations"][&key].as_str()?;
-        let is_allowed =
-            matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/");
-        (!is_allowed).then(|| format!("{key}={value:?}"))
-    });
+        .map(|container| format!("{SECCOMP_CONTAINER_PREFIX}{}", container.text("name")))
+        .chain([SECCOMP_POD.to_string()]);
+
+    let mut forbidden = Vec::new();
+    for key in keys {
+        if let Some(value) = pod.metadata["annotations"][&key].as_str()
+            && !matches!(value, "runtime/default" | "docker/default")
+            && !value.starts_with("localhost/")
+        {
+            forbidden.push(format!("{key}={value:?}"));
+        }
+    }
+    if forbidden.is_empty() {
+        return None;
+    }
 
     let forbidden = sorted(forbidden);
     let noun = plural("annotation", forbidden.len());
-    (!forbidden.is_empty()).then(|| {
-        Violation::new(
-            "seccompProfile",
-            format!("forbidden {noun} {}", forbidden.join(", ")),
-        )
-    })
+    let detail = format!("forbidden {noun} {}", forbidden.join(", "));
+    Some(Violation::new("seccompProfile", detail))
 }
 
 pub(super) fn seccomp(pod: Pod<'_>) -> Option<Violation> {
@@ -233,10 +272,17 @@ pub(super) fn seccomp(pod: Pod<'_>) -> Option<Violation> {
 }
 
 pub(super) fn sysctls(pod: Pod<'_>, minor: u64) -> Option<Violation> {
-    let sysctls = pod.spec["securityContext"].list("sysctls").iter();
-    let names = sysctls.map(|sysctl| sysctl.text("name"));
-    let forbidden: Vec<&str> = names.filter(|name| !allows(&SYSCTLS, name, minor)).collect();
-    (!forbidden.is_empty()).then(|| Violation::new("forbidden sysctls", forbidden.join(", ")))
+    let forbidden: Vec<&str> = pod.spec["securityContext"]
+        .list("sysctls")
+        .iter()
+        .map(|sysctl| sysctl.text("name"))
+        .filter(|name| !allows(&SYSCTLS, name, minor))
+        .collect();
+    if forbidden.is_empty() {
+        return None;
+    }
+
+    Some(Violation::new("forbidden sysctls", forbidden.join(", ")))
 }
 
 pub(super) fn host_process(pod: Pod<'_>) -> Option<Violation> {

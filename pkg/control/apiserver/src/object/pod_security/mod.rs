@@ -43,9 +43,8 @@ pub(crate) fn admit_pod(policy: &Policy, pod: &Value) -> Verdict {
 
 /// Audits and warns about a pod template. Its pods are subject to enforcement when a controller creates them.
 pub(crate) fn admit_template(policy: &Policy, template: &Value) -> Verdict {
-    let would_violate = |standard| Some(format!("would violate {}", describe(standard, template)?));
     let mut verdict = Verdict {
-        warning: would_violate(policy.warn),
+        warning: would_violate(policy.warn, template),
         ..Verdict::default()
     };
 
@@ -54,10 +53,17 @@ pub(crate) fn admit_template(policy: &Policy, template: &Value) -> Verdict {
         let error = ("error", format!("Failed to parse policy: {errors}"));
         verdict.annotations.push(error);
     }
-    if let Some(violations) = would_violate(policy.audit) {
+
+    if let Some(violations) = would_violate(policy.audit, template) {
         verdict.annotations.push(("audit-violations", violations));
     }
+
     verdict
+}
+
+fn would_violate(standard: Standard, template: &Value) -> Option<String> {
+    let violations = describe(standard, template)?;
+    Some(format!("would violate {violations}"))
 }
 
 /// The JSON pointer of the pod template in the objects of a kind.
@@ -76,8 +82,9 @@ pub(crate) fn template_pointer(kind: &Kind) -> Option<&'static str> {
 /// the policy can still be labelled, scheduled and released from its finalizers.
 pub(crate) fn starts_containers(old: &Value, new: &Value) -> bool {
     fn images(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
-        let containers = Pod::new(pod).containers();
-        containers.map(|container| (container.text("name"), container.text("image")))
+        Pod::new(pod)
+            .containers()
+            .map(|container| (container.text("name"), container.text("image")))
     }
 
     !images(old).eq(images(new))
@@ -141,6 +148,7 @@ impl Survey {
                 others => format!("{first} (and {others} other pods): {reasons}"),
             });
         }
+
         lines.compact_sort();
         warnings.extend(lines);
         warnings
@@ -150,8 +158,12 @@ impl Survey {
 /// `PodSecurity "baseline:latest": REASON (DETAIL), …`, or `None` if the pod meets the standard.
 fn describe(standard: Standard, pod: &Value) -> Option<String> {
     let violations = violations(standard, pod);
+    if violations.is_empty() {
+        return None;
+    }
+
     let texts: Vec<String> = violations.iter().map(ToString::to_string).collect();
-    (!texts.is_empty()).then(|| format!("PodSecurity \"{standard}\": {}", texts.join(", ")))
+    Some(format!("PodSecurity \"{standard}\": {}", texts.join(", ")))
 }
 
 /// The checks run in Kubernetes' order. A restricted check replaces the baseline check of the same field.
@@ -159,8 +171,9 @@ fn violations(standard: Standard, pod: &Value) -> Vec<Violation> {
     if standard.level == Level::Privileged {
         return Vec::new();
     }
-    let (pod, minor) = (Pod::new(pod), standard.minor());
-    let restricted_since = |since: u64| standard.level == Level::Restricted && minor >= since;
+
+    let pod = Pod::new(pod);
+    let minor = standard.minor();
     // Validation refuses these fields on Windows pods.
     let is_exempt = minor >= 25 && pod.spec["os"]["name"] == "windows";
     // Root in a user namespace has no privileges on the host.
@@ -168,36 +181,46 @@ fn violations(standard: Standard, pod: &Value) -> Vec<Violation> {
 
     let checks: [(bool, &dyn Fn() -> Option<Violation>); 20] = [
         (true, &|| baseline::app_armor(pod)),
-        (!restricted_since(22), &|| baseline::capabilities(pod)),
+        (!standard.is_restricted_since(22), &|| baseline::capabilities(pod)),
         (true, &|| baseline::host_namespaces(pod)),
-        (!restricted_since(0), &|| baseline::host_path_volumes(pod)),
+        (!standard.is_restricted_since(0), &|| {
+            baseline::host_path_volumes(pod)
+        }),
         (true, &|| baseline::host_ports(pod)),
         (minor >= 34, &|| baseline::probe_hosts(pod)),
         (true, &|| baseline::privileged(pod)),
-        (!restricted_since(35) && !is_remapped, &|| {
+        (!standard.is_restricted_since(35) && !is_remapped, &|| {
             baseline::proc_mount(pod)
         }),
         (true, &|| baseline::se_linux(pod, minor)),
         (minor < 19, &|| baseline::seccomp_annotations(pod)),
-        (minor >= 19 && !restricted_since(19), &|| baseline::seccomp(pod)),
+        (minor >= 19 && !standard.is_restricted_since(19), &|| {
+            baseline::seccomp(pod)
+        }),
         (true, &|| baseline::sysctls(pod, minor)),
         (true, &|| baseline::host_process(pod)),
-        (restricted_since(8) && !is_exempt, &|| {
+        (standard.is_restricted_since(8) && !is_exempt, &|| {
             restricted::privilege_escalation(pod)
         }),
-        (restricted_since(22) && !is_exempt, &|| {
+        (standard.is_restricted_since(22) && !is_exempt, &|| {
             restricted::capabilities(pod)
         }),
-        (restricted_since(35), &|| baseline::proc_mount(pod)),
-        (restricted_since(0), &|| restricted::volume_types(pod)),
-        (restricted_since(0) && !is_remapped, &|| {
+        (standard.is_restricted_since(35), &|| baseline::proc_mount(pod)),
+        (standard.is_restricted_since(0), &|| restricted::volume_types(pod)),
+        (standard.is_restricted_since(0) && !is_remapped, &|| {
             restricted::run_as_non_root(pod)
         }),
-        (restricted_since(23) && !is_remapped, &|| {
+        (standard.is_restricted_since(23) && !is_remapped, &|| {
             restricted::run_as_user(pod)
         }),
-        (restricted_since(19) && !is_exempt, &|| restricted::seccomp(pod)),
+        (standard.is_restricted_since(19) && !is_exempt, &|| {
+            restricted::seccomp(pod)
+        }),
     ];
-    let applicable = checks.into_iter().filter(|(applies, _)| *applies);
-    applicable.filter_map(|(_, check)| check()).collect()
+
+    checks
+        .into_iter()
+        .filter(|(applies, _)| *applies)
+        .filter_map(|(_, check)| check())
+        .collect()
 }

@@ -35,19 +35,25 @@ impl<'a> Pod<'a> {
 
     /// The security contexts of the pod and of its containers.
     pub(super) fn contexts(self) -> impl Iterator<Item = &'a Value> {
-        let owners = std::iter::once(self.spec).chain(self.containers());
-        owners.map(|owner| &owner["securityContext"])
+        std::iter::once(self.spec)
+            .chain(self.containers())
+            .map(|owner| &owner["securityContext"])
     }
 
     pub(super) fn container_names(self, is_wrong: impl Fn(&'a Value) -> bool) -> Vec<&'a str> {
-        let wrong = self.containers().filter(|container| is_wrong(container));
-        wrong.map(|container| container.text("name")).collect()
+        self.containers()
+            .filter(|container| is_wrong(container))
+            .map(|container| container.text("name"))
+            .collect()
     }
 
     /// `containers "a", "b"`: the containers whose security context violates the check, if any.
     pub(super) fn containers_with(self, is_wrong: impl Fn(&'a Value) -> bool) -> Option<String> {
         let names = self.container_names(|container| is_wrong(&container["securityContext"]));
-        (!names.is_empty()).then(|| named("container", &names))
+        if names.is_empty() {
+            return None;
+        }
+        Some(named("container", &names))
     }
 
     /// `pod and container "a"`: the owners of the violating security contexts, if any.
@@ -62,16 +68,13 @@ impl<'a> Pod<'a> {
 
     /// `container "a" must not include …`, if a container adds a capability that is not allowed.
     pub(super) fn forbidden_capabilities(self, allowed: &[&str]) -> Option<String> {
-        let forbidden = |context: &'a Value| {
-            let added = context["capabilities"]
-                .list("add")
-                .iter()
-                .filter_map(Value::as_str);
-            added.filter(|capability| !allowed.contains(capability))
-        };
+        let containers =
+            self.containers_with(|context| added_capabilities(context, allowed).next().is_some())?;
+        let forbidden = self
+            .contexts()
+            .flat_map(|context| added_capabilities(context, allowed));
+        let capabilities = quoted(&sorted(forbidden));
 
-        let containers = self.containers_with(|context| forbidden(context).next().is_some())?;
-        let capabilities = quoted(&sorted(self.contexts().flat_map(forbidden)));
         Some(format!(
             "{containers} must not include {capabilities} in securityContext.capabilities.add"
         ))
@@ -88,6 +91,15 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({})", self.reason, self.detail)
     }
+}
+
+/// The capabilities that a security context adds, except the allowed ones.
+fn added_capabilities<'a>(context: &'a Value, allowed: &[&str]) -> impl Iterator<Item = &'a str> {
+    context["capabilities"]
+        .list("add")
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|capability| !allowed.contains(capability))
 }
 
 /// Sorts and removes duplicates.

@@ -82,20 +82,20 @@ impl Policy {
 
 impl Labels {
     fn parse(labels: &Value, mode: &str, errors: &mut Vec<FieldError>) -> Self {
-        let (level_key, version_key) = (format!("{PREFIX}{mode}"), format!("{PREFIX}{mode}-version"));
+        let level_key = format!("{PREFIX}{mode}");
+        let version_key = format!("{PREFIX}{mode}-version");
         let level = labels[&level_key].as_str().map(Level::parse);
         let version = labels[&version_key].as_str().map(Version::parse);
 
-        let mut invalid = |key: &str, detail: &str| {
-            let path = FieldPath::new("metadata").child("labels").key(key);
-            errors.push(FieldError::invalid(path, labels[key].clone(), detail));
-        };
         if level == Some(None) {
-            invalid(&level_key, "must be one of privileged, baseline, restricted");
+            let detail = "must be one of privileged, baseline, restricted";
+            errors.push(invalid_label(labels, &level_key, detail));
         }
         if version == Some(None) {
-            invalid(&version_key, "must be \"latest\" or \"v1.x\"");
+            let detail = "must be \"latest\" or \"v1.x\"";
+            errors.push(invalid_label(labels, &version_key, detail));
         }
+
         Self { level, version }
     }
 
@@ -109,10 +109,20 @@ impl Labels {
     }
 }
 
+fn invalid_label(labels: &Value, key: &str, detail: &str) -> FieldError {
+    let path = FieldPath::new("metadata").child("labels").key(key);
+    FieldError::invalid(path, labels[key].clone(), detail)
+}
+
 impl Standard {
     /// Whether it can reject a pod that `old` admits.
     pub(crate) fn may_be_stricter_than(self, old: Self) -> bool {
         self.level != Level::Privileged && (self.version != old.version || self.level > old.level)
+    }
+
+    /// Whether a check applies that `restricted` has had since this minor version.
+    pub(super) fn is_restricted_since(self, minor: u64) -> bool {
+        self.level == Level::Restricted && self.minor() >= minor
     }
 
     pub(super) fn minor(self) -> u64 {
@@ -135,8 +145,9 @@ impl fmt::Display for Standard {
 
 impl Level {
     fn parse(text: &str) -> Option<Self> {
-        let all = [Self::Privileged, Self::Baseline, Self::Restricted];
-        all.into_iter().find(|level| level.as_str() == text)
+        [Self::Privileged, Self::Baseline, Self::Restricted]
+            .into_iter()
+            .find(|level| level.as_str() == text)
     }
 
     fn as_str(self) -> &'static str {
@@ -156,7 +167,11 @@ impl Version {
 
         let digits = text.strip_prefix("v1.")?;
         let minor = u64::try_from(digits.parse::<i64>().ok()?).ok()?;
+
         // No sign and no leading zeros.
-        (minor.to_string() == digits).then_some(Self::Minor(minor))
+        if minor.to_string() != digits {
+            return None;
+        }
+        Some(Self::Minor(minor))
     }
 }

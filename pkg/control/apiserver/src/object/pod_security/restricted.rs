@@ -24,38 +24,47 @@ pub(super) fn privilege_escalation(pod: Pod<'_>) -> Option<Violation> {
     Some(Violation::new("allowPrivilegeEscalation != false", detail))
 }
 
+fn drops_all(context: &Value) -> bool {
+    context["capabilities"]
+        .list("drop")
+        .iter()
+        .any(|name| name == "ALL")
+}
+
 pub(super) fn capabilities(pod: Pod<'_>) -> Option<Violation> {
-    let drops_all = |context: &Value| {
-        context["capabilities"]
-            .list("drop")
-            .iter()
-            .any(|name| name == "ALL")
-    };
     let mut details = Vec::new();
     if let Some(containers) = pod.containers_with(|context| !drops_all(context)) {
         details.push(format!(
             "{containers} must set securityContext.capabilities.drop=[\"ALL\"]"
         ));
     }
-    details.extend(pod.forbidden_capabilities(&["NET_BIND_SERVICE"]));
+    if let Some(detail) = pod.forbidden_capabilities(&["NET_BIND_SERVICE"]) {
+        details.push(detail);
+    }
 
-    (!details.is_empty()).then(|| Violation::new("unrestricted capabilities", details.join("; ")))
+    if details.is_empty() {
+        return None;
+    }
+    Some(Violation::new("unrestricted capabilities", details.join("; ")))
 }
 
 pub(super) fn volume_types(pod: Pod<'_>) -> Option<Violation> {
-    let (mut names, mut types) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut types = Vec::new();
     for volume in pod.spec.list("volumes") {
-        let fields = volume
+        let restricted = volume
             .as_object()
             .into_iter()
             .flatten()
-            .map(|(field, _)| field.as_str());
-        let mut sources = fields.filter(|field| *field != "name" && volume.has(field));
-        if let Some(type_) = sources.find(|source| !VOLUME_TYPES.contains(source)) {
+            .map(|(field, _)| field.as_str())
+            .filter(|field| *field != "name" && volume.has(field))
+            .find(|source| !VOLUME_TYPES.contains(source));
+        if let Some(type_) = restricted {
             names.push(volume.text("name"));
             types.push(type_);
         }
     }
+
     if names.is_empty() {
         return None;
     }

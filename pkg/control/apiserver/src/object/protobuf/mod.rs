@@ -47,7 +47,10 @@ fn open_envelope(body: &[u8]) -> Result<Envelope<'_>, ApiError> {
     let envelope = body
         .strip_prefix(MAGIC)
         .ok_or_else(|| malformed("it does not begin with k8s\\0"))?;
-    let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
+
+    let mut api_version = String::new();
+    let mut kind = String::new();
+    let mut raw: &[u8] = &[];
     for_each(envelope, |number, content| {
         match (number, content) {
             (1, Content::Bytes(type_meta)) => for_each(type_meta, |number, content| {
@@ -63,10 +66,12 @@ fn open_envelope(body: &[u8]) -> Result<Envelope<'_>, ApiError> {
         }
         Ok(())
     })?;
+
     let Some(message) = table::root(&api_version, &kind) else {
         let text = format!("{kind} of {api_version} is not supported in protobuf: send JSON");
         return Err(ApiError::new(svcnet_api::Reason::UnsupportedMediaType, text));
     };
+
     Ok(Envelope {
         api_version,
         kind,
@@ -87,15 +92,18 @@ fn malformed(why: &str) -> ApiError {
     ApiError::bad_request(format!("the body is not a Kubernetes object in protobuf: {why}"))
 }
 
+fn undecodable(_: prost::DecodeError) -> ApiError {
+    malformed("it is truncated or malformed")
+}
+
 fn for_each<'a>(
     mut bytes: &'a [u8],
     mut visit: impl FnMut(u32, Content<'a>) -> Result<(), ApiError>,
 ) -> Result<(), ApiError> {
-    let cut = |_| malformed("it is truncated or malformed");
     while !bytes.is_empty() {
-        let (number, wire) = decode_key(&mut bytes).map_err(cut)?;
+        let (number, wire) = decode_key(&mut bytes).map_err(undecodable)?;
         let content = match wire {
-            WireType::Varint => Content::Varint(decode_varint(&mut bytes).map_err(cut)?),
+            WireType::Varint => Content::Varint(decode_varint(&mut bytes).map_err(undecodable)?),
             WireType::SixtyFourBit => {
                 let (head, rest) = bytes
                     .split_first_chunk()
@@ -104,7 +112,7 @@ fn for_each<'a>(
                 Content::Fixed64(u64::from_le_bytes(*head))
             }
             WireType::LengthDelimited => {
-                let length = decode_varint(&mut bytes).map_err(cut)?;
+                let length = decode_varint(&mut bytes).map_err(undecodable)?;
                 let length = usize::try_from(length).map_err(|_| malformed("a length is out of range"))?;
                 let (head, rest) = bytes
                     .split_at_checked(length)
@@ -114,6 +122,7 @@ fn for_each<'a>(
             }
             _ => return Err(malformed("it contains a wire type that Kubernetes does not use")),
         };
+
         visit(number, content)?;
     }
     Ok(())
@@ -127,38 +136,47 @@ fn message_to_json(
     if depth > DEPTH_MAX {
         return Err(malformed("it is nested too deeply"));
     }
+
     let mut object = Map::new();
     for_each(bytes, |number, content| {
         let Some(field) = fields.iter().find(|field| field.number == number) else {
             return Ok(());
         };
+
         if field.embedded {
-            if let (Type::Message(inner), Content::Bytes(bytes)) = (field.type_, content) {
+            if let Type::Message(inner) = field.type_
+                && let Content::Bytes(bytes) = content
+            {
                 object.append(&mut message_to_json(table::message(inner), bytes, depth + 1)?);
             }
             return Ok(());
         }
-        let name = || field.name.to_string();
+
         if field.map {
             let (key, value) = map_entry(field.type_, content, depth)?;
-            let map = object.entry(name()).or_insert_with(|| Value::Object(Map::new()));
+            let map = object
+                .entry(field.name)
+                .or_insert_with(|| Value::Object(Map::new()));
             if let Value::Object(map) = map {
                 map.insert(key, value);
             }
         } else if field.repeated {
-            let list = object.entry(name()).or_insert_with(|| Value::Array(Vec::new()));
+            let list = object
+                .entry(field.name)
+                .or_insert_with(|| Value::Array(Vec::new()));
             if let Value::Array(list) = list {
                 list.push(value_to_json(field.type_, content, depth)?);
             }
         } else {
             let value = value_to_json(field.type_, content, depth)?;
-            let is_left_out = value.is_null() || field.omits_empty && is_empty(&value);
-            if !is_left_out {
-                object.insert(name(), value);
+            let is_omitted = value.is_null() || (field.omits_empty && is_empty(&value));
+            if !is_omitted {
+                object.insert(field.name.to_string(), value);
             }
         }
         Ok(())
     })?;
+
     Ok(object)
 }
 
@@ -166,7 +184,9 @@ fn map_entry(type_: Type, content: Content<'_>, depth: usize) -> Result<(String,
     let Content::Bytes(entry) = content else {
         return Err(malformed("a map entry is not a message"));
     };
-    let (mut key, mut value) = (String::new(), None);
+
+    let mut key = String::new();
+    let mut value = None;
     for_each(entry, |number, content| {
         match (number, content) {
             (1, Content::Bytes(text)) => key = scalar::text(text)?,
@@ -175,6 +195,7 @@ fn map_entry(type_: Type, content: Content<'_>, depth: usize) -> Result<(String,
         }
         Ok(())
     })?;
+
     let value = match (value, type_) {
         (Some(value), _) => value,
         (None, Type::Message(_) | Type::Texts) => value_to_json(type_, Content::Bytes(&[]), depth)?,
@@ -211,8 +232,11 @@ fn json_form(message: &str, mut fields: Map<String, Value>) -> Value {
         "apiextensions.JSONSchemaPropsOrStringArray" => (["property", "schema"], Value::Null),
         _ => return Value::Object(fields),
     };
-    let member = members.into_iter().find_map(|name| fields.remove(name));
-    member.unwrap_or(absent)
+
+    members
+        .into_iter()
+        .find_map(|name| fields.remove(name))
+        .unwrap_or(absent)
 }
 
 fn is_empty(value: &Value) -> bool {

@@ -16,15 +16,15 @@ pub(super) fn base64(bytes: &[u8]) -> Value {
 }
 
 pub(super) fn double(bits: u64) -> Result<Value, ApiError> {
-    let number = serde_json::Number::from_f64(f64::from_bits(bits));
-    number
+    serde_json::Number::from_f64(f64::from_bits(bits))
         .map(Value::Number)
         .ok_or_else(|| malformed("a number is not finite"))
 }
 
 /// `Time` and `MicroTime`: seconds and nanoseconds since the epoch. Null if both are absent.
 pub(super) fn time(bytes: &[u8], micro: bool) -> Result<Value, ApiError> {
-    let (mut seconds, mut nanos) = (0, 0);
+    let mut seconds = 0;
+    let mut nanos = 0;
     for_each(bytes, |number, content| {
         match (number, content) {
             (1, Content::Varint(bits)) => seconds = bits.cast_signed(),
@@ -33,11 +33,14 @@ pub(super) fn time(bytes: &[u8], micro: bool) -> Result<Value, ApiError> {
         }
         Ok(())
     })?;
-    if (seconds, nanos) == (0, 0) {
+
+    if seconds == 0 && nanos == 0 {
         return Ok(Value::Null);
     }
+
     let nanos = i32::try_from(nanos).map_err(|_| malformed("a timestamp is out of range"))?;
     let time = Timestamp::new(seconds, nanos).map_err(|_| malformed("a timestamp is out of range"))?;
+
     let form = if micro {
         "%Y-%m-%dT%H:%M:%S.%6fZ"
     } else {
@@ -48,7 +51,9 @@ pub(super) fn time(bytes: &[u8], micro: bool) -> Result<Value, ApiError> {
 
 /// `IntOrString`: type 0 is a number, type 1 a name.
 pub(super) fn int_or_string(bytes: &[u8]) -> Result<Value, ApiError> {
-    let (mut kind, mut number_value, mut text_value) = (0, 0, String::new());
+    let mut kind = 0;
+    let mut number_value = 0;
+    let mut text_value = String::new();
     for_each(bytes, |number, content| {
         match (number, content) {
             (1, Content::Varint(bits)) => kind = bits,
@@ -58,6 +63,7 @@ pub(super) fn int_or_string(bytes: &[u8]) -> Result<Value, ApiError> {
         }
         Ok(())
     })?;
+
     Ok(match kind {
         0 => number_value.into(),
         _ => text_value.into(),
@@ -81,7 +87,9 @@ pub(super) fn json(bytes: &[u8]) -> Result<Value, ApiError> {
 pub(super) fn texts(bytes: &[u8]) -> Result<Value, ApiError> {
     let mut texts = Vec::new();
     for_each(bytes, |number, content| {
-        if let (1, Content::Bytes(bytes)) = (number, content) {
+        if number == 1
+            && let Content::Bytes(bytes) = content
+        {
             texts.push(text(bytes)?);
         }
         Ok(())
@@ -92,7 +100,9 @@ pub(super) fn texts(bytes: &[u8]) -> Result<Value, ApiError> {
 fn first_field(bytes: &[u8]) -> Result<&[u8], ApiError> {
     let mut first = &[][..];
     for_each(bytes, |number, content| {
-        if let (1, Content::Bytes(bytes)) = (number, content) {
+        if number == 1
+            && let Content::Bytes(bytes) = content
+        {
             first = bytes;
         }
         Ok(())

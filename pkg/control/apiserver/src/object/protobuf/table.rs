@@ -88,12 +88,15 @@ fn line(line: &'static str) -> Option<(&'static str, Vec<Field>)> {
 fn field(word: &'static str) -> Option<Field> {
     let mut parts = word.splitn(3, ':');
     let number = parts.next()?.parse().ok()?;
-    let (name, type_) = (parts.next()?, parts.next()?);
+    let name = parts.next()?;
+    let type_ = parts.next()?;
+
     let (embedded, type_) = strip(type_, "~");
     let (repeated, type_) = strip(type_, "[]");
     let (map, type_) = strip(type_, "map:");
     let omits_empty = type_ == "string" || type_.ends_with('?');
     let type_ = type_.trim_end_matches(['?', '!']);
+
     Some(Field {
         number,
         name,

@@ -57,6 +57,7 @@ fn add_message(
         if field.map {
             return add_map_entry(scale, field.type_, content, index, depth);
         }
+
         let is_empty = add_value(scale, field.type_, content, depth)?;
         if field.repeated {
             scale.item(index).map_err(stop)?;
@@ -93,6 +94,7 @@ fn add_map_entry(
         }
         Ok(())
     })?;
+
     if !has_value {
         scale.string(0).map_err(stop)?;
     }
@@ -117,5 +119,6 @@ fn add_value(scale: &mut Scale, type_: Type, content: Content<'_>, depth: usize)
         (_, Content::Bytes(bytes)) => scale.string(bytes.len()).map_err(stop)?,
         _ => scale.number().map_err(stop)?,
     }
+
     Ok(false)
 }

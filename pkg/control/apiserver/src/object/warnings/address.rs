@@ -13,10 +13,12 @@ pub(super) fn of_address(path: &FieldPath, text: &str) -> Option<String> {
     // Go's strict parser accepts the same addresses as Rust's.
     match text.parse::<IpAddr>() {
         Ok(strict) if strict.to_canonical() == strict => {
-            let differs = strict.is_ipv6() && strict.to_string() != text;
-            differs.then(|| {
-                format!("{path}: IPv6 address {text:?} should be in RFC 5952 canonical format (\"{strict}\")")
-            })
+            if strict.is_ipv4() || strict.to_string() == text {
+                return None;
+            }
+            Some(format!(
+                "{path}: IPv6 address {text:?} should be in RFC 5952 canonical format (\"{strict}\")"
+            ))
         }
         _ => Some(format!(
             "{path}: non-standard IP address {text:?} will be considered invalid in a future Kubernetes release: use \"{read}\""
@@ -29,9 +31,11 @@ pub(super) fn of_network(path: &FieldPath, text: &str) -> Vec<String> {
     let Some(net) = legacy::network(text) else {
         return Vec::new();
     };
+
     let (address, length) = text.split_once('/').unwrap_or((text, ""));
     let written: Option<IpAddr> = address.parse().ok();
     let mapped = written.is_some_and(|a| a.to_canonical() != a);
+
     let mut warnings = Vec::new();
     if net.addr() != net.network() {
         // As in Kubernetes, the length is that of an IPv6 address if the address is mapped.
@@ -42,6 +46,7 @@ pub(super) fn of_network(path: &FieldPath, text: &str) -> Vec<String> {
             net.addr()
         ));
     }
+
     let zeros = length.len() > 1 && length.starts_with('0');
     if mapped || zeros || written.is_none() {
         warnings.push(format!(
@@ -49,11 +54,13 @@ pub(super) fn of_network(path: &FieldPath, text: &str) -> Vec<String> {
             net.trunc()
         ));
     }
+
     if warnings.is_empty() && matches!(net, IpNet::V6(_)) && net.to_string() != text {
         warnings.push(format!(
             "{path}: IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{net}\")"
         ));
     }
+
     warnings
 }
 

@@ -6,7 +6,7 @@
 use std::cell::LazyCell;
 
 use serde_json::Value;
-use svcnet_api::{FieldPath, Kind};
+use svcnet_api::{FieldPath, Fields as _, Kind};
 
 use super::address::{of_address, of_network};
 
@@ -159,7 +159,8 @@ pub(super) static ROWS: &[Row] = &[
 
 /// The rows for a write of an object or subresource. A write of the object leaves its status alone.
 pub(super) fn rows(kind: &Kind, subresource: &str) -> impl Iterator<Item = &'static Row> {
-    let (name, of_status) = (kind.kind, subresource == "status");
+    let name = kind.kind;
+    let of_status = subresource == "status";
     let applies = of_status || subresource.is_empty();
     ROWS.iter()
         .filter(move |(kind, path, _)| applies && *kind == name && path.starts_with("status.") == of_status)
@@ -172,18 +173,23 @@ pub(super) fn sets(
     before: &LazyCell<Option<Value>, impl FnOnce() -> Option<Value>>,
     now: &Value,
 ) -> bool {
-    let values = |object: &Value| {
-        let mut values = Vec::new();
-        visit(object, path, &FieldPath::default(), &mut |_, value| {
-            values.push(value.clone())
-        });
-        values
-    };
-    let now = match rule {
-        Rule::NoEffect(_) => values(now),
-        _ => return true,
-    };
-    !now.is_empty() && before.as_ref().is_none_or(|before| values(before) != now)
+    if !matches!(rule, Rule::NoEffect(_)) {
+        return true;
+    }
+
+    let now = values_at(now, path);
+    !now.is_empty()
+        && before
+            .as_ref()
+            .is_none_or(|before| values_at(before, path) != now)
+}
+
+fn values_at(object: &Value, path: &str) -> Vec<Value> {
+    let mut values = Vec::new();
+    visit(object, path, &FieldPath::default(), &mut |_, value| {
+        values.push(value.clone());
+    });
+    values
 }
 
 /// The warnings of one row about an object.
@@ -191,14 +197,21 @@ pub(super) fn warnings((_, path, rule): &Row, object: &Value) -> Vec<String> {
     let mut found = Vec::new();
     visit(object, path, &FieldPath::default(), &mut |at, value| {
         let text = value.as_str().unwrap_or_default();
-        match rule {
-            Rule::Address => found.extend(of_address(at, text)),
-            Rule::EntryAddress => found.extend(of_address(at, super::text(value, "ip"))),
-            // kube-apiserver accepts white space around source ranges (pkg/apis/core/validation).
-            Rule::Network => found.extend(of_network(at, text.trim())),
+        let warning = match rule {
+            Rule::Address => of_address(at, text),
+            Rule::EntryAddress => of_address(at, value.text("ip")),
+            Rule::Network => {
+                // kube-apiserver accepts white space around source ranges (pkg/apis/core/validation).
+                found.extend(of_network(at, text.trim()));
+                return;
+            }
             // One line, however many items have the field.
-            Rule::NoEffect(why) if found.is_empty() && !is_empty(value) => found.push(format!("{at}: {why}")),
-            Rule::NoEffect(_) => {}
+            Rule::NoEffect(why) if found.is_empty() && !is_empty(value) => Some(format!("{at}: {why}")),
+            Rule::NoEffect(_) => None,
+        };
+
+        if let Some(warning) = warning {
+            found.push(warning);
         }
     });
     found
@@ -221,10 +234,12 @@ fn visit(value: &Value, path: &str, at: &FieldPath, found: &mut dyn FnMut(&Field
     if path.is_empty() {
         return found(at, value);
     }
+
     let (name, rest) = path.split_once('.').unwrap_or((path, ""));
     let (name, is_list) = name.strip_suffix("[]").map_or((name, false), |name| (name, true));
     let Some(value) = value.get(name) else { return };
     let at = at.child(name);
+
     if is_list {
         for (index, item) in value.as_array().into_iter().flatten().enumerate() {
             visit(item, rest, &at.index(index), found);

@@ -2,15 +2,17 @@
 
 use serde_json::Value;
 use svcnet_api::Fields as _;
+use svcnet_api::meta::annotation;
 use svcnet_api::metallb::{ANNOTATION_IGNORED, AddressRange, SpecialRange};
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 
-use super::{annotation, text};
-
 /// MetalLB accepts loopback and multicast ranges, so they are not errors.
 pub(super) fn of_pool(pool: &Value, is_new: bool) -> Vec<String> {
-    let texts = pool["spec"].list("addresses").iter();
-    let ranges: Vec<AddressRange> = texts.filter_map(|text| text.as_str()?.parse().ok()).collect();
+    let ranges: Vec<AddressRange> = pool["spec"]
+        .list("addresses")
+        .iter()
+        .filter_map(|text| text.as_str()?.parse().ok())
+        .collect();
 
     let mut warnings = of_metallb(pool, is_new);
     for warning in SpecialRange::warnings(&ranges) {
@@ -21,10 +23,11 @@ pub(super) fn of_pool(pool: &Value, is_new: bool) -> Vec<String> {
 
 /// The warnings for a MetalLB object in another namespace, which state whether it has an effect.
 pub(super) fn of_metallb(object: &Value, _: bool) -> Vec<String> {
-    let kind = text(object, "kind");
-    if text(&object["metadata"], "namespace") == NAMESPACE_METALLB {
+    if object["metadata"].text("namespace") == NAMESPACE_METALLB {
         return Vec::new();
     }
+
+    let kind = object.text("kind");
     let what = if annotation(object, ANNOTATION_IGNORED).is_some() {
         format!("this {kind} has no effect: create it in the namespace {NAMESPACE_METALLB:?}")
     } else {

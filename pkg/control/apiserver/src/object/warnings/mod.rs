@@ -16,7 +16,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use serde_json::Value;
-use svcnet_api::Kind;
+use svcnet_api::meta::annotation;
+use svcnet_api::{Fields as _, Kind};
 
 use self::metallb::{of_metallb, of_pool};
 use self::pod::of_pod;
@@ -68,7 +69,7 @@ fn rule(kind: &Kind) -> Option<Rule> {
 /// The warnings after a write of an object or a subresource. A new object has no `before`.
 pub(crate) fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written: &Bytes) -> Vec<String> {
     let whole = subresource.is_empty();
-    let rule = rule(kind).filter(|_| whole);
+    let rule = if whole { rule(kind) } else { None };
     let custom = whole && kind.is_custom();
     let mut rows = fields::rows(kind, subresource).peekable();
     if rule.is_none() && !custom && rows.peek().is_none() {
@@ -83,19 +84,26 @@ pub(crate) fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written
     let Ok(object) = decoded else {
         return Vec::new();
     };
+
     // Controllers write canonical addresses.
     let labels = &object["metadata"]["labels"];
     if MANAGED_BY.iter().any(|(label, by)| labels[*label] == *by) {
         return Vec::new();
     }
+
     let mut warnings = if custom { finalizers(&object) } else { Vec::new() };
     if let Some(rule) = rule {
         warnings.extend(rule(&object, before.is_none()));
     }
+
     // Parsed only if a row needs it.
     let before = LazyCell::new(|| projection::without_managed_fields(before?).ok());
-    let sets = |row: &&fields::Row| fields::sets(row, &before, &object);
-    warnings.extend(rows.filter(sets).flat_map(|row| fields::warnings(row, &object)));
+    for row in rows {
+        if fields::sets(row, &before, &object) {
+            warnings.extend(fields::warnings(row, &object));
+        }
+    }
+
     warnings
 }
 
@@ -103,19 +111,22 @@ pub(crate) fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written
 pub(crate) fn bounded(warnings: &[String]) -> Vec<String> {
     let mut seen = HashSet::new();
     let mut kept: Vec<String> = warnings.iter().filter(|w| seen.insert(*w)).cloned().collect();
-    let length = |warning: &String| warning.chars().count();
-    if kept.iter().map(length).sum::<usize>() <= TOTAL_MAX {
+    let total: usize = kept.iter().map(|warning| warning.chars().count()).sum();
+    if total <= TOTAL_MAX {
         return kept;
     }
+
+    let mut total = 0;
+    let mut fitting = 0;
     for warning in &mut kept {
         *warning = warning.chars().take(ITEM_MAX).collect();
+        total += warning.chars().count();
+        if total <= TOTAL_MAX {
+            fitting += 1;
+        }
     }
-    let mut total = 0;
-    let fits = |warning: &&String| {
-        total += length(warning);
-        total <= TOTAL_MAX
-    };
-    let (all, fitting) = (kept.len(), kept.iter().take_while(fits).count());
+
+    let all = kept.len();
     kept.truncate(fitting);
     if fitting < all {
         kept.push(format!("{} more warnings are not shown", all - fitting));
@@ -126,28 +137,20 @@ pub(crate) fn bounded(warnings: &[String]) -> Vec<String> {
 /// Kubernetes accepts finalizers of custom resources without a domain, but advises against them
 /// (apiextensions-apiserver, pkg/registry/customresource/strategy.go).
 fn finalizers(object: &Value) -> Vec<String> {
-    let named = object.pointer("/metadata/finalizers").and_then(Value::as_array);
-    let named = named.into_iter().flatten().filter_map(Value::as_str);
-    let bare = named.filter(|name| !name.contains('/') && !STANDARD_FINALIZERS.contains(name));
-    bare.map(|name| {
-        format!(
-            "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name including a path (/) to avoid accidental \
-             conflicts with other finalizer writers"
-        )
-    })
-    .collect()
-}
-
-fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
-    object[field].as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object[field].as_str().unwrap_or_default()
-}
-
-fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
-    object.get("metadata")?.get("annotations")?.get(name)?.as_str()
+    let mut warnings = Vec::new();
+    for name in object["metadata"]
+        .list("finalizers")
+        .iter()
+        .filter_map(Value::as_str)
+    {
+        if !name.contains('/') && !STANDARD_FINALIZERS.contains(&name) {
+            warnings.push(format!(
+                "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name including a path (/) to \
+                 avoid accidental conflicts with other finalizer writers"
+            ));
+        }
+    }
+    warnings
 }
 
 /// kubernetes, pkg/registry/core/resourcequota/strategy.go
@@ -178,9 +181,10 @@ fn of_quota(quota: &Value, creates: bool) -> Vec<String> {
 /// kubernetes, pkg/registry/storage/csidriver/strategy.go
 fn of_csi_driver(driver: &Value, _: bool) -> Vec<String> {
     let spec = &driver["spec"];
-    if list(spec, "tokenRequests").is_empty() || !spec["serviceAccountTokenInSecrets"].is_null() {
+    if spec.list("tokenRequests").is_empty() || spec.has("serviceAccountTokenInSecrets") {
         return Vec::new();
     }
+
     let warning = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent \
                    possible logging of tokens in volume attributes";
     vec![warning.to_string()]
@@ -188,9 +192,10 @@ fn of_csi_driver(driver: &Value, _: bool) -> Vec<String> {
 
 /// kubernetes, pkg/registry/discovery/endpointslice/strategy.go
 fn of_endpoint_slice(slice: &Value, creates: bool) -> Vec<String> {
-    let names = creates && text(slice, "addressType") == "FQDN";
-    let warning = names.then(|| "spec.addressType: FQDN endpoints are deprecated".to_string());
-    warning.into_iter().collect()
+    if !creates || slice.text("addressType") != "FQDN" {
+        return Vec::new();
+    }
+    vec!["spec.addressType: FQDN endpoints are deprecated".to_string()]
 }
 
 /// kubernetes, pkg/registry/networking/ingress/strategy.go
@@ -200,6 +205,7 @@ fn of_ingress(ingress: &Value, creates: bool) -> Vec<String> {
     if !creates || has_class || annotation(ingress, CLASS).is_none() {
         return Vec::new();
     }
+
     vec![format!(
         "annotation {CLASS:?} is deprecated, please use 'spec.ingressClassName' instead"
     )]

@@ -4,9 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use svcnet_api::FieldPath;
-
-use super::{list, text};
+use svcnet_api::{FieldPath, Fields as _};
 
 /// Renamed labels of Nodes: the previous name, the version of the change, the name (kubernetes,
 /// pkg/api/node/util.go).
@@ -35,8 +33,10 @@ const NODE_LABELS: [(&str, &str, &str); 5] = [
 const COMPARED_PORTS_MAX: usize = 16;
 
 pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
-    let (spec, path) = (&pod["spec"], FieldPath::new("spec"));
+    let spec = &pod["spec"];
+    let path = FieldPath::new("spec");
     let mut warnings = Vec::new();
+
     let selector = path.child("nodeSelector");
     for (previous, since, name) in NODE_LABELS {
         if spec["nodeSelector"].get(previous).is_some() {
@@ -44,60 +44,63 @@ pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
             warnings.push(format!("{at}: deprecated since v{since}; use \"{name}\" instead"));
         }
     }
-    warnings.extend(repeated(spec, &path, ("hostAliases", "ip")));
-    warnings.extend(repeated(spec, &path, ("imagePullSecrets", "name")));
+
+    warnings.extend(repeated(spec, &path, "hostAliases", "ip"));
+    warnings.extend(repeated(spec, &path, "imagePullSecrets", "name"));
+
     let containers = containers(spec, &path);
-    warnings.extend(
-        containers
-            .iter()
-            .flat_map(|(at, container)| environment(container, at)),
-    );
+    for (at, container) in &containers {
+        warnings.extend(environment(container, at));
+    }
     warnings.extend(ports(&containers));
     warnings.extend(port_names(&containers));
-    if spec["terminationGracePeriodSeconds"]
-        .as_i64()
-        .is_some_and(|s| s < 0)
-    {
+
+    if spec.number("terminationGracePeriodSeconds") < 0 {
         let at = path.child("terminationGracePeriodSeconds");
         warnings.push(format!(
             "{at}: must be >= 0; negative values are invalid and will be treated as 1"
         ));
     }
+
     warnings
 }
 
 /// List items with the key of an earlier one, which `kubectl apply` would merge.
-fn repeated(spec: &Value, path: &FieldPath, (field, key): (&str, &str)) -> Vec<String> {
+fn repeated(spec: &Value, path: &FieldPath, field: &str, key: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let items = list(spec, field).iter().enumerate();
-    let again = items.filter(|(_, item)| !seen.insert(text(item, key)));
-    again
-        .map(|(index, item)| {
+    let mut warnings = Vec::new();
+    for (index, item) in spec.list(field).iter().enumerate() {
+        let value = item.text(key);
+        if !seen.insert(value) {
             let at = path.child(field).index(index).child(key);
-            format!("{at}: duplicate {key} {:?}", text(item, key))
-        })
-        .collect()
+            warnings.push(format!("{at}: duplicate {key} {value:?}"));
+        }
+    }
+    warnings
 }
 
 /// Every container with its path.
 fn containers<'a>(spec: &'a Value, path: &FieldPath) -> Vec<(FieldPath, &'a Value)> {
-    let fields = ["initContainers", "containers", "ephemeralContainers"];
-    let of = |field| {
+    let mut containers = Vec::new();
+    for field in ["initContainers", "containers", "ephemeralContainers"] {
         let at = path.child(field);
-        let containers = list(spec, field).iter().enumerate();
-        containers.map(move |(index, container)| (at.index(index), container))
-    };
-    fields.into_iter().flat_map(of).collect()
+        for (index, container) in spec.list(field).iter().enumerate() {
+            containers.push((at.index(index), container));
+        }
+    }
+    containers
 }
 
 fn environment(container: &Value, path: &FieldPath) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let mut warnings = Vec::new();
-    for (index, variable) in list(container, "env").iter().enumerate() {
-        let (name, value) = (text(variable, "name"), text(variable, "value"));
+    for (index, variable) in container.list("env").iter().enumerate() {
+        let name = variable.text("name");
+        let value = variable.text("value");
         if seen.insert(name) {
             continue;
         }
+
         // `X=$(X)123` extends the earlier value, anything else hides it.
         let previous = format!("$({name})");
         if !variable["valueFrom"].is_null() || value == previous || !value.contains(&previous) {
@@ -113,21 +116,25 @@ fn environment(container: &Value, path: &FieldPath) -> Vec<String> {
 fn ports(containers: &[(FieldPath, &Value)]) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut seen: BTreeMap<_, Vec<(FieldPath, &Value)>> = BTreeMap::new();
-    let number = |port: &Value, field: &str| port[field].as_i64().unwrap_or_default();
     for (path, container) in containers {
-        for (index, port) in list(container, "ports").iter().enumerate() {
+        for (index, port) in container.list("ports").iter().enumerate() {
             let at = path.child("ports").index(index);
-            let (ip, host) = (text(port, "hostIP"), number(port, "hostPort"));
-            let (own, protocol) = (number(port, "containerPort"), text(port, "protocol"));
+            let ip = port.text("hostIP");
+            let host = port.number("hostPort");
+            let own = port.number("containerPort");
+            let protocol = port.text("protocol");
+
             if !ip.is_empty() && host == 0 {
-                let name = text(port, "name");
+                let name = port.text("name");
                 warnings.push(format!(
                     "{at}: hostIP set without hostPort: {{Name:{name} HostPort:0 ContainerPort:{own} Protocol:{protocol} HostIP:{ip}}}"
                 ));
             }
+
             let same = seen.entry((own, protocol)).or_default();
             for (other_at, other) in same.iter().take(COMPARED_PORTS_MAX) {
-                let (other_ip, other_host) = (text(other, "hostIP"), number(other, "hostPort"));
+                let other_ip = other.text("hostIP");
+                let other_host = other.number("hostPort");
                 let how = if ip == other_ip && host == other_host {
                     "duplicate"
                 } else if host == 0 || other_host == 0 {
@@ -149,10 +156,14 @@ fn port_names(containers: &[(FieldPath, &Value)]) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut seen: BTreeMap<&str, FieldPath> = BTreeMap::new();
     for (path, container) in containers {
-        for (index, port) in list(container, "ports").iter().enumerate() {
-            let (name, at) = (text(port, "name"), path.child("ports").index(index));
+        for (index, port) in container.list("ports").iter().enumerate() {
+            let name = port.text("name");
+            if name.is_empty() {
+                continue;
+            }
+
+            let at = path.child("ports").index(index);
             match seen.get(name) {
-                _ if name.is_empty() => {}
                 Some(other) => warnings.push(format!(
                     "{at}: duplicate port name {name:?} with {other}, services and probes that select ports by name will use {other}"
                 )),

@@ -7,6 +7,7 @@ use rustls::SignatureAlgorithm;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use x509_parser::parse_x509_certificate;
 use x509_parser::pem::Pem;
 
@@ -21,11 +22,19 @@ pub(super) fn of_secret(secret: &Value, _: bool) -> Vec<String> {
     if secret["type"] != "kubernetes.io/tls" {
         return Vec::new();
     }
-    let data = |name: &str| {
-        let text = secret["data"][name].as_str().unwrap_or_default();
-        STANDARD.decode(text).unwrap_or_default()
-    };
-    of_pair(&data("tls.crt"), &data("tls.key")).into_iter().collect()
+
+    match of_pair(&data(secret, "tls.crt"), &data(secret, "tls.key")) {
+        Some(warning) => vec![warning],
+        None => Vec::new(),
+    }
+}
+
+fn data(secret: &Value, name: &str) -> Vec<u8> {
+    STANDARD.decode(secret["data"].text(name)).unwrap_or_default()
+}
+
+fn is_key_label(label: &str) -> bool {
+    label == "PRIVATE KEY" || label.ends_with(" PRIVATE KEY")
 }
 
 fn of_pair(certificate: &[u8], key: &[u8]) -> Option<String> {
@@ -33,14 +42,15 @@ fn of_pair(certificate: &[u8], key: &[u8]) -> Option<String> {
         Ok(der) => der,
         Err(others) => return Some(no_certificate(&others)),
     };
-    let is_key = |label: &str| label == "PRIVATE KEY" || label.ends_with(" PRIVATE KEY");
-    let key = match first_block(key, is_key) {
+    let key = match first_block(key, is_key_label) {
         Ok(der) => der,
         Err(others) => return Some(no_key(&others)),
     };
+
     let Ok((_, certificate)) = parse_x509_certificate(&certificate) else {
         return Some("x509: malformed certificate".to_string());
     };
+
     // As in Go, the block's label does not matter.
     let forms = [
         PrivateKeyDer::Pkcs1(PrivatePkcs1KeyDer::from(key.as_slice())),
@@ -49,8 +59,12 @@ fn of_pair(certificate: &[u8], key: &[u8]) -> Option<String> {
     ];
     let Some(read) = forms.iter().find_map(|form| any_supported_type(form).ok()) else {
         // Go may support a curve or key length that this library does not.
-        return (!is_sequence(&key)).then(|| "tls: failed to parse private key".to_string());
+        if is_sequence(&key) {
+            return None;
+        }
+        return Some("tls: failed to parse private key".to_string());
     };
+
     let public = &certificate.tbs_certificate.subject_pki;
     let oid = public.algorithm.algorithm.to_id_string();
     match KEYS.iter().find(|(known, _)| *known == oid) {
@@ -58,10 +72,10 @@ fn of_pair(certificate: &[u8], key: &[u8]) -> Option<String> {
         Some((_, algorithm)) if *algorithm != read.algorithm() => {
             Some("tls: private key type does not match public key type".to_string())
         }
-        Some(_) => {
-            let own = read.public_key()?;
-            (own.as_ref() != public.raw).then(|| "tls: private key does not match public key".to_string())
+        Some(_) if read.public_key().is_some_and(|own| own.as_ref() != public.raw) => {
+            Some("tls: private key does not match public key".to_string())
         }
+        Some(_) => None,
     }
 }
 

@@ -1,8 +1,8 @@
 //! Warnings about Services (kubernetes, pkg/api/service/warnings.go), except those about addresses.
 
 use serde_json::Value;
-
-use super::{annotation, list, text};
+use svcnet_api::Fields as _;
+use svcnet_api::meta::annotation;
 
 const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 const MODE: &str = "service.kubernetes.io/topology-mode";
@@ -18,10 +18,11 @@ pub(super) fn of_service(service: &Value, _: bool) -> Vec<String> {
     let spec = &service["spec"];
     let is_headless = spec["type"] == "ClusterIP" && spec["clusterIP"] == "None";
     let is_alias = spec["type"] == "ExternalName";
-    let has_external_ips = !list(spec, "externalIPs").is_empty();
+    let has_external_ips = !spec.list("externalIPs").is_empty();
+
     let rules = [
         (
-            is_headless && !text(spec, "loadBalancerIP").is_empty(),
+            is_headless && !spec.text("loadBalancerIP").is_empty(),
             "spec.loadBalancerIP is ignored for headless services",
         ),
         (
@@ -41,7 +42,7 @@ pub(super) fn of_service(service: &Value, _: bool) -> Vec<String> {
             "spec.externalIPs is ignored when spec.type is \"ExternalName\"",
         ),
         (
-            !is_alias && !text(spec, "externalName").is_empty(),
+            !is_alias && !spec.text("externalName").is_empty(),
             "spec.externalName is ignored when spec.type is not \"ExternalName\"",
         ),
         (
@@ -49,11 +50,13 @@ pub(super) fn of_service(service: &Value, _: bool) -> Vec<String> {
             "spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"",
         ),
     ];
+
     for (applies, warning) in rules {
         if applies {
             warnings.push(warning.to_string());
         }
     }
+
     warnings
 }
 

@@ -43,19 +43,26 @@ impl Installed {
         before: Option<&Self>,
         interner: &mut Interner,
     ) -> Self {
-        let serving = match before.filter(|before| serves_alike(&before.definition, &definition)) {
-            Some(before) => before.serving.clone(),
-            None => {
-                let versions = definition.versions.iter().filter(|_| definition.is_established);
+        let serving = match before {
+            Some(before) if serves_alike(&before.definition, &definition) => before.serving.clone(),
+            _ => {
+                let kinds = if definition.is_established {
+                    definition
+                        .versions
+                        .iter()
+                        .map(|version| interner.kind(&definition, version))
+                        .collect()
+                } else {
+                    Vec::new()
+                };
                 Arc::new(Serving {
                     since: entry.revision,
-                    kinds: versions
-                        .map(|version| interner.kind(&definition, version))
-                        .collect(),
+                    kinds,
                     schemas: definition.versions.iter().map(|_| OnceLock::new()).collect(),
                 })
             }
         };
+
         Self {
             definition,
             entry,
@@ -65,8 +72,10 @@ impl Installed {
 
     /// The kinds of the versions that are served.
     pub(super) fn served(&self) -> impl Iterator<Item = &'static Kind> {
-        let versions = self.definition.versions.iter().zip(&self.serving.kinds);
-        versions
+        self.definition
+            .versions
+            .iter()
+            .zip(&self.serving.kinds)
             .filter(|(version, _)| version.served)
             .map(|(_, kind)| *kind)
     }
@@ -89,7 +98,11 @@ impl Installed {
 
     fn find(self: &Arc<Self>, matches: impl Fn(&Version) -> bool) -> Option<CustomKind> {
         let index = self.definition.versions.iter().position(matches)?;
-        (index < self.serving.kinds.len()).then(|| CustomKind {
+        if index >= self.serving.kinds.len() {
+            return None;
+        }
+
+        Some(CustomKind {
             installed: self.clone(),
             index,
         })
@@ -97,8 +110,8 @@ impl Installed {
 
     fn schema(&self, index: usize) -> &Result<Schema, String> {
         let name = &self.definition.versions[index].name;
-        let compile = || Schema::compile(&definition::schema_of(&self.entry.value, name)?);
-        self.serving.schemas[index].get_or_init(compile)
+        self.serving.schemas[index]
+            .get_or_init(|| Schema::compile(&definition::schema_of(&self.entry.value, name)?))
     }
 
     /// Whether both revisions serve objects in the same way.
@@ -144,8 +157,8 @@ impl CustomKind {
         })
     }
 
-    pub(super) fn schema_source(&self) -> Result<Value, String> {
-        definition::schema_of(&self.installed.entry.value, &self.version().name)
+    pub(super) fn schema_source(&self) -> Option<Value> {
+        definition::schema_of(&self.installed.entry.value, &self.version().name).ok()
     }
 
     /// Prunes and defaults an object of this version, for a write.
@@ -181,6 +194,7 @@ impl Versions for CustomKind {
         if definition.conversion.is_some() {
             return None;
         }
+
         let (_, name) = api_version.split_once('/')?;
         let index = definition
             .versions

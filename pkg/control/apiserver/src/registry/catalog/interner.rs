@@ -35,7 +35,8 @@ impl Interner {
     }
 
     pub(super) fn kind(&mut self, definition: &Definition, version: &Version) -> &'static Kind {
-        let (names, scales) = (&definition.accepted, version.scale.is_some());
+        let names = &definition.accepted;
+        let scales = version.scale.is_some();
         let of_version = (
             &version.name,
             version.status,
@@ -47,6 +48,7 @@ impl Interner {
             "{} {} {names:?} {of_version:?}",
             definition.name, definition.namespaced
         );
+
         let digest: [u8; 32] = Sha256::digest(description).into();
         if let Some(kind) = self.kinds.get(&digest) {
             return kind;

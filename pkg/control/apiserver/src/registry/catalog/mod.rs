@@ -58,37 +58,47 @@ impl Catalog {
 
     /// Finds a served kind by the parts of a URL.
     pub(crate) fn by_resource(&self, group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-        registry::by_resource(group, version, plural).or_else(|| {
-            // The groups of definitions contain a dot.
-            let installed = group
-                .contains('.')
-                .then(|| self.installed(&format!("{plural}.{group}")))??;
-            let mut served = installed.served();
-            served.find(|kind| (kind.group, kind.version) == (group, version))
-        })
+        if let Some(kind) = registry::by_resource(group, version, plural) {
+            return Some(kind);
+        }
+
+        // The groups of definitions contain a dot.
+        if !group.contains('.') {
+            return None;
+        }
+
+        let installed = self.installed(&format!("{plural}.{group}"))?;
+        installed
+            .served()
+            .find(|kind| kind.group == group && kind.version == version)
     }
 
     /// Finds a served kind by an object's `apiVersion` and `kind`.
     pub(crate) fn by_kind(&self, api_version: &str, name: &str) -> Option<&'static Kind> {
-        registry::by_kind(api_version, name).or_else(|| {
-            let (group, version) = api_version.split_once('/')?;
-            let state = self.current();
-            let mut served = state.installed.values().flat_map(|installed| installed.served());
-            served.find(|kind| (kind.group, kind.version, kind.kind) == (group, version, name))
-        })
+        if let Some(kind) = registry::by_kind(api_version, name) {
+            return Some(kind);
+        }
+
+        let (group, version) = api_version.split_once('/')?;
+        let state = self.current();
+        state
+            .installed
+            .values()
+            .flat_map(|installed| installed.served())
+            .find(|kind| kind.group == group && kind.version == version && kind.kind == name)
     }
 
     /// All served versions of the objects of a kind.
     pub(crate) fn versions(&self, kind: &Kind) -> Vec<&'static Kind> {
         if kind.defined.is_some() {
-            let installed = self.installed(&kind.resource());
-            return installed
-                .iter()
-                .flat_map(|installed| installed.served())
-                .collect();
+            return match self.installed(&kind.resource()) {
+                Some(installed) => installed.served().collect(),
+                None => Vec::new(),
+            };
         }
-        let kinds = registry::kinds().iter();
-        kinds
+
+        registry::kinds()
+            .iter()
             .filter(|other| std::ptr::eq(other.stored(), kind.stored()))
             .collect()
     }
@@ -110,7 +120,7 @@ impl Catalog {
 
     /// The `openAPIV3Schema` of a custom kind.
     pub(crate) fn schema_source(&self, kind: &Kind) -> Option<Value> {
-        self.custom(kind).ok()??.schema_source().ok()
+        self.custom(kind).ok()??.schema_source()
     }
 
     /// The current definition of a kind, or `None` for a built-in one. Fails if it was deleted meanwhile.
@@ -118,11 +128,11 @@ impl Catalog {
         if kind.defined.is_none() {
             return Ok(None);
         }
+
         let installed = self.installed(&kind.resource());
-        let found = installed.and_then(|installed| installed.version(kind.version));
-        match found.filter(|custom| custom.kind().namespaced == kind.namespaced) {
-            Some(custom) => Ok(Some(custom)),
-            None => Err(ApiError::new(
+        match installed.and_then(|installed| installed.version(kind.version)) {
+            Some(custom) if custom.kind().namespaced == kind.namespaced => Ok(Some(custom)),
+            _ => Err(ApiError::new(
                 Reason::NotFound,
                 "the server could not find the requested resource",
             )),
@@ -145,19 +155,18 @@ impl Catalog {
     /// The stored kind that an owner reference names. The dependents of custom resources are collected even
     /// after the definition, or the version in the reference, has been removed.
     pub(super) fn owner_kind(&self, api_version: &str, name: &str) -> Option<&'static Kind> {
-        registry::by_kind(api_version, name)
-            .map(Kind::stored)
-            .or_else(|| {
-                let (group, _) = api_version.split_once('/')?;
-                let state = self.current();
-                let named = state
-                    .last_stored
-                    .iter()
-                    .filter(|(_, kind)| (kind.group, kind.kind) == (group, name));
-                let (_, kind) = named
-                    .max_by_key(|(resource, _)| (state.installed.contains_key(**resource), **resource))?;
-                Some(*kind)
-            })
+        if let Some(kind) = registry::by_kind(api_version, name) {
+            return Some(kind.stored());
+        }
+
+        let (group, _) = api_version.split_once('/')?;
+        let state = self.current();
+        let (_, kind) = state
+            .last_stored
+            .iter()
+            .filter(|(_, kind)| kind.group == group && kind.kind == name)
+            .max_by_key(|(resource, _)| (state.installed.contains_key(**resource), **resource))?;
+        Some(*kind)
     }
 
     /// The guard of a write that is valid only while a definition is unchanged.
@@ -200,6 +209,7 @@ impl State {
                     );
                 }
             }
+
             if !pending.more {
                 return Some(());
             }
@@ -211,8 +221,9 @@ impl State {
         let Ok(snapshot) = store.list(collection, &Range::default(), None) else {
             return;
         };
-        let entries = snapshot.entries.iter();
-        let listed: BTreeMap<&str, &Entry> = entries
+        let listed: BTreeMap<&str, &Entry> = snapshot
+            .entries
+            .iter()
             .map(|(path, entry)| (path.trim_start_matches('/'), entry))
             .collect();
 
@@ -227,6 +238,7 @@ impl State {
                 self.put(name, entry.clone());
             }
         }
+
         self.revision += 1;
         self.watcher = store.watch(collection, snapshot.revision).ok();
     }
@@ -235,6 +247,7 @@ impl State {
         if is_built_in(name) {
             return;
         }
+
         let before = self.installed.remove(name);
         let definition = match Definition::parse(&entry.value) {
             Ok(definition) => definition,
@@ -258,12 +271,14 @@ impl State {
         if before.is_none_or(|before| !before.is_like(&installed)) {
             self.revision += 1;
         }
+
         if let Some(storage) = installed.storage() {
             match self.last_stored.get_mut(name) {
                 Some(kind) => *kind = storage.kind(),
                 None => _ = self.last_stored.insert(self.interner.name(name), storage.kind()),
             }
         }
+
         self.installed.insert(name.to_string(), installed);
     }
 }

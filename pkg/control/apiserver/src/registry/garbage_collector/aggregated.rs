@@ -125,6 +125,7 @@ impl AggregatedObjects {
                 collection.objects.insert(meta.key.clone(), meta.clone());
             }
         }
+
         let kind = kind.clone();
         self.notify(Change::Object {
             kind,
@@ -155,12 +156,14 @@ impl AggregatedObjects {
 
     /// The number of objects of `PLURAL.GROUP` in a namespace, if that is an aggregated resource.
     pub(crate) fn count(&self, resource: &str, namespace: &str) -> Option<usize> {
-        let collections = self.lock();
-        let objects = collections
+        let count = self
+            .lock()
             .get(resource)?
             .objects
-            .range(ObjectKey::new(namespace, "")..);
-        Some(objects.take_while(|(key, _)| key.namespace == namespace).count())
+            .range(ObjectKey::new(namespace, "")..)
+            .take_while(|(key, _)| key.namespace == namespace)
+            .count();
+        Some(count)
     }
 
     /// The changes, for the first caller.
@@ -172,9 +175,9 @@ impl AggregatedObjects {
     }
 
     pub(super) fn kind(&self, group: &str, name: &str) -> Option<Arc<AggregatedKind>> {
-        let collections = self.lock();
-        let mut kinds = collections.values().map(|collection| &collection.kind);
-        kinds
+        self.lock()
+            .values()
+            .map(|collection| &collection.kind)
             .find(|kind| kind.group == group && kind.kind == name)
             .cloned()
     }

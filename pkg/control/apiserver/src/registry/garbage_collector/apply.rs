@@ -27,6 +27,7 @@ pub(super) async fn apply(registry: &Registry, id: &Id, plan: &Plan) -> Result<(
             "deleting a dependent object"
         );
     }
+
     match &id.resource {
         Resource::Stored(kind) => apply_stored(registry, kind, &id.key, &plan.operation).await,
         Resource::Aggregated(kind) => apply_aggregated(registry, kind, &id.key, &plan.operation).await,
@@ -69,9 +70,12 @@ async fn apply_stored(
     } = operation
     else {
         let request = WriteRequest::internal("patch", kind, &key.namespace, &key.name);
-        let change = |old: &Value| Ok(changed(old.clone(), operation));
-        return registry.modify(request, change).await.map(drop);
+        return registry
+            .modify(request, |old| Ok(changed(old.clone(), operation)))
+            .await
+            .map(drop);
     };
+
     let options = DeleteOptions {
         propagation: if *in_foreground {
             Propagation::Foreground
@@ -82,6 +86,7 @@ async fn apply_stored(
         revision: revision.clone(),
         ..DeleteOptions::default()
     };
+
     let request = WriteRequest::internal("delete", kind, &key.namespace, &key.name);
     registry.delete(request, &options).await.map(drop)
 }
@@ -109,10 +114,10 @@ async fn apply_aggregated(
             "propagationPolicy": if *in_foreground { "Foreground" } else { "Background" },
             "preconditions": {"uid": uid, "resourceVersion": revision},
         });
-        let deletion = kind
-            .backend
-            .request(registry, Method::DELETE, &path, Some(options));
-        return deletion.await.map(drop);
+        kind.backend
+            .request(registry, Method::DELETE, &path, Some(options))
+            .await?;
+        return Ok(());
     }
 
     // A merge patch replaces whole lists, so it must apply to the revision that they were read from.
@@ -122,8 +127,11 @@ async fn apply_aggregated(
     for field in ["resourceVersion", "ownerReferences", "finalizers"] {
         patch["metadata"][field] = new["metadata"][field].clone();
     }
-    let update = kind.backend.request(registry, Method::PATCH, &path, Some(patch));
-    update.await.map(drop)
+
+    kind.backend
+        .request(registry, Method::PATCH, &path, Some(patch))
+        .await?;
+    Ok(())
 }
 
 /// The object without the references or the finalizer that an operation removes.

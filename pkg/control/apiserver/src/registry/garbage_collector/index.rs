@@ -135,12 +135,17 @@ impl Index {
         is_replaced: impl Fn(&Resource) -> bool,
         all: impl Iterator<Item = (Resource, Meta)>,
     ) {
-        let is_of = |id: &Id| is_replaced(&id.resource);
-        let before: Vec<Id> = self.named.keys().filter(|id| is_of(id)).cloned().collect();
+        let before: Vec<Id> = self
+            .named
+            .keys()
+            .filter(|id| is_replaced(&id.resource))
+            .cloned()
+            .collect();
         for id in before {
             self.forget(&id);
         }
-        self.held.retain(|_, held| !is_of(&held.id));
+        self.held.retain(|_, held| !is_replaced(&held.id.resource));
+
         for (resource, meta) in all.filter(|(_, meta)| meta.is_relevant()) {
             let key = SharedKey::of(&meta.key);
             self.put(Id { resource, key }, &meta);
@@ -152,21 +157,30 @@ impl Index {
         let key = SharedKey::of(&meta.key);
         let at = Id { resource, key };
         let mut touched: Vec<Id> = Vec::new();
+
         // Owners may have waited for this object.
-        let before = self.named.get(&at).into_iter().flat_map(Owners::uids);
-        touched.extend(before.filter_map(|uid| Some(self.held.get(&**uid)?.id.clone())));
+        if let Some(owners) = self.named.get(&at) {
+            for uid in owners.uids() {
+                if let Some(held) = self.held.get(&**uid) {
+                    touched.push(held.id.clone());
+                }
+            }
+        }
         self.forget(&at);
 
-        let was = self.held.remove(&meta.uid);
-        let was = was.map(|held| (held.is_orphaning, held.blocks.is_some()));
-        let is = (meta.is_held_by(ORPHAN), meta.is_held_by(FOREGROUND));
-        if is_deleted || meta.is_held() && was != Some(is) {
+        let has_same_finalizers = self.held.remove(&meta.uid).is_some_and(|held| {
+            held.is_orphaning == meta.is_held_by(ORPHAN)
+                && held.blocks.is_some() == meta.is_held_by(FOREGROUND)
+        });
+        if is_deleted || (meta.is_held() && !has_same_finalizers) {
             touched.extend(self.dependents(&meta.uid).cloned());
         }
+
         if !is_deleted && meta.is_relevant() {
             self.put(at.clone(), meta);
             touched.push(at);
         }
+
         touched
     }
 
@@ -187,24 +201,31 @@ impl Index {
 
     /// The uids of the objects whose foreground deletion waits for this one, directly or through others.
     pub(super) fn waiting_for(&self, uid: &str) -> HashSet<&str> {
-        let blocked_by = |uid: &str| self.held.get(uid).and_then(|held| held.blocks.as_ref());
         let mut waiting = HashSet::new();
-        let mut unvisited: Vec<&String> = blocked_by(uid).into_iter().flatten().collect();
+        let mut unvisited: Vec<&String> = self.blocked_by(uid).unwrap_or_default().iter().collect();
         while let Some(owner) = unvisited.pop() {
-            if let Some(next) = blocked_by(owner)
+            if let Some(next) = self.blocked_by(owner)
                 && waiting.insert(owner.as_str())
             {
                 unvisited.extend(next);
             }
         }
+
         waiting
+    }
+
+    /// The owners that an object blocks, if it is in foreground deletion.
+    fn blocked_by(&self, uid: &str) -> Option<&[String]> {
+        self.held.get(uid)?.blocks.as_deref()
     }
 
     fn put(&mut self, at: Id, meta: &Meta) {
         if meta.is_held() {
-            let blocks = meta
-                .is_held_by(FOREGROUND)
-                .then(|| meta.blocked_owners().map(str::to_string).collect());
+            let blocks = if meta.is_held_by(FOREGROUND) {
+                Some(meta.blocked_owners().map(str::to_string).collect())
+            } else {
+                None
+            };
             self.held.insert(
                 meta.uid.clone(),
                 Held {
@@ -227,6 +248,7 @@ impl Index {
     fn link(&mut self, uid: &str, at: &Id) -> Arc<str> {
         let entry = self.dependents.entry(uid.into());
         let shared = entry.key().clone();
+
         match entry {
             Entry::Occupied(entry) => entry.into_mut().insert(at.clone()),
             Entry::Vacant(entry) => _ = entry.insert(Dependents::One(at.clone())),

@@ -84,8 +84,10 @@ impl Meta {
 
     /// The uids of the owners whose foreground deletion waits for this object.
     pub(super) fn blocked_owners(&self) -> impl Iterator<Item = &str> {
-        let blocked = self.owners.iter().filter(|owner| owner.block_owner_deletion);
-        blocked.map(|owner| owner.uid.as_str())
+        self.owners
+            .iter()
+            .filter(|owner| owner.block_owner_deletion)
+            .map(|owner| owner.uid.as_str())
     }
 
     /// Whether the object is relevant to garbage collection.

@@ -109,6 +109,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
                 collector.update_aggregated(change);
             }
         }
+
         let next = collector.queue.pop(Instant::now());
         let has_work = next.is_some();
         if let Some(id) = next {
@@ -137,9 +138,11 @@ async fn follow(registry: Arc<Registry>, source: Source, sender: mpsc::Sender<Up
         if sender.send(Update::All(source, snapshot.entries)).await.is_err() {
             return;
         }
+
         let Ok(mut changes) = registry.store.watch(collection, snapshot.revision) else {
             continue;
         };
+
         loop {
             match changes.next().await {
                 Ok(pending) => {
@@ -190,6 +193,7 @@ impl Collector {
                     |resource| matches!(resource, Resource::Stored(kind) if registry.collection(kind) == collection),
                     objects,
                 );
+
                 self.unlisted = self.unlisted.saturating_sub(1);
                 if self.unlisted > 0 {
                     return;
@@ -197,14 +201,16 @@ impl Collector {
                 self.index.ids()
             }
             Update::Change(source, event) => {
-                let (Some(kind), Some(meta)) =
-                    (source.kind(registry, &event.path), Meta::parse(&event.value))
-                else {
+                let Some(kind) = source.kind(registry, &event.path) else {
+                    return;
+                };
+                let Some(meta) = Meta::parse(&event.value) else {
                     return;
                 };
                 self.index.change(Resource::Stored(kind), &meta, event.deleted)
             }
         };
+
         self.enqueue(touched);
     }
 
@@ -226,12 +232,17 @@ impl Collector {
             } => self.index.change(Resource::Aggregated(kind), &meta, is_deleted),
             Change::Loaded => self.index.ids(),
         };
+
         self.enqueue(touched);
     }
 
     fn enqueue(&mut self, ids: Vec<Id>) {
-        if self.unlisted == 0 {
-            ids.into_iter().for_each(|id| self.queue.push(id));
+        if self.unlisted > 0 {
+            return;
+        }
+
+        for id in ids {
+            self.queue.push(id);
         }
     }
 
@@ -240,11 +251,13 @@ impl Collector {
         let Some(plan) = plan::plan(&self.registry, &self.index, &id) else {
             return self.report(&id, Ok(()));
         };
+
         // The backend of an owner must not delay the resource of its dependents.
         let resource = match plan.missing.first() {
             Some(owner) => format!("{} of {}", id.resource.name(), owner.kind.resource()),
             None => id.resource.name(),
         };
+
         if let Some(waiting) = self.waiting.get_mut(&resource) {
             return waiting.push(id);
         }

@@ -51,8 +51,13 @@ enum Owner {
 /// Returns `None` if the object needs nothing.
 pub(super) fn plan(registry: &Registry, index: &Index, id: &Id) -> Option<Plan> {
     let meta = read(registry, id)?;
-    let owners = meta.owners.iter().map(|owner| &owner.uid);
-    let orphaning: Vec<String> = owners.filter(|uid| index.is_orphaning(uid)).cloned().collect();
+    let orphaning: Vec<String> = meta
+        .owners
+        .iter()
+        .map(|owner| &owner.uid)
+        .filter(|uid| index.is_orphaning(uid))
+        .cloned()
+        .collect();
 
     let operation = if !orphaning.is_empty() {
         Operation::RemoveOwners(orphaning)
@@ -70,6 +75,7 @@ pub(super) fn plan(registry: &Registry, index: &Index, id: &Id) -> Option<Plan> 
     } else {
         return plan_dependent(registry, index, meta);
     };
+
     Some(Plan {
         operation,
         missing: Vec::new(),
@@ -94,6 +100,7 @@ fn plan_dependent(registry: &Registry, index: &Index, meta: Meta) -> Option<Plan
         }
         leaving.push(reference.uid.clone());
     }
+
     if leaving.is_empty() {
         return None;
     }
@@ -112,17 +119,21 @@ fn plan_dependent(registry: &Registry, index: &Index, meta: Meta) -> Option<Plan
 }
 
 fn has_dependents(registry: &Registry, index: &Index, uid: &str) -> bool {
-    let mut dependents = index.dependents(uid).filter_map(|id| read(registry, id));
-    dependents.any(|dependent| dependent.owners.iter().any(|owner| owner.uid == uid))
+    index
+        .dependents(uid)
+        .filter_map(|id| read(registry, id))
+        .any(|dependent| dependent.owners.iter().any(|owner| owner.uid == uid))
 }
 
 /// Whether a dependent blocks the foreground deletion of an owner, without waiting for that owner itself.
 fn is_blocked(registry: &Registry, index: &Index, uid: &str) -> bool {
     let waiting = index.waiting_for(uid);
-    let mut dependents = index.dependents(uid).filter_map(|id| read(registry, id));
-    dependents.any(|dependent| {
-        dependent.blocked_owners().any(|owner| owner == uid) && !waiting.contains(dependent.uid.as_str())
-    })
+    index
+        .dependents(uid)
+        .filter_map(|id| read(registry, id))
+        .any(|dependent| {
+            dependent.blocked_owners().any(|owner| owner == uid) && !waiting.contains(dependent.uid.as_str())
+        })
 }
 
 fn read(registry: &Registry, id: &Id) -> Option<Meta> {
@@ -140,10 +151,12 @@ fn owner(registry: &Registry, namespace: &str, reference: &Reference) -> Owner {
         .map_or("", |(group, _)| group);
     let stored = registry
         .catalog
-        .owner_kind(&reference.api_version, &reference.kind);
-    let stored = stored.map(|kind| (kind.namespaced, Resource::Stored(kind)));
-    let aggregated = registry.aggregated.kind(group, &reference.kind);
-    let aggregated = aggregated.map(|kind| (kind.namespaced, Resource::Aggregated(kind)));
+        .owner_kind(&reference.api_version, &reference.kind)
+        .map(|kind| (kind.namespaced, Resource::Stored(kind)));
+    let aggregated = registry
+        .aggregated
+        .kind(group, &reference.kind)
+        .map(|kind| (kind.namespaced, Resource::Aggregated(kind)));
 
     // A definition and an extension API server may serve different versions of one kind.
     let mut state = Owner::Present;
@@ -151,19 +164,23 @@ fn owner(registry: &Registry, namespace: &str, reference: &Reference) -> Owner {
         if is_namespaced && namespace.is_empty() {
             return Owner::Present;
         }
+
         let key = ObjectKey::new(if is_namespaced { namespace } else { "" }, &reference.name);
         let id = Id {
             resource,
             key: svcnet_runtime::SharedKey::of(&key),
         };
 
-        if let Some(found) = read(registry, &id).filter(|found| found.uid == reference.uid) {
+        if let Some(found) = read(registry, &id)
+            && found.uid == reference.uid
+        {
             return if found.is_held_by(FOREGROUND) {
                 Owner::Terminating
             } else {
                 Owner::Present
             };
         }
+
         state = match id.resource {
             // The definition may be deleted or overridden, and the backend may be down or not watchable.
             Resource::Stored(kind) if kind.defined.is_some() && is_delegated(registry, reference) => {
@@ -177,6 +194,7 @@ fn owner(registry: &Registry, namespace: &str, reference: &Reference) -> Owner {
             }),
         };
     }
+
     state
 }
 
@@ -185,6 +203,7 @@ fn is_delegated(registry: &Registry, reference: &Reference) -> bool {
     let Some((group, version)) = reference.api_version.split_once('/') else {
         return false;
     };
+
     let kind = by_resource("apiregistration.k8s.io", "v1", "apiservices");
     let Some(entry) = kind.and_then(|kind| registry.get(kind, "", &format!("{version}.{group}"))) else {
         return false;

@@ -45,6 +45,7 @@ impl Propagation {
             Self::Foreground => FOREGROUND,
             Self::Orphan => ORPHAN,
         };
+
         let list = &mut object["metadata"]["finalizers"];
         match list.as_array_mut() {
             Some(list) if list.iter().any(|f| f == finalizer) => {}

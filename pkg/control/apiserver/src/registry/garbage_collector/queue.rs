@@ -42,6 +42,7 @@ impl Queue {
         if self.ready.is_empty() {
             self.ready.shrink_to(IDLE_CAPACITY);
         }
+
         self.queued.remove(&id);
         Some(id)
     }

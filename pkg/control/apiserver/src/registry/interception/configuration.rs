@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use anyhow::{Context as _, bail};
 use serde_json::Value;
 use svcnet_admission::{Binding, GROUP, Operation, Policy, Webhook};
 use svcnet_api::Fields as _;
@@ -109,15 +110,14 @@ impl Interceptors {
 
     pub(super) fn current(&self) -> Arc<Configuration> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_unchanged =
-            |watcher: &mut Watcher| watcher.pending().is_ok_and(|pending| pending.events.is_empty());
-        if !state
+        let is_current = state
             .watchers
             .as_mut()
-            .is_some_and(|watchers| watchers.iter_mut().all(is_unchanged))
-        {
+            .is_some_and(|watchers| watchers.iter_mut().all(is_unchanged));
+        if !is_current {
             self.reload(&mut state);
         }
+
         state.current.clone()
     }
 
@@ -132,19 +132,20 @@ impl Interceptors {
     /// Watches the resources from now on. `None` if the store's history has just been compacted.
     pub(super) fn watch(&self) -> Option<Vec<Watcher>> {
         let revision = self.store.revision();
-        let watch = |resource: &&str| {
-            let collection = self.store.collection(&format!("{resource}.{GROUP}"))?;
-            self.store.watch(collection, revision).ok()
-        };
-        RESOURCES.iter().map(watch).collect()
+        RESOURCES
+            .iter()
+            .map(|resource| {
+                let collection = self.store.collection(&format!("{resource}.{GROUP}"))?;
+                self.store.watch(collection, revision).ok()
+            })
+            .collect()
     }
 
     /// Drops the failures of webhooks that no longer exist.
     pub(super) fn forget_failures(&self, outbound: &Outbound) {
         let current = self.current();
         outbound.forget(&|caller| {
-            let mut hooks = current.mutating.iter().chain(&current.validating);
-            caller.starts_with(CALLER_PREFIX) && !hooks.any(|hook| hook.caller == caller)
+            caller.starts_with(CALLER_PREFIX) && !current.hooks().any(|hook| hook.caller == caller)
         });
     }
 
@@ -164,10 +165,12 @@ impl Interceptors {
                 state.watchers = None;
                 Vec::new()
             });
+
             let unbound = match resource {
                 MUTATING_POLICIES | MUTATING_BINDINGS => &mut mutating,
                 _ => &mut validating,
             };
+
             for (path, entry) in entries {
                 let key = (resource, path, entry.revision);
                 let parsed = match known
@@ -184,6 +187,7 @@ impl Interceptors {
                         continue;
                     }
                 };
+
                 match &parsed {
                     Parsed::Hooks(hooks) if resource == MUTATING => {
                         configuration.mutating.extend_from_slice(hooks)
@@ -196,6 +200,7 @@ impl Interceptors {
                         .or_default()
                         .push(binding.clone()),
                 }
+
                 state.parsed.insert(key, parsed);
             }
         }
@@ -206,18 +211,20 @@ impl Interceptors {
         state.current = Arc::new(configuration);
     }
 
-    fn list(&self, resource: &str) -> Result<Vec<(Arc<str>, Entry)>, String> {
-        let collection = self.store.collection(&format!("{resource}.{GROUP}"));
-        let collection = collection.ok_or("the store has no such collection")?;
-        let snapshot = self.store.list(collection, &Range::default(), None);
-        Ok(snapshot.map_err(|error| error.to_string())?.entries)
+    fn list(&self, resource: &str) -> anyhow::Result<Vec<(Arc<str>, Entry)>> {
+        let collection = self
+            .store
+            .collection(&format!("{resource}.{GROUP}"))
+            .context("the store has no such collection")?;
+        let snapshot = self.store.list(collection, &Range::default(), None)?;
+        Ok(snapshot.entries)
     }
 }
 
 impl Unbound {
     fn bind(mut self) -> Vec<BoundPolicy> {
-        let policies = self.policies.into_iter();
-        policies
+        self.policies
+            .into_iter()
             .filter_map(|policy| {
                 self.bindings
                     .remove(&policy.name)
@@ -236,6 +243,11 @@ impl Configuration {
             && self.unreadable.is_empty()
     }
 
+    /// The mutating and the validating webhooks.
+    pub(super) fn hooks(&self) -> impl Iterator<Item = &Arc<Hook>> {
+        self.mutating.iter().chain(&self.validating)
+    }
+
     /// A deletion has no object to mutate.
     pub(super) fn mutating_policies_for(&self, operation: Operation) -> &[BoundPolicy] {
         match operation {
@@ -244,17 +256,20 @@ impl Configuration {
         }
     }
 
-    /// Why it is unknown what intercepts a request. The writes that keep nodes and Services working go on.
+    /// Why it is unknown what intercepts a request. Writes that keep nodes and Services working proceed.
     pub(super) fn unreadable_for(&self, exemption: Exemption) -> Option<&str> {
-        let found = self
-            .unreadable
+        self.unreadable
             .iter()
             .find(|unreadable| match unreadable.resource {
                 MUTATING | VALIDATING => exemption.calls_webhooks(),
                 _ => exemption == Exemption::None,
-            });
-        Some(&found?.message)
+            })
+            .map(|unreadable| unreadable.message.as_str())
     }
+}
+
+fn is_unchanged(watcher: &mut Watcher) -> bool {
+    watcher.pending().is_ok_and(|pending| pending.events.is_empty())
 }
 
 fn log_changes(before: &[Unreadable], after: &[Unreadable]) {
@@ -264,34 +279,45 @@ fn log_changes(before: &[Unreadable], after: &[Unreadable]) {
             "admission is not configured, refusing writes"
         );
     }
+
     if after.is_empty() && !before.is_empty() {
         tracing::info!("admission is configured again");
     }
 }
 
-fn parse(resource: &str, stored: &[u8]) -> Result<Parsed, String> {
-    let kind = by_resource(GROUP, "v1", resource).ok_or("unknown resource")?;
-    let object: Value = serde_json::from_slice(stored).map_err(|error| error.to_string())?;
+fn parse(resource: &str, stored: &[u8]) -> anyhow::Result<Parsed> {
+    let kind = by_resource(GROUP, "v1", resource).context("unknown resource")?;
+    let object: Value = serde_json::from_slice(stored)?;
     if object["kind"] != kind.kind {
-        return Err(format!("it is not a {}", kind.kind));
-    }
-    // A field with another type would be read as empty, and so match nothing.
-    if let Some(error) = schema::check(kind, &object).type_error {
-        return Err(error);
+        bail!("it is not a {}", kind.kind);
     }
 
-    let name = object["metadata"].text("name");
-    let hook = |source: &Value| {
-        Arc::new(Hook {
-            webhook: Webhook::parse(source, resource == MUTATING),
-            configuration: name.to_string(),
-            caller: format!("{CALLER_PREFIX}{} of {} {name}", source.text("name"), kind.kind),
-            target: Target::parse(&source["clientConfig"]),
-        })
-    };
+    // A field with another type would be read as empty, and so match nothing.
+    if let Some(error) = schema::check(kind, &object).type_error {
+        bail!(error);
+    }
+
     Ok(match resource {
         POLICIES | MUTATING_POLICIES => Parsed::Policy(Arc::new(Policy::parse(&object))),
         BINDINGS | MUTATING_BINDINGS => Parsed::Binding(Arc::new(Binding::parse(&object))),
-        _ => Parsed::Hooks(object.list("webhooks").iter().map(hook).collect()),
+        _ => Parsed::Hooks(parse_hooks(&object, resource == MUTATING)),
     })
+}
+
+fn parse_hooks(configuration: &Value, is_mutating: bool) -> Vec<Arc<Hook>> {
+    let kind = configuration.text("kind");
+    let name = configuration["metadata"].text("name");
+
+    configuration
+        .list("webhooks")
+        .iter()
+        .map(|source| {
+            Arc::new(Hook {
+                webhook: Webhook::parse(source, is_mutating),
+                configuration: name.to_string(),
+                caller: format!("{CALLER_PREFIX}{} of {kind} {name}", source.text("name")),
+                target: Target::parse(&source["clientConfig"]),
+            })
+        })
+        .collect()
 }

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::sync::OnceLock;
 
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 use svcnet_admission::{Attributes, Criteria, Inputs, Objects, Operation, Request};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Kind, Reason};
@@ -41,6 +41,7 @@ pub(super) fn attributes<'a>(
         "scale" => version.scales,
         _ => true,
     });
+
     Attributes {
         operation,
         resource: write.served,
@@ -71,12 +72,13 @@ impl<'a> Context<'a> {
         if attributes.is_for_namespace() {
             attributes.namespace = name;
         }
+
         Self {
             registry,
             write,
             request: Request {
                 attributes,
-                user: user_info(&write.user),
+                user: write.user.info(),
                 options: &write.options,
                 dry_run: write.dry_run,
             },
@@ -95,10 +97,12 @@ impl<'a> Context<'a> {
         let Some(version) = criteria.version(attributes) else {
             return Ok(None);
         };
-        let is_selected = criteria.selects(attributes, new, old, &|| self.namespace());
-        Ok(is_selected
-            .map_err(|_| self.missing_namespace())?
-            .then_some(version))
+
+        match criteria.selects(attributes, new, old, &|| self.namespace()) {
+            Ok(true) => Ok(Some(version)),
+            Ok(false) => Ok(None),
+            Err(_) => Err(self.missing_namespace()),
+        }
     }
 
     pub(super) fn missing_namespace(&self) -> ApiError {
@@ -118,6 +122,7 @@ impl<'a> Context<'a> {
                 *object = Cow::Owned(self.registry.convert(Value::clone(object), version).await?);
             }
         }
+
         let [old, new] = objects;
         Ok(Versioned { version, old, new })
     }
@@ -152,14 +157,16 @@ impl<'a> Context<'a> {
 
     /// The stored Namespace of the request, without its managed fields.
     pub(super) fn namespace(&self) -> Option<&Value> {
-        let read = || {
-            let kind = by_resource("", "v1", "namespaces")?;
-            let entry = self.registry.get(kind, "", self.request.attributes.namespace)?;
-            let mut namespace = object::parse(&entry).ok()?;
-            object::metadata(&mut namespace).remove("managedFields");
-            Some(namespace)
-        };
-        self.namespace.get_or_init(read).as_ref()
+        self.namespace.get_or_init(|| self.read_namespace()).as_ref()
+    }
+
+    fn read_namespace(&self) -> Option<Value> {
+        let kind = by_resource("", "v1", "namespaces")?;
+        let entry = self.registry.get(kind, "", self.request.attributes.namespace)?;
+
+        let mut namespace = object::parse(&entry).ok()?;
+        object::metadata(&mut namespace).remove("managedFields");
+        Some(namespace)
     }
 }
 
@@ -175,8 +182,10 @@ impl Versioned<'_> {
 
 impl Authorizer for Context<'_> {
     fn check(&self, request: &AccessRequest) -> Decision {
-        let account = request.service_account.as_ref();
-        let account = account.map(|(namespace, name)| User::account(namespace, name, Account::default()));
+        let account = request
+            .service_account
+            .as_ref()
+            .map(|(namespace, name)| User::account(namespace, name, Account::default()));
         let user = account.as_ref().unwrap_or(&self.write.user);
 
         let authorizer = &self.registry.authorizer;
@@ -193,35 +202,11 @@ impl Authorizer for Context<'_> {
             Some(_) => Err(String::new()),
             None => authorizer.decide(user, &wanted),
         };
+
         Decision {
             allowed: decided.is_ok(),
             reason: decided.err().unwrap_or_default(),
             error: None,
         }
     }
-}
-
-fn user_info(user: &User) -> Value {
-    let mut info = json!({"username": user.name, "groups": user.groups});
-    let mut extra = Map::new();
-    let mut add = |name: &str, value: &str| {
-        extra.insert(format!("authentication.kubernetes.io/{name}"), json!([value]));
-    };
-    if let Some(held) = &user.token {
-        let kind = if held.claims.is_none() { "TOKEN" } else { "JTI" };
-        add("credential-id", &format!("{kind}={}", held.id));
-    }
-    if let Some(account) = &user.account {
-        info["uid"] = account.uid.as_str().into();
-        for (kind, object) in [("node", &account.node), ("pod", &account.pod)] {
-            if let Some((name, uid)) = object {
-                add(&format!("{kind}-name"), name);
-                add(&format!("{kind}-uid"), uid);
-            }
-        }
-    }
-    if !extra.is_empty() {
-        info["extra"] = extra.into();
-    }
-    info
 }

@@ -52,6 +52,7 @@ impl Denial {
             "" => write.name.clone(),
             namespace => format!("{namespace}/{}", write.name),
         };
+
         Self {
             kind,
             policy: policy.to_string(),
@@ -78,15 +79,18 @@ impl Denials {
         if recent.len() == PER_POLICY_MAX {
             recent.remove(0);
         }
+
         recent.push((denial, now));
     }
 
     /// The denials of each policy, oldest first.
     pub(super) fn list(&self, now: Instant) -> Vec<Denial> {
-        let all = self.lock();
-        let recent = all.values().flatten();
-        let recent = recent.filter(|(_, at)| now.saturating_duration_since(*at) < RETENTION);
-        recent.map(|(denial, _)| denial.clone()).collect()
+        self.lock()
+            .values()
+            .flatten()
+            .filter(|(_, at)| now.saturating_duration_since(*at) < RETENTION)
+            .map(|(denial, _)| denial.clone())
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, ByPolicy> {

@@ -35,7 +35,8 @@ pub(super) enum Exemption {
 
 impl Exemption {
     pub(super) fn of(request: &WriteRequest, operation: Operation) -> Self {
-        let (kind, user) = (request.kind, &request.user);
+        let kind = request.kind;
+        let user = &request.user;
         let resource = (kind.group, kind.plural);
         let is_infrastructure = INFRASTRUCTURE.contains(&resource);
 
@@ -60,9 +61,11 @@ impl Exemption {
             return Self::Full;
         }
 
+        if operation == Operation::Connect || !is_own {
+            return Self::None;
+        }
+
         let is_exempt = match (resource, request.subresource.as_str()) {
-            _ if operation == Operation::Connect => false,
-            _ if !is_own => false,
             (("", "pods" | "services"), "status") => true,
             // Nodes register the Pods that already run on them, such as that of the ingress.
             (("", "pods"), "") => is_node && operation != Operation::Delete,

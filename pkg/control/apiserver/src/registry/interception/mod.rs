@@ -40,8 +40,10 @@ impl Chain {
     pub(crate) fn of(registry: &Registry, request: &WriteRequest, operation: Operation) -> Option<Self> {
         // Nothing intercepts these kinds, but they have checks of their own.
         if request.kind.group == GROUP {
-            let is_checked = operation != Operation::Delete && request.subresource.is_empty();
-            return is_checked.then(|| Self {
+            if operation == Operation::Delete || !request.subresource.is_empty() {
+                return None;
+            }
+            return Some(Self {
                 configuration: Arc::default(),
                 operation,
                 exemption: Exemption::Full,
@@ -55,18 +57,23 @@ impl Chain {
 
         let exemption = Exemption::of(request, operation);
         let attributes = context::attributes(registry, request, operation);
-        let mut hooks = configuration.mutating.iter().chain(&configuration.validating);
         let calls = exemption.calls_webhooks()
-            && hooks.any(|hook| hook.webhook.criteria.version(&attributes).is_some());
-        let mut policies = configuration
+            && configuration
+                .hooks()
+                .any(|hook| hook.webhook.criteria.version(&attributes).is_some());
+        let evaluates = configuration
             .policies
             .iter()
-            .chain(configuration.mutating_policies_for(operation));
-        let evaluates = policies.any(|(policy, _)| {
-            !exemption.covers(policy, request) && policy.criteria.version(&attributes).is_some()
-        });
+            .chain(configuration.mutating_policies_for(operation))
+            .any(|(policy, _)| {
+                !exemption.covers(policy, request) && policy.criteria.version(&attributes).is_some()
+            });
         let is_unknown = configuration.unreadable_for(exemption).is_some();
-        (calls || evaluates || is_unknown).then_some(Self {
+        if !calls && !evaluates && !is_unknown {
+            return None;
+        }
+
+        Some(Self {
             configuration,
             operation,
             exemption,
@@ -89,10 +96,12 @@ impl Chain {
         }
 
         let configuration = &*self.configuration;
-        let mut hooks = configuration.mutating.as_slice();
-        if !self.exemption.calls_webhooks() {
-            hooks = &[];
-        }
+        let hooks = if self.exemption.calls_webhooks() {
+            configuration.mutating.as_slice()
+        } else {
+            &[]
+        };
+
         if hooks.is_empty() && configuration.mutating_policies.is_empty() {
             return Ok(false);
         }
@@ -101,6 +110,7 @@ impl Chain {
         let context = Context::new(registry, request, self.operation, &name);
         let mut policies = mutating_policies::Mutator::new(&context, configuration, self.exemption);
         let mut webhooks = webhooks::Mutator::new(&context, hooks);
+
         let mut is_changed = false;
         for round in 0..2 {
             // Boxed, so that the futures of writes without policies and webhooks stay small.
@@ -115,6 +125,7 @@ impl Chain {
                 is_changed = true;
             }
         }
+
         Ok(is_changed)
     }
 
@@ -126,7 +137,9 @@ impl Chain {
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
-        if let Some(new) = new.filter(|_| request.kind.group == GROUP) {
+        if request.kind.group == GROUP
+            && let Some(new) = new
+        {
             return registration::check(registry, request, old, new);
         }
 
@@ -141,6 +154,7 @@ impl Chain {
             new,
         ))
         .await?;
+
         if self.exemption.calls_webhooks() {
             Box::pin(webhooks::validate(&context, &configuration.validating, old, new)).await?;
         }

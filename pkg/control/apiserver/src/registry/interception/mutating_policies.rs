@@ -76,6 +76,7 @@ impl<'a> Mutator<'a> {
         if round > 0 {
             invocations.retain(|invocation| self.reinvocable.contains(&invocation.key()));
         }
+
         let is_namespaced = context.request.attributes.resource.namespaced;
         if !invocations.is_empty() && is_namespaced && context.namespace().is_none() {
             return Err(context.missing_namespace());
@@ -83,13 +84,20 @@ impl<'a> Mutator<'a> {
 
         let mut has_changed = false;
         for invocation in &invocations {
-            let mutated = self.invoke(invocation, old, new).await;
-            if let Some(mutated) = mutated.map_err(|error| self.recorded(invocation.policy, error))? {
+            let mutated = self
+                .invoke(invocation, old, new)
+                .await
+                .map_err(|error| self.recorded(invocation.policy, error))?;
+            if let Some(mutated) = mutated {
                 has_changed |= *new != mutated;
                 *new = mutated;
             }
         }
-        self.denial().map_or(Ok(has_changed), Err)
+
+        match self.denial() {
+            Some(error) => Err(error),
+            None => Ok(has_changed),
+        }
     }
 
     /// Records that a webhook has changed the object.
@@ -105,6 +113,7 @@ impl<'a> Mutator<'a> {
             if self.exemption.covers(policy, context.write) {
                 continue;
             }
+
             let selection = match Selection::of(context, policy, old, Some(new)) {
                 Ok(Some(selection)) => selection,
                 Ok(None) => continue,
@@ -130,6 +139,7 @@ impl<'a> Mutator<'a> {
                 }
             }
         }
+
         invocations
     }
 
@@ -162,14 +172,18 @@ impl<'a> Mutator<'a> {
                 return Ok(None);
             }
         }
+
         if policy.is_reinvoked() {
             self.reinvocable.insert(invocation.key());
         }
 
-        let mutated = self.mutate(invocation, seen).await?;
-        let Some(mut mutated) = mutated.filter(|mutated| Some(mutated) != seen.new) else {
+        let Some(mut mutated) = self.mutate(invocation, seen).await? else {
             return Ok(None);
         };
+        if seen.new == Some(&mutated) {
+            return Ok(None);
+        }
+
         if context.needs_conversion(&mutated, context.write.kind) {
             mutated = context.registry.convert(mutated, context.write.kind).await?;
             context.registry.normalize(context.write, &mut mutated)?;
@@ -191,9 +205,11 @@ impl<'a> Mutator<'a> {
                 new: mutated.as_ref().or(seen.new),
                 ..seen
             };
-            let patch = policy.patch(index, context.policy_inputs(objects, &invocation.params));
-            let patch = patch.map_err(Failure::Policy);
-            match patch.and_then(|patch| patches::apply(context, objects, patch)) {
+            let result = policy
+                .patch(index, context.policy_inputs(objects, &invocation.params))
+                .map_err(Failure::Policy)
+                .and_then(|patch| patches::apply(context, objects, patch));
+            match result {
                 Ok(patched) => {
                     mutated = Some(patched);
                     self.is_due = true;
@@ -203,6 +219,7 @@ impl<'a> Mutator<'a> {
             }
             tokio::task::yield_now().await;
         }
+
         Ok(mutated)
     }
 
@@ -210,6 +227,7 @@ impl<'a> Mutator<'a> {
         if policy.ignores_failure() || self.failures.len() == CAUSES_MAX {
             return;
         }
+
         let name = &policy.name;
         let message = match binding {
             Some(binding) => format!(
@@ -228,9 +246,13 @@ impl<'a> Mutator<'a> {
         let mut error = ApiError::forbidden(attributes.resource, attributes.name.unwrap_or_default(), "");
         error.message.clone_from(message);
         if let Some(details) = &mut error.details {
-            let causes = self.failures.iter();
-            details["causes"] = causes.map(|(_, message)| json!({"message": message})).collect();
+            details["causes"] = self
+                .failures
+                .iter()
+                .map(|(_, message)| json!({"message": message}))
+                .collect();
         }
+
         Some(self.recorded(policy, error))
     }
 

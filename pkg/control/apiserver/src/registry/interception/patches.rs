@@ -37,8 +37,10 @@ struct Target<'a> {
 pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -> Result<Value, Failure> {
     let object = objects.new.unwrap_or(&Value::Null);
     // The objects of some subresources have a kind of their own.
-    let mut kinds = [objects.version, &SCALE, &EVICTION, &TOKEN_REQUEST].into_iter();
-    let kind = kinds.find(|kind| object["kind"] == kind.kind);
+    let kind = [objects.version, &SCALE, &EVICTION, &TOKEN_REQUEST]
+        .into_iter()
+        .find(|kind| object["kind"] == kind.kind);
+
     let custom = match kind {
         Some(kind) => context.registry.catalog.custom(kind)?,
         None => None,
@@ -50,13 +52,15 @@ pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -
     };
 
     let mut patched = match patch {
-        Patch::ApplyConfiguration(applied) => target.merged(applied).map_err(Failure::Policy)?,
+        Patch::ApplyConfiguration(applied) => target.merged(applied)?,
         Patch::Json(all) => target.patched(&all)?,
         other => return Err(ApiError::internal(format!("unknown patch {other:?}")).into()),
     };
+
     if patched == *object {
         return Ok(patched);
     }
+
     if patched.to_string().len() > OBJECT_BYTES_MAX {
         let why = format!("the mutated object is larger than {OBJECT_BYTES_MAX} bytes");
         return Err(Failure::Policy(why));
@@ -76,15 +80,21 @@ pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -
         }
         _ => {}
     }
+
     Ok(patched)
 }
 
 impl Target<'_> {
-    fn merged(&self, applied: Value) -> Result<Value, String> {
-        object::check_depth(&applied).map_err(|error| error.message)?;
-        let merged = managed::mutate(self.kind, self.schema, self.object, applied);
-        let mut merged = merged.map_err(|why| format!("error applying patch: {why}"))?;
-        self.decode(&mut merged, FieldValidation::Ignore)?;
+    fn merged(&self, applied: Value) -> Result<Value, Failure> {
+        object::check_depth(&applied).map_err(|error| Failure::Policy(error.message))?;
+
+        let mut merged = managed::mutate(self.kind, self.schema, self.object, applied)
+            .map_err(|why| Failure::Policy(format!("error applying patch: {why}")))?;
+        if let Some(kind) = self.kind {
+            decode::check_schema(kind, self.schema, &mut merged, &[], FieldValidation::Ignore)
+                .map_err(Failure::Policy)?;
+        }
+
         Ok(merged)
     }
 
@@ -108,6 +118,7 @@ impl Target<'_> {
                 "JSON Patch: the result is not an object".to_string(),
             ));
         }
+
         for field in ["apiVersion", "kind"] {
             if patched[field].is_null() {
                 patched[field] = self.object[field].clone();
@@ -118,22 +129,18 @@ impl Target<'_> {
             }
         }
 
-        // Kubernetes decodes a built-in kind strictly, and prunes a custom resource.
-        let validation = if self.kind.is_some_and(Kind::is_custom) {
-            FieldValidation::Ignore
-        } else {
-            FieldValidation::Strict
-        };
-        self.decode(&mut patched, validation)
-            .map_err(|why| internal(&why))?;
-        Ok(patched)
-    }
-
-    fn decode(&self, object: &mut Value, validation: FieldValidation) -> Result<(), String> {
-        match self.kind {
-            Some(kind) => decode::check_schema(kind, self.schema, object, &[], validation).map(drop),
-            None => Ok(()),
+        if let Some(kind) = self.kind {
+            // Kubernetes decodes a built-in kind strictly, and prunes a custom resource.
+            let validation = if kind.is_custom() {
+                FieldValidation::Ignore
+            } else {
+                FieldValidation::Strict
+            };
+            decode::check_schema(kind, self.schema, &mut patched, &[], validation)
+                .map_err(|why| internal(&why))?;
         }
+
+        Ok(patched)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use anyhow::anyhow;
 use serde_json::Value;
 use svcnet_admission::{Binding, Policy, Verdict};
 use svcnet_api::ApiError;
@@ -37,10 +38,12 @@ pub(super) async fn validate(
         if exemption.covers(policy, context.write) {
             continue;
         }
+
         evaluate(context, policy, bindings, old, new, &mut verdict).await;
-        if first_denial.is_none() {
-            let error = verdict.denial(&context.request.attributes);
-            first_denial = error.map(|error| (policy, error));
+        if first_denial.is_none()
+            && let Some(error) = verdict.denial(&context.request.attributes)
+        {
+            first_denial = Some((policy, error));
         }
     }
 
@@ -71,8 +74,9 @@ async fn evaluate(
     let selection = match Selection::of(context, policy, old, new) {
         Ok(Some(selection)) => selection,
         Ok(None) => return,
-        Err(why) => return verdict.misconfigured(policy, None, &why),
+        Err(why) => return verdict.misconfigured(policy, None, &why.to_string()),
     };
+
     let mut run = Run {
         context,
         policy,
@@ -81,16 +85,17 @@ async fn evaluate(
         new,
         versioned: None,
     };
+
     for binding in bindings {
         if let Err(why) = run.evaluate(binding, verdict).await {
-            verdict.misconfigured(policy, Some(binding), &why);
+            verdict.misconfigured(policy, Some(binding), &why.to_string());
         }
     }
 }
 
 impl Run<'_> {
     /// Fails if the binding is misconfigured.
-    async fn evaluate(&mut self, binding: &Binding, verdict: &mut Verdict) -> Result<(), String> {
+    async fn evaluate(&mut self, binding: &Binding, verdict: &mut Verdict) -> anyhow::Result<()> {
         let context = self.context;
         let all_params = self.selection.params(binding).await?;
         if all_params.is_empty() {
@@ -98,14 +103,12 @@ impl Run<'_> {
         }
 
         let versioned = match self.versioned.take() {
-            Some(versioned) => Ok(versioned),
-            None => {
-                context
-                    .versioned(self.selection.version, self.old, self.new)
-                    .await
-            }
+            Some(versioned) => versioned,
+            None => context
+                .versioned(self.selection.version, self.old, self.new)
+                .await
+                .map_err(|error| anyhow!("failed to convert object version: {error}"))?,
         };
-        let versioned = versioned.map_err(|error| format!("failed to convert object version: {error}"))?;
         let versioned = &*self.versioned.insert(versioned);
 
         for params in &all_params {

@@ -28,31 +28,40 @@ pub(super) fn check(
 
     // A policy's messages can disclose its parameters, so its author must be able to read them.
     let spec = &new["spec"];
-    let is_changed = |field: &str| old.is_none_or(|old| old["spec"][field] != spec[field]);
-    let refusal = if spec.has("paramKind") && is_changed("paramKind") {
+    let refusal = if spec.has("paramKind") && is_changed(old, new, "paramKind") {
         authorize_kind(registry, request, &spec["paramKind"]).map(|why| ("spec.paramKind", why))
-    } else if spec.has("paramRef") && (is_changed("paramRef") || is_changed("policyName")) {
+    } else if spec.has("paramRef") && (is_changed(old, new, "paramRef") || is_changed(old, new, "policyName"))
+    {
         authorize_reference(registry, request, spec).map(|why| ("spec.paramRef", why))
     } else {
         None
     };
 
-    refusal.map_or(Ok(()), |(path, why)| {
-        let errors = [FieldError::forbidden(FieldPath::new(path), why)];
-        Err(ApiError::invalid(
-            request.kind,
-            object::meta_text(new, "name"),
-            &errors,
-        ))
-    })
+    let Some((path, why)) = refusal else {
+        return Ok(());
+    };
+
+    let errors = [FieldError::forbidden(FieldPath::new(path), why)];
+    Err(ApiError::invalid(
+        request.kind,
+        object::meta_text(new, "name"),
+        &errors,
+    ))
+}
+
+/// Whether a write sets or changes a field of the spec.
+fn is_changed(old: Option<&Value>, new: &Value, field: &str) -> bool {
+    old.is_none_or(|old| old["spec"][field] != new["spec"][field])
 }
 
 fn warn_of_exemptions(request: &WriteRequest, webhook: &Webhook) {
-    let resources = INFRASTRUCTURE.iter().map(|(_, resource)| *resource);
-    let resources = resources.chain(["pods/status", "services/status"]);
-    let named: Vec<_> = resources
+    let named: Vec<_> = INFRASTRUCTURE
+        .iter()
+        .map(|(_, resource)| *resource)
+        .chain(["pods/status", "services/status"])
         .filter(|resource| webhook.criteria.names(resource))
         .collect();
+
     if !named.is_empty() {
         request.notes.warn(format!(
             "webhook {:?} is not called when nodes or svcnet's controllers write {}",
@@ -69,7 +78,10 @@ fn authorize_kind(registry: &Registry, request: &WriteRequest, param_kind: &Valu
         name: "*",
         ..access(registry, "get", param_kind)
     };
-    registry.authorizer.decide(&request.user, &wanted).err()?;
+    if registry.authorizer.decide(&request.user, &wanted).is_ok() {
+        return None;
+    }
+
     Some(format!(
         "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
         request.user.name,
@@ -80,14 +92,17 @@ fn authorize_kind(registry: &Registry, request: &WriteRequest, param_kind: &Valu
 
 /// Why the user may not refer to the parameters of this binding, if so.
 fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value) -> Option<String> {
-    let (name, reference) = (spec.text("policyName"), &spec["paramRef"]);
+    let name = spec.text("policyName");
+    let reference = &spec["paramRef"];
+
     let resource = match request.kind.kind {
         "MutatingAdmissionPolicyBinding" => MUTATING_POLICIES,
         _ => POLICIES,
     };
-    let policies = by_resource(GROUP, "v1", resource);
-    let policy = policies.and_then(|kind| object::parse(&registry.get(kind, "", name)?).ok());
-    let policy = policy.unwrap_or_default();
+    let policy = by_resource(GROUP, "v1", resource)
+        .and_then(|kind| registry.get(kind, "", name))
+        .and_then(|entry| object::parse(&entry).ok())
+        .unwrap_or_default();
 
     let verb = if reference.text("name").is_empty() {
         "list"
@@ -99,7 +114,9 @@ fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value
         name: reference.text("name"),
         ..access(registry, verb, &policy["spec"]["paramKind"])
     };
-    registry.authorizer.decide(&request.user, &wanted).err()?;
+    if registry.authorizer.decide(&request.user, &wanted).is_ok() {
+        return None;
+    }
 
     let lacks = format!("user {} does not have \"{verb}\" permission", request.user.name);
     let unknown = match wanted.resource {
@@ -107,6 +124,7 @@ fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value
         "*" => "resolve paramKind".to_string(),
         _ => return Some(format!("{lacks} on the object referenced by paramRef")),
     };
+
     Some(format!(
         "unable to {unknown} to determine minimum required permissions and {lacks} for all groups, versions and resources"
     ))

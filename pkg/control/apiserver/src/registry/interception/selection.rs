@@ -1,5 +1,6 @@
 //! Which bindings and parameter objects of a policy apply to a request.
 
+use anyhow::{anyhow, bail};
 use serde_json::Value;
 use svcnet_admission::{Binding, ParamRef, Policy};
 use svcnet_api::Kind;
@@ -24,30 +25,35 @@ impl<'a> Selection<'a> {
         policy: &Policy,
         old: Option<&'a Value>,
         new: Option<&'a Value>,
-    ) -> Result<Option<Self>, String> {
-        let matched = context.matches(&policy.criteria, old, new);
-        let Some(version) = matched.map_err(|error| error.message)? else {
+    ) -> anyhow::Result<Option<Self>> {
+        let Some(version) = context.matches(&policy.criteria, old, new)? else {
             return Ok(None);
         };
 
-        let param_kind = policy.param_kind.as_ref();
-        let param_kind = param_kind.map(|(api_version, kind)| resolve(context, api_version, kind));
+        let param_kind = match &policy.param_kind {
+            Some((api_version, kind)) => Some(resolve(context, api_version, kind)?),
+            None => None,
+        };
         Ok(Some(Self {
             context,
             old,
             new,
-            param_kind: param_kind.transpose()?,
+            param_kind,
             version,
         }))
     }
 
     /// The value of `params` for each evaluation of a binding: none if the binding does not match, and null if
     /// it has no parameters. Fails if it is misconfigured.
-    pub(super) async fn params(&self, binding: &Binding) -> Result<Vec<Value>, String> {
-        let matched = self.context.matches(&binding.criteria, self.old, self.new);
-        if matched.map_err(|error| error.message)?.is_none() {
+    pub(super) async fn params(&self, binding: &Binding) -> anyhow::Result<Vec<Value>> {
+        if self
+            .context
+            .matches(&binding.criteria, self.old, self.new)?
+            .is_none()
+        {
             return Ok(Vec::new());
         }
+
         match (self.param_kind, &binding.params) {
             (Some(kind), Some(reference)) => params(self.context, kind, reference).await,
             _ => Ok(vec![Value::Null]),
@@ -55,14 +61,14 @@ impl<'a> Selection<'a> {
     }
 }
 
-fn resolve(context: &Context<'_>, api_version: &str, kind: &str) -> Result<&'static Kind, String> {
+fn resolve(context: &Context<'_>, api_version: &str, kind: &str) -> anyhow::Result<&'static Kind> {
     context
         .registry
         .catalog
         .by_kind(api_version, kind)
         .ok_or_else(|| {
             let slash = if api_version.contains('/') { "" } else { "/" };
-            format!("failed to find resource referenced by paramKind: '{slash}{api_version}, Kind={kind}'")
+            anyhow!("failed to find resource referenced by paramKind: '{slash}{api_version}, Kind={kind}'")
         })
 }
 
@@ -71,9 +77,11 @@ async fn params(
     context: &Context<'_>,
     kind: &'static Kind,
     reference: &ParamRef,
-) -> Result<Vec<Value>, String> {
+) -> anyhow::Result<Vec<Value>> {
     let registry = context.registry;
-    let namespace = reference.namespace(kind, context.request.attributes.namespace)?;
+    let namespace = reference
+        .namespace(kind, context.request.attributes.namespace)
+        .map_err(anyhow::Error::msg)?;
     let entries: Vec<_> = match reference.name.as_str() {
         "" => registry
             .entries(kind, kind.namespaced.then_some(namespace))
@@ -83,18 +91,14 @@ async fn params(
 
     let mut found = Vec::new();
     for entry in entries {
-        let object = object::parse(&entry).map_err(|error| error.message)?;
+        let object = object::parse(&entry)?;
         if reference.selector.matches_object(&object) {
-            found.push(
-                registry
-                    .convert(object, kind)
-                    .await
-                    .map_err(|error| error.message)?,
-            );
+            found.push(registry.convert(object, kind).await?);
         }
     }
+
     if found.is_empty() && reference.is_required {
-        return Err("no params found for policy binding with `Deny` parameterNotFoundAction".to_string());
+        bail!("no params found for policy binding with `Deny` parameterNotFoundAction");
     }
     Ok(found)
 }

@@ -7,13 +7,14 @@ use futures::future::select_all;
 use serde_json::{Value, json};
 use svcnet_admission::{GROUP, Schemas, type_check};
 use svcnet_api::registry::{by_resource, kinds};
-use svcnet_api::{ApiError, Fields as _, Kind, Reason};
+use svcnet_api::{ApiError, Fields as _, Kind};
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::object::meta_text;
+use crate::registry::definitions::ignore_missing;
 use crate::registry::{Registry, WriteRequest};
 
 /// Bounds of the delay after a failed write.
@@ -48,12 +49,14 @@ async fn check_policies(registry: &Arc<Registry>) -> Result<(), ApiError> {
     let Some(kind) = by_resource(GROUP, "v1", "validatingadmissionpolicies") else {
         return Ok(());
     };
+
     let mut result = Ok(());
     for policy in registry.objects(Some(kind), None) {
         if policy["status"].number("observedGeneration") < policy["metadata"].number("generation") {
             result = result.and(check(registry, kind, policy).await);
         }
     }
+
     result
 }
 
@@ -71,19 +74,18 @@ async fn check(registry: &Arc<Registry>, kind: &'static Kind, policy: Value) -> 
         subresource: "status".to_string(),
         ..WriteRequest::internal("update", kind, "", meta_text(&policy, "name"))
     };
-    let change = |current: &Value| {
-        let mut new = current.clone();
-        // A policy that has changed meanwhile is checked by the next pass.
-        if current["spec"] == policy["spec"] {
-            new["status"]["observedGeneration"] = current["metadata"]["generation"].clone();
-            new["status"]["typeChecking"] = type_checking.clone();
-        }
-        Ok(new)
-    };
-    match registry.modify(request, change).await {
-        Err(error) if error.reason != Reason::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    let result = registry
+        .modify(request, |current| {
+            let mut new = current.clone();
+            // A policy that has changed meanwhile is checked by the next pass.
+            if current["spec"] == policy["spec"] {
+                new["status"]["observedGeneration"] = current["metadata"]["generation"].clone();
+                new["status"]["typeChecking"] = type_checking.clone();
+            }
+            Ok(new)
+        })
+        .await;
+    ignore_missing(result.map(drop))
 }
 
 impl Schemas for Registry {

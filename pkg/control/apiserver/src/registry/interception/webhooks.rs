@@ -86,9 +86,12 @@ impl<'a> Mutator<'a> {
             let record = json!({"configuration": hook.configuration, "webhook": hook.webhook.name, "mutated": is_changed});
             context.write.notes.annotate(key, record.to_string());
 
-            if let (Some(patched), Some(new)) = (patched?, new.as_deref_mut()) {
+            if let Some(patched) = patched?
+                && let Some(new) = new.as_deref_mut()
+            {
                 *new = patched;
             }
+
             if is_changed {
                 has_changed = true;
                 self.note_change();
@@ -97,6 +100,7 @@ impl<'a> Mutator<'a> {
                 self.states[index] = Reinvocation::IfChanged;
             }
         }
+
         Ok(has_changed)
     }
 
@@ -131,6 +135,7 @@ pub(super) async fn validate(
             call(context, hook, versioned, &key).await
         });
     }
+
     let started = Instant::now();
     let results = join_all(calls).await;
     context.write.notes.waited_for_webhooks(started);
@@ -161,13 +166,15 @@ async fn select<'a>(
     };
 
     let attributes = &context.request.attributes;
-    let forbidden =
-        |why: String| ApiError::forbidden(attributes.resource, attributes.name.unwrap_or_default(), &why);
     let holds = hook
         .webhook
         .conditions_hold(context.inputs(&versioned))
-        .map_err(forbidden)?;
-    Ok(holds.then_some(versioned))
+        .map_err(|why| ApiError::forbidden(attributes.resource, attributes.name.unwrap_or_default(), &why))?;
+    if !holds {
+        return Ok(None);
+    }
+
+    Ok(Some(versioned))
 }
 
 /// Returns the operations of the webhook's patch. `key` identifies the call in the audit log.
@@ -177,13 +184,17 @@ async fn call(
     versioned: &Versioned<'_>,
     key: &str,
 ) -> Result<Vec<Value>, ApiError> {
-    let (registry, notes, name) = (context.registry, &context.write.notes, &hook.webhook.name);
+    let registry = context.registry;
+    let notes = &context.write.notes;
+    let name = &hook.webhook.name;
+
     let response = match exchange(context, hook, versioned).await {
         Ok(response) => Ok(response),
         Err(CallError::Failed(why)) => Err(why),
         // The failure policy must not apply: a client could overload the server to skip a webhook.
         Err(CallError::Overloaded) => return Err(too_many_requests()),
     };
+
     registry
         .outbound
         .record(&hook.caller, response.as_ref().err().map(String::as_str));
@@ -191,7 +202,10 @@ async fn call(
     match response {
         Ok(response) => {
             notes.set(response.warnings, response.annotations);
-            response.denial.map_or(Ok(response.patch), Err)
+            match response.denial {
+                Some(error) => Err(error),
+                None => Ok(response.patch),
+            }
         }
         Err(why) => {
             // The configuration may have been deleted during the call.
@@ -210,16 +224,18 @@ async fn exchange(
     hook: &Hook,
     versioned: &Versioned<'_>,
 ) -> Result<Response, CallError> {
-    let target = hook.target.as_ref();
-    let target = target.map_err(|why| CallError::Failed(format!("could not get REST client: {why}")))?;
+    let target = hook
+        .target
+        .as_ref()
+        .map_err(|why| CallError::Failed(format!("could not get REST client: {why}")))?;
     let uid = uuid::Uuid::new_v4().to_string();
     let review = hook.webhook.review(&uid, &context.request, versioned.objects());
 
     let Registry { outbound, budget, .. } = context.registry;
     let body = outbound
         .exchange(budget, target, review, hook.webhook.timeout)
-        .await;
-    let body = body.map_err(|error| error.with_prefix("failed to call webhook: "))?;
+        .await
+        .map_err(|error| error.with_prefix("failed to call webhook: "))?;
 
     // The response has been weighed, but its patch is in Base64. One that is malformed fails below.
     if let Ok(reviewed) = serde_json::from_slice::<Reviewed>(&body) {
@@ -237,17 +253,22 @@ async fn apply(
     versioned: &Versioned<'_>,
     operations: Vec<Value>,
 ) -> Result<Value, ApiError> {
-    let failed = |why: &str| internal(&format!("admission webhook {:?} {why}", hook.webhook.name));
-    let unsupported = || failed("attempted to modify the object, which is not supported for this operation");
-    let seen = versioned.objects().new.ok_or_else(unsupported)?;
+    let Some(seen) = versioned.objects().new else {
+        let why = "attempted to modify the object, which is not supported for this operation";
+        return Err(patch_error(hook, why));
+    };
 
-    let patched = patch::apply(versioned.version, PatchKind::Json, &operations.into(), seen);
-    let mut patched = patched.map_err(|_| failed("returned a patch that does not apply to the object"))?;
+    let mut patched = patch::apply(versioned.version, PatchKind::Json, &operations.into(), seen)
+        .map_err(|_| patch_error(hook, "returned a patch that does not apply to the object"))?;
+
     for field in ["apiVersion", "kind"] {
         match &patched[field] {
             Value::Null => patched[field] = seen[field].clone(),
             other if *other != seen[field] => {
-                return Err(failed(&format!("attempted to change the object's {field}")));
+                return Err(patch_error(
+                    hook,
+                    &format!("attempted to change the object's {field}"),
+                ));
             }
             _ => {}
         }
@@ -257,9 +278,16 @@ async fn apply(
     if context.needs_conversion(&patched, own) {
         patched = context.registry.convert(patched, own).await?;
     }
-    let normalized = context.registry.normalize(context.write, &mut patched);
-    normalized.map_err(|error| failed(&format!("returned a patch with an invalid result: {error}")))?;
+
+    context
+        .registry
+        .normalize(context.write, &mut patched)
+        .map_err(|error| patch_error(hook, &format!("returned a patch with an invalid result: {error}")))?;
     Ok(patched)
+}
+
+fn patch_error(hook: &Hook, why: &str) -> ApiError {
+    internal(&format!("admission webhook {:?} {why}", hook.webhook.name))
 }
 
 /// `errors.NewInternalError`

@@ -86,6 +86,7 @@ impl Tally {
                 sum.add(kind, &object);
             }
         }
+
         let watcher = registry.store.watch(place.collection, snapshot.revision).ok();
         Self { scopes, watcher, sum }
     }
@@ -110,6 +111,7 @@ impl Tally {
                     self.sum.add(kind, &new);
                 }
             }
+
             if !pending.more {
                 return Some(());
             }
@@ -141,7 +143,9 @@ impl Sum {
     }
 
     fn expire(&mut self, now: Timestamp) {
-        while let Some(first) = self.expiring.first_entry().filter(|first| first.key().0 < now) {
+        while let Some(first) = self.expiring.first_entry()
+            && first.key().0 < now
+        {
             subtract(&mut self.total, &first.remove());
         }
     }
@@ -150,13 +154,21 @@ impl Sum {
 /// Parses a stored object, if it is in the quota's scope.
 fn counted(quota: &Value, kind: &Kind, stored: &[u8]) -> Option<Value> {
     let object = serde_json::from_slice(stored).ok()?;
-    counts(quota, kind, &object).then_some(object)
+    if counts(quota, kind, &object) {
+        Some(object)
+    } else {
+        None
+    }
 }
 
 /// When a terminating pod stops using its resources, so that the pods of an unreachable node do not block
 /// their replacements (`QuotaV1Pod` in Kubernetes).
 fn expiry(kind: &Kind, object: &Value) -> Option<(Timestamp, String)> {
-    let deleted = deletion_time(object).filter(|_| kind.graceful)?;
+    if !kind.graceful {
+        return None;
+    }
+
+    let deleted = deletion_time(object)?;
     let deadline = later(deleted, SignedDuration::from_secs(grace_period(object)));
     Some((deadline, meta_text(object, "name").to_string()))
 }

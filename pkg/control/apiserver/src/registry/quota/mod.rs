@@ -59,8 +59,11 @@ impl Registry {
         let kind = request.kind;
         let is_charged = matches!(request.subresource.as_str(), "" | "resize");
         // A node's Pods represent containers that are already running.
-        let is_exempt = !kind.namespaced || !is_charged || matches!(request.user.role, Role::Node(_));
-        let Some(quotas) = by_resource("", "v1", "resourcequotas").filter(|_| !is_exempt) else {
+        if !kind.namespaced || !is_charged || matches!(request.user.role, Role::Node(_)) {
+            return Ok(Charge::default());
+        }
+
+        let Some(quotas) = by_resource("", "v1", "resourcequotas") else {
             return Ok(Charge::default());
         };
         if self.increases(quotas, request, old, new).is_empty() {
@@ -75,10 +78,13 @@ impl Registry {
         for increase in self.increases(quotas, request, old, new) {
             let quota = &increase.quota;
             let used = self.quotas.index.used(self, quota, kind, Timestamp::now());
-            let why = unstated(quota, new)
-                .filter(|_| sets_resources(request, old))
-                .map(|why| format!("failed quota: {}: {why}", meta_text(quota, "name")));
-            if let Some(why) = why.or_else(|| exceeded(quota, &increase.requested, &used)) {
+            if sets_resources(request, old)
+                && let Some(why) = unstated(quota, new)
+            {
+                let why = format!("failed quota: {}: {why}", meta_text(quota, "name"));
+                return Err(ApiError::forbidden(kind, &request.name, &why));
+            }
+            if let Some(why) = exceeded(quota, &increase.requested, &used) {
                 return Err(ApiError::forbidden(kind, &request.name, &why));
             }
 
@@ -91,6 +97,7 @@ impl Registry {
                 });
             }
         }
+
         Ok(Charge {
             _lock: Some(lock),
             writes,
@@ -125,6 +132,7 @@ impl Registry {
                 });
             }
         }
+
         increases
     }
 }
@@ -152,8 +160,10 @@ fn sets_resources(request: &WriteRequest, old: Option<&Value>) -> bool {
 /// By how much a write increases the amounts that a quota limits. An update that moves an object into the
 /// quota's scope requests all that the object uses.
 fn requested(quota: &Value, kind: &Kind, old: Option<&Value>, new: &Value) -> Usage {
-    let counted = old.filter(|old| counts(quota, kind, old));
-    let before = counted.map(|old| usage(kind, old)).unwrap_or_default();
+    let before = match old {
+        Some(old) if counts(quota, kind, old) => usage(kind, old),
+        _ => Usage::new(),
+    };
 
     let mut requested = usage(kind, new);
     requested.retain(|name, amount| {
@@ -165,28 +175,31 @@ fn requested(quota: &Value, kind: &Kind, old: Option<&Value>, new: &Value) -> Us
 
 /// Describes how a quota would be exceeded, with Kubernetes' message.
 fn exceeded(quota: &Value, wanted: &Usage, used: &Usage) -> Option<String> {
-    let hard = quota["spec"].entries("hard");
-    let lacking = hard.filter_map(|(name, limit)| {
-        let (asked, limit) = (*wanted.get(name)?, Total::of(limit));
+    let mut requests = Vec::new();
+    let mut usages = Vec::new();
+    let mut limits = Vec::new();
+    for (name, limit) in quota["spec"].entries("hard") {
+        let Some(&requested) = wanted.get(name) else {
+            continue;
+        };
+
         let used = used.get(name).copied().unwrap_or_default();
-        used.plus(asked)
-            .exceeds(limit)
-            .then_some((name, [asked, used, limit]))
-    });
-    let lacking: Vec<_> = lacking.collect();
-    let listed = |at: usize| {
-        let amounts = lacking
-            .iter()
-            .map(|(name, amounts)| format!("{name}={}", amounts[at]));
-        amounts.collect::<Vec<_>>().join(",")
-    };
-    (!lacking.is_empty()).then(|| {
-        let name = meta_text(quota, "name");
-        format!(
-            "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
-            listed(0),
-            listed(1),
-            listed(2)
-        )
-    })
+        let limit = Total::of(limit);
+        if used.plus(requested).exceeds(limit) {
+            requests.push(format!("{name}={requested}"));
+            usages.push(format!("{name}={used}"));
+            limits.push(format!("{name}={limit}"));
+        }
+    }
+
+    if requests.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "exceeded quota: {}, requested: {}, used: {}, limited: {}",
+        meta_text(quota, "name"),
+        requests.join(","),
+        usages.join(","),
+        limits.join(",")
+    ))
 }

@@ -8,11 +8,12 @@ use serde_json::{Map, Value, json};
 use svcnet_api::quota::concerns;
 use svcnet_api::registry::{by_resource, stored_kinds};
 use svcnet_api::types::{Total, Usage};
-use svcnet_api::{ApiError, Fields as _, Kind, Reason};
+use svcnet_api::{ApiError, Fields as _, Kind};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::object::meta_text;
+use crate::registry::definitions::ignore_missing;
 use crate::registry::{Registry, WriteRequest};
 
 /// Interval of the passes over all quotas.
@@ -32,13 +33,16 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
             .store
             .watch(registry.collection(kind), registry.store.revision());
         let quotas: Vec<Value> = registry.objects(Some(kind), None).collect();
-        let uids = quotas.iter().map(|quota| meta_text(quota, "uid"));
-        registry.quotas.index.retain(&uids.collect());
+        let uids = quotas.iter().map(|quota| meta_text(quota, "uid")).collect();
+        registry.quotas.index.retain(&uids);
 
         let mut failure = None;
         for quota in &quotas {
-            failure = update_status(&registry, kind, quota).await.err().or(failure);
+            if let Err(error) = update_status(&registry, kind, quota).await {
+                failure = Some(error);
+            }
         }
+
         match (&failure, is_failing) {
             (Some(error), false) => {
                 tracing::warn!(reason = %error, "cannot write the status of a ResourceQuota")
@@ -67,32 +71,33 @@ async fn update_status(registry: &Registry, kind: &'static Kind, quota: &Value) 
         return Ok(());
     }
 
-    let (namespace, name) = (meta_text(quota, "namespace"), meta_text(quota, "name"));
+    let namespace = meta_text(quota, "namespace");
+    let name = meta_text(quota, "name");
     let request = WriteRequest {
         subresource: "status".to_string(),
         ..WriteRequest::internal("update", kind, namespace, name)
     };
-    let change = |current: &Value| {
-        let mut new = current.clone();
-        if let Some(status) = corrected_status(registry, current) {
-            new["status"] = status;
-        }
-        Ok(new)
-    };
-    match registry.modify(request, change).await {
-        Err(error) if error.reason != Reason::NotFound => Err(error),
-        _ => Ok(()),
-    }
+
+    let result = registry
+        .modify(request, |current| {
+            let mut new = current.clone();
+            if let Some(status) = corrected_status(registry, current) {
+                new["status"] = status;
+            }
+            Ok(new)
+        })
+        .await;
+    ignore_missing(result.map(drop))
 }
 
 /// The desired status of a quota, or `None` if it is up to date.
 fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
     let now = Timestamp::now();
     let mut used = Usage::new();
-    let counted = quota["spec"]
+    let custom = quota["spec"]
         .entries("hard")
-        .filter_map(|(name, _)| name.strip_prefix("count/"));
-    let custom = counted.filter_map(|resource| registry.catalog.last_stored(resource));
+        .filter_map(|(name, _)| name.strip_prefix("count/"))
+        .filter_map(|resource| registry.catalog.last_stored(resource));
     for kind in stored_kinds().chain(custom).filter(|kind| concerns(quota, kind)) {
         used.extend(registry.quotas.index.used(registry, quota, kind, now));
     }
@@ -105,10 +110,13 @@ fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
         }
     }
 
-    let (spec, status) = (&quota["spec"], &quota["status"]);
+    let spec = &quota["spec"];
+    let status = &quota["status"];
     let mut is_correct = status.entries("used").count() == spec.entries("hard").count()
         && status.entries("hard").count() == spec.entries("hard").count();
-    let (mut hard, mut shown) = (Map::new(), Map::new());
+
+    let mut hard = Map::new();
+    let mut shown = Map::new();
     for (name, limit) in spec.entries("hard") {
         let amount = used.get(name).copied().unwrap_or_default();
         // The notation of a sum depends on the order of its terms, so servers that share a store compare
@@ -119,5 +127,9 @@ fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
         hard.insert(name.clone(), limit.into());
         shown.insert(name.clone(), amount.to_string().into());
     }
-    (!is_correct).then(|| json!({"hard": hard, "used": shown}))
+
+    if is_correct {
+        return None;
+    }
+    Some(json!({"hard": hard, "used": shown}))
 }

@@ -64,8 +64,10 @@ impl Component {
 
     /// Whether svcnet's implementation is the active one.
     pub(super) fn is_built_in(self, registry: &Registry) -> bool {
-        let mut disabled = registry.disabled.get().into_iter().flatten();
-        !disabled.any(|name| name == self.name())
+        !registry
+            .disabled
+            .get()
+            .is_some_and(|disabled| disabled.iter().any(|name| name == self.name()))
     }
 
     /// Whether a workload runs upstream's implementation, even as an installation that does not compete.
@@ -78,22 +80,34 @@ impl Component {
     /// The component that a workload would compete with.
     pub(super) fn of_workload(workload: &Value) -> Option<Self> {
         let containers = workload["spec"]["template"]["spec"].list("containers");
-        containers.iter().find_map(|container| {
-            let is = |name: &str| has_image(container, name);
-            if is_ingress_controller(container) {
-                (is_default_ingress(workload) || has_served_class(container)).then_some(Self::Ingress)
-            } else if is("ingress-nginx/kube-webhook-certgen") {
-                // Other charts use this image for their own webhooks.
-                is_default_ingress(workload).then_some(Self::Ingress)
-            } else if is("metallb/controller") || is("metallb/speaker") {
-                Some(Self::LoadBalancer)
-            } else if is("metallb/frr-k8s") {
-                // Elsewhere, it is installed without MetalLB.
-                (meta_text(workload, "namespace") == NAMESPACE_METALLB).then_some(Self::LoadBalancer)
-            } else {
-                is("rancher/local-path-provisioner").then_some(Self::LocalStorage)
-            }
-        })
+        containers
+            .iter()
+            .find_map(|container| Self::of_container(workload, container))
+    }
+
+    fn of_container(workload: &Value, container: &Value) -> Option<Self> {
+        if is_ingress_controller(container) && (is_default_ingress(workload) || has_served_class(container)) {
+            return Some(Self::Ingress);
+        }
+
+        // Other charts use this image for their own webhooks.
+        if has_image(container, "ingress-nginx/kube-webhook-certgen") && is_default_ingress(workload) {
+            return Some(Self::Ingress);
+        }
+
+        if has_image(container, "metallb/controller") || has_image(container, "metallb/speaker") {
+            return Some(Self::LoadBalancer);
+        }
+
+        // In other namespaces, it is installed without MetalLB.
+        if has_image(container, "metallb/frr-k8s") && meta_text(workload, "namespace") == NAMESPACE_METALLB {
+            return Some(Self::LoadBalancer);
+        }
+
+        if has_image(container, "rancher/local-path-provisioner") {
+            return Some(Self::LocalStorage);
+        }
+        None
     }
 
     /// The component of a Service for webhooks or metrics.
@@ -113,9 +127,10 @@ impl Component {
     pub(super) fn of_webhook(name: &str) -> Option<Self> {
         if name == "validate.nginx.ingress.kubernetes.io" {
             Some(Self::Ingress)
+        } else if name.ends_with("validationwebhook.metallb.io") {
+            Some(Self::LoadBalancer)
         } else {
-            name.ends_with("validationwebhook.metallb.io")
-                .then_some(Self::LoadBalancer)
+            None
         }
     }
 }
@@ -127,8 +142,9 @@ fn is_ingress_controller(container: &Value) -> bool {
 
 /// Ignores the registry, because it may be a mirror.
 fn has_image(container: &Value, name: &str) -> bool {
-    let registry = repository(container.text("image")).strip_suffix(name);
-    registry.is_some_and(|registry| registry.is_empty() || registry.ends_with('/'))
+    repository(container.text("image"))
+        .strip_suffix(name)
+        .is_some_and(|registry| registry.is_empty() || registry.ends_with('/'))
 }
 
 /// An image without its tag and digest.

@@ -50,13 +50,15 @@ pub(super) fn admit(old: Option<&Value>, new: &mut Value) -> Option<String> {
 
     let is_changed = old.is_none_or(|old| old["spec"] != new["spec"]);
     describe(defined, new);
-    is_changed.then(|| {
-        format!(
-            "the kinds of {} that svcnet has built in are served with its own schemas and versions: their \
-             CustomResourceDefinitions have no effect",
-            defined.group
-        )
-    })
+    if !is_changed {
+        return None;
+    }
+
+    Some(format!(
+        "the kinds of {} that svcnet has built in are served with its own schemas and versions: their \
+         CustomResourceDefinitions have no effect",
+        defined.group
+    ))
 }
 
 pub(crate) fn exists(registry: &Registry, defined: &Kind) -> bool {
@@ -69,6 +71,7 @@ pub(crate) async fn publish(registry: &Registry, defined: &'static Kind) -> Resu
     let Some(write) = plan(registry, defined)? else {
         return Ok(());
     };
+
     match registry.store.commit_all(vec![write]).await {
         // A client or another server has written it meanwhile.
         Ok(_) | Err(CommitError::Conflict { .. }) => Ok(()),
@@ -81,6 +84,7 @@ fn plan(registry: &Registry, defined: &Kind) -> Result<Option<Write>, ApiError> 
     let Some(kind) = kind() else {
         return Ok(None);
     };
+
     let name = defined.resource();
     let entry = registry.get(kind, "", &name);
     let stored = entry.as_ref().map(object::parse).transpose()?;
@@ -91,6 +95,7 @@ fn plan(registry: &Registry, defined: &Kind) -> Result<Option<Write>, ApiError> 
         json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata})
     });
     describe(defined, &mut desired);
+
     if stored.as_ref() == Some(&desired) {
         return Ok(None);
     }
@@ -118,14 +123,9 @@ fn describe(defined: &Kind, definition: &mut Value) {
     });
 
     let created = meta_text(definition, "creationTimestamp");
-    let condition = |type_: &str, reason: &str, message: &str| {
-        json!({
-            "type": type_, "status": "True", "reason": reason, "message": message, "lastTransitionTime": created,
-        })
-    };
     let conditions = [
-        condition("NamesAccepted", "NoConflicts", "no conflicts found"),
-        condition("Established", "BuiltIn", "the kind is built into svcnet"),
+        condition("NamesAccepted", "NoConflicts", "no conflicts found", created),
+        condition("Established", "BuiltIn", "the kind is built into svcnet", created),
     ];
     definition["status"] =
         json!({"acceptedNames": names, "conditions": conditions, "storedVersions": [defined.version]});
@@ -138,9 +138,16 @@ fn describe(defined: &Kind, definition: &mut Value) {
     } else {
         offer_to_helm(definition, "metallb", NAMESPACE_METALLB);
     }
+
     // kubectl's own annotation would contain the schema.
     offer_to_kubectl(definition);
     disown(definition);
+}
+
+fn condition(type_: &str, reason: &str, message: &str, since: &str) -> Value {
+    json!({
+        "type": type_, "status": "True", "reason": reason, "message": message, "lastTransitionTime": since,
+    })
 }
 
 fn names(defined: &Kind) -> Value {

@@ -84,6 +84,7 @@ pub(crate) fn skipped_webhooks(registry: &Registry) -> Vec<String> {
         "v1",
         "validatingwebhookconfigurations",
     );
+
     let mut skipped = Vec::new();
     for configuration in registry.objects(kind, None) {
         let name = meta_text(&configuration, "name");
@@ -117,6 +118,7 @@ pub(crate) async fn resume(registry: &Registry) -> Result<(), ApiError> {
             }
         }
     }
+
     result.and(ignore_race(storage_class::resume(registry).await))
 }
 
@@ -148,8 +150,10 @@ fn second_class(registry: &Registry, class: &Value) -> Option<String> {
     if !Component::Ingress.is_built_in(registry) {
         return None;
     }
+
     let is_alias =
         name != ingress_class::BUILT_IN && class["spec"]["controller"] == ingress_class::CONTROLLER_NGINX;
+
     match ingress_class::owner(&Deserialize::deserialize(class).ok()?) {
         Owner::SecondInstallation => Some(format!(
             "svcnet does not serve this class: {}",
@@ -255,9 +259,13 @@ fn release_field(object: &mut Value, path: &[&str]) {
 
 /// Returns whether the removal has emptied the set.
 fn remove_from_set(set: &mut Value, path: &[&str]) -> bool {
-    let (Some(members), Some((field, rest))) = (set.as_object_mut(), path.split_first()) else {
-        return path.is_empty();
+    let Some((field, rest)) = path.split_first() else {
+        return true;
     };
+    let Some(members) = set.as_object_mut() else {
+        return false;
+    };
+
     let key = format!("f:{field}");
     let is_removed = members
         .get_mut(&key)

@@ -19,6 +19,7 @@ pub(super) const PLURAL: &str = "storageclasses";
 
 const COMPONENT: Component = Component::LocalStorage;
 const ANNOTATION_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
+
 /// The release and the namespace in the instructions of upstream's chart.
 const HELM_RELEASE: &str = "local-path-storage";
 
@@ -48,6 +49,7 @@ pub(super) fn admit(
     if !is_active || !is_upstream(&provisioner) {
         return Ok(None);
     }
+
     // A provisioner that runs keeps its classes.
     let is_replaced = match old {
         Some(old) => old["provisioner"] == BUILT_IN_PROVISIONER,
@@ -72,7 +74,10 @@ pub(super) fn admit(
 /// Gives the classes back to local-path-provisioner if the built-in one is disabled. Existing volumes do not
 /// depend on their class.
 pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
-    let Some(kind) = kind().filter(|_| !COMPONENT.is_built_in(registry)) else {
+    if COMPONENT.is_built_in(registry) {
+        return Ok(());
+    }
+    let Some(kind) = kind() else {
         return Ok(());
     };
 
@@ -84,18 +89,20 @@ pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
         }
 
         let name = meta_text(&class, "name").to_string();
-        let request = |verb| WriteRequest::housekeeping(verb, kind, "", &name);
+        let request = WriteRequest::housekeeping("delete", kind, "", &name);
         let options = DeleteOptions {
             uid: meta_text(&class, "uid").to_string(),
             ..DeleteOptions::default()
         };
-        registry.delete(request("delete"), &options).await?;
+        registry.delete(request, &options).await?;
 
         if was_replaced {
             class["provisioner"] = original.into();
             unmark(&mut class);
             object::metadata(&mut class).remove("resourceVersion");
-            registry.create(request("create"), class).await?;
+
+            let request = WriteRequest::housekeeping("create", kind, "", &name);
+            registry.create(request, class).await?;
         }
     }
     Ok(())
@@ -109,17 +116,23 @@ pub(crate) fn is_adopted(registry: &Registry) -> Option<bool> {
 
 /// Creates the built-in class after it was deleted with upstream's manifest.
 pub(crate) async fn recreate(registry: &Registry) -> Result<(), ApiError> {
-    let Some(kind) = kind().filter(|_| COMPONENT.is_built_in(registry)) else {
+    if !COMPONENT.is_built_in(registry) {
+        return Ok(());
+    }
+    let Some(kind) = kind() else {
         return Ok(());
     };
+
     let mut class = json!({
         "apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": BUILT_IN_CLASS},
         "provisioner": BUILT_IN_PROVISIONER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
     });
 
     // The newest default class wins, so this one would displace the user's.
-    let mut classes = registry.objects(Some(kind), None);
-    if !classes.any(|other| annotation(&other, ANNOTATION_DEFAULT) == "true") {
+    let has_default = registry
+        .objects(Some(kind), None)
+        .any(|other| annotation(&other, ANNOTATION_DEFAULT) == "true");
+    if !has_default {
         annotate(&mut class, ANNOTATION_DEFAULT, "true");
     }
 
@@ -129,16 +142,18 @@ pub(crate) async fn recreate(registry: &Registry) -> Result<(), ApiError> {
 
 /// Lets kubectl and Helm adopt the built-in class, unless one of them creates it.
 fn offer(class: &mut Value) {
-    let mut managers = class["metadata"].list("managedFields").iter();
-    if managers.all(|entry| {
-        !["kubectl", "helm"]
-            .iter()
-            .any(|tool| entry.text("manager").starts_with(tool))
-    }) {
-        offer_to_helm(class, HELM_RELEASE, HELM_RELEASE);
-        offer_to_kubectl(class);
-        disown(class);
+    let is_managed = class["metadata"]
+        .list("managedFields")
+        .iter()
+        .map(|entry| entry.text("manager"))
+        .any(|manager| manager.starts_with("kubectl") || manager.starts_with("helm"));
+    if is_managed {
+        return;
     }
+
+    offer_to_helm(class, HELM_RELEASE, HELM_RELEASE);
+    offer_to_kubectl(class);
+    disown(class);
 }
 
 fn is_built_in_class(class: &Value) -> bool {

@@ -34,16 +34,18 @@ pub(super) fn admit(
         return None;
     };
 
-    let (built_in, upstream, alternative) = (
-        component.built_in(),
-        component.upstream(),
-        component.alternative(),
-    );
+    let built_in = component.built_in();
+    let upstream = component.upstream();
+    let alternative = component.alternative();
     if old.is_some() && !was_suspended {
+        if kind.plural == "jobs" {
+            return None;
+        }
+
         let name = kind.kind;
-        return (kind.plural != "jobs").then(|| {
-            format!("{upstream} competes with {built_in}. To use only the latter, delete this {name}. {alternative}")
-        });
+        return Some(format!(
+            "{upstream} competes with {built_in}. To use only the latter, delete this {name}. {alternative}"
+        ));
     }
 
     suspend(kind, old, new);
@@ -63,34 +65,39 @@ pub(super) fn admit(
 
 /// Whether a workload of the component exists that is not suspended.
 pub(super) fn is_running(registry: &Registry, component: Component, namespace: Option<&str>) -> bool {
-    let kinds = ["deployments", "daemonsets"].into_iter();
-    let mut workloads =
-        kinds.flat_map(|plural| registry.objects(by_resource("apps", "v1", plural), namespace));
-    workloads.any(|workload| marked(&workload).is_none() && component.is_run_by(&workload))
+    ["deployments", "daemonsets"]
+        .into_iter()
+        .flat_map(|plural| registry.objects(by_resource("apps", "v1", plural), namespace))
+        .any(|workload| marked(&workload).is_none() && component.is_run_by(&workload))
 }
 
 /// Restores a marked object. A Job is deleted instead, so that applying its manifest runs it.
 pub(super) async fn resume(registry: &Registry, kind: &'static Kind, stored: &Value) -> Result<(), ApiError> {
-    let (namespace, name) = (meta_text(stored, "namespace"), meta_text(stored, "name"));
-    let request = |verb| WriteRequest::housekeeping(verb, kind, namespace, name);
+    let namespace = meta_text(stored, "namespace");
+    let name = meta_text(stored, "name");
 
     if kind.plural == "jobs" {
         if stored["spec"]["completions"] != 0 {
             return Ok(());
         }
+
         let options = DeleteOptions {
             uid: meta_text(stored, "uid").to_string(),
             ..DeleteOptions::default()
         };
-        return registry.delete(request("delete"), &options).await.map(drop);
+        let request = WriteRequest::housekeeping("delete", kind, namespace, name);
+        return registry.delete(request, &options).await.map(drop);
     }
 
-    let restored = |old: &Value| {
-        let mut new = old.clone();
-        restore(kind, &mut new);
-        Ok(new)
-    };
-    registry.modify(request("update"), restored).await.map(drop)
+    let request = WriteRequest::housekeeping("update", kind, namespace, name);
+    registry
+        .modify(request, |old| {
+            let mut new = old.clone();
+            restore(kind, &mut new);
+            Ok(new)
+        })
+        .await?;
+    Ok(())
 }
 
 fn suspend(kind: &Kind, old: Option<&Value>, new: &mut Value) {
