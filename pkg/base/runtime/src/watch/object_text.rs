@@ -38,6 +38,7 @@ struct Copier<'a> {
 }
 
 impl ObjectText {
+    /// `deserializer` must parse JSON text.
     pub(super) fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut output = Output {
             json: Vec::with_capacity(INITIAL_CAPACITY),
@@ -111,6 +112,19 @@ impl<'de> Visitor<'de> for Copier<'_> {
         self.output.write_scalar(value)
     }
 
+    /// A parser can only lend a string that has no escapes in the text, so it needs none in the copy.
+    fn visit_borrowed_str<E: de::Error>(self, value: &'de str) -> Result<(), E> {
+        if self.place == Place::ResourceVersion {
+            return self.visit_str(value);
+        }
+
+        let json = &mut self.output.json;
+        json.push(b'"');
+        json.extend_from_slice(value.as_bytes());
+        json.push(b'"');
+        Ok(())
+    }
+
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
         let output = self.output;
 
@@ -178,6 +192,20 @@ mod tests {
             .unwrap()
             .remove("managedFields");
         assert_eq!(copy, (object, Some("7".to_string())));
+    }
+
+    #[test]
+    fn borrowed_and_copied_strings_give_the_same_text() {
+        for character in ('\0'..='\u{ff}').chain(['\u{2028}', '\u{1f600}']) {
+            let string = format!("a{character}z");
+            let json = json!({&string: [&string]}).to_string();
+
+            let borrowed = ObjectText::read(&mut serde_json::Deserializer::from_str(&json)).unwrap();
+            let copied =
+                ObjectText::read(&mut serde_json::Deserializer::from_reader(json.as_bytes())).unwrap();
+            assert_eq!(borrowed.json, copied.json);
+            assert_eq!(*borrowed.json, *json);
+        }
     }
 
     #[test]
