@@ -14,7 +14,7 @@ pub struct Endpoint<'a> {
     object: &'a discovery::Endpoint,
     /// Whether it takes new connections. With `publishNotReadyAddresses`, it may be ready without serving.
     pub ready: bool,
-    /// Whether it accepts new connections. With `publishNotReadyAddresses`, it may be ready without serving.
+    /// Whether its pod is ready, even if it is terminating.
     pub serving: bool,
     pub terminating: bool,
     pub node: Option<&'a str>,
@@ -24,7 +24,6 @@ pub struct Endpoint<'a> {
 }
 
 impl<'a> Endpoint<'a> {
-    /// Whether its pod is ready, even if it is terminating.
     fn new(object: &'a discovery::Endpoint) -> Self {
         let conditions = object.conditions.as_ref();
         let ready = conditions.and_then(|c| c.ready).unwrap_or(true);
