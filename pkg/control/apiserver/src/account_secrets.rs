@@ -23,15 +23,19 @@ const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
 /// Fills in tokens until shutdown.
 pub(crate) async fn run(server: Arc<Server>) {
-    let kinds = ["secrets", "serviceaccounts"].map(|plural| by_resource("", "v1", plural));
-    if let [Some(secrets), Some(accounts)] = kinds {
-        let tokens = TokenSecrets {
-            server: &server,
-            secrets,
-            accounts,
-        };
-        server.shutdown.run_until_cancelled(tokens.follow()).await;
-    }
+    let Some(secrets) = by_resource("", "v1", "secrets") else {
+        return;
+    };
+    let Some(accounts) = by_resource("", "v1", "serviceaccounts") else {
+        return;
+    };
+
+    let tokens = TokenSecrets {
+        server: &server,
+        secrets,
+        accounts,
+    };
+    server.shutdown.run_until_cancelled(tokens.follow()).await;
 }
 
 struct TokenSecrets<'a> {
@@ -43,10 +47,9 @@ struct TokenSecrets<'a> {
 impl TokenSecrets<'_> {
     async fn follow(&self) {
         let registry = &self.server.registry;
-        let (secrets, accounts) = (
-            registry.collection(self.secrets),
-            registry.collection(self.accounts),
-        );
+        let secrets = registry.collection(self.secrets);
+        let accounts = registry.collection(self.accounts);
+
         loop {
             let Ok(all) = registry.store.list(secrets, &Range::default(), None) else {
                 return;
@@ -54,13 +57,14 @@ impl TokenSecrets<'_> {
             for (_, entry) in all.entries {
                 self.fill(&entry.value).await;
             }
-            let watches = (
-                registry.store.watch(secrets, all.revision),
-                registry.store.watch(accounts, all.revision),
-            );
-            let (Ok(mut secrets), Ok(mut accounts)) = watches else {
+
+            let Ok(mut secrets) = registry.store.watch(secrets, all.revision) else {
                 continue;
             };
+            let Ok(mut accounts) = registry.store.watch(accounts, all.revision) else {
+                continue;
+            };
+
             loop {
                 let done = tokio::select! {
                     changes = secrets.next() => self.secrets_changed(changes).await,
@@ -96,15 +100,21 @@ impl TokenSecrets<'_> {
                 }
             }
         }
+
         Ok(())
     }
 
     /// Populates a Secret whose ServiceAccount exists.
     async fn fill(&self, stored: &Bytes) {
-        let Some(secret) = parse(stored).filter(|secret| !secret["data"].has("token")) else {
+        let Some(secret) = parse(stored) else {
             return;
         };
-        let (namespace, name) = (meta_text(&secret, "namespace"), meta_text(&secret, "name"));
+        if secret["data"].has("token") {
+            return;
+        }
+
+        let namespace = meta_text(&secret, "namespace");
+        let name = meta_text(&secret, "name");
         let annotations = &secret["metadata"]["annotations"];
         let account = self
             .server
@@ -113,6 +123,7 @@ impl TokenSecrets<'_> {
         let Some(account) = account.and_then(|entry| object::parse(&entry).ok()) else {
             return;
         };
+
         let uid = meta_text(&account, "uid");
         if ![uid, ""].contains(&annotations.text(ACCOUNT_UID)) {
             return;
@@ -120,6 +131,7 @@ impl TokenSecrets<'_> {
         let Some(token) = accounts::long_lived_token(self.server, &account, &secret) else {
             return;
         };
+
         let request = WriteRequest::internal("update", self.secrets, namespace, name);
         let filled = self.server.registry.modify(request, |current| {
             let mut new = current.clone();
@@ -140,9 +152,10 @@ impl TokenSecrets<'_> {
     }
 
     async fn delete_secrets_of(&self, account: &Event) {
-        let uid = serde_json::from_slice::<Value>(&account.value).unwrap_or_default();
-        let uid = meta_text(&uid, "uid");
+        let object: Value = serde_json::from_slice(&account.value).unwrap_or_default();
+        let uid = meta_text(&object, "uid");
         let registry = &self.server.registry;
+
         for entry in registry.entries(self.secrets, Some(account.namespace())) {
             let Some(secret) = parse(&entry.value) else {
                 continue;
@@ -150,6 +163,7 @@ impl TokenSecrets<'_> {
             if secret["metadata"]["annotations"].text(ACCOUNT_UID) != uid {
                 continue;
             }
+
             let name = meta_text(&secret, "name");
             let request = WriteRequest::internal("delete", self.secrets, account.namespace(), name);
             let options = DeleteOptions {
@@ -164,8 +178,10 @@ impl TokenSecrets<'_> {
 
 /// Parses the Secret only if it is a token Secret.
 fn parse(stored: &Bytes) -> Option<Value> {
-    let mut windows = stored.windows(TYPE.len());
-    windows.find(|window| *window == TYPE.as_bytes())?;
+    if !stored.windows(TYPE.len()).any(|window| window == TYPE.as_bytes()) {
+        return None;
+    }
+
     let secret: Value = serde_json::from_slice(stored).ok()?;
     (secret.text("type") == TYPE).then_some(secret)
 }

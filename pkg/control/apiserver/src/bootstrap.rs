@@ -12,10 +12,11 @@ use svcnet_api::registry::{SYSTEM_PRIORITY_CLASSES, by_resource, stored_kinds};
 use svcnet_api::wellknown::{
     DEFAULT_SERVICE_CIDR_NAME, LABEL_SERVICE_NAME, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM,
 };
-use svcnet_api::{ApiError, Kind, Reason, reserved_addresses};
+use svcnet_api::{ApiError, Fields as _, Kind, Reason, reserved_addresses};
 
 use crate::object;
 use crate::pki;
+use crate::reconcile::is_race;
 use crate::registry::{DeleteOptions, Registry, WriteRequest, address_pools};
 use crate::server::Server;
 use crate::test_pod;
@@ -81,6 +82,16 @@ impl<'a> Desired<'a> {
             user_owned: false,
         }
     }
+
+    fn request(&self, verb: &'static str, kind: &'static Kind) -> WriteRequest {
+        WriteRequest::housekeeping(verb, kind, self.namespace, self.name)
+    }
+
+    /// The value of the immutable field in an object.
+    fn immutable_value<'v>(&self, object: &'v Value) -> Option<&'v Value> {
+        let field = self.immutable?;
+        object["spec"].get(field).or_else(|| object.get(field))
+    }
 }
 
 /// Creates missing objects and repairs changed ones. `port` is the API server's port.
@@ -94,13 +105,11 @@ pub(crate) async fn repair(server: &Server, port: u16) {
             continue;
         };
         // Servers that share a datastore repair the same objects.
-        let raced = matches!(
-            error.reason,
-            Reason::AlreadyExists | Reason::Conflict | Reason::NotFound
-        );
-        if !(registry.store.is_shared() && raced) {
-            let (namespace, name) = (desired.namespace, desired.name);
-            tracing::warn!(object.ns = namespace, object.name = name, reason = %error, "cannot create or repair a default object");
+        if !(registry.store.is_shared() && is_race(&error)) {
+            tracing::warn!(
+                object.ns = desired.namespace, object.name = desired.name, reason = %error,
+                "cannot create or repair a default object"
+            );
         }
     }
 }
@@ -128,6 +137,7 @@ async fn keep_repairing(server: &Server, port: u16) {
     let servers = &server.registry.servers;
     let mut advertised = servers.advertised.subscribe();
     let mut records = None;
+
     loop {
         tokio::select! {
             () = servers.changed(&mut records) => repair(server, port).await,
@@ -172,12 +182,10 @@ pub(crate) async fn leave(server: &Server, port: u16) {
 
 fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
     let config = &registry.config;
-    let namespace = |name: &'static str| {
-        let labels = json!({"metadata": {"labels": {"kubernetes.io/metadata.name": name}}});
-        Desired::new(("", "namespaces"), "", name, labels)
-    };
+
     let mut desired: Vec<Desired<'static>> = NAMESPACES.into_iter().map(namespace).collect();
     desired.push(service_cidr(&config.service_cidrs));
+
     if let Some(first) = config.service_cidrs.first().and_then(|c| pki::first_host(*c)) {
         desired.push(service("default", "kubernetes", first, api_service()));
         // A loopback address is unreachable from other hosts, and is not valid in Endpoints.
@@ -188,6 +196,7 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
     if let Some(dns) = config.cluster_dns.first() {
         desired.push(service(NAMESPACE_SYSTEM, "kube-dns", *dns, dns_service()));
     }
+
     desired.push(proxy_config());
     desired.extend(SYSTEM_PRIORITY_CLASSES.map(priority_class));
     desired.push(Desired::new(
@@ -196,7 +205,13 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
         reserved_addresses::CONFIG_MAP,
         address_pools::reservation(registry),
     ));
+
     desired
+}
+
+fn namespace(name: &'static str) -> Desired<'static> {
+    let labels = json!({"metadata": {"labels": {"kubernetes.io/metadata.name": name}}});
+    Desired::new(("", "namespaces"), "", name, labels)
 }
 
 fn priority_class((name, value): (&'static str, i64)) -> Desired<'static> {
@@ -240,17 +255,20 @@ fn proxy_config() -> Desired<'static> {
 }
 
 fn extension_authentication(server: &Server) -> Desired<'static> {
-    let list = |item: &str| json!([item]).to_string();
     let object = json!({"data": {
         "client-ca-file": server.authority.pem(),
-        "requestheader-allowed-names": list(pki::FrontProxy::CLIENT_NAME),
+        "requestheader-allowed-names": json_list(pki::FrontProxy::CLIENT_NAME),
         "requestheader-client-ca-file": server.aggregator.front_proxy.pem,
-        "requestheader-extra-headers-prefix": list("X-Remote-Extra-"),
-        "requestheader-group-headers": list("X-Remote-Group"),
-        "requestheader-uid-headers": list("X-Remote-Uid"),
-        "requestheader-username-headers": list("X-Remote-User"),
+        "requestheader-extra-headers-prefix": json_list("X-Remote-Extra-"),
+        "requestheader-group-headers": json_list("X-Remote-Group"),
+        "requestheader-uid-headers": json_list("X-Remote-Uid"),
+        "requestheader-username-headers": json_list("X-Remote-User"),
     }});
     Desired::new(("", "configmaps"), NAMESPACE_SYSTEM, AUTHENTICATION_INFO, object)
+}
+
+fn json_list(item: &str) -> String {
+    json!([item]).to_string()
 }
 
 fn service(
@@ -296,19 +314,27 @@ fn dns_service() -> Value {
 /// servers' ports differ, only those that use the first port are listed.
 fn api_endpoints(servers: &BTreeSet<SocketAddr>) -> [Desired<'static>; 2] {
     let ports: BTreeSet<u16> = servers.iter().map(SocketAddr::port).collect();
-    let with = |port: u16| servers.iter().filter(move |server| server.port() == port);
-    let subset = |port: &u16| {
-        let addresses: Vec<Value> = with(*port).map(|server| json!({"ip": server.ip()})).collect();
-        json!({"addresses": addresses, "ports": [{"name": "https", "port": port, "protocol": "TCP"}]})
-    };
-    let subsets: Vec<Value> = ports.iter().map(subset).collect();
+    let mut subsets = Vec::new();
+    for &port in &ports {
+        let addresses: Vec<Value> = servers
+            .iter()
+            .filter(|server| server.port() == port)
+            .map(|server| json!({"ip": server.ip()}))
+            .collect();
+        let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
+        subsets.push(json!({"addresses": addresses, "ports": ports}));
+    }
     let endpoints = json!({
         "metadata": {"labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}},
         "subsets": subsets,
     });
+
     let port = ports.first().copied().unwrap_or_default();
-    let endpoint = |server: &SocketAddr| json!({"addresses": [server.ip()], "conditions": {"ready": true}});
-    let in_slice: Vec<Value> = with(port).map(endpoint).collect();
+    let in_slice: Vec<Value> = servers
+        .iter()
+        .filter(|server| server.port() == port)
+        .map(|server| json!({"addresses": [server.ip()], "conditions": {"ready": true}}))
+        .collect();
     let is_v4 = servers.first().is_none_or(SocketAddr::is_ipv4);
     let slice = json!({
         "metadata": {"labels": {LABEL_SERVICE_NAME: "kubernetes"}},
@@ -316,6 +342,7 @@ fn api_endpoints(servers: &BTreeSet<SocketAddr>) -> [Desired<'static>; 2] {
         "endpoints": in_slice,
         "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
     });
+
     let slices = ("discovery.k8s.io", "endpointslices");
     [
         Desired::new(("", "endpoints"), "default", "kubernetes", endpoints),
@@ -330,33 +357,33 @@ pub(crate) async fn ensure(registry: &Registry, desired: &Desired<'_>) -> Result
     let Some(kind) = by_resource(desired.group, "v1", desired.plural) else {
         return Ok(());
     };
-    let request = |verb| WriteRequest::housekeeping(verb, kind, desired.namespace, desired.name);
+
     let Some(entry) = registry.get(kind, desired.namespace, desired.name) else {
-        return create(registry, request("create"), &desired.object).await;
+        return create(registry, desired.request("create", kind), &desired.object).await;
     };
     if desired.user_owned {
         return Ok(());
     }
-    let is = object::parse(&entry)?;
-    if contains(&is, &desired.object) || object::is_terminating(&is) {
+
+    let observed = object::parse(&entry)?;
+    if contains(&observed, &desired.object) || object::is_terminating(&observed) {
         return Ok(());
     }
-    let immutable = |object: &Value| {
-        let field = desired.immutable?;
-        let in_spec = object.get("spec").and_then(|s| s.get(field));
-        in_spec.or_else(|| object.get(field)).cloned()
-    };
-    if immutable(&is) != immutable(&desired.object) {
+
+    if desired.immutable_value(&observed) != desired.immutable_value(&desired.object) {
         let options = DeleteOptions::default();
-        registry.delete(request("delete"), &options).await?;
-        return create(registry, request("create"), &desired.object).await;
+        registry.delete(desired.request("delete", kind), &options).await?;
+        return create(registry, desired.request("create", kind), &desired.object).await;
     }
-    let changed = registry.modify(request("update"), |old| {
-        let mut new = old.clone();
-        overlay(&mut new, &desired.object);
-        Ok(new)
-    });
-    changed.await.map(|_| ())
+
+    registry
+        .modify(desired.request("update", kind), |old| {
+            let mut new = old.clone();
+            overlay(&mut new, &desired.object);
+            Ok(new)
+        })
+        .await?;
+    Ok(())
 }
 
 async fn create(registry: &Registry, request: WriteRequest, object: &Value) -> Result<(), ApiError> {
@@ -367,26 +394,32 @@ async fn create(registry: &Registry, request: WriteRequest, object: &Value) -> R
 }
 
 /// Whether a value contains everything in `desired`. Maps may have additional keys, at any depth.
-fn contains(is: &Value, desired: &Value) -> bool {
-    match (is, desired) {
-        (Value::Object(is), Value::Object(desired)) => desired
-            .iter()
-            .all(|(key, value)| is.get(key).is_some_and(|is| contains(is, value))),
-        (Value::Array(is), Value::Array(desired)) => {
-            is.len() == desired.len() && is.iter().zip(desired).all(|(is, desired)| contains(is, desired))
+fn contains(observed: &Value, desired: &Value) -> bool {
+    match (observed, desired) {
+        (Value::Object(observed), Value::Object(desired)) => desired.iter().all(|(key, value)| {
+            observed
+                .get(key)
+                .is_some_and(|observed| contains(observed, value))
+        }),
+        (Value::Array(observed), Value::Array(desired)) => {
+            observed.len() == desired.len()
+                && observed
+                    .iter()
+                    .zip(desired)
+                    .all(|(observed, desired)| contains(observed, desired))
         }
-        (is, desired) => is == desired,
+        (observed, desired) => observed == desired,
     }
 }
 
-fn overlay(is: &mut Value, desired: &Value) {
-    match (is, desired) {
-        (Value::Object(is), Value::Object(desired)) => {
+fn overlay(observed: &mut Value, desired: &Value) {
+    match (observed, desired) {
+        (Value::Object(observed), Value::Object(desired)) => {
             for (key, value) in desired {
-                overlay(is.entry(key.clone()).or_insert(Value::Null), value);
+                overlay(observed.entry(key.clone()).or_insert(Value::Null), value);
             }
         }
-        (is, desired) if !contains(is, desired) => *is = desired.clone(),
+        (observed, desired) if !contains(observed, desired) => *observed = desired.clone(),
         _ => {}
     }
 }
@@ -395,10 +428,13 @@ fn overlay(is: &mut Value, desired: &Value) {
 /// that changes an object has a time in its managed fields.
 fn last_written(object: &Value) -> Option<Timestamp> {
     let metadata = object.get("metadata")?;
-    let writes = metadata.get("managedFields").and_then(Value::as_array);
-    let writes = writes.into_iter().flatten().filter_map(|write| write.get("time"));
-    let times = metadata.get("creationTimestamp").into_iter().chain(writes);
-    times.filter_map(|time| time.as_str()?.parse().ok()).max()
+    metadata
+        .list("managedFields")
+        .iter()
+        .map(|write| write.text("time"))
+        .chain([metadata.text("creationTimestamp")])
+        .filter_map(|time| time.parse().ok())
+        .max()
 }
 
 /// Deletes objects that are older than the TTL of their kind.
@@ -416,10 +452,9 @@ async fn expire_kind(registry: &Registry, kind: &'static Kind, lifetime: Duratio
         if last_written(&object).is_none_or(|at| at > limit) {
             continue;
         }
-        let (namespace, name) = (
-            object::meta_text(&object, "namespace"),
-            object::meta_text(&object, "name"),
-        );
+
+        let namespace = object::meta_text(&object, "namespace");
+        let name = object::meta_text(&object, "name");
         let request = WriteRequest::internal("delete", kind, namespace, name);
         match registry.delete(request, &DeleteOptions::default()).await {
             Err(error) if error.reason != Reason::NotFound => {

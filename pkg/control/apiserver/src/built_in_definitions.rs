@@ -8,6 +8,7 @@ use futures::future::{join_all, select_all};
 use svcnet_api::{ApiError, Kind};
 use svcnet_runtime::backoff::Backoff;
 
+use crate::reconcile::{RETRY_MAX, RETRY_MIN};
 use crate::registry::Registry;
 use crate::registry::replaced::{self, definitions, storage_class};
 use crate::server::Server;
@@ -15,8 +16,6 @@ use crate::server::Server;
 /// How long a deleted object stays absent. `helm uninstall --wait` must observe that, and polls every two
 /// seconds.
 const RESTORE_DELAY: Duration = Duration::from_secs(5);
-/// Bounds of the delay after a failed write.
-const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// Publishes all definitions. After a failure, [`run`] creates the missing ones.
 pub(crate) async fn publish(server: &Server) {
@@ -29,7 +28,7 @@ pub(crate) async fn publish(server: &Server) {
 pub(crate) async fn run(server: Arc<Server>) {
     let registry = &server.registry;
     let resuming = async {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         while let Err(error) = replaced::resume(registry).await {
             let delay = backoff.failed(
                 "cannot resume the workloads of a disabled component, retrying",
@@ -38,21 +37,24 @@ pub(crate) async fn run(server: Arc<Server>) {
             tokio::time::sleep(delay).await;
         }
     };
+
     let all = futures::future::join(resuming, restore(registry));
     server.shutdown.run_until_cancelled(all).await;
 }
 
 async fn restore(registry: &Registry) {
-    let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     // A class that the user deletes by itself stays deleted.
     let mut was_adopted = false;
+
     loop {
         let revision = registry.store.revision();
-        let kinds = [definitions::kind(), storage_class::kind()].into_iter().flatten();
-        let watchers: Result<Vec<_>, _> = kinds
+        let mut watchers = definitions::kind()
+            .into_iter()
+            .chain(storage_class::kind())
             .map(|kind| registry.store.watch(registry.collection(kind), revision))
-            .collect();
-        let mut watchers = watchers.unwrap_or_default();
+            .collect::<Result<Vec<_>, _>>()
+            .unwrap_or_default();
 
         let missing: Vec<_> = definitions::defined_kinds()
             .filter(|kind| !definitions::exists(registry, kind))
@@ -76,6 +78,7 @@ async fn restore(registry: &Registry) {
             result = result.and(replaced::ignore_race(storage_class::recreate(registry).await));
             was_adopted = result.is_err();
         }
+
         match result {
             Ok(()) => _ = backoff.reset(),
             Err(error) => {

@@ -21,7 +21,9 @@ const NEW_CA_MARKER: &str = "store/NEW-CA";
 /// Reads the whole store of a data directory, as a server does at its start, and checks each object. Fails if
 /// the store is missing, in use, damaged, or encrypted with a key that the directory lacks. Changes nothing.
 pub fn check_store(data_dir: &Path) -> Result<Contents, Error> {
-    let (store, keyring) = (data_dir.join("store"), existing_keyring(data_dir)?);
+    let store = data_dir.join("store");
+    let keyring = existing_keyring(data_dir)?;
+
     let mut checked = svcnet_store::check(&store, &collection_specs(), keyring, check_object);
     if let Err(OpenError::Key { keys, .. }) = &mut checked {
         *keys = Some(key_file(data_dir));
@@ -36,7 +38,8 @@ pub fn snapshot_store(data_dir: &Path) -> Result<Vec<Bytes>, OpenError> {
 
 /// Reads what remains of a stopped server's store; see [`svcnet_store::salvage`]. Changes nothing.
 pub fn salvage_store(data_dir: &Path) -> Result<Salvaged, Error> {
-    let (store, keyring) = (data_dir.join("store"), existing_keyring(data_dir)?);
+    let store = data_dir.join("store");
+    let keyring = existing_keyring(data_dir)?;
     Ok(svcnet_store::salvage(
         &store,
         &collection_specs(),
@@ -51,6 +54,7 @@ pub fn restore_store(snapshot: &Path, data_dir: &Path, force: bool) -> anyhow::R
     let marker = data_dir.join(NEW_CA_MARKER);
     let is_fresh = !data_dir.join("pki").exists() && (!has_store(data_dir) || marker.exists());
     let restored = svcnet_store::restore(snapshot, &data_dir.join("store"), &collection_specs(), force)?;
+
     if is_fresh {
         svcnet_files::replace(&marker, b"", PRIVATE)
             .with_context(|| format!("write {}", marker.display()))?;
@@ -72,13 +76,12 @@ pub async fn restore_datastore(
     } else {
         None
     };
-    let (keyring, specs) = (existing_keyring(data_dir)?, collection_specs());
+
+    let keyring = existing_keyring(data_dir)?;
+    let specs = collection_specs();
     let restored =
-        svcnet_store::restore_etcd(snapshot, datastore, &specs, keyring, force, records::template_of);
-    Ok(Restored {
-        aside,
-        ..restored.await?
-    })
+        svcnet_store::restore_etcd(snapshot, datastore, &specs, keyring, force, records::template_of).await?;
+    Ok(Restored { aside, ..restored })
 }
 
 /// Saves the objects in an etcd to a snapshot. `None` if it has none, or if a server could not read them
@@ -93,15 +96,18 @@ async fn save_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Resu
         // one.
         Err(_) => return Ok(None),
     };
-    let (is_empty, pieces) = (store.contents().objects() == 0, store.snapshot());
+
+    let is_empty = store.contents().objects() == 0;
+    let pieces = store.snapshot();
     store.close().await;
     if is_empty {
         return Ok(None);
     }
 
     let path = unused_backup_path(&data_dir.join("store"));
-    let written = svcnet_files::replace(&path, &pieces.map_err(|why| anyhow!(why))?.concat(), PRIVATE);
-    written.with_context(|| format!("cannot back up the objects in etcd to {}", path.display()))?;
+    let snapshot = pieces.map_err(|why| anyhow!(why))?.concat();
+    svcnet_files::replace(&path, &snapshot, PRIVATE)
+        .with_context(|| format!("cannot back up the objects in etcd to {}", path.display()))?;
     Ok(Some(path))
 }
 
@@ -114,6 +120,7 @@ pub fn replace_lost_ca(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
             data_dir.display()
         );
     }
+
     if Authority::exists(&dir).is_ok_and(|exists| exists) {
         bail!(
             "the CA in {0} is intact, and was not replaced; to replace it anyway, move {0} away first",
@@ -124,10 +131,14 @@ pub fn replace_lost_ca(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
         return Err(locked.into());
     }
 
-    let aside = dir.exists().then(|| unused_backup_path(&dir));
-    if let Some(aside) = &aside {
-        fs::rename(&dir, aside).with_context(|| format!("cannot rename {}", dir.display()))?;
-    }
+    let aside = if dir.exists() {
+        let aside = unused_backup_path(&dir);
+        fs::rename(&dir, &aside).with_context(|| format!("cannot rename {}", dir.display()))?;
+        Some(aside)
+    } else {
+        None
+    };
+
     Authority::open(&dir, CERTIFICATES_LAST)?;
     Ok(aside)
 }
@@ -183,6 +194,7 @@ fn check_object(_collection: &str, path: &str, entry: &Entry) -> Result<(), Stri
     let (namespace, name) = path.split_once('/').unwrap_or(("", path));
     // The path of a custom resource starts with `PLURAL.GROUP:` (`registry::place`).
     let namespace = namespace.rsplit(':').next().unwrap_or(namespace);
+
     // Only objects contain their name; records do not.
     for (field, expected) in [("name", name), ("namespace", namespace)] {
         match object["metadata"][field].as_str() {
@@ -207,5 +219,8 @@ fn key_file(data_dir: &Path) -> PathBuf {
 
 fn existing_keyring(data_dir: &Path) -> Result<Option<Keyring>, KeyringError> {
     let keys = key_file(data_dir);
-    keys.exists().then(|| Keyring::open_or_make(&keys)).transpose()
+    if !keys.exists() {
+        return Ok(None);
+    }
+    Keyring::open_or_make(&keys).map(Some)
 }

@@ -3,31 +3,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, select_all};
+use futures::future::join_all;
 use serde_json::{Value, json};
 use svcnet_api::registry::{by_kind, by_resource};
-use svcnet_api::{ApiError, Fields as _, Reason};
+use svcnet_api::{ApiError, Fields as _, Kind};
 use svcnet_runtime::backoff::Backoff;
 use tokio_util::sync::CancellationToken;
 
-use crate::auth::rbac::{GROUP, aggregation, defaults};
+use crate::auth::rbac::{GROUP, PolicyRule, aggregation, defaults};
 use crate::object::{self, meta_text};
+use crate::reconcile::{RETRY_MAX, RETRY_MIN, first_failure, next_change};
 use crate::registry::{Registry, WriteRequest};
 
-/// Bounds of the delay after a failed write.
-const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Minimum interval between passes, each of which reads all ClusterRoles: a chart creates many at once.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reconciles after each change of a role or of a ClusterRoleBinding, until shutdown.
 pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
-    let mut backoff = Backoff::new(RETRY.0, RETRY.1);
-    let keeping = async {
+    let kinds =
+        ["clusterroles", "clusterrolebindings", "roles"].map(|plural| by_resource(GROUP, "v1", plural));
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+
+    let reconciling = async {
         loop {
-            let watchers = ["clusterroles", "clusterrolebindings", "roles"].map(|plural| {
-                let collection = registry.collection(by_resource(GROUP, "v1", plural)?);
-                registry.store.watch(collection, registry.store.revision()).ok()
-            });
+            let changed = next_change(&registry, &kinds);
             if let Err(error) = reconcile(&registry).await {
                 let delay = backoff.failed(
                     "cannot update the default and aggregated roles, retrying",
@@ -38,14 +37,11 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
             }
             backoff.reset();
 
-            let mut watchers: Vec<_> = watchers.into_iter().flatten().collect();
-            if !watchers.is_empty() {
-                _ = select_all(watchers.iter_mut().map(|watcher| Box::pin(watcher.changed()))).await;
-            }
+            changed.await;
             tokio::time::sleep(PASS_INTERVAL).await;
         }
     };
-    shutdown.run_until_cancelled(keeping).await;
+    shutdown.run_until_cancelled(reconciling).await;
 }
 
 /// Attempts every write, and returns the first error. The writes of each step are concurrent, so that they
@@ -65,49 +61,53 @@ pub(crate) async fn reconcile(registry: &Registry) -> Result<(), ApiError> {
         let roles: Vec<Value> = registry.objects(Some(kind), None).collect();
         let writes = aggregation::plan(&roles)
             .into_iter()
-            .map(|(name, rules)| async move {
-                let aggregate = |old: &Value| {
-                    let mut new = old.clone();
-                    // The role may have lost its aggregationRule meanwhile.
-                    if old.has("aggregationRule") {
-                        new["rules"] = json!(rules);
-                    }
-                    Ok(new)
-                };
-                let request = WriteRequest::internal("update", kind, "", name);
-                registry.modify(request, aggregate).await.map(drop)
-            });
+            .map(|(name, rules)| set_aggregated_rules(registry, kind, name, rules));
         results.extend(join_all(writes).await);
     }
 
-    // Another server or a user has written the object meanwhile, which starts the next pass.
-    let is_race = |error: &ApiError| {
-        matches!(
-            error.reason,
-            Reason::AlreadyExists | Reason::Conflict | Reason::NotFound
-        )
-    };
-    let mut errors = results.into_iter().filter_map(Result::err);
-    errors.find(|error| !is_race(error)).map_or(Ok(()), Err)
+    first_failure(results)
+}
+
+async fn set_aggregated_rules(
+    registry: &Registry,
+    kind: &'static Kind,
+    name: &str,
+    rules: Vec<PolicyRule>,
+) -> Result<(), ApiError> {
+    let request = WriteRequest::internal("update", kind, "", name);
+    registry
+        .modify(request, |old| {
+            let mut new = old.clone();
+            // The role may have lost its aggregationRule meanwhile.
+            if old.has("aggregationRule") {
+                new["rules"] = json!(rules);
+            }
+            Ok(new)
+        })
+        .await?;
+    Ok(())
 }
 
 async fn restore(registry: &Registry, default: &Value) -> Result<(), ApiError> {
     let Some(kind) = by_kind(default.text("apiVersion"), default.text("kind")) else {
         return Ok(());
     };
-    let (namespace, name) = (meta_text(default, "namespace"), meta_text(default, "name"));
-    let request = |verb| WriteRequest::internal(verb, kind, namespace, name);
+    let namespace = meta_text(default, "namespace");
+    let name = meta_text(default, "name");
 
     let Some(entry) = registry.get(kind, namespace, name) else {
-        return registry
-            .create(request("create"), default.clone())
-            .await
-            .map(drop);
+        let request = WriteRequest::internal("create", kind, namespace, name);
+        return registry.create(request, default.clone()).await.map(drop);
     };
+
     let stored = object::parse(&entry)?;
     if object::is_terminating(&stored) || defaults::reconciled(&stored, default) == stored {
         return Ok(());
     }
-    let reconciled = |old: &Value| Ok(defaults::reconciled(old, default));
-    registry.modify(request("update"), reconciled).await.map(drop)
+
+    let request = WriteRequest::internal("update", kind, namespace, name);
+    registry
+        .modify(request, |old| Ok(defaults::reconciled(old, default)))
+        .await
+        .map(drop)
 }

@@ -138,6 +138,7 @@ fn remove_beyond(events: &mut Vec<StoredEvent>, bytes_max: usize) -> Vec<StoredE
             .or_default()
             .push_back(event);
     }
+
     let mut namespaces: Vec<_> = by_namespace.into_values().collect();
     let mut sizes: BinaryHeap<(usize, usize)> = BinaryHeap::new();
     for (index, events) in namespaces.iter().enumerate() {
@@ -153,6 +154,7 @@ fn remove_beyond(events: &mut Vec<StoredEvent>, bytes_max: usize) -> Vec<StoredE
         sizes.push((bytes - oldest.bytes, index));
         removed.push(oldest);
     }
+
     events.extend(namespaces.into_iter().flatten());
     removed
 }
@@ -185,8 +187,10 @@ impl Subject {
     }
 
     fn custom_kind(&self, registry: &Registry) -> Option<&'static Kind> {
-        let kind = registry.catalog.by_kind(&self.api_version, &self.kind);
-        kind.filter(|kind| kind.defined.is_some())
+        registry
+            .catalog
+            .by_kind(&self.api_version, &self.kind)
+            .filter(|kind| kind.defined.is_some())
     }
 }
 

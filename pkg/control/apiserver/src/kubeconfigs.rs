@@ -29,29 +29,32 @@ pub(crate) struct Kubeconfigs {
 
 impl Kubeconfigs {
     pub(crate) fn port(&self) -> u16 {
-        let first = self.addresses.first();
-        first.map_or(svcnet_api::wellknown::API_PORT, SocketAddr::port)
+        self.addresses
+            .first()
+            .map_or(svcnet_api::wellknown::API_PORT, SocketAddr::port)
     }
 
     /// Writes each kubeconfig that is missing, about to expire, or outdated.
     ///
-    /// The administrator may be on another host, and gets the virtual or the advertised address. The roles on this host get
-    /// loopback, if it is served: that stays valid when the host's address changes.
+    /// The administrator may be on another host, and gets the virtual or the advertised address. The roles on
+    /// this host get loopback, if it is served: that stays valid when the host's address changes.
     pub(crate) fn write(&self, server: &Server) -> anyhow::Result<()> {
         let config = &server.config;
         let local = self
             .addresses
             .iter()
-            .find(|a| a.ip().is_loopback() || a.ip().is_unspecified());
-        let loopback = |a: &SocketAddr| if a.ip().is_ipv4() { "127.0.0.1" } else { "[::1]" };
+            .find(|address| address.ip().is_loopback() || address.ip().is_unspecified());
         let advertised = SocketAddr::new(server.registry.servers.address(), self.port());
-        let here = local.map_or_else(
-            || advertised.to_string(),
-            |a| format!("{}:{}", loopback(a), a.port()),
-        );
+        let here = match local {
+            Some(SocketAddr::V4(local)) => format!("127.0.0.1:{}", local.port()),
+            Some(SocketAddr::V6(local)) => format!("[::1]:{}", local.port()),
+            None => advertised.to_string(),
+        };
+
         let node = format!("system:node:{}", config.node_name);
         let advertised =
             SocketAddr::new(self.virtual_address.unwrap_or(advertised.ip()), self.port()).to_string();
+
         let files = [
             (
                 "admin",
@@ -69,6 +72,7 @@ impl Kubeconfigs {
             ),
             (LOCAL_AGENT, node.as_str(), "system:nodes", &self.agent, &here),
         ];
+
         let authority = &server.authority;
         for (file, user, group, path, address) in files {
             let name = ClientName { user, group };
@@ -89,6 +93,7 @@ impl Kubeconfigs {
         let mut failing = false;
         let mut revocations = server.tokens.changes();
         let mut advertised = server.registry.servers.advertised.subscribe();
+
         loop {
             let revoked = async {
                 match &mut revocations {
@@ -103,6 +108,7 @@ impl Kubeconfigs {
                 Ok(()) = advertised.changed() => {}
                 () = server.shutdown.cancelled() => return,
             }
+
             let done = server
                 .serving
                 .renew(pki::sans(&server.config, server.registry.servers.address()))

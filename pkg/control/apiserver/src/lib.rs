@@ -39,6 +39,7 @@ mod outbound;
 mod pki;
 #[cfg(any(test, fuzzing))]
 mod readable;
+mod reconcile;
 mod records;
 mod registry;
 mod server;
@@ -123,8 +124,10 @@ impl ApiServer {
         mut config: Config,
         virtual_address: Option<std::net::IpAddr>,
     ) -> Result<Self, Error> {
-        let virtual_name = virtual_address.map(|address| address.to_string());
-        config.tls_sans.extend(virtual_name);
+        if let Some(address) = virtual_address {
+            config.tls_sans.push(address.to_string());
+        }
+
         let mut listeners = Vec::new();
         for address in &config.listen {
             listeners.push(listen(*address, &config.listen)?);
@@ -136,21 +139,26 @@ impl ApiServer {
             Some(address) => Some(listen(address, &[])?),
             None => None,
         };
+
         let data_dir = config.data_dir.clone();
         let (store, cluster) = open_store(&config).await?;
         let authority = Arc::new(Authority::open(&data_dir.join("pki"), config.certificates_last)?);
         data_dir::bind_to_ca(&data_dir)?;
         let serving = Serving::open(authority.clone(), pki::sans(&config, config.advertise_address))?;
+
         let token_path = data_dir.join("token");
         let token = match &config.token {
             Some(given) if cluster.is_none() => Token::set(&token_path, Token::secret_of(given), &authority)?,
             // Servers with a shared datastore have already written the token that decrypts its keys.
             _ => Token::open(&token_path, &authority)?,
         };
+
         let records = Records::new(&store, TOKEN_COLLECTION);
-        let signing_key = SigningKey::open(&records, &authority).await;
-        let signing_key = signing_key.context(NOT_WRITTEN)?;
+        let signing_key = SigningKey::open(&records, &authority)
+            .await
+            .context(NOT_WRITTEN)?;
         let tokens = Tokens::new(records, token, cluster);
+
         let server = Arc::new(Server::new(
             config,
             store,
@@ -160,16 +168,17 @@ impl ApiServer {
             signing_key,
         )?);
         server.set_virtual_address(virtual_address);
-        let restored = server.registry.restore_admissions();
-        restored.map_err(|(resource, path)| {
+
+        server.registry.restore_admissions().map_err(|(resource, path)| {
             anyhow!(
                 "the stored object {resource} {path} is damaged; restore the data directory from a backup"
             )
         })?;
         server.registry.complete_stored().await;
         server.tokens.share().await.context(NOT_WRITTEN)?;
-        let tls = connections::tls_config(&server.authority, server.serving.clone());
-        let tls = tls.context("cannot serve with the certificate")?;
+
+        let tls = connections::tls_config(&server.authority, server.serving.clone())
+            .context("cannot serve with the certificate")?;
         let kubeconfigs = Kubeconfigs {
             admin: server.config.admin_kubeconfig.clone(),
             controller: data_dir.join("controller/kubeconfig.yaml"),
@@ -186,10 +195,11 @@ impl ApiServer {
             tls,
             kubeconfigs,
         };
-        let (registry, port) = (&started.server.registry, started.kubeconfigs.port());
+
+        let registry = &started.server.registry;
+        let port = started.kubeconfigs.port();
         registry.servers.announce(port);
-        let repaired = registry.repair_allocations().await;
-        repaired.context(NOT_WRITTEN)?;
+        registry.repair_allocations().await.context(NOT_WRITTEN)?;
         publish_built_in_objects(&started.server, port).await;
         Ok(started)
     }
@@ -205,11 +215,13 @@ impl ApiServer {
         for address in &self.kubeconfigs.addresses {
             tracing::info!(%address, "serving the API");
         }
+
         let frontend = handlers::frontend(&server);
         connections::serve(frontend, self.listeners, self.plain, self.tls).await;
         for task in tasks {
             _ = task.await;
         }
+
         if let Some(audit) = &server.audit {
             audit.close().await;
         }
@@ -219,8 +231,10 @@ impl ApiServer {
 
     /// Starts the background tasks. They exit once `shutdown` is cancelled.
     fn spawn_tasks(&self, shutdown: CancellationToken) -> Vec<JoinHandle<()>> {
-        let (server, port) = (&self.server, self.kubeconfigs.port());
-        let (registry, stopping) = (&server.registry, &server.shutdown);
+        let server = &self.server;
+        let registry = &server.registry;
+        let stopping = &server.shutdown;
+        let port = self.kubeconfigs.port();
 
         let followed = registry.clone();
         let indexer = async move { followed.authorizer.follow_pods().await };
@@ -357,7 +371,8 @@ async fn publish_built_in_objects(server: &Arc<Server>, port: u16) {
 
 /// Opens the local store, or the shared one of the cluster.
 async fn open_store(config: &Config) -> Result<(Store, Option<ClusterKeys>), Error> {
-    let (data_dir, specs) = (&config.data_dir, registry::collection_specs());
+    let data_dir = &config.data_dir;
+    let specs = registry::collection_specs();
     let keys = data_dir.join("encryption.key");
     let Some(datastore) = &config.datastore else {
         let store = data_dir.join("store");
@@ -365,12 +380,11 @@ async fn open_store(config: &Config) -> Result<(Store, Option<ClusterKeys>), Err
         let keyring = Keyring::open_or_make(&keys)?;
         return Ok((Store::open_encrypted(&store, &specs, keyring)?, None));
     };
+
     let cluster = ClusterKeys::join(datastore, data_dir, config.token.as_deref()).await?;
     let keyring = Keyring::open_or_make(&keys)?;
-    Ok((
-        Store::open_etcd(datastore, &specs, Some(keyring)).await?,
-        Some(cluster),
-    ))
+    let store = Store::open_etcd(datastore, &specs, Some(keyring)).await?;
+    Ok((store, Some(cluster)))
 }
 
 fn listen(address: SocketAddr, others: &[SocketAddr]) -> anyhow::Result<TcpListener> {

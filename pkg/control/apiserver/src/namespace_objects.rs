@@ -27,6 +27,7 @@ pub(crate) async fn run(server: Arc<Server>) {
     let Some(namespaces) = by_resource("", "v1", "namespaces") else {
         return;
     };
+
     let mut publisher = Publisher::default();
     while !server.shutdown.is_cancelled() {
         let store = &server.registry.store;
@@ -63,6 +64,7 @@ impl Publisher {
             if object::is_terminating(&namespace) {
                 continue;
             }
+
             let namespace = object::meta_text(&namespace, "name");
             for (plural, name) in [("serviceaccounts", DEFAULT), ("configmaps", NAME)] {
                 let Some(kind) = by_resource("", "v1", plural) else {
@@ -84,7 +86,8 @@ impl Publisher {
 
     /// Creates or repairs an object, and returns whether that succeeded.
     async fn ensure(&mut self, server: &Server, place: &(String, &'static str), name: &'static str) -> bool {
-        let (namespace, plural) = (place.0.as_str(), place.1);
+        let (namespace, plural) = place;
+        let plural = *plural;
         let object = match plural {
             "configmaps" => json!({
                 "metadata": {"annotations": {"kubernetes.io/description": DESCRIPTION}},
@@ -93,11 +96,13 @@ impl Publisher {
             // The other fields are left to users.
             _ => json!({}),
         };
+
         let desired = Desired::new(("", plural), namespace, name, object);
         let Err(error) = bootstrap::ensure(&server.registry, &desired).await else {
             self.failing.remove(place);
             return true;
         };
+
         // The namespace is being deleted, or another server wrote the object first.
         let is_expected = matches!(
             error.reason,

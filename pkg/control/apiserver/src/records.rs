@@ -49,11 +49,14 @@ impl Records {
 
     /// All records by name.
     pub(crate) fn all(&self) -> Vec<(String, Entry)> {
-        let entries = self.snapshot().map(|s| s.entries).unwrap_or_default();
-        let named = entries
+        let entries = self
+            .snapshot()
+            .map(|snapshot| snapshot.entries)
+            .unwrap_or_default();
+        entries
             .into_iter()
-            .map(|(path, entry)| (name(&path).to_string(), entry));
-        named.collect()
+            .map(|(path, entry)| (name(&path).to_string(), entry))
+            .collect()
     }
 
     /// Changes from now on, or since a revision.
@@ -107,6 +110,7 @@ pub(crate) fn template_of(stored: &[u8]) -> Option<Template> {
     if value.get("metadata").is_some() {
         return Some(object::template(&value));
     }
+
     let rest = stored.strip_prefix(HEAD)?;
     let end = rest.iter().position(|b| !b.is_ascii_digit())?;
     Some(Template::new(HEAD.to_vec(), rest[end..].to_vec()))

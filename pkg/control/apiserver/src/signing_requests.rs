@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::bail;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -55,13 +56,13 @@ impl Signer<'_> {
         let registry = &self.server.registry;
         let collection = registry.collection(self.kind);
         while let Ok(all) = registry.store.list(collection, &Range::default(), None) {
-            let objects = all
+            self.due = all
                 .entries
                 .into_iter()
-                .filter_map(|(_, entry)| object::parse(&entry).ok());
-            self.due = objects
+                .filter_map(|(_, entry)| object::parse(&entry).ok())
                 .map(|object| (meta_text(&object, "name").to_string(), i64::MIN))
                 .collect();
+
             let Ok(mut changes) = registry.store.watch(collection, all.revision) else {
                 continue;
             };
@@ -74,8 +75,9 @@ impl Signer<'_> {
                 };
                 match changed {
                     Ok(changed) => {
-                        let names = changed.events.iter().map(|event| event.name().to_string());
-                        self.due.extend(names.map(|name| (name, i64::MIN)));
+                        for event in &changed.events {
+                            self.due.insert(event.name().to_string(), i64::MIN);
+                        }
                     }
                     Err(WatchError::Compacted(_)) => break,
                     Err(WatchError::Closed) => return,
@@ -100,13 +102,16 @@ impl Signer<'_> {
                     Some(now + RETRY_DELAY)
                 }
                 Err(error) => {
-                    if !std::mem::replace(&mut self.is_failing, true) {
+                    if !self.is_failing {
+                        self.is_failing = true;
                         tracing::warn!(object.name = name, reason = %error, "cannot write a CertificateSigningRequest");
                     }
                     Some(now + RETRY_DELAY)
                 }
             };
-            self.due.extend(due.map(|due| (name, due)));
+            if let Some(due) = due {
+                self.due.insert(name, due);
+            }
         }
 
         // Repeated failures are logged once.
@@ -132,12 +137,8 @@ impl Signer<'_> {
                 revision: entry.revision.to_string(),
                 ..DeleteOptions::default()
             };
-            registry
-                .delete(
-                    WriteRequest::housekeeping("delete", self.kind, "", name),
-                    &options,
-                )
-                .await?;
+            let request = WriteRequest::housekeeping("delete", self.kind, "", name);
+            registry.delete(request, &options).await?;
             return Ok(None);
         }
 
@@ -146,8 +147,11 @@ impl Signer<'_> {
             let mut new = stored;
             match self.sign(&new["spec"]) {
                 Ok(pem) => new["status"]["certificate"] = STANDARD.encode(pem).into(),
-                Err(why) => {
-                    let failed = json!({"type": "Failed", "status": "True", "reason": "SignerValidationFailure", "message": why});
+                Err(error) => {
+                    let failed = json!({
+                        "type": "Failed", "status": "True", "reason": "SignerValidationFailure",
+                        "message": format!("{error:#}"),
+                    });
                     new["status"]["conditions"] =
                         [new["status"].list("conditions"), &[failed]].concat().into();
                 }
@@ -161,24 +165,21 @@ impl Signer<'_> {
         Ok(expiry)
     }
 
-    fn sign(&self, spec: &Value) -> Result<String, String> {
+    fn sign(&self, spec: &Value) -> anyhow::Result<String> {
         let usages: Vec<&str> = spec.list("usages").iter().filter_map(Value::as_str).collect();
         let allowed = ["client auth", "digital signature", "key encipherment"];
         if let Some(usage) = usages.iter().find(|usage| !allowed.contains(usage)) {
-            return Err(format!("invalid usage for client certificate: {usage}"));
+            bail!("invalid usage for client certificate: {usage}");
         }
         if !usages.contains(&"client auth") {
-            return Err("missing required usage for client certificate: client auth".to_string());
+            bail!("missing required usage for client certificate: client auth");
         }
 
         // Admission has checked this too, but a restored datastore has not passed it.
-        let request = SigningRequest::decode(spec.text("request"))?;
-        if let Some(group) = request
-            .groups()?
-            .iter()
-            .find(|group| auth::is_reserved_group(group))
-        {
-            return Err(format!("the group {group} is not allowed"));
+        let request = SigningRequest::decode(spec.text("request")).map_err(anyhow::Error::msg)?;
+        let groups = request.groups().map_err(anyhow::Error::msg)?;
+        if let Some(group) = groups.iter().find(|group| auth::is_reserved_group(group)) {
+            bail!("the group {group} is not allowed");
         }
 
         let terms = Terms {
@@ -190,49 +191,54 @@ impl Signer<'_> {
                 .tokens
                 .revoked_until(CertificateSubject::User(request.user())),
         };
-        let signed = self.server.authority.sign_request(&request, terms);
-        signed.map_err(|error| format!("{error:#}"))
+        self.server.authority.sign_request(&request, terms)
     }
 }
 
 fn awaits_signature(request: &Value) -> bool {
     let status = &request["status"];
-    let has = |type_: &str| {
-        status
-            .list("conditions")
-            .iter()
-            .any(|condition| condition["type"] == type_)
-    };
     request["spec"]["signerName"] == CLIENT_SIGNER
         && status.text("certificate").is_empty()
-        && has("Approved")
-        && !has("Failed")
+        && has_condition(status, "Approved")
+        && !has_condition(status, "Failed")
+}
+
+fn has_condition(status: &Value, type_: &str) -> bool {
+    status
+        .list("conditions")
+        .iter()
+        .any(|condition| condition["type"] == type_)
 }
 
 /// When a request is deleted, as Unix time in seconds. One that has only conditions of other types is kept.
 fn expiry(request: &Value) -> Option<i64> {
-    let after = |time: &str, ttl: i64| Some(time.parse::<Timestamp>().ok()?.as_second() + ttl);
-    let (conditions, certificate) = (
-        request["status"].list("conditions"),
-        request["status"].text("certificate"),
-    );
+    let conditions = request["status"].list("conditions");
     if conditions.is_empty() {
-        return after(meta_text(request, "creationTimestamp"), WAITING_TTL);
+        return seconds_after(meta_text(request, "creationTimestamp"), WAITING_TTL);
     }
 
-    let of_condition = |condition: &Value| {
-        let updated = condition.text("lastUpdateTime");
-        match condition.text("type") {
-            "Approved" if certificate.is_empty() => after(updated, WAITING_TTL),
-            "Approved" => after(updated, FINISHED_TTL)
-                .into_iter()
-                .chain(pki::expiry_of_chain(certificate))
-                .min(),
-            "Denied" | "Failed" => after(updated, FINISHED_TTL),
-            _ => None,
-        }
-    };
-    conditions.iter().filter_map(of_condition).min()
+    let certificate = request["status"].text("certificate");
+    conditions
+        .iter()
+        .filter_map(|condition| expiry_by_condition(condition, certificate))
+        .min()
+}
+
+fn expiry_by_condition(condition: &Value, certificate: &str) -> Option<i64> {
+    let updated = condition.text("lastUpdateTime");
+    match condition.text("type") {
+        "Approved" if certificate.is_empty() => seconds_after(updated, WAITING_TTL),
+        "Approved" => seconds_after(updated, FINISHED_TTL)
+            .into_iter()
+            .chain(pki::expiry_of_chain(certificate))
+            .min(),
+        "Denied" | "Failed" => seconds_after(updated, FINISHED_TTL),
+        _ => None,
+    }
+}
+
+fn seconds_after(time: &str, ttl: i64) -> Option<i64> {
+    Some(time.parse::<Timestamp>().ok()?.as_second() + ttl)
 }
 
 #[cfg(test)]

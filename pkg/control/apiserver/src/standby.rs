@@ -41,6 +41,7 @@ impl Standbys {
             Standby::Idle(sender) => !sender.is_closed(),
             Standby::Taken(at) => at.elapsed() < AGENT_TIMEOUT,
         });
+
         all.insert(node.to_string(), Standby::Idle(sender));
         self.opened.notify_waiters();
         receiver
@@ -56,11 +57,11 @@ impl Standbys {
                 match std::mem::replace(standby, Standby::Taken(Instant::now())) {
                     Standby::Idle(sender) => {
                         let (near, far) = duplex(BUFFER);
-                        let is_open = sender.send(far).is_ok();
-                        if !is_open {
+                        if sender.send(far).is_err() {
                             all.remove(node);
+                            return None;
                         }
-                        return is_open.then_some(near);
+                        return Some(near);
                     }
                     Standby::Taken(at) => {
                         *standby = Standby::Taken(at);

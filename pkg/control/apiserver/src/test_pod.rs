@@ -4,7 +4,6 @@
 //! Nodes may create neither kind, so the server creates both from a fixed template. The caller only
 //! chooses among the images that it has, and each node has at most one pair.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -13,6 +12,7 @@ use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
 use svcnet_api::{ApiError, Kind, Reason};
 
 use crate::object;
+use crate::pki::hex;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
 /// A node can request tokens for the ServiceAccount of its pods. That of `kube-system` is often granted
@@ -86,11 +86,7 @@ fn kind(plural: &str) -> Result<&'static Kind, ApiError> {
 
 fn name_for(node: &str) -> String {
     let hash = ring::digest::digest(&ring::digest::SHA256, node.as_bytes());
-    let mut name = "svcnet-test-".to_string();
-    for byte in &hash.as_ref()[..NAME_HASH_BYTES] {
-        _ = write!(name, "{byte:02x}");
-    }
-    name
+    format!("svcnet-test-{}", hex(&hash.as_ref()[..NAME_HASH_BYTES]))
 }
 
 async fn get_or_create(
@@ -105,8 +101,9 @@ async fn get_or_create(
         registry.create(request, template).await?;
     }
 
-    let entry = registry.get(kind, NAMESPACE, name);
-    let entry = entry.ok_or_else(|| ApiError::new(Reason::Conflict, format!("{name} was deleted")))?;
+    let entry = registry
+        .get(kind, NAMESPACE, name)
+        .ok_or_else(|| ApiError::new(Reason::Conflict, format!("{name} was deleted")))?;
     object::parse(&entry)
 }
 
@@ -115,6 +112,7 @@ async fn delete(registry: &Registry, kind: &'static Kind, name: &str, uid: &str)
     if registry.get(kind, NAMESPACE, name).is_none() {
         return Ok(());
     }
+
     let options = DeleteOptions {
         grace_period_seconds: Some(0),
         uid: uid.to_string(),

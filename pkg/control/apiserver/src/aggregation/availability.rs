@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use axum::body::Body;
 use futures::FutureExt as _;
 use futures::future::select_ok;
@@ -21,14 +22,14 @@ use svcnet_api::{ApiError, Fields as _, Kind};
 use svcnet_runtime::backoff::Backoff;
 use tokio::time::{sleep, timeout};
 
-use super::changes::next_change;
 use super::condition::{available, with_condition};
-use super::local::{api_services, is_race};
+use super::local::api_services;
 use super::remote::{Remote, set_identity};
 use super::resource::{Resource, VALUES_MAX};
 use crate::object;
 use crate::outbound::document;
 use crate::outbound::forward::Reuse;
+use crate::reconcile::{is_race, next_change};
 use crate::registry::{Registry, WriteRequest};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
@@ -39,7 +40,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS: u32 = 3;
 /// The delay between the starts of the attempts.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// Minimum interval between looks at the Service, because any Service's change wakes the task.
+/// Minimum interval between checks of the Service, because any Service's change wakes the task.
 const PASS_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum size of a discovery document or OpenAPI index, in bytes.
 const DOCUMENT_MAX: usize = 1 << 20;
@@ -50,6 +51,12 @@ const RESOURCES_MAX: usize = 1000;
 struct Unavailable {
     reason: &'static str,
     message: String,
+}
+
+impl Unavailable {
+    fn new(reason: &'static str, message: String) -> Self {
+        Self { reason, message }
+    }
 }
 
 #[derive(Deserialize)]
@@ -68,6 +75,7 @@ pub(super) async fn run(registry: Arc<Registry>, remote: Arc<Remote>) {
     let name = remote.api.name();
     let mut backoff = Backoff::new(RETRY_MIN, PROBE_INTERVAL);
     let mut logged = None;
+
     loop {
         let checked = check_objects(&registry, &remote);
         let probed = match &checked {
@@ -76,12 +84,14 @@ pub(super) async fn run(registry: Arc<Registry>, remote: Arc<Remote>) {
         };
         if !matches!(probed, Some(Ok(()))) {
             let mut observed = remote.lock();
-            (observed.is_available, observed.is_current) = (false, false);
+            observed.is_available = false;
+            observed.is_current = false;
         }
 
         let failure = probed.as_ref().unwrap_or(&checked).as_ref().err();
         let reason = failure.map(|failure| failure.reason);
-        if std::mem::replace(&mut logged, reason) != reason {
+        if logged != reason {
+            logged = reason;
             match failure {
                 Some(why) => tracing::warn!(
                     object.name = name,
@@ -139,79 +149,79 @@ fn get(registry: &Registry, kind: Option<&Kind>, namespace: &str, name: &str) ->
 
 /// The checks that need no request.
 fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> {
-    let fail = |reason, message| Err(Unavailable { reason, message });
     if remote.is_ignored {
         let message = format!(
             "the API group {:?} is built in and cannot be delegated",
             remote.api.group
         );
-        return fail("BuiltInGroup", message);
+        return Err(Unavailable::new("BuiltInGroup", message));
     }
 
     let what = format!("service/{} in {:?}", remote.service, remote.namespace);
     let Some(service) = get(registry, services(), &remote.namespace, &remote.service) else {
-        return fail("ServiceNotFound", format!("{what} is not present"));
+        return Err(Unavailable::new(
+            "ServiceNotFound",
+            format!("{what} is not present"),
+        ));
     };
     if service["spec"]["type"] != "ClusterIP" {
         return Ok(());
     }
-    let mut ports = service["spec"].list("ports").iter();
-    let Some(port) = ports.find(|port| port["port"] == remote.port) else {
+
+    let ports = service["spec"].list("ports");
+    let Some(port) = ports.iter().find(|port| port["port"] == remote.port) else {
         let message = format!("{what} is not listening on port {}", remote.port);
-        return fail("ServicePortError", message);
+        return Err(Unavailable::new("ServicePortError", message));
     };
 
-    let slices = registry.objects(slices(), Some(&remote.namespace));
-    let mut slices = slices
+    let mut slices = registry
+        .objects(slices(), Some(&remote.namespace))
         .filter(|slice| slice["metadata"]["labels"][LABEL_SERVICE_NAME] == remote.service)
         .peekable();
     if slices.peek().is_none() {
-        return fail(
-            "EndpointsNotFound",
-            format!("cannot find endpointslices for {what}"),
-        );
+        let message = format!("cannot find endpointslices for {what}");
+        return Err(Unavailable::new("EndpointsNotFound", message));
     }
+
     let name = port.text("name");
     if !slices.any(|slice| serves(&slice, name)) {
         let message = format!("endpointslices for {what} have no addresses with port name {name:?}");
-        return fail("MissingEndpoints", message);
+        return Err(Unavailable::new("MissingEndpoints", message));
     }
+
     Ok(())
 }
 
 fn serves(slice: &Value, port_name: &str) -> bool {
-    let (mut endpoints, mut ports) = (slice.list("endpoints").iter(), slice.list("ports").iter());
-    endpoints.any(|endpoint| endpoint["conditions"]["ready"] != false)
-        && ports.any(|port| port.text("name") == port_name && port.has("port"))
+    let has_ready_endpoint = slice
+        .list("endpoints")
+        .iter()
+        .any(|endpoint| endpoint["conditions"]["ready"] != false);
+    has_ready_endpoint
+        && slice
+            .list("ports")
+            .iter()
+            .any(|port| port.text("name") == port_name && port.has("port"))
 }
 
 /// Requests the backend's discovery document and OpenAPI index, and records them.
 async fn probe(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> {
     let path = format!("/{}", remote.api.path());
-    let attempt = |number| {
-        let path = &path;
-        async move {
-            sleep(ATTEMPT_DELAY * number).await;
-            // All idle connections may be to the dead endpoint.
-            let reuse = if number == 0 { Reuse::Allowed } else { Reuse::Never };
-            fetch(registry, remote, path, reuse).await
-        }
-        .boxed()
-    };
-    let (body, _) = select_ok((0..ATTEMPTS).map(attempt))
-        .await
-        .map_err(|why| Unavailable {
-            reason: "FailedDiscoveryCheck",
-            message: format!(
-                "failing or missing response from https://{}{path}: {why}",
-                remote.host()
-            ),
-        })?;
+    let attempts = (0..ATTEMPTS).map(|number| attempt(registry, remote, &path, number).boxed());
+    let (body, _) = select_ok(attempts).await.map_err(|why| Unavailable {
+        reason: "FailedDiscoveryCheck",
+        message: format!(
+            "failing or missing response from https://{}{path}: {why}",
+            remote.host()
+        ),
+    })?;
 
     let resources = Resource::parse_list(&body).filter(|resources| resources.len() <= RESOURCES_MAX);
+
     {
         let mut observed = remote.lock();
-        (observed.is_available, observed.is_current) = (true, resources.is_some());
+        observed.is_available = true;
+        observed.is_current = resources.is_some();
         if let Some(resources) = resources {
             observed.resources = resources.into();
         }
@@ -223,29 +233,45 @@ async fn probe(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> 
     Ok(())
 }
 
+async fn attempt(registry: &Registry, remote: &Remote, path: &str, number: u32) -> anyhow::Result<Vec<u8>> {
+    sleep(ATTEMPT_DELAY * number).await;
+
+    // All idle connections may be to the dead endpoint.
+    let reuse = if number == 0 { Reuse::Allowed } else { Reuse::Never };
+    fetch(registry, remote, path, reuse).await
+}
+
 fn openapi_hash(index: &[u8], path: &str) -> Option<String> {
     let index: OpenApiIndex = document::decode(index, VALUES_MAX).ok()?;
     let url = index.paths.get(path)?.url.as_ref()?;
-    let hash = url.split_once("hash=").map_or("", |(_, hash)| hash).chars();
-    Some(hash.take_while(char::is_ascii_alphanumeric).take(128).collect())
+    let hash = url.split_once("hash=").map_or("", |(_, hash)| hash);
+    Some(
+        hash.chars()
+            .take_while(char::is_ascii_alphanumeric)
+            .take(128)
+            .collect(),
+    )
 }
 
-async fn fetch(registry: &Registry, remote: &Remote, path: &str, reuse: Reuse) -> Result<Vec<u8>, String> {
-    let request = Request::get(path).header(ACCEPT, "application/json");
-    let mut request = request.body(Body::empty()).map_err(|error| error.to_string())?;
+async fn fetch(registry: &Registry, remote: &Remote, path: &str, reuse: Reuse) -> anyhow::Result<Vec<u8>> {
+    let mut request = Request::get(path)
+        .header(ACCEPT, "application/json")
+        .body(Body::empty())?;
     let user = json!({"username": "system:kube-aggregator", "groups": ["system:masters"]});
-    set_identity(request.headers_mut(), &user).map_err(|error| error.message)?;
+    set_identity(request.headers_mut(), &user).map_err(|error| anyhow!(error.message))?;
 
     let exchange = async {
         let response = remote.send(registry, request, reuse).await?;
         if !response.status().is_success() {
             let code = response.status().as_u16();
-            return Err(format!("bad status from https://{}{path}: {code}", remote.host()));
+            bail!("bad status from https://{}{path}: {code}", remote.host());
         }
-        document::read(Body::new(response.into_body()), DOCUMENT_MAX).await
+        Ok(document::read(Body::new(response.into_body()), DOCUMENT_MAX).await?)
     };
-    let late = |_| Err(format!("no response within {} s", PROBE_TIMEOUT.as_secs()));
-    timeout(PROBE_TIMEOUT, exchange).await.unwrap_or_else(late)
+    match timeout(PROBE_TIMEOUT, exchange).await {
+        Ok(result) => result,
+        Err(_) => bail!("no response within {} s", PROBE_TIMEOUT.as_secs()),
+    }
 }
 
 async fn write_condition(
@@ -265,10 +291,14 @@ async fn write_condition(
         subresource: "status".to_string(),
         ..WriteRequest::internal("update", kind, "", &remote.api.name())
     };
-    // The result says nothing about an APIService whose spec has changed since.
-    let update = |old: &Value| match remote.is_of(old) {
-        true => Ok(with_condition(old, status, reason, message)),
-        false => Ok(old.clone()),
-    };
-    registry.modify(request, update).await.map(drop)
+    registry
+        .modify(request, |old| {
+            // The result says nothing about an APIService whose spec has changed since.
+            if !remote.is_of(old) {
+                return Ok(old.clone());
+            }
+            Ok(with_condition(old, status, reason, message))
+        })
+        .await?;
+    Ok(())
 }

@@ -7,8 +7,10 @@ use svcnet_text::terminal::printable;
 use crate::object;
 
 pub(super) fn available(api: &Value) -> Option<&Value> {
-    let mut conditions = api["status"].list("conditions").iter();
-    conditions.find(|condition| condition["type"] == "Available")
+    api["status"]
+        .list("conditions")
+        .iter()
+        .find(|condition| condition["type"] == "Available")
 }
 
 /// The APIService with this condition. Conditions of other types are kept.
@@ -27,6 +29,7 @@ pub(super) fn with_condition(api: &Value, status: &str, reason: &str, message: &
         Some(old) => *old = condition,
         None => conditions.push(condition),
     }
+
     let mut new = api.clone();
     new["status"] = json!({"conditions": conditions});
     new

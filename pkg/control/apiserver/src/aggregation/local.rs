@@ -6,11 +6,12 @@
 use futures::future::join_all;
 use serde_json::{Value, json};
 use svcnet_api::registry::by_resource;
-use svcnet_api::{ApiError, Fields as _, Kind, Reason};
+use svcnet_api::{ApiError, Fields as _, Kind};
 
 use super::condition::{available, with_condition};
 use super::priority::Api;
 use crate::object::meta_text;
+use crate::reconcile::first_failure;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
 /// Marks the APIServices that the server maintains: `onstart` for built-in ones, `true` for those of custom kinds.
@@ -45,8 +46,9 @@ pub(crate) fn are_built_ins_registered(registry: &Registry) -> bool {
     let Some(kind) = api_services() else {
         return false;
     };
-    let mut apis = Api::local(&[]).into_iter();
-    apis.all(|api| registry.get(kind, "", &api.name()).is_some())
+    Api::local(&[])
+        .iter()
+        .all(|api| registry.get(kind, "", &api.name()).is_some())
 }
 
 /// Attempts every write, and returns the first error. The writes are concurrent, so that they share one sync of
@@ -55,21 +57,14 @@ pub(super) async fn reconcile(registry: &Registry, pass: Pass) -> Result<(), Api
     let Some(kind) = api_services() else {
         return Ok(());
     };
+
     let observed: Vec<Value> = registry.objects(Some(kind), None).collect();
     let plan = plan(&Api::local(&registry.catalog.custom_kinds()), &observed, pass);
 
-    let writes = plan.into_iter();
-    let results = join_all(writes.map(|(name, operation)| apply(registry, kind, name, operation))).await;
-    let mut errors = results.into_iter().filter_map(Result::err);
-    errors.find(|error| !is_race(error)).map_or(Ok(()), Err)
-}
-
-/// Whether another server or a user has written the object meanwhile, which starts the next pass.
-pub(super) fn is_race(error: &ApiError) -> bool {
-    matches!(
-        error.reason,
-        Reason::AlreadyExists | Reason::Conflict | Reason::NotFound
-    )
+    let writes = plan
+        .into_iter()
+        .map(|(name, operation)| apply(registry, kind, name, operation));
+    first_failure(join_all(writes).await)
 }
 
 fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operation)> {
@@ -98,6 +93,7 @@ fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operati
             plan.push((name.to_string(), Operation::MarkAvailable));
         }
     }
+
     plan
 }
 
@@ -137,40 +133,42 @@ async fn apply(
     name: String,
     operation: Operation,
 ) -> Result<(), ApiError> {
-    let request = |verb| WriteRequest::housekeeping(verb, kind, "", &name);
+    let verb = match operation {
+        Operation::Create(_) => "create",
+        Operation::Restore { .. } | Operation::MarkAvailable => "update",
+        Operation::Delete { .. } => "delete",
+    };
+    let mut request = WriteRequest::housekeeping(verb, kind, "", &name);
+
     let written = match operation {
-        Operation::Create(object) => registry.create(request("create"), object).await,
+        Operation::Create(object) => registry.create(request, object).await,
         Operation::Restore { spec } => {
-            let restore = |old: &Value| {
-                let mut new = old.clone();
-                new["spec"] = spec.clone();
-                Ok(new)
-            };
-            registry.modify(request("update"), restore).await
+            registry
+                .modify(request, |old| {
+                    let mut new = old.clone();
+                    new["spec"] = spec.clone();
+                    Ok(new)
+                })
+                .await
         }
         Operation::MarkAvailable => {
-            let request = WriteRequest {
-                subresource: "status".to_string(),
-                ..request("update")
-            };
-            let mark = |old: &Value| match old["spec"].has("service") {
-                true => Ok(old.clone()),
-                false => Ok(with_condition(
-                    old,
-                    "True",
-                    "Local",
-                    "Local APIServices are always available",
-                )),
-            };
-            registry.modify(request, mark).await
+            request.subresource = "status".to_string();
+            registry.modify(request, |old| Ok(marked_available(old))).await
         }
         Operation::Delete { revision } => {
             let options = DeleteOptions {
                 revision,
                 ..DeleteOptions::default()
             };
-            registry.delete(request("delete"), &options).await
+            registry.delete(request, &options).await
         }
     };
     written.map(drop)
+}
+
+fn marked_available(api: &Value) -> Value {
+    if api["spec"].has("service") {
+        return api.clone();
+    }
+    with_condition(api, "True", "Local", "Local APIServices are always available")
 }

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use anyhow::{anyhow, bail};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -89,7 +90,16 @@ pub(super) struct PageMetadata {
 #[derive(Deserialize)]
 pub(super) struct Event {
     #[serde(rename = "type")]
-    pub(super) type_: String,
+    type_: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EventType {
+    Changed,
+    Deleted,
+    Error,
+    /// A bookmark, or an unknown type.
+    Other,
 }
 
 #[derive(Default, Deserialize)]
@@ -151,10 +161,10 @@ impl Pruned {
         self.objects.iter().map(|range| &self.text[range.clone()])
     }
 
-    pub(super) fn extend(&mut self, chunk: &[u8]) -> Result<(), String> {
+    pub(super) fn extend(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
         self.received_bytes += chunk.len();
         if self.received_bytes > RECEIVED_BYTES_MAX {
-            return Err(format!("the response is larger than {RECEIVED_BYTES_MAX} bytes"));
+            bail!("the response is larger than {RECEIVED_BYTES_MAX} bytes");
         }
 
         for &byte in chunk {
@@ -169,13 +179,10 @@ impl Pruned {
         }
 
         if self.objects.len() > OBJECTS_MAX {
-            return Err(format!("the response has more than {OBJECTS_MAX} objects"));
+            bail!("the response has more than {OBJECTS_MAX} objects");
         }
         if self.text.len() > self.bytes_max {
-            let bytes_max = self.bytes_max;
-            return Err(format!(
-                "the response has more than {bytes_max} bytes of metadata"
-            ));
+            bail!("the response has more than {} bytes of metadata", self.bytes_max);
         }
         Ok(())
     }
@@ -245,10 +252,21 @@ impl Position {
     }
 }
 
+impl Event {
+    pub(super) fn event_type(&self) -> EventType {
+        match self.type_.as_str() {
+            "ADDED" | "MODIFIED" => EventType::Changed,
+            "DELETED" => EventType::Deleted,
+            "ERROR" => EventType::Error,
+            _ => EventType::Other,
+        }
+    }
+}
+
 impl Page {
-    pub(super) fn decode(pruned: &Pruned) -> Result<Self, String> {
+    pub(super) fn decode(pruned: &Pruned) -> anyhow::Result<Self> {
         serde_json::from_slice(pruned.text())
-            .map_err(|why| format!("the response is not a valid list: {why}"))
+            .map_err(|why| anyhow!("the response is not a valid list: {why}"))
     }
 }
 
@@ -261,16 +279,16 @@ impl Status {
 }
 
 /// Decodes an object or a Status, and returns it with its metadata only.
-pub(super) fn decode_object(text: &[u8]) -> Result<Value, String> {
+pub(super) fn decode_object(text: &[u8]) -> anyhow::Result<Value> {
     if text.len() > OBJECT_BYTES_MAX {
-        return Err(format!(
-            "the object has more than {OBJECT_BYTES_MAX} bytes of metadata"
-        ));
+        bail!("the object has more than {OBJECT_BYTES_MAX} bytes of metadata");
     }
-    let object: Object = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+
+    let object: Object = serde_json::from_slice(text)?;
     if object.metadata.is_none() && object.kind.as_deref() != Some("Status") {
-        return Err("the response is not an API object".to_string());
+        bail!("the response is not an API object");
     }
+
     Ok(json!({"metadata": object.metadata.unwrap_or_default()}))
 }
 
@@ -278,7 +296,7 @@ pub(super) fn decode_object(text: &[u8]) -> Result<Value, String> {
 mod tests {
     use super::*;
 
-    fn prune(text: &str, chunk_bytes: usize) -> Result<Pruned, String> {
+    fn prune(text: &str, chunk_bytes: usize) -> anyhow::Result<Pruned> {
         let mut pruned = Pruned::new(1000);
         for chunk in text.as_bytes().chunks(chunk_bytes) {
             pruned.extend(chunk)?;
@@ -333,6 +351,9 @@ mod tests {
 
         let large = json!({"metadata": {"finalizers": vec![""; 1000]}});
         let error = prune(&large.to_string(), 10).unwrap_err();
-        assert_eq!(error, "the response has more than 1000 bytes of metadata");
+        assert_eq!(
+            error.to_string(),
+            "the response has more than 1000 bytes of metadata"
+        );
     }
 }

@@ -14,7 +14,6 @@
 //! forwarded by `handlers::proxy::aggregated`.
 
 mod availability;
-mod changes;
 mod condition;
 mod local;
 mod metadata;
@@ -33,7 +32,6 @@ use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::task::spawn;
 use tokio_util::sync::CancellationToken;
 
-use self::changes::next_change;
 pub(crate) use self::local::are_built_ins_registered;
 pub(crate) use self::priority::{Api, METRICS};
 pub(crate) use self::remote::{Remote, set_identity};
@@ -41,10 +39,9 @@ pub(crate) use self::resource::Resource;
 use crate::object::meta_text;
 use crate::outbound::forward::Forwarder;
 use crate::pki::{Authority, FrontProxy};
+use crate::reconcile::{RETRY_MAX, RETRY_MIN, next_change};
 use crate::registry::Registry;
 
-/// Bounds of the delay after a failed write.
-const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Minimum interval between passes, each of which reads all APIServices: a chart creates many CRDs at once.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -74,16 +71,19 @@ impl Aggregator {
 
     /// The extension API server of a group version. Built-in groups never have one.
     pub(crate) fn remote(&self, group: &str, version: &str) -> Option<Arc<Remote>> {
-        let remotes = self.table();
-        let mut all = remotes.values();
-        let found = all.find(|remote| remote.api.group == group && remote.api.version == version);
-        found.filter(|remote| !remote.is_ignored).cloned()
+        self.table()
+            .values()
+            .find(|remote| remote.api.is(group, version))
+            .filter(|remote| !remote.is_ignored)
+            .cloned()
     }
 
     pub(crate) fn remotes(&self) -> Vec<Arc<Remote>> {
-        let remotes = self.table();
-        let served = remotes.values().filter(|remote| !remote.is_ignored);
-        served.cloned().collect()
+        self.table()
+            .values()
+            .filter(|remote| !remote.is_ignored)
+            .cloned()
+            .collect()
     }
 
     /// All group versions in the order of discovery. `custom` are the catalog's custom kinds.
@@ -95,6 +95,7 @@ impl Aggregator {
                 apis.push(api);
             }
         }
+
         priority::sort(&mut apis);
         apis
     }
@@ -111,12 +112,15 @@ impl Aggregator {
             if object["spec"]["service"].is_null() {
                 continue;
             }
+
             let name = meta_text(&object, "name");
-            let remote = match before.get(name).is_some_and(|remote| remote.is_of(&object)) {
-                true => before.remove(name),
-                false => Some(Arc::new(Remote::new(&object, self.forwarder.clone()))),
+            let is_unchanged = before.get(name).is_some_and(|remote| remote.is_of(&object));
+            let remote = if is_unchanged && let Some(remote) = before.remove(name) {
+                remote
+            } else {
+                Arc::new(Remote::new(&object, self.forwarder.clone()))
             };
-            after.extend(remote.map(|remote| (name.to_string(), remote)));
+            after.insert(name.to_string(), remote);
         }
 
         *self.remotes.write().unwrap_or_else(PoisonError::into_inner) = after;
@@ -138,7 +142,8 @@ impl Aggregator {
 /// Follows APIServices and CustomResourceDefinitions until shutdown.
 pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, shutdown: CancellationToken) {
     let definitions = by_resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-    let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+
     let following = async {
         loop {
             let changed = next_change(&registry, &[local::api_services(), definitions]);

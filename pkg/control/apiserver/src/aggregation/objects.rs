@@ -21,14 +21,16 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::changes::next_change;
-use super::metadata::{Event, OBJECT_BYTES_MAX, PAGE_BYTES_MAX, Page, Pruned, Status, decode_object};
+use super::metadata::{
+    Event, EventType, OBJECT_BYTES_MAX, PAGE_BYTES_MAX, Page, Pruned, Status, decode_object,
+};
 use super::remote::{Remote, set_identity};
 use super::resource::Resource;
-use super::{Aggregator, RETRY, local};
+use super::{Aggregator, local};
 use crate::auth::User;
 use crate::object::meta_text;
 use crate::outbound::forward::Reuse;
+use crate::reconcile::{RETRY_MAX, RETRY_MIN, next_change};
 use crate::registry::Registry;
 use crate::registry::garbage_collector::{AggregatedKind, Backend, Meta};
 
@@ -63,6 +65,7 @@ struct Watched {
 pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, shutdown: CancellationToken) {
     let deadline = Instant::now() + LOADING_TIMEOUT;
     let mut running: BTreeMap<String, (Watched, JoinHandle<Option<()>>)> = BTreeMap::new();
+
     let supervising = async {
         loop {
             let changed = next_change(&registry, &[local::api_services()]);
@@ -70,7 +73,7 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
             let is_probed = remotes
                 .iter()
                 .map(|remote| remote.observed())
-                .all(|it| it.is_current || !it.is_available);
+                .all(|observed| observed.is_current || !observed.is_available);
 
             let mut desired = desired(&aggregator);
             for (resource, (watched, task)) in std::mem::take(&mut running) {
@@ -92,6 +95,7 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
                     registry.aggregated.remove(&watched.kind).await;
                 }
             }
+
             for (resource, watched) in desired {
                 let following = watched.clone().follow(registry.clone());
                 let task = spawn(shutdown.clone().run_until_cancelled_owned(following));
@@ -101,7 +105,7 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
             if registry.aggregated.is_loading() {
                 let is_listed = running
                     .values()
-                    .all(|(it, _)| registry.aggregated.is_listed(&it.kind));
+                    .all(|(watched, _)| registry.aggregated.is_listed(&watched.kind));
                 if !(is_probed && is_listed) && Instant::now() < deadline {
                     sleep(CHANGE_DELAY).await;
                     continue;
@@ -127,7 +131,12 @@ fn desired(aggregator: &Aggregator) -> BTreeMap<String, Watched> {
         let Some(remote) = aggregator.remote(&api.group, &api.version) else {
             continue;
         };
-        for resource in remote.observed().resources.iter().filter(|it| is_collectable(it)) {
+
+        for resource in remote.observed().resources.iter() {
+            if !is_collectable(resource) {
+                continue;
+            }
+
             let kind = Arc::new(AggregatedKind {
                 group: api.group.clone(),
                 version: api.version.clone(),
@@ -143,15 +152,18 @@ fn desired(aggregator: &Aggregator) -> BTreeMap<String, Watched> {
     desired
 }
 
-/// Whether the APIService of a kind exists, but has not said which resources it serves now.
+/// Whether the APIService of a kind exists, but its last probe returned no resources.
 fn is_undiscovered(aggregator: &Aggregator, kind: &AggregatedKind) -> bool {
-    let remote = aggregator.remote(&kind.group, &kind.version);
-    remote.is_some_and(|remote| !remote.observed().is_current)
+    aggregator
+        .remote(&kind.group, &kind.version)
+        .is_some_and(|remote| !remote.observed().is_current)
 }
 
 fn is_collectable(resource: &Resource) -> bool {
-    let mut needed = ["delete", "list", "watch"].into_iter();
-    !resource.name.contains('/') && needed.all(|verb| resource.verbs.iter().any(|own| own == verb))
+    !resource.name.contains('/')
+        && ["delete", "list", "watch"]
+            .iter()
+            .all(|verb| resource.verbs.iter().any(|own| own == verb))
 }
 
 impl Watched {
@@ -162,11 +174,12 @@ impl Watched {
     }
 
     async fn follow(self, registry: Arc<Registry>) {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let message = format!(
             "cannot watch {} for garbage collection, retrying",
             self.kind.resource()
         );
+
         loop {
             let mut reached = self.list(&registry).await.map(Some);
             while let Ok(Some(revision)) = reached {
@@ -174,7 +187,7 @@ impl Watched {
                 if matches!(reached, Ok(Some(_))) {
                     backoff.reset();
                     // Bounds the requests to a backend that closes each watch at once.
-                    sleep(RETRY.0).await;
+                    sleep(RETRY_MIN).await;
                 }
             }
 
@@ -195,18 +208,23 @@ impl Watched {
         let mut objects = Vec::new();
         let mut bytes = 0;
         let mut path = format!("{}?limit={PAGE}", self.path());
+
         for _ in 0..PAGES_MAX {
-            let reading = timeout(REQUEST_TIMEOUT, self.read_page(registry, &path));
-            let pruned = reading.await.map_err(|_| timed_out())??;
+            let pruned = timeout(REQUEST_TIMEOUT, self.read_page(registry, &path))
+                .await
+                .map_err(|_| timed_out())??;
             let page = Page::decode(&pruned).map_err(failed)?;
+
             for item in pruned.objects() {
                 bytes += item.len() + size_of::<Meta>();
                 if bytes > LIST_BYTES_MAX {
                     let why = format!("the list has more than {LIST_BYTES_MAX} bytes of metadata");
                     return Err(failed(why));
                 }
-                if let Ok(object) = decode_object(item) {
-                    objects.extend(Meta::of(&object));
+                if let Ok(object) = decode_object(item)
+                    && let Some(meta) = Meta::of(&object)
+                {
+                    objects.push(meta);
                 }
             }
 
@@ -215,6 +233,7 @@ impl Watched {
                 registry.aggregated.replace(&self.kind, objects).await;
                 return Ok(page.metadata.resource_version.unwrap_or_default());
             }
+
             let token = utf8_percent_encode(&token, NON_ALPHANUMERIC);
             let next = format!("{}?limit={PAGE}&continue={token}", self.path());
             if next == path {
@@ -222,15 +241,18 @@ impl Watched {
             }
             path = next;
         }
+
         Err(failed(format!("the list has more than {PAGES_MAX} pages")))
     }
 
     async fn read_page(&self, registry: &Registry, path: &str) -> Result<Pruned, ApiError> {
         let request = Request::get(path)
             .header(ACCEPT, METADATA_LIST)
-            .body(Body::empty());
-        let body = open(&self.remote, registry, request.map_err(ApiError::internal)?).await?;
-        let _turn = self.remote.page_turns.acquire().await;
+            .body(Body::empty())
+            .map_err(ApiError::internal)?;
+        let body = open(&self.remote, registry, request).await?;
+
+        let _permit = self.remote.page_permits.acquire().await;
         prune(body, PAGE_BYTES_MAX).await
     }
 
@@ -243,9 +265,11 @@ impl Watched {
             WATCH_TIMEOUT.as_secs(),
             utf8_percent_encode(&revision, NON_ALPHANUMERIC)
         );
-        let request = Request::get(&path).header(ACCEPT, METADATA).body(Body::empty());
-        let opening = open(&self.remote, registry, request.map_err(ApiError::internal)?);
-        let body = timeout(REQUEST_TIMEOUT, opening)
+        let request = Request::get(&path)
+            .header(ACCEPT, METADATA)
+            .body(Body::empty())
+            .map_err(ApiError::internal)?;
+        let body = timeout(REQUEST_TIMEOUT, open(&self.remote, registry, request))
             .await
             .map_err(|_| timed_out())??;
 
@@ -262,7 +286,7 @@ impl Watched {
                 let complete = std::mem::replace(&mut line, Pruned::new(OBJECT_BYTES_MAX));
                 let event: Event = serde_json::from_slice(complete.text()).map_err(failed)?;
                 let text = complete.objects().next().unwrap_or_default();
-                if event.type_ == "ERROR" {
+                if event.event_type() == EventType::Error {
                     let status: Status = serde_json::from_slice(text).unwrap_or_default();
                     return match status.code {
                         410 => Ok(None),
@@ -273,16 +297,19 @@ impl Watched {
                 let Ok(object) = decode_object(text) else {
                     continue;
                 };
-                match (event.type_.as_str(), Meta::of(&object)) {
-                    ("ADDED" | "MODIFIED", Some(meta)) => {
+                match (event.event_type(), Meta::of(&object)) {
+                    (EventType::Changed, Some(meta)) => {
                         registry.aggregated.change(&self.kind, meta, false).await
                     }
-                    ("DELETED", Some(meta)) => registry.aggregated.change(&self.kind, meta, true).await,
+                    (EventType::Deleted, Some(meta)) => {
+                        registry.aggregated.change(&self.kind, meta, true).await
+                    }
                     _ => {}
                 }
                 revision = meta_text(&object, "resourceVersion").to_string();
             }
         }
+
         Ok(Some(revision))
     }
 }
@@ -300,9 +327,14 @@ impl Backend for Remote {
         } else {
             JSON
         };
-        let request = Request::builder().method(method).uri(path);
-        let request = request.header(ACCEPT, JSON).header(CONTENT_TYPE, media);
-        let request = request.body(body.map_or_else(Body::empty, |body| body.to_string().into()));
+        let body = body.map_or_else(Body::empty, |body| body.to_string().into());
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(ACCEPT, JSON)
+            .header(CONTENT_TYPE, media)
+            .body(body);
+
         Box::pin(async move { exchange(self, registry, request.map_err(ApiError::internal)?).await })
     }
 }
@@ -327,6 +359,7 @@ async fn open(remote: &Remote, registry: &Registry, mut request: Request<Body>) 
             remote.api.name()
         )));
     }
+
     let user = User::apiserver();
     set_identity(
         request.headers_mut(),

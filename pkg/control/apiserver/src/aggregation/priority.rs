@@ -57,23 +57,23 @@ impl Api {
         all.compact_sort();
         all.dedup();
 
-        let prioritize = |(group, version): (&str, &str)| {
-            let known = GROUPS.iter().find(|(name, _)| *name == group);
-            let version_priority = match (known, version) {
-                (None, _) => 100,
-                _ if group.is_empty() => 1,
-                (_, "v1") => 15,
-                (_, "v2") => 30,
-                _ => 9,
-            };
-            Self::new(
-                group,
-                version,
-                known.map_or(1000, |known| known.1),
-                version_priority,
-            )
+        all.into_iter()
+            .map(|(group, version)| Self::with_local_priorities(group, version))
+            .collect()
+    }
+
+    fn with_local_priorities(group: &str, version: &str) -> Self {
+        let Some(&(_, group_priority)) = GROUPS.iter().find(|(name, _)| *name == group) else {
+            return Self::new(group, version, 1000, 100);
         };
-        all.into_iter().map(prioritize).collect()
+
+        let version_priority = match version {
+            _ if group.is_empty() => 1,
+            "v1" => 15,
+            "v2" => 30,
+            _ => 9,
+        };
+        Self::new(group, version, group_priority, version_priority)
     }
 
     /// The priorities are those of metrics-server.
@@ -110,11 +110,18 @@ impl Api {
     pub(super) fn is_built_in(&self) -> bool {
         built_in().any(|(group, version)| self.is(group, version))
     }
+
+    /// Sorts the preferred version of a group first.
+    fn version_rank(&self) -> impl Ord {
+        Reverse((self.version_priority, maturity(&self.version)))
+    }
 }
 
 fn built_in() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let kinds = registry::kinds().iter();
-    kinds.map(|kind| (kind.group, kind.version)).chain(REVIEWS)
+    registry::kinds()
+        .iter()
+        .map(|kind| (kind.group, kind.version))
+        .chain(REVIEWS)
 }
 
 pub(super) fn is_built_in_group(group: &str) -> bool {
@@ -131,10 +138,9 @@ pub(super) fn sort(apis: &mut [Api]) {
 
     apis.compact_sort_by(|a, b| {
         let by_group = groups.get(&b.group).cmp(&groups.get(&a.group));
-        let rank = |api: &Api| Reverse((api.version_priority, maturity(&api.version)));
         by_group
             .then_with(|| a.group.cmp(&b.group))
-            .then_with(|| rank(a).cmp(&rank(b)))
+            .then_with(|| a.version_rank().cmp(&b.version_rank()))
             .then_with(|| a.version.cmp(&b.version))
     });
 }
@@ -147,6 +153,7 @@ fn maturity(version: &str) -> Option<(u8, u64, u64)> {
             return Some((stability, major.parse().ok()?, minor.parse().ok()?));
         }
     }
+
     Some((2, numbers.parse().ok()?, 0))
 }
 

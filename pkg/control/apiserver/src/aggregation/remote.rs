@@ -12,7 +12,6 @@ use hyper::body::Incoming;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use svcnet_api::{ApiError, Fields as _};
-use svcnet_runtime::reason;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -20,8 +19,8 @@ use super::condition::available;
 use super::priority::{Api, is_built_in_group};
 use super::resource::Resource;
 use crate::object::meta_text;
-use crate::outbound::Target;
 use crate::outbound::forward::{Forwarder, Reuse};
+use crate::outbound::{self, Target};
 use crate::registry::Registry;
 
 /// The characters of an `extra` key that are escaped in the name of its header.
@@ -40,7 +39,7 @@ pub(crate) struct Remote {
     /// Cancelled when the APIService is deleted or its spec changes.
     pub(super) retired: CancellationToken,
     /// Limits the pages of lists that are in memory at once.
-    pub(super) page_turns: Semaphore,
+    pub(super) page_permits: Semaphore,
     uid: String,
     spec: Value,
     target: Target,
@@ -63,17 +62,19 @@ pub(crate) struct Observed {
 
 impl Remote {
     pub(super) fn new(object: &Value, forwarder: Arc<Forwarder>) -> Self {
-        let (spec, service) = (&object["spec"], &object["spec"]["service"]);
-        let (namespace, name) = (service.text("namespace"), service.text("name"));
+        let spec = &object["spec"];
+        let service = &spec["service"];
+        let namespace = service.text("namespace");
+        let name = service.text("name");
         let port = u16::try_from(service.number("port")).unwrap_or_default();
         let bundle = STANDARD.decode(spec.text("caBundle")).unwrap_or_default();
-        let bundle = Some(bundle.as_slice()).filter(|bundle| !bundle.is_empty());
 
         // Until the first probe, as after a restart, the stored condition applies.
         let observed = Observed {
             is_available: available(object).is_some_and(|condition| condition["status"] == "True"),
             ..Observed::default()
         };
+
         Self {
             api: Api::new(
                 spec.text("group"),
@@ -86,10 +87,16 @@ impl Remote {
             service: name.to_string(),
             port,
             retired: CancellationToken::new(),
-            page_turns: Semaphore::new(PAGES_IN_FLIGHT_MAX),
+            page_permits: Semaphore::new(PAGES_IN_FLIGHT_MAX),
             uid: meta_text(object, "uid").to_string(),
             spec: spec.clone(),
-            target: Target::service(namespace, name, port, bundle, spec.flag("insecureSkipTLSVerify")),
+            target: Target::service(
+                namespace,
+                name,
+                port,
+                Some(&bundle),
+                spec.flag("insecureSkipTLSVerify"),
+            ),
             forwarder,
             is_probed: AtomicBool::new(false),
             observed: Mutex::new(observed),
@@ -123,8 +130,8 @@ impl Remote {
         registry: &Registry,
         mut request: Request<Body>,
         reuse: Reuse,
-    ) -> Result<Response<Incoming>, String> {
-        let host = HeaderValue::from_str(&self.host()).map_err(|error| reason(&error))?;
+    ) -> Result<Response<Incoming>, outbound::Error> {
+        let host = HeaderValue::from_str(&self.host()).map_err(|error| outbound::Error::caused_by(&error))?;
         request.headers_mut().insert(HOST, host);
 
         self.forwarder
@@ -135,30 +142,38 @@ impl Remote {
 
 /// Adds the front-proxy headers for a UserInfo. The caller has removed the client's.
 pub(crate) fn set_identity(headers: &mut HeaderMap, user: &Value) -> Result<(), ApiError> {
-    let mut add = |name: &str, text: &str| {
-        // The backend would trim the value, and see another user or group.
-        let value = HeaderValue::from_bytes(text.as_bytes()).ok();
-        let value = value.filter(|_| text.trim_ascii() == text);
-        let header = HeaderName::from_bytes(name.as_bytes()).ok().zip(value);
-        let added = header.and_then(|(name, value)| headers.try_append(name, value).ok());
-        let invalid = || ApiError::bad_request(format!("{text:?} cannot be sent in the header {name}"));
-        added.map(drop).ok_or_else(invalid)
-    };
-
-    add("x-remote-user", user.text("username"))?;
+    append_header(headers, "x-remote-user", user.text("username"))?;
     if !user.text("uid").is_empty() {
-        add("x-remote-uid", user.text("uid"))?;
+        append_header(headers, "x-remote-uid", user.text("uid"))?;
     }
+
     for group in user.list("groups").iter().filter_map(Value::as_str) {
-        add("x-remote-group", group)?;
+        append_header(headers, "x-remote-group", group)?;
     }
+
     for (key, _) in user.entries("extra") {
         let name = format!("x-remote-extra-{}", utf8_percent_encode(key, ESCAPED));
         for value in user["extra"].list(key).iter().filter_map(Value::as_str) {
-            add(&name, value)?;
+            append_header(headers, &name, value)?;
         }
     }
+
     Ok(())
+}
+
+fn append_header(headers: &mut HeaderMap, name: &str, text: &str) -> Result<(), ApiError> {
+    // The backend would trim the value, and see another user or group.
+    if text.trim_ascii() == text
+        && let Ok(header) = HeaderName::from_bytes(name.as_bytes())
+        && let Ok(value) = HeaderValue::from_bytes(text.as_bytes())
+        && headers.try_append(header, value).is_ok()
+    {
+        return Ok(());
+    }
+
+    Err(ApiError::bad_request(format!(
+        "{text:?} cannot be sent in the header {name}"
+    )))
 }
 
 #[cfg(test)]

@@ -56,6 +56,7 @@ impl<'a> Attributes<'a> {
             namespace,
             ..
         } = *self;
+
         let slash = if subresource.is_empty() { "" } else { "/" };
         let scope = match namespace {
             "" => "at the cluster scope".to_string(),
@@ -95,9 +96,12 @@ pub(crate) fn is_pod_or_node_access(subresource: &str) -> bool {
 
 /// The node whose agent a request queries, by port-forwarding to the pseudo-Pod `agent:NODE`.
 pub(crate) fn agent_of<'a>(wanted: &Attributes<'a>) -> Option<&'a str> {
-    let is_forwarded = (wanted.group, wanted.resource, wanted.subresource) == ("", "pods", "portforward");
-    let node = wanted.name.strip_prefix(svcnet_agent_api::AGENT_PREFIX)?;
-    (is_forwarded && wanted.namespace == svcnet_agent_api::NAMESPACE).then_some(node)
+    let is_forwarded =
+        wanted.group.is_empty() && wanted.resource == "pods" && wanted.subresource == "portforward";
+    if !is_forwarded || wanted.namespace != svcnet_agent_api::NAMESPACE {
+        return None;
+    }
+    wanted.name.strip_prefix(svcnet_agent_api::AGENT_PREFIX)
 }
 
 /// Whether requests for the subresource are exempt from the request timeout.

@@ -34,8 +34,10 @@ pub(crate) fn authenticate(
     headers: &HeaderMap,
     holder: impl FnOnce(&str) -> TokenCheck,
 ) -> Result<Caller, Box<AuthFailure>> {
-    let given = headers.get(AUTHORIZATION).and_then(|a| a.to_str().ok());
-    let token = given.and_then(bearer);
+    let token = headers
+        .get(AUTHORIZATION)
+        .and_then(|value| value.to_str().ok())
+        .and_then(bearer);
     let user = match token {
         Some(token) if peer.is_anonymous() => match holder(token) {
             TokenCheck::Good(user) => *user,

@@ -72,13 +72,13 @@ impl Authorizer {
         if POD_SESSIONS.contains(&wanted.subresource) {
             wanted.verb = "create";
         }
-        let decided = self.decide(user, &wanted);
-        decided.map_err(|reason| {
+
+        self.decide(user, &wanted).map_err(|reason| {
             let mut error = wanted.denied(user, &reason);
-            let cause = user
-                .node()
-                .and_then(|node| self.nodes.denial_cause(node, &wanted));
-            if let (Some(cause), Some(details)) = (cause, &mut error.details) {
+            if let Some(node) = user.node()
+                && let Some(cause) = self.nodes.denial_cause(node, &wanted)
+                && let Some(details) = &mut error.details
+            {
                 details["causes"] = json!([cause]);
             }
             error
@@ -94,9 +94,10 @@ impl Authorizer {
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
         if let Some(node) = user.node() {
-            let admitted = node::restrict(&self.nodes, node, wanted, old, new);
-            admitted.map_err(|why| wanted.forbidden(&why))?;
+            node::restrict(&self.nodes, node, wanted, old, new)
+                .map_err(|why| wanted.forbidden(&why.to_string()))?;
         }
+
         match new {
             Some(new) if wanted.group == rbac::GROUP => self.rbac.prevent_escalation(user, wanted, old, new),
             _ => Ok(()),
@@ -114,7 +115,7 @@ impl Authorizer {
             return Ok(());
         };
 
-        let may_request = |audience: &str| {
+        node::restrict_token(&self.nodes, node, wanted.namespace, spec, |audience| {
             let wanted = Attributes {
                 verb: "request-serviceaccounts-token-audience",
                 resource: audience,
@@ -122,9 +123,8 @@ impl Authorizer {
                 ..*wanted
             };
             self.rbac.allows(user, &wanted)
-        };
-        let admitted = node::restrict_token(&self.nodes, node, wanted.namespace, spec, may_request);
-        admitted.map_err(|why| wanted.forbidden(&why))
+        })
+        .map_err(|why| wanted.forbidden(&why.to_string()))
     }
 
     /// Whether the user has every permission on every resource of the cluster.
@@ -144,8 +144,10 @@ impl Authorizer {
             return self.rbac.allows_path(user, path, verb);
         };
 
-        let endpoint = endpoint.trim_end_matches('/').strip_prefix("v1/");
-        let endpoint = endpoint.unwrap_or_default();
+        let endpoint = endpoint
+            .trim_end_matches('/')
+            .strip_prefix("v1/")
+            .unwrap_or_default();
         match (&user.role, endpoint.split('/').next().unwrap_or_default()) {
             (Role::Bootstrapper(_), "join") => verb == "post",
             (Role::Bootstrapper(_) | Role::Node(_), "install") => verb == "get",

@@ -13,7 +13,7 @@ use svcnet_api::{ApiError, Reason};
 use svcnet_store::CommitError;
 
 use super::tokens::Tokens;
-use crate::pki::Authority;
+use crate::pki::{Authority, hex};
 
 /// Record of the generations in use. Token ids contain no colon.
 const RECORD: &str = "heartbeat:generations";
@@ -31,19 +31,20 @@ struct Generations(Vec<i64>);
 impl Generations {
     /// The generation to sign with.
     fn signing(&self, now: i64) -> i64 {
-        let ripe = self.0.iter().rev().find(|from| *from + SIGNS_AFTER <= now);
-        ripe.or(self.0.first()).copied().unwrap_or_default()
+        let distributed = self.0.iter().rev().find(|from| *from + SIGNS_AFTER <= now);
+        distributed.or(self.0.first()).copied().unwrap_or_default()
     }
 
     /// The generations whose signatures are accepted.
     fn accepted(&self, now: i64) -> Vec<i64> {
-        let next = self.0.iter().skip(1).map(Some).chain([None]);
-        let good = |next: Option<&i64>| next.is_none_or(|next| next + PREVIOUS_EXPIRES_AFTER > now);
-        let pairs = self.0.iter().zip(next);
-        pairs
-            .filter(|(_, next)| good(*next))
-            .map(|(from, _)| *from)
-            .collect()
+        let mut accepted = Vec::new();
+        for (index, from) in self.0.iter().enumerate() {
+            let next = self.0.get(index + 1);
+            if next.is_none_or(|next| next + PREVIOUS_EXPIRES_AFTER > now) {
+                accepted.push(*from);
+            }
+        }
+        accepted
     }
 
     /// Adds a generation that begins now.
@@ -56,17 +57,22 @@ impl Generations {
     }
 }
 
+fn derive_key(authority: &Authority, generation: i64) -> String {
+    hex(&authority.derived_secret(&format!("svcnet heartbeats {generation}")))
+}
+
 impl Tokens {
     /// A node's keys: the one to sign with, and all that it accepts.
     pub(crate) fn heartbeat_keys(&self, authority: &Authority) -> Value {
         let (generations, _) = self.generations();
         let now = Timestamp::now().as_second();
-        let key = |generation: i64| -> String {
-            let secret = authority.derived_secret(&format!("svcnet heartbeats {generation}"));
-            secret.iter().map(|byte| format!("{byte:02x}")).collect()
-        };
-        let accepted: Vec<String> = generations.accepted(now).into_iter().map(key).collect();
-        json!({"sign": key(generations.signing(now)), "accept": accepted})
+
+        let accepted: Vec<String> = generations
+            .accepted(now)
+            .into_iter()
+            .map(|generation| derive_key(authority, generation))
+            .collect();
+        json!({"sign": derive_key(authority, generations.signing(now)), "accept": accepted})
     }
 
     pub(super) async fn renew_heartbeat_key(&self) -> Result<(), ApiError> {
@@ -81,6 +87,7 @@ impl Tokens {
                 done => return done.map_err(ApiError::internal),
             }
         }
+
         Err(ApiError::new(
             Reason::ServiceUnavailable,
             "other servers keep replacing the heartbeat key; try again",

@@ -94,6 +94,20 @@ pub(crate) enum Role {
     Anonymous,
 }
 
+impl Role {
+    fn of(name: &str, groups: &[String]) -> Self {
+        let node = name.strip_prefix(NODE_PREFIX).filter(|node| !node.is_empty());
+        match node {
+            _ if has_group(groups, GROUP_ADMINS) => Self::Admin,
+            _ if has_group(groups, GROUP_CONTROLLERS) => Self::Controller,
+            Some(node) if has_group(groups, GROUP_NODES) => Self::Node(node.to_string()),
+            _ if has_group(groups, GROUP_VIEWERS) => Self::Viewer,
+            _ if has_group(groups, GROUP_BOOTSTRAPPERS) => Self::Bootstrapper(None),
+            _ => Self::Nobody,
+        }
+    }
+}
+
 impl User {
     pub(crate) fn anonymous() -> Self {
         Self {
@@ -154,20 +168,11 @@ impl User {
         if name == ANONYMOUS {
             return Self::anonymous();
         }
-        let is = |group: &str| groups.iter().any(|g| g == group);
-        let node = name.strip_prefix(NODE_PREFIX).filter(|n| !n.is_empty());
-        let role = match node {
-            _ if is(GROUP_ADMINS) => Role::Admin,
-            _ if is(GROUP_CONTROLLERS) => Role::Controller,
-            Some(node) if is(GROUP_NODES) => Role::Node(node.to_string()),
-            _ if is(GROUP_VIEWERS) => Role::Viewer,
-            _ if is(GROUP_BOOTSTRAPPERS) => Role::Bootstrapper(None),
-            _ => Role::Nobody,
-        };
+
         Self {
             name: name.to_string(),
+            role: Role::of(name, &groups),
             groups,
-            role,
             token: None,
             certificate: None,
             account: None,
@@ -179,27 +184,24 @@ impl User {
     }
 
     pub(crate) fn is_in(&self, group: &str) -> bool {
-        self.groups.iter().any(|own| own == group)
+        has_group(&self.groups, group)
     }
 
     /// The user as a `UserInfo`.
     pub(crate) fn info(&self) -> Value {
         let mut info = json!({"username": self.name, "groups": self.groups});
         let mut extra = Map::new();
-        let mut add = |name: &str, value: &str| {
-            extra.insert(format!("authentication.kubernetes.io/{name}"), json!([value]));
-        };
 
         if let Some(held) = &self.token {
             let kind = if held.claims.is_none() { "TOKEN" } else { "JTI" };
-            add("credential-id", &format!("{kind}={}", held.id));
+            insert_extra(&mut extra, "credential-id", &format!("{kind}={}", held.id));
         }
         if let Some(account) = &self.account {
             info["uid"] = account.uid.as_str().into();
             for (kind, object) in [("node", &account.node), ("pod", &account.pod)] {
                 if let Some((name, uid)) = object {
-                    add(&format!("{kind}-name"), name);
-                    add(&format!("{kind}-uid"), uid);
+                    insert_extra(&mut extra, &format!("{kind}-name"), name);
+                    insert_extra(&mut extra, &format!("{kind}-uid"), uid);
                 }
             }
         }
@@ -207,6 +209,7 @@ impl User {
         if !extra.is_empty() {
             info["extra"] = extra.into();
         }
+
         info
     }
 
@@ -215,6 +218,14 @@ impl User {
         let node = self.name.strip_prefix(NODE_PREFIX)?;
         (!node.is_empty() && self.is_in(GROUP_NODES)).then_some(node)
     }
+}
+
+fn has_group(groups: &[String], group: &str) -> bool {
+    groups.iter().any(|own| own == group)
+}
+
+fn insert_extra(extra: &mut Map<String, Value>, name: &str, value: &str) {
+    extra.insert(format!("authentication.kubernetes.io/{name}"), json!([value]));
 }
 
 /// Whether no CertificateSigningRequest may ask for a group. These have permissions that no binding can
@@ -246,14 +257,14 @@ pub(super) fn account_groups(namespace: &str) -> Vec<String> {
 /// has verified the certificate, but does not check the expiry of resumed sessions.
 pub(crate) fn from_certificate(der: &CertificateDer<'_>, authority: &pki::Authority) -> Option<(User, i64)> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;
-    let groups = certificate
-        .subject()
-        .iter_organization()
-        .filter_map(|o| o.as_str().ok().map(str::to_string));
+    let name = pki::common_name(certificate.subject())?;
+    let groups = pki::organizations(certificate.subject()).map(str::to_string);
     let validity = certificate.validity();
     let now = authority.clock.read().now;
     let end = authority.expiry(&certificate);
+    if end <= now {
+        return None;
+    }
 
     let mut user = User::new(name, groups);
     user.certificate = Some(Certificate {
@@ -264,7 +275,7 @@ pub(crate) fn from_certificate(der: &CertificateDer<'_>, authority: &pki::Author
             after: pki::issued_after(user.groups.iter().map(String::as_str)),
         },
     });
-    (end > now).then_some((user, end))
+    Some((user, end))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Impersonation (`kubectl --as`): the caller needs the verb `impersonate` for the user, and for each group,
 //! uid and extra value.
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 use svcnet_api::{ApiError, names};
 
@@ -18,17 +18,17 @@ pub(super) fn impersonated(
     caller: &User,
     headers: &HeaderMap,
 ) -> Result<Option<User>, ApiError> {
-    let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-    let first = |name: &str| headers.get(name).map(text).filter(|value| !value.is_empty());
     let groups: Vec<String> = headers.get_all("impersonate-group").iter().map(text).collect();
-    let uid = first("impersonate-uid");
-    let extras = headers.iter().filter_map(|(name, value)| {
-        let key = percent_decode_str(name.as_str().strip_prefix(EXTRA_PREFIX)?);
-        Some((key.decode_utf8_lossy(), text(value)))
-    });
-    let extras: Vec<_> = extras.collect();
+    let uid = first_value(headers, "impersonate-uid");
+    let extras: Vec<_> = headers
+        .iter()
+        .filter_map(|(name, value)| {
+            let key = percent_decode_str(name.as_str().strip_prefix(EXTRA_PREFIX)?);
+            Some((key.decode_utf8_lossy(), text(value)))
+        })
+        .collect();
 
-    let Some(name) = first("impersonate-user") else {
+    let Some(name) = first_value(headers, "impersonate-user") else {
         if groups.is_empty() && uid.is_none() && extras.is_empty() {
             return Ok(None);
         }
@@ -36,33 +36,30 @@ pub(super) fn impersonated(
         return Err(ApiError::internal("requested [] without impersonating a user"));
     };
 
-    let authorize = |group, resource, subresource, namespace, name| {
-        let wanted = Attributes {
-            verb: "impersonate",
-            group,
-            resource,
-            subresource,
-            namespace,
-            name,
-        };
-        authorizer.authorize(caller, &wanted)
-    };
-    let is_valid = |(namespace, name): &(&str, &str)| {
+    let account = account_of(&name).filter(|(namespace, name)| {
         names::dns_label(namespace).is_empty() && names::dns_subdomain(name).is_empty()
+    });
+    let wanted = match account {
+        Some((namespace, account)) => Attributes {
+            namespace,
+            ..impersonate("", "serviceaccounts", account)
+        },
+        None => impersonate("", "users", &name),
     };
-    let account = account_of(&name).filter(is_valid);
-    match account {
-        Some((namespace, account)) => authorize("", "serviceaccounts", "", namespace, account)?,
-        None => authorize("", "users", "", "", &name)?,
-    }
+    authorizer.authorize(caller, &wanted)?;
+
     for group in &groups {
-        authorize("", "groups", "", "", group)?;
+        authorizer.authorize(caller, &impersonate("", "groups", group))?;
     }
     for (key, value) in &extras {
-        authorize(AUTHENTICATION, "userextras", key, "", value)?;
+        let wanted = Attributes {
+            subresource: key,
+            ..impersonate(AUTHENTICATION, "userextras", value)
+        };
+        authorizer.authorize(caller, &wanted)?;
     }
     if let Some(uid) = &uid {
-        authorize(AUTHENTICATION, "uids", "", "", uid)?;
+        authorizer.authorize(caller, &impersonate(AUTHENTICATION, "uids", uid))?;
     }
 
     let groups = match account {
@@ -75,4 +72,22 @@ pub(super) fn impersonated(
         certificate: caller.certificate.clone(),
         ..User::new(&name, groups)
     }))
+}
+
+fn impersonate<'a>(group: &'a str, resource: &'a str, name: &'a str) -> Attributes<'a> {
+    Attributes {
+        verb: "impersonate",
+        group,
+        resource,
+        name,
+        ..Attributes::default()
+    }
+}
+
+fn first_value(headers: &HeaderMap, name: &str) -> Option<String> {
+    headers.get(name).map(text).filter(|value| !value.is_empty())
+}
+
+fn text(value: &HeaderValue) -> String {
+    String::from_utf8_lossy(value.as_bytes()).into_owned()
 }

@@ -68,9 +68,11 @@ impl<V> Index<V> {
 
     /// Whether a value under the key satisfies the predicate. The predicate must not use this index.
     pub(super) fn any(&self, key: &str, predicate: impl FnMut(&V) -> bool) -> bool {
-        let state = self.current();
-        let values = state.table.values.get(key);
-        values.is_some_and(|values| values.iter().map(|(_, value)| value).any(predicate))
+        self.current()
+            .table
+            .values
+            .get(key)
+            .is_some_and(|values| values.iter().map(|(_, value)| value).any(predicate))
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
@@ -103,10 +105,13 @@ impl<T: Table> Synced<T> {
 
     /// Keeps the index up to date until the store is closed, so that no lookup has many changes to apply.
     pub(super) async fn follow(&self) {
-        let watch = |collection| self.store.watch(collection, self.store.revision()).ok();
-        let Some(mut changes) = self.collection.and_then(watch) else {
+        let Some(collection) = self.collection else {
             return;
         };
+        let Ok(mut changes) = self.store.watch(collection, self.store.revision()) else {
+            return;
+        };
+
         loop {
             drop(self.current());
             if changes.changed().await.is_err() {
@@ -153,6 +158,7 @@ impl<T: Table> Synced<T> {
                 state.insert(path, &event.value);
             }
         }
+
         true
     }
 
@@ -164,6 +170,7 @@ impl<T: Table> Synced<T> {
         let Ok(snapshot) = self.store.list(collection, &Range::default(), None) else {
             return;
         };
+
         state.watcher = self.store.watch(collection, snapshot.revision).ok();
         for (path, entry) in snapshot.entries {
             state.insert(path, &entry.value);
@@ -199,6 +206,7 @@ impl<V> Table for ByKey<V> {
             let values = entry.or_insert_with(|| Vec::with_capacity(1));
             values.push((path.clone(), value));
         }
+
         if !keys.is_empty() {
             self.keys.insert(path, keys);
         }

@@ -20,6 +20,7 @@ impl Tokens {
         if only == Some(node) || self.revoked_until(CertificateSubject::Node(node)).is_none() {
             return Ok(());
         }
+
         Err(ApiError::new(
             Reason::Forbidden,
             format!(
@@ -38,6 +39,7 @@ impl Tokens {
             (false, Some((_, revision))) => self.records.delete(&name, revision).await,
             _ => return,
         };
+
         // The record is informational: the node joins even if this fails.
         if let Err(error) = done {
             tracing::debug!(node, %error, "cannot record how the node joined");
@@ -46,8 +48,9 @@ impl Tokens {
 
     /// The nodes that joined with the server's token and may still have it.
     pub(super) fn joined_with_server_token(&self) -> Vec<String> {
-        let names = self.records.all().into_iter();
-        names
+        self.records
+            .all()
+            .into_iter()
             .filter_map(|(name, _)| Some(name.strip_prefix(PREFIX)?.to_string()))
             .collect()
     }

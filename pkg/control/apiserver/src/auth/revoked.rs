@@ -101,6 +101,7 @@ impl Tokens {
         authority: &Authority,
     ) -> Result<(), ApiError> {
         subject.check()?;
+
         // Tokens first: a join in between would get a certificate that is newer than the record.
         for id in self.of(subject) {
             self.revoke(&id, authority).await?;
@@ -109,8 +110,11 @@ impl Tokens {
         let name = subject.record();
         let (previous, revision) = self.records.get::<Revocation>(&name).unzip();
         let record = json!(Revocation::next(previous, Timestamp::now().as_second()));
-        let stored = self.records.put(&name, &record, revision).await;
-        stored.map_err(ApiError::internal)?;
+        self.records
+            .put(&name, &record, revision)
+            .await
+            .map_err(ApiError::internal)?;
+
         if let CertificateSubject::Node(_) = subject {
             self.renew_heartbeat_key().await?;
         }
@@ -131,8 +135,8 @@ impl Tokens {
     /// Whether the caller's certificate is revoked.
     pub(crate) fn is_revoked(&self, user: &User) -> bool {
         user.certificate.as_ref().is_some_and(|certificate| {
-            let revocation = self.revocation(certificate.subject());
-            revocation.is_some_and(|revocation| revocation.covers(certificate.issue))
+            self.revocation(certificate.subject())
+                .is_some_and(|revocation| revocation.covers(certificate.issue))
         })
     }
 
@@ -152,9 +156,13 @@ impl Tokens {
 
     /// Returns once the caller's certificate is revoked.
     pub(crate) async fn certificate_revoked(&self, user: &User) {
-        let Some(mut changes) = user.certificate.as_ref().and_then(|_| self.changes()) else {
+        if user.certificate.is_none() {
+            return std::future::pending().await;
+        }
+        let Some(mut changes) = self.changes() else {
             return std::future::pending().await;
         };
+
         while !self.is_revoked(user) {
             if changes.changed().await.is_err() {
                 return;

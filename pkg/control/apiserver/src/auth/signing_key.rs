@@ -49,14 +49,18 @@ impl SigningKey {
             if let Some(key) = known {
                 return Ok(key);
             }
+
             let revision = record.map(|(_, revision)| revision);
             let (pkcs8, sealed) = make(&secret)?;
             let record = json!({"key": STANDARD.encode(sealed)});
             match records.put(RECORD, &record, revision).await {
                 // Another server was faster.
                 Err(CommitError::Conflict { .. }) => {
-                    let seen = records.store.sync().await;
-                    seen.map_err(|error| CommitError::Unavailable(error.to_string().into()))?;
+                    records
+                        .store
+                        .sync()
+                        .await
+                        .map_err(|error| CommitError::Unavailable(error.to_string().into()))?;
                 }
                 done => {
                     done?;
@@ -80,7 +84,9 @@ impl SigningKey {
     /// A token with these claims. Fails only if the random number generator fails.
     pub(crate) fn sign(&self, claims: &Value) -> Option<String> {
         let head = json!({"alg": ALGORITHM, "kid": self.id});
-        let [head, claims] = [&head, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+        let head = URL_SAFE_NO_PAD.encode(head.to_string());
+        let claims = URL_SAFE_NO_PAD.encode(claims.to_string());
+
         let signed = format!("{head}.{claims}");
         let signature = self.pair.sign(&self.random, signed.as_bytes()).ok()?;
         Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
@@ -90,11 +96,11 @@ impl SigningKey {
     pub(crate) fn verify(&self, token: &str) -> Option<Value> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (head, claims) = signed.split_once('.')?;
-        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
         let head: Value = serde_json::from_slice(&decode(head)?).ok()?;
         if head["alg"] != ALGORITHM {
             return None;
         }
+
         let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.pair.public_key().as_ref());
         key.verify(signed.as_bytes(), &decode(signature)?).ok()?;
         serde_json::from_slice(&decode(claims)?).ok()
@@ -112,6 +118,10 @@ impl SigningKey {
     }
 }
 
+fn decode(part: &str) -> Option<Vec<u8>> {
+    URL_SAFE_NO_PAD.decode(part).ok()
+}
+
 fn no_random() -> CommitError {
     CommitError::Unavailable("the random number generator failed".into())
 }
@@ -119,10 +129,13 @@ fn no_random() -> CommitError {
 /// A new key, plain and encrypted.
 fn make(secret: &[u8; 32]) -> Result<(Vec<u8>, Vec<u8>), CommitError> {
     let random = SystemRandom::new();
-    let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random);
-    let plain = pkcs8.map_err(|_| no_random())?.as_ref().to_vec();
-    let sealed = Cipher::new(secret).seal(RECORD.as_bytes(), &plain);
-    Ok((plain, sealed.map_err(|_| no_random())?))
+    let pkcs8 =
+        EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).map_err(|_| no_random())?;
+    let plain = pkcs8.as_ref().to_vec();
+    let sealed = Cipher::new(secret)
+        .seal(RECORD.as_bytes(), &plain)
+        .map_err(|_| no_random())?;
+    Ok((plain, sealed))
 }
 
 fn unseal(secret: &[u8; 32], sealed: &[u8]) -> Option<Vec<u8>> {

@@ -4,7 +4,7 @@
 //! decoded as a whole, and a large one is read once for each revision.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -52,20 +52,23 @@ impl TokenSubjects {
         if entry.value.len() <= SMALL_BYTES_MAX {
             return summarize(&entry.value);
         }
-        let lock = || self.large.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((revision, summary)) = lock().get(&key)
+        if let Some((revision, summary)) = self.lock().get(&key)
             && *revision == entry.revision
         {
             return Some(summary.clone());
         }
 
         let summary = summarize(&entry.value)?;
-        let mut large = lock();
+        let mut large = self.lock();
         if large.len() >= CACHED_MAX {
             large.clear();
         }
         large.insert(key, (entry.revision, summary.clone()));
         Some(summary)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, (u64, Arc<Value>)>> {
+        self.large.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -73,8 +76,11 @@ fn summarize(stored: &[u8]) -> Option<Arc<Value>> {
     let Subject { metadata, spec } = serde_json::from_slice(stored).ok()?;
     let spec = spec.unwrap_or_default();
     let annotations = metadata.annotations.unwrap_or_default();
-    let markers = MARKERS.iter().filter(|marker| annotations.contains_key(**marker));
-    let markers: BTreeMap<&str, &str> = markers.map(|marker| (*marker, "")).collect();
+    let markers: BTreeMap<&str, &str> = MARKERS
+        .iter()
+        .filter(|marker| annotations.contains_key(**marker))
+        .map(|marker| (*marker, ""))
+        .collect();
 
     Some(Arc::new(json!({
         "metadata": {

@@ -106,6 +106,7 @@ impl Tokens {
         if self.cluster.is_none() || self.records.get::<Value>(SERVER_ID).is_some() {
             return Ok(());
         }
+
         match self.put_server(&self.server(), None).await {
             // Another server published it first.
             Err(CommitError::Conflict { .. }) => Ok(()),
@@ -138,15 +139,19 @@ impl Tokens {
         if self.is_server(text) {
             return TokenCheck::Good(Box::new(User::bootstrapper(SERVER_TOKEN_HOLDER, None)));
         }
+
         // Clients may send the CA's hash with the token.
         let text = text.split_once("::").map_or(text, |(_, secret)| secret);
         let Some((id, secret)) = text.split_once('.') else {
             return TokenCheck::Unknown;
         };
-        let token = self.records.get::<Token>(id).map(|(token, _)| token);
-        let Some(token) = token.filter(|token| constant_time_eq(&token.hash, &hash(secret))) else {
+        let Some((token, _)) = self.records.get::<Token>(id) else {
             return TokenCheck::Unknown;
         };
+        if !constant_time_eq(&token.hash, &hash(secret)) {
+            return TokenCheck::Unknown;
+        }
+
         match token.expires {
             Some(end) if end <= Timestamp::now() => TokenCheck::Expired(token.id, end),
             _ => TokenCheck::Good(Box::new(token.holder())),
@@ -161,18 +166,23 @@ impl Tokens {
                 format!("there are {TOKENS_MAX} tokens already; revoke some first"),
             ));
         }
-        let (id, secret) = (random::<5>(), random::<20>());
+
+        let id = random::<5>();
+        let secret = random::<20>();
         let token = wanted.check(id, hash(&secret))?;
-        let created = self.records.put(&token.id, &json!(token), None).await;
-        created.map_err(ApiError::internal)?;
-        let mut answer = token.listing();
+        self.records
+            .put(&token.id, &json!(token), None)
+            .await
+            .map_err(ApiError::internal)?;
+
+        let mut response = token.listing();
         let plain = format!("{}.{secret}", token.id);
         // A joining node identifies the cluster by the hash of its CA.
-        answer["token"] = match token.role {
+        response["token"] = match token.role {
             TokenRole::Join => format!("K10{}::{plain}", authority.sha256_hex()).into(),
             _ => plain.into(),
         };
-        Ok(answer)
+        Ok(response)
     }
 
     /// All tokens without their secrets, oldest first.
@@ -200,14 +210,17 @@ impl Tokens {
                 format!("tokens \"{id}\" not found"),
             ));
         };
-        let deleted = self.records.delete(id, revision).await;
-        deleted.map_err(ApiError::internal)
+        self.records
+            .delete(id, revision)
+            .await
+            .map_err(ApiError::internal)
     }
 
     async fn replace_server(&self, authority: &Authority) -> Result<(), ApiError> {
         let before = self.server();
         let after = before.another(authority);
         after.prepare().map_err(ApiError::internal)?;
+
         if let Some(cluster) = &self.cluster {
             cluster
                 .rekey(before.secret(), after.secret())
@@ -218,6 +231,7 @@ impl Tokens {
                 .await
                 .map_err(ApiError::internal)?;
         }
+
         *self.server.write().unwrap_or_else(PoisonError::into_inner) = after.clone();
         after.write().map_err(ApiError::internal)?;
         self.forget_server_token().await;
@@ -249,10 +263,10 @@ impl Tokens {
     /// Deletes tokens that expired long ago.
     pub(crate) async fn sweep(&self, authority: &Authority) {
         for token in self.all() {
-            let over = token
+            let is_stale = token
                 .expires
                 .is_some_and(|end| end + EXPIRED_RETENTION < Timestamp::now());
-            if over && let Err(error) = self.revoke(&token.id, authority).await {
+            if is_stale && let Err(error) = self.revoke(&token.id, authority).await {
                 tracing::warn!(token = token.id, reason = %error, "cannot delete an expired token");
                 return;
             }
@@ -261,17 +275,20 @@ impl Tokens {
 
     /// Ids of the tokens of a node or user.
     pub(super) fn of(&self, subject: CertificateSubject<'_>) -> Vec<String> {
-        let names = |token: &Token| match subject {
-            CertificateSubject::Node(node) => token.node.as_deref() == Some(node),
-            CertificateSubject::User(user) => token.user == user,
-        };
-        let all = self.all().into_iter();
-        all.filter(names).map(|token| token.id).collect()
+        self.all()
+            .into_iter()
+            .filter(|token| match subject {
+                CertificateSubject::Node(node) => token.node.as_deref() == Some(node),
+                CertificateSubject::User(user) => token.user == user,
+            })
+            .map(|token| token.id)
+            .collect()
     }
 
     fn all(&self) -> Vec<Token> {
-        let records = self.records.all().into_iter();
-        records
+        self.records
+            .all()
+            .into_iter()
             .filter_map(|(_, entry)| serde_json::from_slice(&entry.value).ok())
             .collect()
     }
@@ -318,7 +335,12 @@ impl NewToken {
                 self.role
             ))
         })?;
-        let node = Some(self.node).filter(|node| !node.is_empty());
+
+        let node = if self.node.is_empty() {
+            None
+        } else {
+            Some(self.node)
+        };
         match (role, &node) {
             (TokenRole::Node, None) => {
                 return Err(ApiError::bad_request(
@@ -340,6 +362,7 @@ impl NewToken {
             }
             _ => {}
         }
+
         let user = match (role, &node) {
             (TokenRole::Node, Some(node)) => format!("{NODE_PREFIX}{node}"),
             (TokenRole::Join, _) => format!("system:bootstrap:{id}"),
@@ -354,20 +377,22 @@ impl NewToken {
                 self.user
             )));
         }
+
         let created = Timestamp::from_second(Timestamp::now().as_second()).unwrap_or(Timestamp::MAX);
         let ttl = i64::try_from(self.ttl_seconds).unwrap_or(i64::MAX);
         let end = created
             .as_second()
             .checked_add(ttl)
-            .and_then(|end| Timestamp::from_second(end).ok());
-        let end = end.ok_or_else(|| ApiError::bad_request("ttlSeconds: Invalid value: too long"))?;
+            .and_then(|end| Timestamp::from_second(end).ok())
+            .ok_or_else(|| ApiError::bad_request("ttlSeconds: Invalid value: too long"))?;
+
         Ok(Token {
             id,
             role,
             user,
             node,
             created,
-            expires: Some(end).filter(|_| self.ttl_seconds > 0),
+            expires: (self.ttl_seconds > 0).then_some(end),
             description: self.description,
             hash,
         })

@@ -29,7 +29,8 @@ const TTL_SECONDS_MIN: i64 = 600;
 const TTL_SECONDS_MAX: i64 = 1 << 32;
 /// kube-apiserver extends a pod's token of exactly this lifetime to a year, for programs that read the file
 /// only once (`--service-account-extend-token-expiration`). The kubelet still replaces it hourly.
-const EXTENDED_TTL_SECONDS: (i64, i64) = (3607, 365 * 24 * 3600);
+const EXTENDABLE_TTL_SECONDS: i64 = 3607;
+const EXTENDED_TTL_SECONDS: i64 = 365 * 24 * 3600;
 /// How often a watch or session checks the pod or Secret that its token is bound to. These change too often
 /// to check at each change.
 const BOUND_OBJECT_INTERVAL: Duration = Duration::from_secs(5);
@@ -40,6 +41,35 @@ const LEEWAY: i64 = 60;
 const KEYS: &str = "/openid/v1/jwks";
 /// The claim with the names of objects.
 const OBJECTS: &str = "kubernetes.io";
+
+/// The kinds of objects that a token can be bound to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Bound {
+    Pod,
+    Secret,
+    Node,
+}
+
+impl Bound {
+    const ALL: [Self; 3] = [Self::Pod, Self::Secret, Self::Node];
+
+    fn kind(self) -> &'static str {
+        match self {
+            Self::Pod => "Pod",
+            Self::Secret => "Secret",
+            Self::Node => "Node",
+        }
+    }
+
+    /// Its key in the claim [`OBJECTS`].
+    fn claim(self) -> &'static str {
+        match self {
+            Self::Pod => "pod",
+            Self::Secret => "secret",
+            Self::Node => "node",
+        }
+    }
+}
 
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
@@ -86,11 +116,12 @@ pub(super) fn authenticate_for_audiences(
     let Some(claims) = server.signing_key.verify(token) else {
         // Tokens of users and nodes are only valid for this API.
         let own = issuer(server);
-        return match wanted.contains(&own) {
-            true => (server.tokens.holder(token), vec![own]),
-            false => (TokenCheck::Unknown, Vec::new()),
-        };
+        if !wanted.contains(&own) {
+            return (TokenCheck::Unknown, Vec::new());
+        }
+        return (server.tokens.holder(token), vec![own]);
     };
+
     let given = claims.list("aud");
     let audiences: Vec<String> = wanted
         .iter()
@@ -100,50 +131,43 @@ pub(super) fn authenticate_for_audiences(
     if audiences.is_empty() || claims.text("iss") != issuer(server) {
         return (TokenCheck::Unknown, audiences);
     }
+
     (check(server, &Arc::new(claims), Timestamp::now()), audiences)
 }
 
 fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
     let id = claims.text("jti").to_string();
+
     // A Secret's token is valid as long as the Secret exists.
-    let end = claims
-        .has("exp")
-        .then(|| Timestamp::from_second(claims.number("exp")));
-    let Ok(end) = end.transpose() else {
-        return TokenCheck::Unknown;
-    };
-    if let Some(end) = end.filter(|end| *end <= now) {
-        return TokenCheck::Expired(id, end);
-    }
-    let objects = &claims[OBJECTS];
-    let (namespace, account) = (objects.text("namespace"), &objects["serviceaccount"]);
-    let is_early = claims.number("nbf") > now.as_second() + LEEWAY;
-    let bound = [("Pod", "pod"), ("Secret", "secret"), ("Node", "node")];
-    let is_gone = |(kind, claim): (&str, &str)| {
-        let claimed = &objects[claim];
-        // The node claim in a pod's token is informational.
-        let is_bound = claimed.is_object() && (kind != "Node" || objects["pod"].is_null());
-        let is_valid = |object: Arc<Value>| {
-            kind != "Pod" || has_identity(&object) && !is_node_revoked(server, claims, &object)
+    let end = if claims.has("exp") {
+        let Ok(end) = Timestamp::from_second(claims.number("exp")) else {
+            return TokenCheck::Unknown;
         };
-        is_bound && !claimed_object(server, kind, namespace, claimed, now).is_some_and(is_valid)
+        if end <= now {
+            return TokenCheck::Expired(id, end);
+        }
+        Some(end)
+    } else {
+        None
     };
+
+    let objects = &claims[OBJECTS];
+    let namespace = objects.text("namespace");
+    let account = &objects["serviceaccount"];
+    let is_early = claims.number("nbf") > now.as_second() + LEEWAY;
     if is_early
         || claimed_object(server, "ServiceAccount", namespace, account, now).is_none()
-        || bound.into_iter().any(is_gone)
+        || Bound::ALL
+            .into_iter()
+            .any(|bound| is_binding_broken(server, claims, bound, now))
     {
         return TokenCheck::Unknown;
     }
-    let named = |claim: &str| {
-        let object = &objects[claim];
-        object
-            .is_object()
-            .then(|| (object.text("name").to_string(), object.text("uid").to_string()))
-    };
+
     let about = Account {
         uid: account.text("uid").to_string(),
-        pod: named("pod"),
-        node: named("node"),
+        pod: name_and_uid(&objects["pod"]),
+        node: name_and_uid(&objects["node"]),
     };
     let held = TokenHeld {
         id,
@@ -155,6 +179,28 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
         token: Some(held),
         ..user
     }))
+}
+
+/// Whether the token is bound to an object of this kind that no longer keeps it valid.
+fn is_binding_broken(server: &Server, claims: &Value, bound: Bound, now: Timestamp) -> bool {
+    let objects = &claims[OBJECTS];
+    let claimed = &objects[bound.claim()];
+    // The node claim in a pod's token is informational.
+    if !claimed.is_object() || bound == Bound::Node && !objects["pod"].is_null() {
+        return false;
+    }
+
+    let Some(object) = claimed_object(server, bound.kind(), objects.text("namespace"), claimed, now) else {
+        return true;
+    };
+    bound == Bound::Pod && (!has_identity(&object) || is_node_revoked(server, claims, &object))
+}
+
+fn name_and_uid(claimed: &Value) -> Option<(String, String)> {
+    if !claimed.is_object() {
+        return None;
+    }
+    Some((claimed.text("name").to_string(), claimed.text("uid").to_string()))
 }
 
 /// The object that a token refers to, if it still exists. A pod's token stays valid for a minute after the
@@ -179,25 +225,27 @@ fn is_node_revoked(server: &Server, claims: &Value, pod: &Value) -> bool {
         at: claims.number("iat"),
         after: claims[ISSUED_AFTER].as_i64(),
     };
-    let revocation = server
+    server
         .tokens
-        .revocation(CertificateSubject::Node(pod["spec"].text("nodeName")));
-    revocation.is_some_and(|revocation| revocation.covers(issue))
+        .revocation(CertificateSubject::Node(pod["spec"].text("nodeName")))
+        .is_some_and(|revocation| revocation.covers(issue))
 }
 
 /// Returns once the token of a ServiceAccount is no longer valid. Never returns for other tokens.
 pub(super) async fn invalidated(server: &Server, token: &TokenHeld) {
-    let Some((claims, accounts)) = token.claims.as_ref().zip(by_kind("v1", "ServiceAccount")) else {
+    let Some(claims) = &token.claims else {
         return std::future::pending().await;
     };
+    let Some(accounts) = by_kind("v1", "ServiceAccount") else {
+        return std::future::pending().await;
+    };
+
     let store = &server.registry.store;
     let mut accounts = store
         .watch(server.registry.collection(accounts), store.revision())
         .ok();
     let mut revocations = server.tokens.changes();
-    let is_bound = ["node", "pod", "secret"]
-        .iter()
-        .any(|claim| claims[OBJECTS].has(claim));
+    let is_bound = Bound::ALL.iter().any(|bound| claims[OBJECTS].has(bound.claim()));
 
     while matches!(check(server, claims, Timestamp::now()), TokenCheck::Good(_)) {
         tokio::select! {
@@ -230,29 +278,31 @@ pub(super) fn issue(
     info: &RequestInfo,
     mut request: Value,
 ) -> Result<Value, ApiError> {
-    let (kind, namespace, name) = (info.kind, &*info.namespace, &*info.name);
+    let namespace = &*info.namespace;
+    let name = &*info.name;
     if !request.is_object() || !(request["spec"].is_object() || request["spec"].is_null()) {
         return Err(ApiError::bad_request(
             "the object provided is unrecognized (must be of type TokenRequest)",
         ));
     }
-    let invalid = |field: &str, why: String| {
-        let why =
-            format!("TokenRequest.authentication.k8s.io \"\" is invalid: spec.{field}: Invalid value: {why}");
-        ApiError::new(Reason::Invalid, why)
-    };
-    let account = stored(server, "ServiceAccount", namespace, name);
-    let (_, account) = account.ok_or_else(|| ApiError::not_found(kind, name))?;
+    let (_, account) = stored(server, "ServiceAccount", namespace, name)
+        .ok_or_else(|| ApiError::not_found(info.kind, name))?;
+
     let spec = &request["spec"];
     let ttl_seconds = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT_TTL_SECONDS);
     if ttl_seconds < TTL_SECONDS_MIN {
-        let why = format!("{ttl_seconds}: may not specify a duration less than 10 minutes");
-        return Err(invalid("expirationSeconds", why));
+        return Err(invalid_ttl(
+            ttl_seconds,
+            "may not specify a duration less than 10 minutes",
+        ));
     }
     if ttl_seconds > TTL_SECONDS_MAX {
-        let why = format!("{ttl_seconds}: may not specify a duration larger than 2^32 seconds");
-        return Err(invalid("expirationSeconds", why));
+        return Err(invalid_ttl(
+            ttl_seconds,
+            "may not specify a duration larger than 2^32 seconds",
+        ));
     }
+
     let audiences: Vec<String> = match spec.list("audiences") {
         [] => vec![issuer(server)],
         given => given
@@ -270,6 +320,7 @@ pub(super) fn issue(
     if bound.is_object() {
         bind(server, namespace, name, bound, &mut claims)?;
     }
+
     server
         .registry
         .authorizer
@@ -277,14 +328,18 @@ pub(super) fn issue(
     if !server.tokens.is_current(user) {
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
     }
-    if ttl_seconds == EXTENDED_TTL_SECONDS.0 && claims[OBJECTS].has("pod") && audiences == [issuer(server)] {
+
+    if ttl_seconds == EXTENDABLE_TTL_SECONDS && claims[OBJECTS].has("pod") && audiences == [issuer(server)] {
         claims[OBJECTS]["warnafter"] = (now + ttl_seconds).into();
-        claims["exp"] = (now + EXTENDED_TTL_SECONDS.1).into();
+        claims["exp"] = (now + EXTENDED_TTL_SECONDS).into();
     }
 
-    let token = server.signing_key.sign(&claims);
-    let token = token.ok_or_else(|| ApiError::internal("the random number generator failed"))?;
+    let token = server
+        .signing_key
+        .sign(&claims)
+        .ok_or_else(|| ApiError::internal("the random number generator failed"))?;
     let end = Timestamp::from_second(now + ttl_seconds).unwrap_or(Timestamp::MAX);
+
     request["apiVersion"] = "authentication.k8s.io/v1".into();
     request["kind"] = "TokenRequest".into();
     request["metadata"] = json!({"name": name, "namespace": namespace, "creationTimestamp": object::now()});
@@ -295,10 +350,19 @@ pub(super) fn issue(
     Ok(request)
 }
 
+fn invalid_ttl(seconds: i64, why: &str) -> ApiError {
+    let message = format!(
+        "TokenRequest.authentication.k8s.io \"\" is invalid: spec.expirationSeconds: Invalid value: \
+         {seconds}: {why}"
+    );
+    ApiError::new(Reason::Invalid, message)
+}
+
 /// A token that is valid as long as its account and the Secret that contains it exist. `None` if the random
 /// number generator fails.
 pub(crate) fn long_lived_token(server: &Server, account: &Value, secret: &Value) -> Option<String> {
-    let (namespace, name) = (meta_text(account, "namespace"), meta_text(account, "name"));
+    let namespace = meta_text(account, "namespace");
+    let name = meta_text(account, "name");
     let objects =
         json!({"namespace": namespace, "serviceaccount": reference(account), "secret": reference(secret)});
     let now = Timestamp::now().as_second();
@@ -320,11 +384,12 @@ fn bind(
     given: &Value,
     claims: &mut Value,
 ) -> Result<(), ApiError> {
-    let (kind, name, uid) = (given.text("kind"), given.text("name"), given.text("uid"));
-    let claim = match (given.text("apiVersion"), kind) {
-        ("v1", "Pod") => "pod",
-        ("v1", "Secret") => "secret",
-        ("v1", "Node") => "node",
+    let name = given.text("name");
+    let uid = given.text("uid");
+    let bound = match (given.text("apiVersion"), given.text("kind")) {
+        ("v1", "Pod") => Bound::Pod,
+        ("v1", "Secret") => Bound::Secret,
+        ("v1", "Node") => Bound::Node,
         (version, kind) => {
             let why = format!(
                 "cannot bind token to object of type {version}, Kind={kind}: it must be a Pod, Secret or Node of v1"
@@ -332,8 +397,10 @@ fn bind(
             return Err(ApiError::bad_request(why));
         }
     };
-    let missing = || ApiError::new(Reason::NotFound, format!("{claim}s \"{name}\" not found"));
-    let (kind, object) = stored(server, kind, namespace, name).ok_or_else(missing)?;
+
+    let claim = bound.claim();
+    let (kind, object) = stored(server, bound.kind(), namespace, name)
+        .ok_or_else(|| ApiError::new(Reason::NotFound, format!("{claim}s \"{name}\" not found")))?;
     let known = meta_text(&object, "uid");
     if !uid.is_empty() && uid != known {
         let why = format!(
@@ -342,15 +409,18 @@ fn bind(
         );
         return Err(ApiError::conflict(kind, name, &why));
     }
-    if claim == "pod" && (object["spec"].text("serviceAccountName") != account || !has_identity(&object)) {
+
+    if bound == Bound::Pod && (object["spec"].text("serviceAccountName") != account || !has_identity(&object))
+    {
         let why = format!(
             "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
         );
         return Err(ApiError::bad_request(why));
     }
+
     claims[OBJECTS][claim] = reference(&object);
 
-    if claim == "pod" {
+    if bound == Bound::Pod {
         let node = object["spec"].text("nodeName");
         if let Some((_, node)) = stored(server, "Node", "", node) {
             claims[OBJECTS]["node"] = reference(&node);
@@ -359,5 +429,6 @@ fn bind(
             claims[ISSUED_AFTER] = after.into();
         }
     }
+
     Ok(())
 }

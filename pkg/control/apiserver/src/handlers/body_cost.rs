@@ -33,6 +33,7 @@ pub(super) async fn reserve_for_object(
             return Err(size::too_heavy(weight_max));
         }
     }
+
     job.prepare_write(weight, stored()).await
 }
 
@@ -51,6 +52,7 @@ pub(super) async fn reserve_for_unstored(
              unknown fields";
         return Err(ApiError::new(Reason::RequestEntityTooLarge, why));
     }
+
     job.prepare_write(weight, stored).await
 }
 
@@ -59,6 +61,7 @@ async fn weigh(job: &Job, media: &str, body: &[u8], max: usize) -> Result<usize,
     if media == decode::PROTOBUF {
         return Ok(protobuf::weight(body, max));
     }
+
     // The decoder of YAML tries JSON first.
     let as_json = weight::of_json(body, max);
     if !decode::is_yaml(media) || as_json > max || serde_json::from_slice::<IgnoredAny>(body).is_ok() {
@@ -72,5 +75,6 @@ async fn weigh(job: &Job, media: &str, body: &[u8], max: usize) -> Result<usize,
         body.len() * YAML_PARSER_FACTOR
     };
     job.reserve(parser_bytes).await?;
+
     Ok(weight::of_yaml(body, max).max(as_json))
 }

@@ -41,8 +41,10 @@ pub(super) async fn serve(
         return form.render(&registry.budget.job(), objects, &json!({})).await;
     }
 
-    let found = components.iter().find(|it| meta_text(it, "name") == info.name);
-    let found = found.ok_or_else(|| ApiError::not_found(kind, &info.name))?;
+    let found = components
+        .iter()
+        .find(|component| meta_text(component, "name") == info.name)
+        .ok_or_else(|| ApiError::not_found(kind, &info.name))?;
     let form = negotiate::form(headers);
     read::render(kind, None, 200, &found.to_string().into(), query, form)
 }
@@ -52,8 +54,10 @@ async fn components(registry: &Registry) -> Vec<Value> {
 
     let now = Timestamp::now();
     let leases = by_resource("coordination.k8s.io", "v1", "leases");
-    let leases = registry.objects(leases, Some(NAMESPACE_SYSTEM));
-    let held: Vec<Value> = leases.filter(|lease| is_held(lease, now)).collect();
+    let held: Vec<Value> = registry
+        .objects(leases, Some(NAMESPACE_SYSTEM))
+        .filter(|lease| is_held(lease, now))
+        .collect();
 
     vec![
         component("controller-manager", lease_failure(&held, None)),

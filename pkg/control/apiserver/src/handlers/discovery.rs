@@ -47,8 +47,8 @@ fn apis(server: &Server) -> Vec<Api> {
 }
 
 fn by_group(apis: &[Api]) -> impl Iterator<Item = (&str, &[Api])> {
-    let groups = apis.chunk_by(|a, b| a.group == b.group);
-    groups.filter_map(|versions| Some((versions.first()?.group.as_str(), versions)))
+    apis.chunk_by(|a, b| a.group == b.group)
+        .filter_map(|versions| Some((versions.first()?.group.as_str(), versions)))
 }
 
 async fn paths(State(server): State<Arc<Server>>) -> Response {
@@ -81,6 +81,7 @@ async fn core(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response
     if negotiate::aggregated_discovery(&headers) {
         return aggregated(&server, &headers, str::is_empty);
     }
+
     let address = server.registry.servers.address().to_string();
     let port = server
         .config
@@ -107,8 +108,10 @@ async fn groups(State(server): State<Arc<Server>>, headers: HeaderMap) -> Respon
     }
 
     let apis = apis(&server);
-    let groups = by_group(&apis).filter(|(name, _)| !name.is_empty());
-    let groups: Vec<Value> = groups.map(described).collect();
+    let groups: Vec<Value> = by_group(&apis)
+        .filter(|(name, _)| !name.is_empty())
+        .map(described)
+        .collect();
     response::json(
         200,
         &json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}),
@@ -163,9 +166,12 @@ fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource
     }
 
     let mut resources = Vec::new();
-    let kinds = registry::kinds().iter().chain(custom.iter().copied());
-    let kinds = kinds.filter(|kind| kind.group == group && kind.version == version);
-    for kind in kinds.chain(verbs::unstored(group, version).map(|kind| -> &Kind { kind })) {
+    let kinds = registry::kinds()
+        .iter()
+        .chain(custom.iter().copied())
+        .filter(|kind| kind.group == group && kind.version == version)
+        .chain(verbs::unstored(group, version).map(|kind| -> &Kind { kind }));
+    for kind in kinds {
         resources.push(Resource {
             name: kind.plural.to_string(),
             singular_name: kind.singular.to_string(),
@@ -203,6 +209,7 @@ fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource
             });
         }
     }
+
     resources
 }
 
@@ -237,24 +244,16 @@ fn owned(texts: &[&str]) -> Vec<String> {
 /// All resources of the selected groups in one document (`apidiscovery.k8s.io/v2`).
 fn aggregated(server: &Server, headers: &HeaderMap, is_selected: fn(&str) -> bool) -> Response {
     let custom = server.registry.catalog.custom_kinds();
-    let version = |api: &Api| {
-        let (resources, is_current) = match server.aggregator.remote(&api.group, &api.version) {
-            Some(remote) => {
-                let observed = remote.observed();
-                (observed.resources, observed.is_current)
-            }
-            None => (local_resources(&api.group, &api.version, &custom).into(), true),
-        };
-        let freshness = if is_current { "Current" } else { "Stale" };
-        json!({"version": api.version, "resources": nested(api, &resources), "freshness": freshness})
-    };
 
     // Each group is serialized at once, because its parsed form is ten times as large.
     let apis = server.aggregator.apis(&custom);
     let items: Vec<String> = by_group(&apis)
         .filter(|(group, _)| is_selected(group))
         .map(|(group, versions)| {
-            let versions: Vec<Value> = versions.iter().map(version).collect();
+            let versions: Vec<Value> = versions
+                .iter()
+                .map(|api| aggregated_version(server, api, &custom))
+                .collect();
             json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions}).to_string()
         })
         .collect();
@@ -262,21 +261,30 @@ fn aggregated(server: &Server, headers: &HeaderMap, is_selected: fn(&str) -> boo
         r#"{{"kind":"APIGroupDiscoveryList","apiVersion":"apidiscovery.k8s.io/v2","metadata":{{}},"items":[{}]}}"#,
         items.join(",")
     );
+
     let hash = hex(&Sha256::digest(&list));
     openapi::tagged(&hash, headers, || response::new(200, AGGREGATED, list))
 }
 
-/// Converts resources to the form of aggregated discovery, where each contains its subresources.
-fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
-    let response_kind = |resource: &Resource| match resource.version.as_str() {
-        "" => json!({"group": api.group, "version": api.version, "kind": resource.kind}),
-        version => json!({"group": resource.group, "version": version, "kind": resource.kind}),
+fn aggregated_version(server: &Server, api: &Api, custom: &[&Kind]) -> Value {
+    let (resources, is_current) = match server.aggregator.remote(&api.group, &api.version) {
+        Some(remote) => {
+            let observed = remote.observed();
+            (observed.resources, observed.is_current)
+        }
+        None => (local_resources(&api.group, &api.version, custom).into(), true),
     };
 
+    let freshness = if is_current { "Current" } else { "Stale" };
+    json!({"version": api.version, "resources": nested(api, &resources), "freshness": freshness})
+}
+
+/// Converts resources to the form of aggregated discovery, where each contains its subresources.
+fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
     let mut nested: Vec<Value> = Vec::new();
     for resource in resources.iter().filter(|resource| !resource.name.contains('/')) {
         let mut entry = json!({
-            "resource": resource.name, "responseKind": response_kind(resource), "scope": scope(resource),
+            "resource": resource.name, "responseKind": response_kind(api, resource), "scope": scope(resource),
             "singularResource": resource.singular_name, "verbs": resource.verbs,
         });
         for (name, list) in [
@@ -296,22 +304,31 @@ fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
         };
         // Adapters for custom metrics list only subresources, such as `pods/requests_per_second`. Clients do not
         // list a parent whose kind is empty.
-        let at = nested.iter().position(|entry| entry["resource"] == parent);
-        let at = at.unwrap_or_else(|| {
+        let existing = nested.iter().position(|entry| entry["resource"] == parent);
+        let at = existing.unwrap_or_else(|| {
             nested.push(json!({
                 "resource": parent, "responseKind": {"group": "", "version": "", "kind": ""},
                 "scope": scope(resource), "singularResource": "", "verbs": [],
             }));
             nested.len() - 1
         });
-        let entry =
-            json!({"subresource": name, "responseKind": response_kind(resource), "verbs": resource.verbs});
+
+        let kind = response_kind(api, resource);
+        let entry = json!({"subresource": name, "responseKind": kind, "verbs": resource.verbs});
         match &mut nested[at]["subresources"] {
             Value::Array(subresources) => subresources.push(entry),
             missing => *missing = json!([entry]),
         }
     }
+
     nested
+}
+
+fn response_kind(api: &Api, resource: &Resource) -> Value {
+    match resource.version.as_str() {
+        "" => json!({"group": api.group, "version": api.version, "kind": resource.kind}),
+        version => json!({"group": resource.group, "version": version, "kind": resource.kind}),
+    }
 }
 
 fn scope(resource: &Resource) -> &'static str {

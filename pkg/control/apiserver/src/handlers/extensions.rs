@@ -16,8 +16,9 @@ use crate::registry::replaced;
 use crate::server::Server;
 
 pub(super) fn routes() -> Router<Arc<Server>> {
-    let router = Router::new().route("/svcnet/v1/extensions", get(failures));
-    router.method_not_allowed_fallback(method_not_allowed)
+    Router::new()
+        .route("/svcnet/v1/extensions", get(failures))
+        .method_not_allowed_fallback(method_not_allowed)
 }
 
 async fn failures(
@@ -39,9 +40,8 @@ async fn failures(
         server.registry.authorizer.authorize(&caller.user, &wanted)?;
     }
 
-    let failures = server.registry.outbound.failures().into_iter();
-    let failures: Vec<Value> = failures
-        .map(|it| json!({"caller": it.caller, "message": it.message, "since": it.since.to_string()}))
+    let failures: Vec<Value> = server.registry.outbound.failures().into_iter()
+.map(|failure| json!({"caller": failure.caller, "message": failure.message, "since": failure.since.to_string()}))
         .collect();
     let skipped = replaced::skipped_webhooks(&server.registry);
     let mut body = json!({"failures": failures, "skipped": skipped});
@@ -62,5 +62,6 @@ async fn failures(
         denials.retain(|denial| readable.contains(&denial.policy_resource()));
         body["denials"] = json!(denials);
     }
+
     Ok(response::json(200, &body))
 }

@@ -24,8 +24,9 @@ static KUBELET_VERSION: LazyLock<Projection> =
 /// Whether the client is a kubelet: `kubelet/v1.33.2 (linux/amd64) kubernetes/…`. An agent of the same node
 /// has the same identity.
 pub(super) fn is_client(headers: &HeaderMap) -> bool {
-    let agent = headers.get(USER_AGENT);
-    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"kubelet/"))
+    headers
+        .get(USER_AGENT)
+        .is_some_and(|agent| agent.as_bytes().starts_with(b"kubelet/"))
 }
 
 /// The warning for the creator of a Pod, if nothing in the cluster will start it.
@@ -39,8 +40,8 @@ pub(super) fn warning(registry: &Registry, kind: &Kind, new: &[u8]) -> Option<St
         return None;
     }
 
-    let mut nodes = registry.entries(by_resource("", "v1", "nodes")?, None);
-    if nodes.any(|node| has_kubelet(&node.value)) {
+    let nodes = by_resource("", "v1", "nodes")?;
+    if registry.entries(nodes, None).any(|node| has_kubelet(&node.value)) {
         return None;
     }
     Some(NO_KUBELET_WARNING.to_string())

@@ -125,6 +125,7 @@ impl Page {
         if let Some(remaining) = self.remaining {
             metadata["remainingItemCount"] = remaining.into();
         }
+
         metadata
     }
 }
@@ -164,6 +165,7 @@ impl Lister<'_> {
         let is_converted = self
             .custom
             .is_some_and(|custom| !entries.iter().all(|entry| custom.is_current(entry)));
+
         match self.output {
             Output::Stored if !is_converted => download.cost_of_stored(bytes),
             Output::Stored | Output::Rendered => bytes,
@@ -180,6 +182,7 @@ impl Lister<'_> {
         if !self.info.namespace.is_empty() {
             range.namespace = Some(self.info.namespace.clone());
         }
+
         if self.selection.is_everything() {
             range.limit = window.limit;
             return self.list(&range, window);
@@ -190,6 +193,7 @@ impl Lister<'_> {
         if job.try_reserve(bytes) {
             return Ok(snapshot);
         }
+
         drop(snapshot);
         job.reserve(bytes).await?;
         self.list(&range, window)
@@ -197,8 +201,9 @@ impl Lister<'_> {
 
     fn list(&self, range: &Range, window: &Window) -> Result<Snapshot, ApiError> {
         let place = self.registry.place(self.info.kind);
-        let listed = self.registry.list_at(&place, range, window.revision);
-        listed.map_err(|error| list_error(error, window.after.as_deref()))
+        self.registry
+            .list_at(&place, range, window.revision)
+            .map_err(|error| list_error(error, window.after.as_deref()))
     }
 
     async fn select(&self, job: &Job, window: &Window) -> Result<Page, ApiError> {
@@ -247,6 +252,7 @@ impl Lister<'_> {
             page.more_after = last.map(ToString::to_string);
             page.remaining = Some(snapshot.remaining);
         }
+
         Ok(page)
     }
 
@@ -273,6 +279,7 @@ impl Lister<'_> {
         if !self.selection.reads_content() || entries.iter().all(|entry| custom.is_current(entry)) {
             return Ok(false);
         }
+
         self.registry.serve(Some(custom), entries).await?;
         Ok(true)
     }
@@ -284,29 +291,27 @@ fn position(registry: &Registry, query: &Query) -> Result<(Option<Continue>, Opt
         let why = "specifying resource version is not allowed when using continue";
         return Err(ApiError::bad_request(why));
     }
-    let token = query.get("continue").map(|text| {
-        Continue::decode(text)
-            .ok_or_else(|| ApiError::bad_request("continue key is not valid: this server did not issue it"))
-    });
-    let token = token.transpose()?;
-    let at = match &token {
-        Some(token) => Some(token.revision).filter(|r| *r > 0),
-        None => exact_revision(registry, query)?,
+
+    let Some(text) = query.get("continue") else {
+        return Ok((None, exact_revision(registry, query)?));
     };
-    Ok((token, at))
+    let token = Continue::decode(text)
+        .ok_or_else(|| ApiError::bad_request("continue key is not valid: this server did not issue it"))?;
+    let revision = (token.revision > 0).then_some(token.revision);
+    Ok((Some(token), revision))
 }
 
 /// A parameter that is a non-negative integer.
 pub(super) fn number(query: &Query, name: &str) -> Result<Option<u64>, ApiError> {
-    let parse = |text: &str| {
-        let why = || {
-            ApiError::bad_request(format!(
-                "{name}: Invalid value: \"{text}\": must be a non-negative integer"
-            ))
-        };
-        text.parse().map_err(|_| why())
+    let Some(text) = query.get(name) else {
+        return Ok(None);
     };
-    query.get(name).map(parse).transpose()
+
+    text.parse().map(Some).map_err(|_| {
+        ApiError::bad_request(format!(
+            "{name}: Invalid value: \"{text}\": must be a non-negative integer"
+        ))
+    })
 }
 
 /// The revision that a list must have exactly ("Resource versions", Kubernetes API concepts). Otherwise the
@@ -319,16 +324,16 @@ fn exact_revision(registry: &Registry, query: &Query) -> Result<Option<u64>, Api
         Some(matching) => matching == "Exact",
         None => pages,
     };
-    Ok(revision.filter(|_| exact))
+    if exact { Ok(revision) } else { Ok(None) }
 }
 
 /// The revision that the client specifies. The store must have reached it.
 pub(super) fn reached_revision(registry: &Registry, query: &Query) -> Result<Option<u64>, ApiError> {
     let revision = number(query, "resourceVersion")?.filter(|r| *r > 0);
     let current = registry.store.revision();
-    match revision.filter(|asked| *asked > current) {
-        Some(asked) => Err(list_error(ListError::Future { asked, current }, None)),
-        None => Ok(revision),
+    match revision {
+        Some(asked) if asked > current => Err(list_error(ListError::Future { asked, current }, None)),
+        _ => Ok(revision),
     }
 }
 

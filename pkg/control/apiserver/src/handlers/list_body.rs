@@ -108,6 +108,7 @@ impl<'a> ListForm<'a> {
         if self.is_yaml {
             return Ok(response::new(200, yaml::MEDIA_TYPE, ChunkedBody::body(pieces)));
         }
+
         pieces.push_back(Bytes::from_static(b"]}"));
         let mut response = response::new(200, response::JSON, ChunkedBody::body(pieces));
         response::notes(&mut response).is_pretty = self.is_pretty;
@@ -136,6 +137,7 @@ impl<'a> ListForm<'a> {
             let empty = if is_empty { " []" } else { "" };
             return format!("{}{field}:{empty}\n", yaml::unlimited(&rest));
         }
+
         let rest = rest.to_string();
         let fields = &rest[1..rest.len() - 1];
         format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}",{fields},"{field}":["#)

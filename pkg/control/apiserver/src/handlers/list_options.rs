@@ -48,12 +48,14 @@ fn list_errors(query: &Query) -> Vec<FieldError> {
             errors.push(forbidden(MATCH, detail));
         }
     }
+
     if query.has("sendInitialEvents") {
         errors.push(forbidden(
             "sendInitialEvents",
             "sendInitialEvents is forbidden for list",
         ));
     }
+
     errors
 }
 
@@ -65,6 +67,7 @@ fn watch_errors(query: &Query) -> Vec<FieldError> {
         let detail = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
         errors.push(forbidden(MATCH, detail));
     }
+
     if let Some(matching) = matching {
         if !initial {
             let detail = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
@@ -84,6 +87,7 @@ fn watch_errors(query: &Query) -> Vec<FieldError> {
             ));
         }
     }
+
     errors
 }
 

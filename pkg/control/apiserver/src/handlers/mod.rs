@@ -35,7 +35,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
 use svcnet_api::unstored::COMPONENT_STATUS;
-use svcnet_api::{ApiError, Reason};
+use svcnet_api::{ApiError, Kind, Reason};
 
 pub use self::discovery::VERSION;
 use self::proxy::aggregated::Delegated;
@@ -94,6 +94,7 @@ pub(crate) fn router(server: &Arc<Server>) -> Router {
         .merge(documents)
         .method_not_allowed_fallback(method_not_allowed)
         .route_layer(from_fn_with_state(server.clone(), authorize_path));
+
     limited
         .merge(readable)
         .fallback(unknown_path)
@@ -112,16 +113,18 @@ async fn unknown_path(
     request: Request,
 ) -> ErrorResponse {
     // Newer agents rely on 404 to detect that an older server lacks an endpoint.
-    let readable = match request.uri().path().starts_with(cluster_api::ROOT) {
-        true => Ok(()),
-        false => may_read_path(&server, &caller, &request),
-    };
-    readable.err().unwrap_or_else(errors::not_found).into()
+    if !request.uri().path().starts_with(cluster_api::ROOT)
+        && let Err(error) = may_read_path(&server, &caller, &request)
+    {
+        return error.into();
+    }
+    errors::not_found().into()
 }
 
 /// These paths are read-only, so a user who may get one is told that other methods are not allowed.
 fn may_read_path(server: &Server, caller: &Caller, request: &Request) -> Result<(), ApiError> {
-    let (authorizer, path) = (&server.registry.authorizer, request.uri().path());
+    let authorizer = &server.registry.authorizer;
+    let path = request.uri().path();
     if authorizer.allows_path(&caller.user, path, "get") {
         return Ok(());
     }
@@ -147,15 +150,17 @@ async fn authenticate(
         return Ok(Box::pin(delegated.serve(&server, connection, caller, request)).await);
     }
 
-    let lookup = |group: &str, version: &str, plural: &str| {
-        let stored = server.registry.catalog.by_resource(group, version, plural);
-        stored.or_else(|| verbs::unstored(group, version).find(|kind| kind.plural == plural))
-    };
     let mut query = Query::parse(request.uri().query());
-    let mut info = request_info::parse_with(&lookup, request.method(), path, &mut query)?;
+    let mut info = request_info::parse_with(
+        &|group, version, plural| served_kind(&server, group, version, plural),
+        request.method(),
+        path,
+        &mut query,
+    )?;
     if let Some(info) = &mut info {
         info.is_by_kubelet = kubelet::is_client(request.headers());
     }
+
     match &info {
         Some(info) if !info.verb.is_empty() => {
             let object = ObjectRef::of(info.kind, &info.namespace, &info.name, &info.subresource);
@@ -169,12 +174,14 @@ async fn authenticate(
             }
         }
     }
+
     let limit = server.config.limits.request_max;
     let deadline = Deadline::of(request.method(), info.as_ref(), &query, limit)?;
     let store = &server.registry.store;
     let waits = store.is_shared() && needs_latest(&server.registry, path, info.as_ref(), &query);
     let labels = metrics::of_request(&request, info.as_ref(), &query);
     let started = Instant::now();
+
     let response = async {
         if waits {
             store.sync().await.map_err(unavailable)?;
@@ -189,12 +196,24 @@ async fn authenticate(
         }
         Ok(next.run(request).await)
     };
-    let response = deadline.within(response).await.flatten();
-    let response = response.map_err(ErrorResponse).into_response();
+    let response = deadline
+        .within(response)
+        .await
+        .flatten()
+        .map_err(ErrorResponse)
+        .into_response();
 
     let sample = metrics::sample(&response, started, &connection);
     server.measurements.record(labels, sample);
     Ok(response)
+}
+
+fn served_kind(server: &Server, group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
+    server
+        .registry
+        .catalog
+        .by_resource(group, version, plural)
+        .or_else(|| verbs::unstored(group, version).find(|kind| kind.plural == plural))
 }
 
 /// Whether a request must see writes that other servers have acknowledged. Discovery and health checks need
@@ -224,15 +243,23 @@ fn caller(
     request: &Request,
 ) -> Result<Caller, ApiError> {
     let path = request.uri().path();
-    let holder = |token: &str| accounts::holder(server, token);
     let peer = connection.user.clone();
     let authorizer = &server.registry.authorizer;
-    let caller = match auth::authenticate(&server.tokens, authorizer, peer, request.headers(), holder) {
+
+    let authenticated = auth::authenticate(&server.tokens, authorizer, peer, request.headers(), |token| {
+        accounts::holder(server, token)
+    });
+
+    let caller = match authenticated {
         Ok(caller) => {
             trail.set_caller(&caller.user, caller.impersonator.as_ref());
-            let anonymous = caller.user.is_anonymous();
-            let refused = anonymous.then(|| authorizer.authorize_path(&caller.user, path, "get"));
-            refused.unwrap_or(Ok(())).map(|()| caller)
+            if caller.user.is_anonymous() {
+                authorizer
+                    .authorize_path(&caller.user, path, "get")
+                    .map(|()| caller)
+            } else {
+                Ok(caller)
+            }
         }
         Err(refused) => {
             trail.set_caller(&refused.user, None);
@@ -257,11 +284,11 @@ async fn limit(
 ) -> Result<Response, ErrorResponse> {
     let client = caller.impersonator.as_ref().unwrap_or(&caller.user);
     let info = request.extensions().get::<RequestInfo>();
-    let is_unbounded = |info: &RequestInfo| info.verb == "watch" || auth::is_long_running(&info.subresource);
-    let what = match info.is_some_and(is_unbounded) {
-        true => RequestKind::Watch,
-        false => RequestKind::Request,
+    let what = match info {
+        Some(info) if info.verb == "watch" || auth::is_long_running(&info.subresource) => RequestKind::Watch,
+        _ => RequestKind::Request,
     };
+
     let address = connection.from.map(|from| from.ip());
     let permit = server.in_flight.enter(client, address, what)?;
     let mut allowance = allowance(&server, &connection, &caller);
@@ -270,6 +297,7 @@ async fn limit(
     {
         allowance = allowance.for_heartbeats();
     }
+
     let permit = permit.charged(&allowance, &request)?;
     let permit = Arc::new(permit.measured(server.measurements.begin(labels)));
     // A tunnel outlives its response, and keeps the permit.

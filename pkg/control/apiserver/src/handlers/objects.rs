@@ -83,6 +83,7 @@ impl FromRequestParts<Arc<Server>> for Call {
             Extension(query),
             Extension(allowance),
         ) = extensions;
+
         let info = info.map_err(ErrorResponse::into_response)?;
         let custom = server.registry.catalog.custom(info.kind);
         Ok(Self {
@@ -116,13 +117,15 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
         }
         return response;
     }
+
     let deprecated = call.info.kind.deprecated;
     let is_eviction = call.info.subresource == verbs::EVICTION;
     let admission = call.admission.clone();
-    let mut response = call.answer(body).await.map_err(ErrorResponse).into_response();
+    let mut response = call.respond(body).await.map_err(ErrorResponse).into_response();
     // A refused write has not taken the warnings of admission.
     notes(&mut response).warnings.extend(admission.take_warnings());
     notes(&mut response).webhook_duration = admission.webhook_duration();
+
     if is_eviction {
         // Clients would retry the request immediately. `kubectl drain` reports that it is waiting, and
         // retries later.
@@ -136,11 +139,13 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
 
 impl Call {
     async fn forward(self, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
-        let (server, info, query) = (&self.server, &self.info, &self.query);
+        let server = &self.server;
+        let info = &self.info;
         let served = verbs::verbs(info.kind, &info.subresource).unwrap_or_default();
         if !served.contains(&info.verb) && info.verb != VERB_OPTIONS {
             return Err(method_not_allowed());
         }
+
         server
             .registry
             .authorizer
@@ -150,6 +155,7 @@ impl Call {
         if auth::is_pod_or_node_access(&info.subresource) && !(is_proxy && info.kind.namespaced) {
             self.trail.set_side_effects();
         }
+
         // Diagnosis must work while a webhook is down, and an administrator could delete the webhook anyway.
         let is_diagnosis = auth::agent_of(&info.attributes()).is_some()
             && server.registry.authorizer.is_administrator(&self.user);
@@ -158,7 +164,8 @@ impl Call {
         }
 
         let mut request = Request::new(body);
-        (*request.method_mut(), *request.uri_mut()) = (method, uri);
+        *request.method_mut() = method;
+        *request.uri_mut() = uri;
         *request.headers_mut() = self.headers;
         let client = proxy::Client {
             user: self.user,
@@ -166,34 +173,39 @@ impl Call {
             upgrade: self.upgrade,
             permit: self.permit,
         };
+
         if is_proxy {
             proxy::forward(server, info, client, request).await
         } else {
-            proxy::serve_containers(server, info, query, client, request).await
+            proxy::serve_containers(server, info, &self.query, client, request).await
         }
     }
 
-    async fn answer(self, body: Body) -> Result<Response, ApiError> {
+    async fn respond(self, body: Body) -> Result<Response, ApiError> {
         let Self {
             server, info, query, ..
         } = &self;
-        let (registry, verb) = (&server.registry, info.verb);
+        let verb = info.verb;
+
         if verb.is_empty() {
             return Err(method_not_allowed());
         }
         let lists = matches!(verb, "list" | "watch");
+
         self.authorize(lists)?;
         negotiate::acceptable(&self.headers)?;
         let allowed = verbs::verbs(info.kind, &info.subresource).ok_or_else(not_found)?;
         if !allowed.contains(&verb) {
             return Err(method_not_allowed());
         }
+
         if lists {
             list_options::check(query, verb == "watch")?;
         }
         if std::ptr::eq(info.kind, &COMPONENT_STATUS) {
-            return component_statuses::serve(registry, info, query, &self.headers).await;
+            return component_statuses::serve(&server.registry, info, query, &self.headers).await;
         }
+
         match verb {
             "get" | "list" | "watch" => self.allowance.job().run(pin!(self.read())).await,
             _ if info.kind.namespaced && info.namespace.is_empty() => Err(method_not_allowed()),
@@ -248,14 +260,15 @@ impl Call {
     async fn start_write(self, body: Body) -> Result<Response, ApiError> {
         let body = request_body::read(body, &self.allowance).await?;
         let download = self.reserve_response(body.len()).await?;
+
         // A write continues if its client disconnects: admission hooks and the audit log need its outcome.
         let write = svcnet_runtime::task::spawn(async move {
-            let written = self.allowance.job().run(pin!(self.write(&body))).await;
-            let written = match written {
+            let written = match self.allowance.job().run(pin!(self.write(&body))).await {
                 // That response has a reservation of its own.
                 Ok(response) if self.info.verb == "deletecollection" => Ok(response),
                 written => written.map(|response| settled(response, download)),
             };
+
             let (code, refusal) = match &written {
                 Ok(response) => (response.status().as_u16(), None),
                 Err(error) => (error.reason.code(), Some(error.clone())),
@@ -264,6 +277,7 @@ impl Call {
             self.trail.end(code, refusal.as_ref()).await;
             written
         });
+
         write
             .await
             .unwrap_or_else(|_| Err(ApiError::internal("the request handler failed")))
@@ -326,6 +340,7 @@ impl Call {
                 self.info.subresource.as_str(),
                 verbs::BINDING | verbs::EVICTION | verbs::SCALE | TOKEN
             );
+
         if is_unstored {
             body_cost::reserve_for_unstored(&job, media, body, self.stored()).await
         } else {
@@ -366,6 +381,7 @@ impl Call {
         } else {
             u64::MAX
         };
+
         let mut entry = Entry {
             revision,
             value: done.object.clone(),
@@ -396,22 +412,30 @@ impl Call {
     async fn written(&self, done: &WriteResult, mut warnings: Vec<String>) -> Result<Response, ApiError> {
         let info = &self.info;
         let creates = done.outcome == Outcome::Created;
-        if creates {
-            warnings.extend(kubelet::warning(&self.server.registry, info.kind, &done.object));
+        if creates && let Some(warning) = kubelet::warning(&self.server.registry, info.kind, &done.object) {
+            warnings.push(warning);
         }
+
         // Deletions get no warnings.
         if matches!(
             done.outcome,
             Outcome::Created | Outcome::Updated | Outcome::Unchanged
         ) {
-            let (kind, before) = (info.kind.stored(), done.before.as_ref());
-            warnings.extend(warnings::of(kind, &info.subresource, before, &done.object));
+            let kind = info.kind.stored();
+            warnings.extend(warnings::of(
+                kind,
+                &info.subresource,
+                done.before.as_ref(),
+                &done.object,
+            ));
             if let Some(warning) = self.server.kind_warning.get()
                 && info.subresource != "status"
+                && let Some(warning) = warning(kind)
             {
-                warnings.extend(warning(kind));
+                warnings.push(warning);
             }
         }
+
         let code = if creates { 201 } else { 200 };
         let object = self.served(done).await?;
         let response = read::render(
@@ -430,6 +454,7 @@ impl Call {
         let (object, warnings) = self.object(body, &options)?;
         self.trail.set_name(object::meta_text(&object, "name"));
         let generates = object::meta_text(&object, "name").is_empty();
+
         let object = self.info.kind.to_stored(object);
         let request = self.request(&options);
         let done = self.server.registry.create(request, object).await?;
@@ -437,6 +462,7 @@ impl Call {
             let created = projection::identity(&done.object).unwrap_or_default();
             self.trail.set_name(object::meta_text(&created, "name"));
         }
+
         self.written(&done, warnings).await
     }
 
@@ -464,36 +490,52 @@ impl Call {
     async fn update(&self, body: &[u8]) -> Result<Response, ApiError> {
         let options = self.options(false)?;
         let (object, warnings) = self.object(body, &options)?;
-        let (registry, kind) = (&self.server.registry, self.info.kind);
+        let registry = &self.server.registry;
+        let kind = self.info.kind;
         let request = self.request(&options);
         let has_revision = !object::meta_text(&object, "resourceVersion").is_empty();
-        // A second attempt decodes the body again, so that the first needs no copy.
-        let mut first = Some(object);
-        let mut take_object = || match first.take() {
-            Some(object) => Ok::<_, ApiError>(object),
-            None => Ok(self.object(body, &options)?.0),
-        };
-        let replace = |old: &Value| {
-            let object = take_object()?;
-            if !has_revision && request.kind.revision_required {
-                registry
-                    .authorizer
-                    .admit(&request.user, &request.attributes(), Some(old), Some(&object))?;
-                return Err(no_revision(&request));
-            }
-            Ok(kind.to_stored(object))
-        };
         // A client that specifies a resourceVersion expects an existing object.
         let creates = kind.create_on_update && request.subresource.is_empty() && !has_revision;
-        let done = match registry.modify(request.clone(), replace).await {
+
+        let mut decoded = Some(object);
+        let replaced = registry
+            .modify(request.clone(), |old| {
+                let object = self.take_object(&mut decoded, body, &options)?;
+                if !has_revision && request.kind.revision_required {
+                    registry.authorizer.admit(
+                        &request.user,
+                        &request.attributes(),
+                        Some(old),
+                        Some(&object),
+                    )?;
+                    return Err(no_revision(&request));
+                }
+                Ok(kind.to_stored(object))
+            })
+            .await;
+
+        let done = match replaced {
             Err(error) if creates && is_missing(&request, &error) => {
                 self.authorize_create()?;
-                let object = kind.to_stored(take_object()?);
+                let object = kind.to_stored(self.take_object(&mut decoded, body, &options)?);
                 registry.create(request.clone(), object).await?
             }
             done => done?,
         };
         self.written(&done, warnings).await
+    }
+
+    /// A second attempt decodes the body again, so that the first needs no copy.
+    fn take_object(
+        &self,
+        decoded: &mut Option<Value>,
+        body: &[u8],
+        options: &Options,
+    ) -> Result<Value, ApiError> {
+        match decoded.take() {
+            Some(object) => Ok(object),
+            None => Ok(self.object(body, options)?.0),
+        }
     }
 
     async fn patch(&self, body: &[u8]) -> Result<Response, ApiError> {
@@ -504,19 +546,25 @@ impl Call {
         if how == patch::PatchKind::Apply {
             return self.apply(patch, &strict_errors, &options).await;
         }
+
         self.reserve_for_copies(patch::copies(&patch)).await?;
 
-        let (schema, mut warnings) = (self.schema()?, Vec::new());
-        let done = self.server.registry.modify(self.request(&options), |current| {
-            let served = kind.is_view().then(|| kind.to_served(current.clone()));
-            let mut new = patch::apply(kind, how, &patch, served.as_ref().unwrap_or(current))?;
-            warnings = decode::check_schema(kind, schema, &mut new, &strict_errors, options.validation)
-                .map_err(|why| patch::unreadable(how, &patch, &new, &why))?;
-            warnings.extend(owner_references::dedup(&mut new, DuplicateSource::InPatched));
-            Ok(kind.to_stored(new))
-        });
-        let done = done.await?;
+        let schema = self.schema()?;
+        let mut warnings = Vec::new();
+        let done = self
+            .server
+            .registry
+            .modify(self.request(&options), |current| {
+                let served = kind.is_view().then(|| kind.to_served(current.clone()));
+                let mut new = patch::apply(kind, how, &patch, served.as_ref().unwrap_or(current))?;
+                warnings = decode::check_schema(kind, schema, &mut new, &strict_errors, options.validation)
+                    .map_err(|why| patch::unreadable(how, &patch, &new, &why))?;
+                warnings.extend(owner_references::dedup(&mut new, DuplicateSource::InPatched));
+                Ok(kind.to_stored(new))
+            })
+            .await?;
         drop(patch);
+
         self.written(&done, warnings).await
     }
 
@@ -543,6 +591,7 @@ impl Call {
         if self.info.subresource.is_empty() {
             managed::check(served, self.schema()?, &patch)?;
         }
+
         let patch = served.to_stored(patch);
         let (done, warnings) = self.merge_applied(&patch, strict_errors, options).await?;
         drop(patch);
@@ -562,43 +611,19 @@ impl Call {
             ..self.request(options)
         };
         let schema = self.schema()?;
-        let merge = |current: &Value| {
-            if self.info.subresource == "scale" {
-                object::scale::check_types(current, self.scale_paths())?;
-            }
-
-            let now = object::now();
-            let writer = managed::Writer {
-                kind,
-                schema,
-                versions: self
-                    .custom
-                    .as_ref()
-                    .map(|custom| custom as &dyn managed::Versions),
-                subresource: &self.info.subresource,
-                manager: &options.manager,
-                now: &now,
-            };
-            let mut new = managed::apply(writer, current, patch, options.force)?;
-            decode::checked(kind, schema, &mut new, &[], FieldValidation::Ignore)?;
-            match strict_errors {
-                [strict_error, ..] if options.validation == FieldValidation::Strict => {
-                    let why =
-                        format!("error strict decoding YAML: error converting YAML to JSON: {strict_error}");
-                    Err(ApiError::bad_request(why))
-                }
-                _ => Ok(new),
-            }
-        };
-        let warns = options.validation == FieldValidation::Warn;
-        let warnings = strict_errors.iter().filter(|_| warns);
-        let warnings = warnings.map(|d| format!("error converting YAML to JSON: {d}"));
         let registry = &self.server.registry;
+
         for _ in 0..APPLY_TRIES {
-            let done = match registry.modify(request.clone(), merge).await {
+            let modified = registry
+                .modify(request.clone(), |current| {
+                    self.merged(current, patch, schema, strict_errors, options)
+                })
+                .await;
+            let done = match modified {
                 Err(error) if request.subresource.is_empty() && is_missing(&request, &error) => {
                     self.authorize_create()?;
-                    let mut new = merge(&managed::empty(kind))?;
+                    let mut new =
+                        self.merged(&managed::empty(kind), patch, schema, strict_errors, options)?;
                     no_uid(&request, &new)?;
                     // In Kubernetes this is an update, whose storage layer ignores it for a missing object.
                     object::metadata(&mut new).remove("resourceVersion");
@@ -606,14 +631,65 @@ impl Call {
                 }
                 done => done,
             };
+
             match done {
                 // Another client created it concurrently.
                 Err(error) if error.reason == Reason::AlreadyExists => {}
-                done => return Ok((done?, warnings.collect())),
+                done => return Ok((done?, strict_warnings(strict_errors, options.validation))),
             }
         }
+
         Err(ApiError::already_exists(kind, &request.name))
     }
+
+    /// The object that results from applying a configuration to `current`.
+    fn merged(
+        &self,
+        current: &Value,
+        patch: &Value,
+        schema: Option<&Schema>,
+        strict_errors: &[String],
+        options: &Options,
+    ) -> Result<Value, ApiError> {
+        if self.info.subresource == verbs::SCALE {
+            object::scale::check_types(current, self.scale_paths())?;
+        }
+
+        let kind = self.info.kind.stored();
+        let now = object::now();
+        let writer = managed::Writer {
+            kind,
+            schema,
+            versions: self
+                .custom
+                .as_ref()
+                .map(|custom| custom as &dyn managed::Versions),
+            subresource: &self.info.subresource,
+            manager: &options.manager,
+            now: &now,
+        };
+        let mut new = managed::apply(writer, current, patch, options.force)?;
+        decode::checked(kind, schema, &mut new, &[], FieldValidation::Ignore)?;
+
+        match strict_errors {
+            [strict_error, ..] if options.validation == FieldValidation::Strict => {
+                let why =
+                    format!("error strict decoding YAML: error converting YAML to JSON: {strict_error}");
+                Err(ApiError::bad_request(why))
+            }
+            _ => Ok(new),
+        }
+    }
+}
+
+fn strict_warnings(strict_errors: &[String], validation: FieldValidation) -> Vec<String> {
+    if validation != FieldValidation::Warn {
+        return Vec::new();
+    }
+    strict_errors
+        .iter()
+        .map(|error| format!("error converting YAML to JSON: {error}"))
+        .collect()
 }
 
 /// Keeps as much of a reservation as the response needs.

@@ -55,10 +55,12 @@ async fn v2(
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
     let is_protobuf = negotiate::openapi_protobuf(&headers);
-    let (media_type, build): (_, Build) = match is_protobuf {
-        true => (schema::V2_PROTOBUF, schema::custom_v2_protobuf),
-        false => (response::JSON, schema::custom_v2_document),
+    let (media_type, build): (_, Build) = if is_protobuf {
+        (schema::V2_PROTOBUF, schema::custom_v2_protobuf)
+    } else {
+        (response::JSON, schema::custom_v2_document)
     };
+
     Ok(match cache.get(server, media_type, |_| true, build).await? {
         Some(document) => serve(&document, media_type, &headers),
         None if is_protobuf => response::new(200, media_type, schema::v2_protobuf()),
@@ -84,12 +86,9 @@ async fn index(State(server): State<Arc<Server>>) -> Result<Response, ErrorRespo
         hashes.push((path, hex(&digest.finalize())));
     }
     for remote in server.aggregator.remotes() {
-        hashes.extend(
-            remote
-                .observed()
-                .openapi_hash
-                .map(|hash| (remote.api.path(), hash)),
-        );
+        if let Some(hash) = remote.observed().openapi_hash {
+            hashes.push((remote.api.path(), hash));
+        }
     }
     if hashes.is_empty() {
         return Ok(response::new(200, response::JSON, schema::index()));
@@ -109,9 +108,13 @@ async fn v3(
     Path(path): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let is_selected = |kind: &Kind| path_of(kind) == path;
     let custom = cache
-        .get(server, &path, is_selected, schema::custom_document)
+        .get(
+            server,
+            &path,
+            |kind| path_of(kind) == path,
+            schema::custom_document,
+        )
         .await?;
     let document = custom.as_deref().or_else(|| schema::document(&path));
     Ok(serve(document.ok_or_else(not_found)?, response::JSON, &headers))
@@ -137,7 +140,8 @@ impl Cache {
 
         let mut documents = self.0.clone().lock_owned().await;
         let revision = catalog.revision();
-        if std::mem::replace(&mut documents.revision, revision) != revision {
+        if documents.revision != revision {
+            documents.revision = revision;
             documents.by_name.clear();
         }
         if let Some(document) = documents.by_name.get(name) {
@@ -146,17 +150,23 @@ impl Cache {
 
         let mut kinds = catalog.custom_kinds();
         kinds.retain(|kind| is_selected(kind));
-        if !std::mem::replace(&mut documents.will_expire, true) {
+        if !documents.will_expire {
+            documents.will_expire = true;
             spawn(self.expire());
         }
+
         // The thread holds the lock, so that clients which disconnect cannot start many builds at once.
         let name = name.to_string();
         let built = spawn_blocking(move || {
-            let publish = |kind: &'static Kind| {
-                let schema = server.registry.catalog.schema_source(kind).unwrap_or_default();
-                (kind, svcnet_crd::openapi::publish(schema))
-            };
-            let document = Arc::new(build(&kinds.into_iter().map(publish).collect::<Vec<_>>()));
+            let published: Vec<_> = kinds
+                .into_iter()
+                .map(|kind| {
+                    let schema = server.registry.catalog.schema_source(kind).unwrap_or_default();
+                    (kind, svcnet_crd::openapi::publish(schema))
+                })
+                .collect();
+
+            let document = Arc::new(build(&published));
             documents.by_name.insert(name, document.clone());
             document
         });
@@ -189,8 +199,10 @@ pub(super) fn tagged(hash: &str, headers: &HeaderMap, content: impl FnOnce() -> 
         Some(known) if *known == tag => StatusCode::NOT_MODIFIED.into_response(),
         _ => content(),
     };
-    let tag = HeaderValue::from_str(&tag).ok().map(|tag| (ETAG, tag));
-    response.headers_mut().extend(tag);
+
+    if let Ok(tag) = HeaderValue::from_str(&tag) {
+        response.headers_mut().insert(ETAG, tag);
+    }
     // One path serves several formats.
     response
         .headers_mut()

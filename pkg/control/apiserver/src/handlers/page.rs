@@ -41,26 +41,32 @@ async fn respond(
 ) -> Result<Response, ErrorResponse> {
     let page = server.page.get().ok_or_else(errors::not_found)?;
     let closing = connection.closing.begun.clone();
+
     let caller = Arc::new(CallerAccess {
         frontend: super::frontend(&server),
         credentials: credentials(request.headers()),
         connection,
     });
     let service = tower::service_fn(move |request| caller.clone().send(request));
+
     let path = request.uri().path().strip_prefix(ROOT).unwrap_or_default();
     let path = path.trim_start_matches('/').to_string();
     let response = page.respond(kube::Client::new(service, "default"), path, request);
+
     // A stream of changes would delay the server's shutdown.
-    let stopped = server.shutdown.clone();
-    let stopped = async move { _ = stopped.run_until_cancelled(closing.cancelled()).await };
-    let until_stopped = |body: Body| Body::from_stream(body.into_data_stream().take_until(stopped));
-    Ok(response.await.map(until_stopped))
+    let shutdown = server.shutdown.clone();
+    let stopped = async move { _ = shutdown.run_until_cancelled(closing.cancelled()).await };
+    Ok(response
+        .await
+        .map(|body| Body::from_stream(body.into_data_stream().take_until(stopped))))
 }
 
 fn credentials(headers: &HeaderMap) -> HeaderMap {
-    let all = headers.iter();
-    let own = all.filter(|(name, _)| *name == AUTHORIZATION || name.as_str().starts_with("impersonate-"));
-    own.map(|(name, value)| (name.clone(), value.clone())).collect()
+    headers
+        .iter()
+        .filter(|(name, _)| *name == AUTHORIZATION || name.as_str().starts_with("impersonate-"))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 struct CallerAccess {
@@ -81,6 +87,7 @@ impl CallerAccess {
         if until.is_some_and(|until| until <= Timestamp::now().as_second()) {
             return Err("the client certificate has expired".into());
         }
+
         let mut connection = Connection::new(user.clone(), *from);
         connection.until = *until;
         let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
@@ -88,6 +95,7 @@ impl CallerAccess {
         let (mut sender, http) = hyper::client::conn::http1::handshake(TokioIo::new(client_end)).await?;
         // Agents are queried through port forwarding.
         svcnet_runtime::task::spawn(http.with_upgrades());
+
         let headers = request.headers_mut();
         headers.extend(self.credentials.clone());
         headers.insert(HOST, HeaderValue::from_static("localhost"));

@@ -67,8 +67,9 @@ pub(crate) async fn one(
     info: &RequestInfo,
     custom: Option<&CustomKind>,
 ) -> Result<Entry, ApiError> {
-    let entry = registry.get(info.kind, &info.namespace, &info.name);
-    let mut entry = entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?;
+    let mut entry = registry
+        .get(info.kind, &info.namespace, &info.name)
+        .ok_or_else(|| ApiError::not_found(info.kind, &info.name))?;
     registry.serve(custom, std::slice::from_mut(&mut entry)).await?;
     Ok(entry)
 }
@@ -78,6 +79,7 @@ pub(crate) fn served(kind: &Kind, stored: Bytes) -> Bytes {
     if !kind.is_view() {
         return stored;
     }
+
     let object = serde_json::from_slice(&stored).unwrap_or_default();
     kind.to_served(object).to_string().into()
 }
@@ -102,6 +104,7 @@ pub(crate) fn render(
             response::json(code, &table)
         }
     };
+
     response::notes(&mut response).is_pretty = query.pretty();
     Ok(response)
 }
@@ -129,6 +132,7 @@ pub(crate) async fn list(
     let (mut page, mut download) = lister.page(&window).await?;
     window.track_pagination(registry, &page);
     lister.serve(&mut page).await?;
+
     let metadata = page.metadata();
     let objects = page.entries.into_iter().map(|entry| entry.value).collect();
     let response = form.render(&registry.budget.job(), objects, &metadata).await?;

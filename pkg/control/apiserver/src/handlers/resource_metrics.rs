@@ -15,11 +15,11 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use svcnet_api::columns::IncludeObject;
 use svcnet_api::registry::by_resource;
-use svcnet_api::selector::{FieldSelector, LabelSelector};
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 use svcnet_sort::CompactSort as _;
 
 use super::proxy::usage::{Kubelets, Outcome, Summary, Usage};
+use super::selection::{field_selector, label_selector};
 use super::{method_not_allowed, read, table};
 use crate::aggregation::{METRICS, Resource};
 use crate::auth::{Attributes, Caller};
@@ -54,17 +54,20 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 
 /// The entries in discovery.
 pub(super) fn resources() -> Vec<Resource> {
-    let resource = |name: &str, kind: &str, namespaced| Resource {
+    vec![
+        resource("nodes", "NodeMetrics", false),
+        resource("pods", "PodMetrics", true),
+    ]
+}
+
+fn resource(name: &str, kind: &str, namespaced: bool) -> Resource {
+    Resource {
         name: name.to_string(),
         kind: kind.to_string(),
         namespaced,
         verbs: vec!["get".to_string(), "list".to_string()],
         ..Resource::default()
-    };
-    vec![
-        resource("nodes", "NodeMetrics", false),
-        resource("pods", "PodMetrics", true),
-    ]
+    }
 }
 
 async fn handle(
@@ -93,8 +96,10 @@ async fn handle(
 
     let mut items = Vec::new();
     for (node, metadata) in &selected {
-        if let Some(Ok(Some(summary))) = outcomes.get(node.as_str()) {
-            items.extend(subject.metrics(summary, metadata));
+        if let Some(Ok(Some(summary))) = outcomes.get(node.as_str())
+            && let Some(item) = subject.metrics(summary, metadata)
+        {
+            items.push(item);
         }
     }
 
@@ -103,15 +108,18 @@ async fn handle(
         Some(body) => response::json(200, &body),
         None => ErrorResponse(subject.missing()).into_response(),
     };
+
     let failures = outcomes
         .iter()
-        .filter_map(|(node, it)| Some((node, it.as_ref().err()?)));
+        .filter_map(|(node, outcome)| Some((node, outcome.as_ref().err()?)));
     for (node, why) in failures.take(WARNINGS_MAX) {
         // The reason contains the node's address, which a reader of one namespace need not know.
-        notes(&mut response).warnings.push(match subject.kind.namespaced {
-            true => format!("cannot get the metrics of node {node}"),
-            false => format!("cannot get the metrics of node {node}: {why}"),
-        });
+        let warning = if subject.kind.namespaced {
+            format!("cannot get the metrics of node {node}")
+        } else {
+            format!("cannot get the metrics of node {node}: {why}")
+        };
+        notes(&mut response).warnings.push(warning);
     }
     Ok(response)
 }
@@ -170,38 +178,37 @@ impl Subject {
 
     /// The node and the metrics' metadata of each selected node or running pod.
     async fn select(&self, server: &Server, query: &Query) -> Result<Vec<(String, Value)>, ApiError> {
-        let (kind, registry) = (self.kind, &server.registry);
+        let kind = self.kind;
+        let registry = &server.registry;
         let job = registry.budget.job();
         if !self.name.is_empty() {
-            let entry = registry.get(kind, &self.namespace, &self.name);
-            let entry = entry.ok_or_else(|| ApiError::not_found(kind, &self.name))?;
+            let entry = registry
+                .get(kind, &self.namespace, &self.name)
+                .ok_or_else(|| ApiError::not_found(kind, &self.name))?;
             job.prepare_read(&entry.value).await?;
             let object = object::parse(&entry)?;
             return Ok(self.place(&object).into_iter().collect());
         }
 
-        let labels = match query.get("labelSelector").map(str::parse::<LabelSelector>) {
-            Some(parsed) => parsed.map_err(|error| ApiError::bad_request(error.to_string()))?,
-            None => LabelSelector::everything(),
+        let labels = label_selector(query)?;
+        let fields = field_selector(query, kind)?;
+        let namespace = match self.namespace.as_str() {
+            "" => None,
+            namespace => Some(namespace),
         };
-        let fields = match query
-            .get("fieldSelector")
-            .map(|text| FieldSelector::parse(text, kind))
-        {
-            Some(parsed) => parsed.map_err(|error| ApiError::bad_request(error.to_string()))?,
-            None => FieldSelector::everything(),
-        };
-        let namespace = Some(self.namespace.as_str()).filter(|namespace| !namespace.is_empty());
+
         let mut selected = Vec::new();
         for entry in registry.entries(kind, namespace) {
             job.prepare_read(&entry.value).await?;
             if let Ok(object) = object::parse(&entry)
                 && labels.matches_object(&object)
                 && fields.matches(&object)
+                && let Some(placed) = self.place(&object)
             {
-                selected.extend(self.place(&object));
+                selected.push(placed);
             }
         }
+
         Ok(selected)
     }
 
@@ -218,21 +225,25 @@ impl Subject {
         }
 
         let node = object["spec"].text("nodeName");
-        let runs = !node.is_empty() && object["status"]["phase"] == "Running";
-        runs.then(|| (node.to_string(), metadata))
+        if node.is_empty() || object["status"]["phase"] != "Running" {
+            return None;
+        }
+        Some((node.to_string(), metadata))
     }
 
     /// The NodeMetrics or PodMetrics. A pod has none while any of its containers has none.
     fn metrics(&self, summary: &Summary, metadata: &Value) -> Option<(Value, Usage)> {
         let (field, content, total) = if self.kind.namespaced {
-            let mut pods = summary.pods.iter().flatten();
-            let pod = pods.find(|pod| {
+            let pod = summary.pods.iter().flatten().find(|pod| {
                 pod.pod_ref.name == metadata.text("name")
                     && pod.pod_ref.namespace == metadata.text("namespace")
             })?;
-            let containers = pod.containers.iter().flatten();
-            let containers = containers.map(|stats| Some((&stats.name, stats.usage()?)));
-            let mut containers: Vec<_> = containers.collect::<Option<_>>()?;
+            let mut containers: Vec<_> = pod
+                .containers
+                .iter()
+                .flatten()
+                .map(|stats| Some((&stats.name, stats.usage()?)))
+                .collect::<Option<_>>()?;
             containers.compact_sort_by_key(|(name, _)| *name);
 
             let total = containers.iter().map(|(_, usage)| *usage).reduce(|a, b| Usage {
@@ -242,7 +253,7 @@ impl Subject {
             })?;
             let each = containers
                 .iter()
-                .map(|(name, it)| json!({"name": name, "usage": quantities(it)}));
+                .map(|(name, usage)| json!({"name": name, "usage": quantities(usage)}));
             ("containers", each.collect(), total)
         } else {
             let usage = summary.node.usage()?;
@@ -260,14 +271,25 @@ impl Subject {
     /// The response's body. `None` if a single object has no metrics.
     fn encode(&self, mut items: Vec<(Value, Usage)>, form: Form, include: IncludeObject) -> Option<Value> {
         let is_list = self.name.is_empty();
+        if !is_list && items.is_empty() {
+            return None;
+        }
+
         match form {
-            Form::Table => return (is_list || !items.is_empty()).then(|| as_table(items, include)),
-            Form::Metadata => items
-                .iter_mut()
-                .for_each(|(item, _)| *item = table::metadata_only(item)),
-            Form::Plain if is_list => items.iter_mut().for_each(|(item, _)| read::remove_type(item)),
+            Form::Table => return Some(as_table(items, include)),
+            Form::Metadata => {
+                for (item, _) in &mut items {
+                    *item = table::metadata_only(item);
+                }
+            }
+            Form::Plain if is_list => {
+                for (item, _) in &mut items {
+                    read::remove_type(item);
+                }
+            }
             Form::Plain => {}
         }
+
         let mut items = items.into_iter().map(|(item, _)| item);
         if !is_list {
             return items.next();
@@ -317,6 +339,7 @@ fn as_table(items: Vec<(Value, Usage)>, include: IncludeObject) -> Value {
         }
         rows.push(row);
     }
+
     json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": columns, "rows": rows})
 }
 
@@ -332,12 +355,14 @@ fn quantity(mut number: u64, base: u64, suffixes: [&str; 4]) -> String {
     if number == 0 {
         return "0".to_string();
     }
+
     let [mut suffix, larger @ ..] = suffixes;
     for next in larger {
         if !number.is_multiple_of(base) {
             break;
         }
-        (number, suffix) = (number / base, next);
+        number /= base;
+        suffix = next;
     }
     format!("{number}{suffix}")
 }

@@ -10,7 +10,7 @@ use axum::response::Response;
 use axum::routing::post;
 use axum::{Extension, Router};
 use http::request::Parts;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use svcnet_api::{ApiError, Fields as _, Kind, Reason, registry, unstored};
 
 use super::write_options::Options;
@@ -41,6 +41,14 @@ enum Problem {
     Field(&'static str, String),
 }
 
+/// The result of an access review.
+enum Decision {
+    Allowed,
+    Denied,
+    /// Denied by NodeRestriction, for this reason.
+    Restricted(String),
+}
+
 static REVIEWS: [Review; 7] = [
     review(&unstored::SELF_SUBJECT_REVIEW, "v1", self_subject),
     review(&unstored::TOKEN_REVIEW, "v1", token),
@@ -65,16 +73,16 @@ const fn review(
 }
 
 pub(super) fn routes() -> Router<Arc<Server>> {
-    let route = |router: Router<Arc<Server>>, review: &Review| {
+    let mut router = Router::new();
+    for review in &REVIEWS {
         let namespace = if review.kind.namespaced {
             "/namespaces/{namespace}"
         } else {
             ""
         };
         let path = format!("/apis/{}{namespace}/{}", review.api_version(), review.kind.plural);
-        router.route(&path, post(answer))
-    };
-    let router = REVIEWS.iter().fold(Router::new(), route);
+        router = router.route(&path, post(answer));
+    }
     router.method_not_allowed_fallback(method_not_allowed)
 }
 
@@ -133,11 +141,14 @@ impl Review {
             ["apis", group, version, "namespaces", namespace, plural] => (group, version, namespace, plural),
             _ => return None,
         };
-        let review = REVIEWS.iter().find(|r| {
-            (r.kind.group, r.version, r.kind.plural) == (group, version, plural)
-                && r.kind.namespaced != namespace.is_empty()
-        });
-        Some((review?, namespace))
+
+        let review = REVIEWS.iter().find(|review| {
+            review.kind.group == group
+                && review.version == version
+                && review.kind.plural == plural
+                && review.kind.namespaced != namespace.is_empty()
+        })?;
+        Some((review, namespace))
     }
 
     fn api_version(&self) -> String {
@@ -219,33 +230,18 @@ impl Review {
     }
 }
 
-pub(super) fn user_info(user: &User) -> Value {
-    let mut info = json!({"username": user.name, "groups": user.groups});
-    let mut extra = Map::new();
-    let mut add = |name: &str, value: &str| {
-        extra.insert(format!("authentication.kubernetes.io/{name}"), json!([value]));
-    };
-    if let Some(held) = &user.token {
-        let kind = if held.claims.is_none() { "TOKEN" } else { "JTI" };
-        add("credential-id", &format!("{kind}={}", held.id));
-    }
-    if let Some(account) = &user.account {
-        info["uid"] = account.uid.as_str().into();
-        for (kind, object) in [("node", &account.node), ("pod", &account.pod)] {
-            if let Some((name, uid)) = object {
-                add(&format!("{kind}-name"), name);
-                add(&format!("{kind}-uid"), uid);
-            }
-        }
-    }
-    if !extra.is_empty() {
-        info["extra"] = extra.into();
-    }
-    info
+/// The strings in a list of the review's `spec`.
+fn spec_strings(question: &Value, field: &str) -> Vec<String> {
+    question["spec"]
+        .list(field)
+        .iter()
+        .filter_map(Value::as_str)
+        .map(str::to_string)
+        .collect()
 }
 
 fn self_subject(_: &Server, caller: &Caller, _: &Value) -> Result<Value, Problem> {
-    Ok(json!({"userInfo": user_info(&caller.user)}))
+    Ok(json!({"userInfo": caller.user.info()}))
 }
 
 /// A service that specifies itself as the audience must only accept tokens that were issued for it
@@ -257,26 +253,18 @@ fn token(server: &Server, _: &Caller, question: &Value) -> Result<Value, Problem
             "token is required for TokenReview in authentication".to_string(),
         ));
     }
-    let wanted = question.pointer("/spec/audiences").and_then(Value::as_array);
-    let mut wanted: Vec<String> = wanted
-        .into_iter()
-        .flatten()
-        .filter_map(|audience| audience.as_str().map(str::to_string))
-        .collect();
+
+    let mut wanted = spec_strings(question, "audiences");
     if wanted.is_empty() {
         wanted.push(accounts::issuer(server));
     }
-    Ok(
-        match accounts::authenticate_for_audiences(server, token, &wanted) {
-            (TokenCheck::Good(user), audiences) => {
-                json!({"authenticated": true, "user": user_info(&user), "audiences": audiences})
-            }
-            (TokenCheck::Expired(..), _) => {
-                json!({"user": {}, "error": "[invalid bearer token, token has expired]"})
-            }
-            (TokenCheck::Unknown, _) => json!({"user": {}, "error": "invalid bearer token"}),
-        },
-    )
+
+    let (check, audiences) = accounts::authenticate_for_audiences(server, token, &wanted);
+    Ok(match check {
+        TokenCheck::Good(user) => json!({"authenticated": true, "user": user.info(), "audiences": audiences}),
+        TokenCheck::Expired(..) => json!({"user": {}, "error": "[invalid bearer token, token has expired]"}),
+        TokenCheck::Unknown => json!({"user": {}, "error": "invalid bearer token"}),
+    })
 }
 
 fn self_access(server: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {
@@ -285,12 +273,8 @@ fn self_access(server: &Server, caller: &Caller, question: &Value) -> Result<Val
 
 fn subject_access(server: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {
     let user = text(question, "/spec/user");
-    let groups = question.pointer("/spec/groups").and_then(Value::as_array);
-    let groups: Vec<String> = groups
-        .into_iter()
-        .flatten()
-        .filter_map(|g| g.as_str().map(str::to_string))
-        .collect();
+    let groups = spec_strings(question, "groups");
+
     if user.is_empty() && groups.is_empty() {
         return Err(Problem::Field(
             "spec.user",
@@ -317,9 +301,14 @@ fn is_about_certificate(reviewer: &User, question: &Value) -> bool {
 }
 
 fn access(server: &Server, user: &User, question: &Value) -> Result<Value, Problem> {
-    let of = |name: &str| question.pointer(name).filter(|v| v.is_object());
-    let (resource, path) = (of("/spec/resourceAttributes"), of("/spec/nonResourceAttributes"));
-    let judged = match (resource, path) {
+    let resource = question
+        .pointer("/spec/resourceAttributes")
+        .filter(|attributes| attributes.is_object());
+    let path = question
+        .pointer("/spec/nonResourceAttributes")
+        .filter(|attributes| attributes.is_object());
+
+    let decision = match (resource, path) {
         (Some(_), Some(_)) => {
             return Err(Problem::Field(
                 "spec.nonResourceAttributes",
@@ -333,25 +322,28 @@ fn access(server: &Server, user: &User, question: &Value) -> Result<Value, Probl
                     .to_string(),
             ));
         }
-        (Some(resource), None) => may_resource(server, user, resource),
+        (Some(resource), None) => decide_resource(server, user, resource),
         (None, Some(path)) => {
             let allowed = server
                 .registry
                 .authorizer
                 .allows_path(user, path.text("path"), path.text("verb"));
-            if allowed { Ok(()) } else { Err(String::new()) }
+            if allowed {
+                Decision::Allowed
+            } else {
+                Decision::Denied
+            }
         }
     };
-    Ok(match judged {
-        Ok(()) => json!({"allowed": true}),
-        Err(why) if why.is_empty() => json!({"allowed": false}),
-        Err(why) => json!({"allowed": false, "reason": why}),
+
+    Ok(match decision {
+        Decision::Allowed => json!({"allowed": true}),
+        Decision::Denied => json!({"allowed": false}),
+        Decision::Restricted(why) => json!({"allowed": false, "reason": why}),
     })
 }
 
-/// Whether the user may access the resource. The error is the reason for the denial, if there is a specific
-/// one.
-fn may_resource(server: &Server, user: &User, asked: &Value) -> Result<(), String> {
+fn decide_resource(server: &Server, user: &User, asked: &Value) -> Decision {
     let wanted = Attributes {
         verb: asked.text("verb"),
         group: asked.text("group"),
@@ -360,44 +352,46 @@ fn may_resource(server: &Server, user: &User, asked: &Value) -> Result<(), Strin
         namespace: asked.text("namespace"),
         name: asked.text("name"),
     };
-    let decided = server.registry.authorizer.decide(user, &wanted);
-    decided.map_err(|_| String::new())?;
+    if server.registry.authorizer.decide(user, &wanted).is_err() {
+        return Decision::Denied;
+    }
+
     match user.node() {
         Some(node) if matches!(wanted.verb, "delete" | "patch" | "update") => {
-            may_write_as_node(server, user, node, &wanted)
+            decide_node_write(server, user, node, &wanted)
         }
-        _ => Ok(()),
+        _ => Decision::Allowed,
     }
 }
 
 /// Also applies NodeRestriction, so that `kubectl auth can-i` matches what the node can do to the stored
 /// object.
-fn may_write_as_node(
-    server: &Server,
-    user: &User,
-    node: &str,
-    wanted: &Attributes<'_>,
-) -> Result<(), String> {
-    let mut kinds = registry::kinds().iter();
-    let Some(kind) = kinds.find(|kind| (kind.group, kind.plural) == (wanted.group, wanted.resource)) else {
-        return Ok(());
+fn decide_node_write(server: &Server, user: &User, node: &str, wanted: &Attributes<'_>) -> Decision {
+    let Some(kind) = registry::kinds()
+        .iter()
+        .find(|kind| kind.group == wanted.group && kind.plural == wanted.resource)
+    else {
+        return Decision::Allowed;
     };
     if wanted.name.is_empty() && matches!(kind.plural, "nodes" | "pods") {
-        return Err(format!(
+        return Decision::Restricted(format!(
             "node \"{node}\" may only do this to its own {}",
             kind.plural
         ));
     }
 
     let namespace = if kind.namespaced { wanted.namespace } else { "" };
-    let stored = server.registry.get(kind, namespace, wanted.name);
-    let stored = stored.and_then(|entry| object::parse(&entry).ok());
-    let unchanged = stored.as_ref().filter(|_| wanted.verb != "delete");
-    let admitted = server
+    let stored = server
         .registry
-        .authorizer
-        .admit(user, wanted, stored.as_ref(), unchanged);
-    admitted.map_err(|error| error.message)
+        .get(kind, namespace, wanted.name)
+        .and_then(|entry| object::parse(&entry).ok());
+    let old = stored.as_ref();
+    let new = if wanted.verb == "delete" { None } else { old };
+
+    match server.registry.authorizer.admit(user, wanted, old, new) {
+        Ok(()) => Decision::Allowed,
+        Err(error) => Decision::Restricted(error.message),
+    }
 }
 
 fn self_rules(server: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {
@@ -406,12 +400,10 @@ fn self_rules(server: &Server, caller: &Caller, question: &Value) -> Result<Valu
         return Err(Problem::Request("no namespace on request".to_string()));
     }
 
-    let rules = server
-        .registry
-        .authorizer
-        .rules(&caller.user, namespace)
-        .into_iter();
-    let (for_resources, for_paths): (Vec<_>, Vec<_>) = rules.partition(|rule| rule.paths.is_empty());
+    let rules = server.registry.authorizer.rules(&caller.user, namespace);
+    let (for_resources, for_paths): (Vec<_>, Vec<_>) =
+        rules.into_iter().partition(|rule| rule.paths.is_empty());
+
     let mut status =
         json!({"resourceRules": for_resources, "nonResourceRules": for_paths, "incomplete": false});
     if let Some(node) = caller.user.node() {

@@ -27,18 +27,8 @@ pub(crate) struct Selection {
 impl Selection {
     pub(crate) fn of(info: &RequestInfo, query: &Query) -> Result<Self, ApiError> {
         let kind = info.kind;
-        let labels = match query.get("labelSelector") {
-            Some(text) => text
-                .parse::<LabelSelector>()
-                .map_err(|e| ApiError::bad_request(e.to_string()))?,
-            None => LabelSelector::everything(),
-        };
-        let fields = match query.get("fieldSelector") {
-            Some(text) => {
-                FieldSelector::parse(text, kind).map_err(|e| ApiError::bad_request(e.to_string()))?
-            }
-            None => FieldSelector::everything(),
-        };
+        let labels = label_selector(query)?;
+        let fields = field_selector(query, kind)?;
         let for_kubelet = info.is_by_kubelet && kind.graceful;
 
         Ok(Self {
@@ -46,7 +36,7 @@ impl Selection {
             labels,
             required_text: RequiredText::of(&fields, kind),
             fields,
-            view: Some(kind).filter(|kind| kind.is_view()),
+            view: kind.is_view().then_some(kind),
             for_kubelet,
         })
     }
@@ -84,6 +74,7 @@ impl Selection {
         if !self.may_select(stored) {
             return Ok(false);
         }
+
         job.prepare_read(stored).await?;
         Ok(self.matches_bytes(stored))
     }
@@ -96,6 +87,24 @@ impl Selection {
             Some(kind) => self.matches(&kind.to_served(object)),
             None => self.matches(&object),
         }
+    }
+}
+
+pub(super) fn label_selector(query: &Query) -> Result<LabelSelector, ApiError> {
+    match query.get("labelSelector") {
+        Some(text) => text
+            .parse::<LabelSelector>()
+            .map_err(|error| ApiError::bad_request(error.to_string())),
+        None => Ok(LabelSelector::everything()),
+    }
+}
+
+pub(super) fn field_selector(query: &Query, kind: &Kind) -> Result<FieldSelector, ApiError> {
+    match query.get("fieldSelector") {
+        Some(text) => {
+            FieldSelector::parse(text, kind).map_err(|error| ApiError::bad_request(error.to_string()))
+        }
+        None => Ok(FieldSelector::everything()),
     }
 }
 

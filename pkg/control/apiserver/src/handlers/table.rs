@@ -36,7 +36,10 @@ pub(crate) fn table(
 /// `columnDefinitions`
 pub(crate) fn definitions(kind: &Kind, custom: Option<&CustomKind>) -> Value {
     let mut definitions = columns::definitions(kind);
-    let (Some(custom), Some(all)) = (custom, definitions.as_array_mut()) else {
+    let Some(custom) = custom else {
+        return definitions;
+    };
+    let Some(all) = definitions.as_array_mut() else {
         return definitions;
     };
 
@@ -70,7 +73,10 @@ pub(crate) fn row(
     now: i64,
 ) -> Value {
     let mut row = columns::row(kind, object, include, now);
-    let (Some(custom), Some(cells)) = (custom, row["cells"].as_array_mut()) else {
+    let Some(custom) = custom else {
+        return row;
+    };
+    let Some(cells) = row["cells"].as_array_mut() else {
         return row;
     };
 

@@ -32,8 +32,10 @@ static UNSTORED: [(&Kind, &[&str]); 2] = [
 
 /// The kinds of a group version that are in neither the table of kinds nor the store.
 pub(super) fn unstored(group: &str, version: &str) -> impl Iterator<Item = &'static Kind> {
-    let kinds = UNSTORED.iter().map(|(kind, _)| *kind);
-    kinds.filter(move |kind| kind.group == group && kind.version == version)
+    UNSTORED
+        .iter()
+        .map(|(kind, _)| *kind)
+        .filter(move |kind| kind.group == group && kind.version == version)
 }
 
 fn of_objects(kind: &Kind) -> &'static [&'static str] {
@@ -53,36 +55,34 @@ pub(super) fn discovered(kind: &Kind) -> &'static [&'static str] {
 
 /// The subresources of a kind, with their verbs.
 pub(super) fn subresources(kind: &Kind) -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
-    let binding: (&str, &[&str]) = (BINDING, &["create"]);
-    let ephemeral: (&str, &[&str]) = (EPHEMERAL_CONTAINERS, &["get", "patch", "update"]);
-    let connecting = |name: &'static str| -> (&str, &[&str]) { (name, &["create", "get"]) };
-    let log: (&str, &[&str]) = (LOG, &["get"]);
-    let token: (&str, &[&str]) = (TOKEN, &["create"]);
-    let proxy: (&str, &[&str]) = (PROXY, &["create", "delete", "get", "patch", "update"]);
-    let eviction: (&str, &[&str]) = (EVICTION, &["create"]);
-    let scale: (&str, &[&str]) = (SCALE, &["get", "patch", "update"]);
-    let finalize: (&str, &[&str]) = ("finalize", &["update"]);
-    let status: (&str, &[&str]) = ("status", &["get", "patch", "update"]);
-    let resize: (&str, &[&str]) = ("resize", &["get", "patch", "update"]);
-    let approval: (&str, &[&str]) = ("approval", &["get", "patch", "update"]);
-    let is_signing_request = (kind.group, kind.kind) == ("certificates.k8s.io", "CertificateSigningRequest");
-    let has = [
-        (is_signing_request, approval),
-        (kind.binds, connecting("attach")),
-        (kind.binds, binding),
-        (kind.binds, ephemeral),
-        (kind.binds, eviction),
-        (kind.binds, connecting("exec")),
-        (kind.finalize, finalize),
-        (kind.binds, log),
-        (kind.binds, connecting("portforward")),
-        (kind.forwards, proxy),
-        (kind.binds, resize),
-        (kind.scales, scale),
-        (kind.status, status),
-        (kind.issues_tokens, token),
+    const CONNECT: &[&str] = &["create", "get"];
+    const CREATE: &[&str] = &["create"];
+    const MODIFY: &[&str] = &["get", "patch", "update"];
+
+    let is_signing_request = kind.group == "certificates.k8s.io" && kind.kind == "CertificateSigningRequest";
+    let all = [
+        (is_signing_request, "approval", MODIFY),
+        (kind.binds, "attach", CONNECT),
+        (kind.binds, BINDING, CREATE),
+        (kind.binds, EPHEMERAL_CONTAINERS, MODIFY),
+        (kind.binds, EVICTION, CREATE),
+        (kind.binds, "exec", CONNECT),
+        (kind.finalize, "finalize", &["update"]),
+        (kind.binds, LOG, &["get"]),
+        (kind.binds, "portforward", CONNECT),
+        (
+            kind.forwards,
+            PROXY,
+            &["create", "delete", "get", "patch", "update"],
+        ),
+        (kind.binds, "resize", MODIFY),
+        (kind.scales, SCALE, MODIFY),
+        (kind.status, "status", MODIFY),
+        (kind.issues_tokens, TOKEN, CREATE),
     ];
-    has.into_iter().filter(|(has, _)| *has).map(|(_, it)| it)
+    all.into_iter()
+        .filter(|(is_served, ..)| *is_served)
+        .map(|(_, name, verbs)| (name, verbs))
 }
 
 /// The kind of a subresource's objects, if it has a group of its own.
@@ -117,7 +117,9 @@ pub(super) fn verbs(kind: &Kind, subresource: &str) -> Option<&'static [&'static
     if subresource.is_empty() {
         return Some(of_objects(kind));
     }
-    subresources(kind).find_map(|(name, verbs)| (name == subresource).then_some(verbs))
+    subresources(kind)
+        .find(|(name, _)| *name == subresource)
+        .map(|(_, verbs)| verbs)
 }
 
 /// Whether requests for the subresource are forwarded to a pod or kubelet.

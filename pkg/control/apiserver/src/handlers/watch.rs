@@ -141,6 +141,7 @@ pub(crate) async fn watch(
         // As in kube-apiserver, the only event is the error.
         Err(error) => return Ok(response::events(Body::from(error_event(&gone(error))))),
     };
+
     let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
     let mut watch = Watch {
         server: server.clone(),
@@ -270,6 +271,7 @@ impl Watch {
         let mut redefined = Box::pin(redefined(&server.registry, self.custom.clone()));
         let mut is_bookmark_due = false;
         let mut is_last = false;
+
         loop {
             let batch = self.next_batch().await?;
             if !batch.events.is_empty() {
@@ -291,6 +293,7 @@ impl Watch {
             if is_last {
                 return Ok(());
             }
+
             tokio::select! {
                 // The deletions that preceded that of the definition are still sent.
                 () = &mut redefined => is_last = true,
@@ -306,8 +309,10 @@ impl Watch {
         let mut download = self.allowance.download();
         loop {
             let position = self.watcher.position();
-            let pending = self.watcher.pending();
-            let mut pending = pending.map_err(|compacted| gone(ListError::Compacted(compacted)))?;
+            let mut pending = self
+                .watcher
+                .pending()
+                .map_err(|compacted| gone(ListError::Compacted(compacted)))?;
             pending.events.retain(|event| self.may_concern(event));
 
             let bytes = pending
@@ -374,8 +379,11 @@ impl Watch {
                 revision,
                 value: event.value.clone(),
             });
-            states.extend(event.previous.clone().filter(|_| selects));
+            if selects && let Some(previous) = &event.previous {
+                states.push(previous.clone());
+            }
         }
+
         self.server
             .registry
             .serve(self.custom.as_ref(), &mut states)

@@ -126,6 +126,7 @@ impl Encoder {
         if ends_initial {
             meta["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
+
         let object = match self.form {
             Form::Plain => {
                 json!({"kind": self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": meta})
@@ -138,6 +139,7 @@ impl Encoder {
                 self.table(&object, IncludeObject::Metadata, &list)
             }
         };
+
         self.write(format!("{{\"type\":\"BOOKMARK\",\"object\":{object}}}\n").as_bytes());
     }
 
@@ -148,9 +150,10 @@ impl Encoder {
     /// A Table of one row. Only the first one defines the columns.
     fn table(&mut self, object: &Value, include: IncludeObject, meta: &Value) -> Value {
         let mut table = table::table(self.kind, self.custom.as_ref(), object, include, meta);
-        if std::mem::replace(&mut self.columns_sent, true) {
+        if self.columns_sent {
             table["columnDefinitions"] = Value::Null;
         }
+        self.columns_sent = true;
         table
     }
 

@@ -33,6 +33,7 @@ impl Options {
         let mut errors = Vec::new();
         let manager = query.get("fieldManager").unwrap_or_default();
         let path = FieldPath::new("fieldManager");
+
         if applies && manager.is_empty() {
             errors.push(FieldError::required(path.clone(), "is required for apply patch"));
         }
@@ -43,18 +44,22 @@ impl Options {
                 "may not be specified for non-apply patch",
             ));
         }
+
         if manager.len() > MANAGER_MAX {
             errors.push(FieldError::too_long(path.clone(), MANAGER_MAX));
         }
-        for (at, letter) in manager
-            .char_indices()
-            .filter(|(_, letter)| !is_printable(*letter))
-        {
-            let detail = format!("invalid character {} (at position {at})", code_point(letter));
-            errors.push(FieldError::invalid(path.clone(), manager, detail));
+        for (at, letter) in manager.char_indices() {
+            if !is_printable(letter) {
+                let detail = format!("invalid character {} (at position {at})", code_point(letter));
+                errors.push(FieldError::invalid(path.clone(), manager, detail));
+            }
         }
+
         let dry_runs: Vec<&str> = query.all("dryRun").filter(|v| !v.is_empty()).collect();
-        errors.extend(dry_run_error(&dry_runs));
+        if let Some(error) = dry_run_error(&dry_runs) {
+            errors.push(error);
+        }
+
         let validation = match query.get("fieldValidation") {
             None | Some("Warn") => FieldValidation::Warn,
             Some("Ignore") => FieldValidation::Ignore,
@@ -69,22 +74,20 @@ impl Options {
                 FieldValidation::Warn
             }
         };
+
         if !errors.is_empty() {
             return Err(invalid_options(kind_of(verb), &errors));
         }
-        let agent = || {
-            headers
-                .get(USER_AGENT)
-                .and_then(|a| a.to_str().ok())
-                .unwrap_or_default()
+
+        let manager = if manager.is_empty() {
+            let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
+            of_agent(agent.unwrap_or_default())
+        } else {
+            manager.to_string()
         };
         Ok(Self {
             dry_run: !dry_runs.is_empty(),
-            manager: if manager.is_empty() {
-                of_agent(agent())
-            } else {
-                manager.to_string()
-            },
+            manager,
             validation,
             force: query.flag("force"),
         })

@@ -38,6 +38,7 @@ impl ChunkedBody {
         if first.len() >= CHUNK || self.pieces.is_empty() {
             return Some(first);
         }
+
         let mut chunk = Vec::with_capacity(CHUNK + first.len());
         chunk.extend_from_slice(&first);
         // A long piece is not copied.
@@ -46,6 +47,7 @@ impl ChunkedBody {
         {
             chunk.extend_from_slice(&piece);
         }
+
         Some(chunk.into())
     }
 }
@@ -113,6 +115,7 @@ impl HttpBody for Gzip {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         if this.input.is_empty() {
             let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(context)) else {
                 let rest = this.encoder.take().and_then(|encoder| encoder.finish().ok());
@@ -148,8 +151,9 @@ impl HttpBody for Charged {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(context);
-        polled.map_ok(|frame| frame.map_data(|data| self.download.attach(data)))
+        Pin::new(&mut self.body)
+            .poll_frame(context)
+            .map_ok(|frame| frame.map_data(|data| self.download.attach(data)))
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -127,25 +127,27 @@ pub(crate) async fn serve(
     let connections = TaskTracker::new();
     // Half of the process's file descriptors: the store, etcd and an agent need the others.
     let admission = Connections::new(files_max() / 2);
+
     let secure = listeners
         .into_iter()
         .map(|listener| (listener, Some(tls.clone().into())));
     let all: Vec<_> = secure
         .chain(plain.map(|listener| (listener, None)))
         .map(|(listener, acceptor)| {
-            let (frontend, connections) = (frontend.clone(), connections.clone());
             svcnet_runtime::task::spawn(accept(
-                frontend,
+                frontend.clone(),
                 listener,
                 acceptor,
-                connections,
+                connections.clone(),
                 admission.clone(),
             ))
         })
         .collect();
+
     for listener in all {
         _ = listener.await;
     }
+
     connections.close();
     if tokio::time::timeout(DRAIN_TIMEOUT, connections.wait())
         .await
@@ -172,7 +174,8 @@ async fn accept(
                 let Ok(permit) = admission.admit(from.ip()) else {
                     continue;
                 };
-                let (frontend, acceptor) = (frontend.clone(), acceptor.clone());
+                let frontend = frontend.clone();
+                let acceptor = acceptor.clone();
                 connections.spawn(async move {
                     let _permit = permit;
                     serve_connection(frontend, stream, from, acceptor).await;
@@ -196,19 +199,25 @@ async fn serve_connection(
     _ = stream.set_nodelay(true);
     let reached = stream.local_addr();
     _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+
     let mut connection = Connection::new(User::unsecured(), Some(from));
-    if let (Some(connections), Ok(reached)) = (&frontend.virtual_connections, &reached) {
+    if let Some(connections) = &frontend.virtual_connections
+        && let Ok(reached) = &reached
+    {
         connections.enrol(reached.ip(), &mut connection.closing, &mut connection.abort);
     }
+
     let stream = WriteTimeout::new(stream, frontend.unread_max, connection.is_tunnel.clone());
     let Some(acceptor) = acceptor else {
         return serve_requests(frontend, stream, connection).await;
     };
+
     if let Ok(reached) = reached
         && let Err(error) = frontend.serving.cover(reached.ip())
     {
         tracing::warn!(address = %reached.ip(), reason = %error, "the server's certificate lacks an address of this host");
     }
+
     // Boxed, because the task would otherwise keep room for several copies of the TLS state.
     let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(acceptor.accept(stream)));
     let mut stream = match connection.abort.run_until_cancelled(handshake).await {
@@ -219,14 +228,18 @@ async fn serve_connection(
         }
         Some(Err(_)) | None => return,
     };
-    let certificates = stream.get_ref().1.peer_certificates();
-    let certificate = certificates.and_then(|chain| chain.first());
+
+    let (_, session) = stream.get_ref();
+    let certificate = session.peer_certificates().and_then(|chain| chain.first());
     connection.certificate = certificate.map(|der| Sha256::digest(der).into());
-    let user = certificate.and_then(|der| auth::from_certificate(der, &frontend.serving.authority));
-    (connection.user, connection.until) = match user {
-        Some((user, until)) => (user, Some(until)),
-        None => (User::anonymous(), None),
-    };
+    match certificate.and_then(|der| auth::from_certificate(der, &frontend.serving.authority)) {
+        Some((user, until)) => {
+            connection.user = user;
+            connection.until = Some(until);
+        }
+        None => connection.user = User::anonymous(),
+    }
+
     // hyper's timeout for the headers begins with their first byte.
     let first = tokio::select! {
         first = tokio::time::timeout(frontend.unread_max, stream.fill_buf()) => first,
@@ -266,22 +279,25 @@ where
         .max_send_buf_size(SEND_BUFFER_MAX)
         .max_header_list_size(HEADERS_MAX)
         .max_concurrent_streams(1000);
+
     let Frontend {
         router,
         tokens,
         shutdown,
         ..
     } = frontend;
+
     let connection = Arc::new(connection);
     let shared = connection.clone();
-    let service = router.map_request(move |request: Request<Incoming>| {
-        prepare(request.map(RequestBody::new), shared.clone())
-    });
     let responding = connection.clone();
-    let service = service.map_response(move |response| responding.closing.mark_last(response));
+    let service = router
+        .map_request(move |request: Request<Incoming>| prepare(request.map(RequestBody::new), shared.clone()))
+        .map_response(move |response| responding.closing.mark_last(response));
+
     let http =
         builder.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(service));
     tokio::pin!(http);
+
     // If the certificate is already revoked, each request is rejected instead.
     let was_valid = !tokens.is_revoked(&connection.user);
     let over = async {
@@ -292,6 +308,7 @@ where
             () = tokens.certificate_revoked(&connection.user), if was_valid => {}
         }
     };
+
     let ended = tokio::select! {
         ended = http.as_mut() => ended,
         () = connection.abort.cancelled() => return,
@@ -303,9 +320,11 @@ where
             }
         }
     };
+
     if let Err(error) = ended {
         tracing::trace!(reason = %error, "a connection broke");
     }
+
     // A WebSocket counts as a connection of its client.
     connection.sockets.close();
     connection.sockets.wait().await;
@@ -315,10 +334,12 @@ where
 pub(super) fn prepare<B>(mut request: Request<B>, connection: Arc<Connection>) -> Request<B> {
     connection.closing.note_request(request.version());
     request.extensions_mut().insert(connection);
+
     // The path after `proxy` belongs to the pod.
     if request_info::proxied(request.uri().path()).is_some() {
         return request;
     }
+
     let path = request.uri().path().trim_matches('/');
     if path.len() + 1 < request.uri().path().len() {
         let query = request

@@ -35,27 +35,29 @@ impl Deadline {
         query: &Query,
         limit: Duration,
     ) -> Result<Self, ApiError> {
-        let (verb, writes) = (
-            info.map_or("", |info| info.verb),
-            !matches!(*method, Method::GET | Method::HEAD),
-        );
+        let verb = info.map_or("", |info| info.verb);
+        let writes = !matches!(*method, Method::GET | Method::HEAD);
         // Requests to pods have no deadline, and the parameters of `proxy` belong to the pod.
         if info.is_some_and(|info| is_long_running(&info.subresource)) {
             return Ok(Self::Never);
         }
+
         let limit = match verb {
             "watch" => return Ok(Self::Never),
             "deletecollection" => limit,
             _ if writes => limit.min(WRITE_MAX),
             _ => limit,
         };
+
         let wanted = query.get("timeout").map(duration).transpose().map_err(|why| {
             let why = format!("invalid timeout specified in the request URL - {why}");
             ApiError::bad_request(why)
         })?;
-        // Zero selects the server's timeout.
-        let wanted = wanted.filter(|time| !time.is_zero());
-        let time = wanted.map_or(limit, |time| time.min(limit));
+        let time = match wanted {
+            Some(time) if !time.is_zero() => time.min(limit),
+            // Zero selects the server's timeout.
+            _ => limit,
+        };
         Ok(Self::After { time, writes })
     }
 
@@ -64,6 +66,7 @@ impl Deadline {
         let Self::After { time, writes } = self else {
             return Ok(response.await);
         };
+
         tokio::time::timeout(time, response).await.map_err(|_| {
             let why = if writes {
                 "Timeout: request did not complete within requested timeout - context deadline exceeded"

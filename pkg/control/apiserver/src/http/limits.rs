@@ -69,6 +69,7 @@ impl InFlight {
             RequestKind::Request => self.limits.requests_max,
             RequestKind::Watch => self.limits.watches_max,
         };
+
         let counted = (client, what);
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.get(&counted).copied().unwrap_or_default();
@@ -76,6 +77,7 @@ impl InFlight {
             return Err(too_many_requests());
         }
         counts.insert(counted.clone(), count + 1);
+
         Ok(Permit {
             counts: self.counts.clone(),
             counted,
@@ -94,8 +96,9 @@ impl Permit {
 
     /// Also counts the memory of the request without its body, or refuses it with 429.
     pub(crate) fn charged(mut self, allowance: &Allowance, request: &Request) -> Result<Self, ApiError> {
-        let headers = request.headers().iter();
-        let header_bytes: usize = headers
+        let header_bytes: usize = request
+            .headers()
+            .iter()
             .map(|(name, value)| name.as_str().len() + value.len())
             .sum();
         let query_bytes = request.uri().query().map_or(0, str::len);
@@ -110,12 +113,13 @@ impl Permit {
 
     /// Counts the request until its response is sent.
     pub(crate) fn hold(self: Arc<Self>, response: Response) -> Response {
-        let hold = move |error| {
-            // Capturing the permit ties it to the body.
-            _ = &self;
-            error
-        };
-        response.map(|body| Body::new(body.map_err(hold)))
+        response.map(|body| {
+            Body::new(body.map_err(move |error| {
+                // Capturing the permit ties it to the body.
+                _ = &self;
+                error
+            }))
+        })
     }
 }
 

@@ -163,6 +163,7 @@ impl Series {
         if labels.verb.is_long_running() {
             return;
         }
+
         self.duration.record(sample.duration.as_secs_f64());
         if !labels.is_dry_run {
             let own = sample.duration.saturating_sub(sample.webhook_duration);

@@ -26,6 +26,11 @@ fn ranges(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     accept.unwrap_or_default().split(',')
 }
 
+/// A media range without its parameters.
+fn media_type(range: &str) -> &str {
+    range.split(';').next().unwrap_or_default().trim()
+}
+
 /// The first representation in the `Accept` header that is served. Clients that prefer protobuf get plain
 /// JSON.
 pub(crate) fn form(headers: &HeaderMap) -> Form {
@@ -35,11 +40,10 @@ pub(crate) fn form(headers: &HeaderMap) -> Form {
 /// Refuses a request whose client accepts nothing that is served. Clients that prefer protobuf accept JSON
 /// too.
 pub(crate) fn acceptable(headers: &HeaderMap) -> Result<(), ApiError> {
-    let known = |range: &str| {
-        let media = range.split(';').next().unwrap_or_default().trim();
-        media.is_empty() || media == "application/*" || media == "*/*" || SERVED.contains(&media)
-    };
-    if ranges(headers).any(known) {
+    if ranges(headers)
+        .map(media_type)
+        .any(|media| matches!(media, "" | "application/*" | "*/*") || SERVED.contains(&media))
+    {
         return Ok(());
     }
     Err(not_acceptable())
@@ -48,8 +52,7 @@ pub(crate) fn acceptable(headers: &HeaderMap) -> Result<(), ApiError> {
 /// Like [`acceptable`], for a response that exists neither as a Table nor as metadata alone.
 pub(crate) fn acceptable_as_plain(headers: &HeaderMap) -> Result<(), ApiError> {
     acceptable(headers)?;
-    let is_converted = |one: &str| range(one).is_some_and(|form| form != Form::Plain);
-    if ranges(headers).all(is_converted) {
+    if ranges(headers).all(|one| matches!(range(one), Some(Form::Table | Form::Metadata))) {
         return Err(not_acceptable());
     }
     Ok(())
@@ -68,7 +71,10 @@ fn range(range: &str) -> Option<Form> {
     if !matches!(parts.next()?, "application/json" | "application/*" | "*/*") {
         return None;
     }
-    let (mut kind, mut group, mut version) = ("", "", "");
+
+    let mut kind = "";
+    let mut group = "";
+    let mut version = "";
     for (name, value) in parts.filter_map(|p| p.split_once('=')) {
         match name.trim() {
             "as" => kind = value,
@@ -77,6 +83,7 @@ fn range(range: &str) -> Option<Form> {
             _ => {}
         }
     }
+
     if kind.is_empty() {
         return Some(Form::Plain);
     }
@@ -111,20 +118,21 @@ pub(crate) fn openapi_protobuf(headers: &HeaderMap) -> bool {
 
 /// Whether one of these media types precedes JSON in the `Accept` header.
 fn first(headers: &HeaderMap, wanted: &[&str]) -> bool {
-    let known = ranges(headers).find_map(|range| {
-        let media = range.split(';').next().unwrap_or_default().trim();
-        let json = matches!(media, "application/json" | "application/*" | "*/*");
-        let wanted = wanted.contains(&media);
-        (json || wanted).then_some(wanted)
-    });
-    known == Some(true)
+    for media in ranges(headers).map(media_type) {
+        if wanted.contains(&media) {
+            return true;
+        }
+        if matches!(media, "application/json" | "application/*" | "*/*") {
+            return false;
+        }
+    }
+    false
 }
 
 /// Whether the client requests aggregated discovery in the version that is served.
 pub(crate) fn aggregated_discovery(headers: &HeaderMap) -> bool {
     ranges(headers).any(|range| {
-        let mut parts = range.split(';').map(str::trim);
-        parts.next() == Some("application/json")
+        media_type(range) == "application/json"
             && ["g=apidiscovery.k8s.io", "v=v2", "as=APIGroupDiscoveryList"]
                 .iter()
                 .all(|want| range.split(';').any(|p| p.trim() == *want))
@@ -132,11 +140,12 @@ pub(crate) fn aggregated_discovery(headers: &HeaderMap) -> bool {
 }
 
 pub(crate) fn gzip(headers: &HeaderMap) -> bool {
-    let accept = headers.get(ACCEPT_ENCODING).and_then(|a| a.to_str().ok());
-    accept.is_some_and(|a| {
-        a.split(',')
-            .any(|e| matches!(e.trim(), "gzip") || e.trim().starts_with("gzip;q=1"))
-    })
+    let accept = headers.get(ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
+    accept
+        .unwrap_or_default()
+        .split(',')
+        .map(str::trim)
+        .any(|encoding| encoding == "gzip" || encoding.starts_with("gzip;q=1"))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use jiff::fmt::rfc2822::DateTimePrinter;
 use super::audit::{self, AUDIT_ID};
 use super::encoding::Encoding;
 use super::response::{self, ResponseInfo};
-use super::websocket::{self, Framing, Handshake};
+use super::websocket::{self, Framing};
 use super::{Audit, AuditTrail, Connection, ErrorResponse};
 
 /// Audits and measures a request, and encodes the response as the client requests.
@@ -27,36 +27,40 @@ pub(crate) async fn pipeline(
 ) -> Response {
     let started = Instant::now();
     let encoding = Encoding::of(request.headers());
-    let (method, path) = (request.method().clone(), request.uri().path().to_string());
+    let method = request.method().clone();
+    let path = request.uri().path().to_string();
     let id = audit::request_id(request.headers());
     let trail = AuditTrail::begin(audit, &id, connection.from, &request);
     request.extensions_mut().insert(trail.clone());
+
     let (handshake, mut response) = match websocket::handshake(&mut request) {
         Ok(handshake) => (handshake, next.run(request).await),
         Err(error) => (None, ErrorResponse(error).into_response()),
     };
+
     let notes: ResponseInfo = response.extensions_mut().remove().unwrap_or_default();
     if let Some(refusal) = &notes.refusal {
         tracing::debug!(%method, path, reason = %refusal, "refused");
     }
     let code = response.status().as_u16();
     trail.end(code, notes.refusal.as_ref()).await;
+
     let verb = metric_label(&method);
     metrics::counter!("svcnet_apiserver_requests_total", "code" => code.to_string(), "verb" => verb)
         .increment(1);
     metrics::histogram!("svcnet_apiserver_request_duration_seconds", "verb" => verb)
         .record(started.elapsed().as_secs_f64());
-    let framing = |handshake: &Handshake| match notes.is_output {
-        true => handshake.output(),
-        false => Framing::Events,
-    };
-    response = match handshake.filter(|_| notes.events || notes.is_output) {
-        Some(handshake) => {
-            let framing = framing(&handshake);
+
+    response = match handshake {
+        Some(handshake) if notes.is_output => {
+            let framing = handshake.output();
             handshake.accept(framing, response.into_body(), &connection)
         }
-        None if notes.is_forwarded || notes.is_output => response,
-        None => {
+        Some(handshake) if notes.events => {
+            handshake.accept(Framing::Events, response.into_body(), &connection)
+        }
+        _ if notes.is_forwarded || notes.is_output => response,
+        _ => {
             response::add_warnings(&mut response, &notes.warnings);
             let headers = response.headers_mut();
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));

@@ -11,8 +11,11 @@ impl Query {
 
     /// The value of a parameter, unless it is missing or empty.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        let found = self.0.iter().find(|(n, _)| n == name)?;
-        Some(found.1.as_str()).filter(|v| !v.is_empty())
+        self.first(name).filter(|value| !value.is_empty())
+    }
+
+    fn first(&self, name: &str) -> Option<&str> {
+        self.all(name).next()
     }
 
     pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
@@ -24,14 +27,14 @@ impl Query {
 
     /// Whether the parameter is present, with any value.
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(n, _)| n == name)
+        self.first(name).is_some()
     }
 
     /// Whether a boolean parameter is set: every value but `false` and `0` sets it, even an empty one
     /// (apimachinery, pkg/runtime/conversion.go).
     pub(crate) fn flag(&self, name: &str) -> bool {
-        let given = self.0.iter().find(|(n, _)| n == name);
-        given.is_some_and(|(_, value)| value != "0" && !value.eq_ignore_ascii_case("false"))
+        self.first(name)
+            .is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
     }
 
     /// Whether to pretty-print the response. Unlike other parameters, this one is parsed by Go's `ParseBool`.
@@ -51,15 +54,17 @@ impl Query {
 /// The parameters of a query that a Go server sees. It drops those with a semicolon or an invalid escape
 /// (`url.ParseQuery`).
 pub(crate) fn well_formed(query: &str) -> Vec<&str> {
-    let pairs = query.split('&');
-    pairs
+    query
+        .split('&')
         .filter(|pair| !pair.is_empty() && !pair.contains(';') && has_valid_escapes(pair))
         .collect()
 }
 
 fn has_valid_escapes(text: &str) -> bool {
-    let mut escapes = text.split('%').skip(1);
-    escapes.all(|rest| matches!(rest.as_bytes(), [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit()))
+    text.split('%').skip(1).all(|rest| match rest.as_bytes() {
+        [high, low, ..] => high.is_ascii_hexdigit() && low.is_ascii_hexdigit(),
+        _ => false,
+    })
 }
 
 #[cfg(test)]

@@ -33,8 +33,9 @@ pub(crate) struct Upload {
 
 /// Reads a whole body, up to the limits.
 pub(crate) async fn read(body: Body, allowance: &Allowance) -> Result<Upload, ApiError> {
-    let read = tokio::time::timeout(BODY_TIMEOUT, Upload::read(body, allowance)).await;
-    read.map_err(|_| ApiError::new(Reason::Timeout, "timed out reading the request body"))?
+    tokio::time::timeout(BODY_TIMEOUT, Upload::read(body, allowance))
+        .await
+        .map_err(|_| ApiError::new(Reason::Timeout, "timed out reading the request body"))?
 }
 
 impl Upload {
@@ -119,6 +120,7 @@ impl HttpBody for RequestBody {
         let Some(body) = &mut self.0 else {
             return Poll::Ready(None);
         };
+
         let frame = std::task::ready!(Pin::new(body).poll_frame(context));
         if !matches!(frame, Some(Ok(_))) {
             self.0 = None;
@@ -131,15 +133,19 @@ impl HttpBody for RequestBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let none = || SizeHint::with_exact(0);
-        self.0.as_ref().map_or_else(none, HttpBody::size_hint)
+        match &self.0 {
+            Some(body) => body.size_hint(),
+            None => SizeHint::with_exact(0),
+        }
     }
 }
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        let rest = self.0.take().filter(|body| !body.is_end_stream());
-        if let (Some(rest), Ok(runtime)) = (rest, tokio::runtime::Handle::try_current()) {
+        if let Some(rest) = self.0.take()
+            && !rest.is_end_stream()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
             runtime.spawn(tokio::time::timeout(DRAIN_TIMEOUT, discard(rest)));
         }
     }

@@ -35,15 +35,18 @@ impl<S: Sync> FromRequestParts<S> for RequestInfo {
     type Rejection = ErrorResponse;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ErrorResponse> {
-        let info = parts.extensions.get::<Self>().cloned();
-        info.ok_or_else(|| not_found().into())
+        parts
+            .extensions
+            .get::<Self>()
+            .cloned()
+            .ok_or_else(|| not_found().into())
     }
 }
 
 impl RequestInfo {
     pub(crate) fn attributes(&self) -> Attributes<'_> {
         // As in kube-apiserver, the RoleBindings of a namespace apply to the Namespace itself.
-        let is_namespace = (self.kind.group, self.kind.plural) == ("", "namespaces");
+        let is_namespace = self.kind.group.is_empty() && self.kind.plural == "namespaces";
         let namespace = if is_namespace { &self.name } else { &self.namespace };
         Attributes {
             subresource: &self.subresource,
@@ -103,11 +106,13 @@ pub(crate) fn parse_with(
     let path = proxied(path).map_or(path, |(path, _)| path);
     let segments = segments(path).unwrap_or_default();
     let words: Vec<&str> = segments.iter().map(String::as_str).collect();
+
     let (group, version, rest) = match words[..] {
         ["api", version, ref rest @ ..] => ("", version, rest),
         ["apis", group, version, ref rest @ ..] => (group, version, rest),
         _ => return Ok(None),
     };
+
     let ["watch", ref watched @ ..] = *rest else {
         let mut info = resource(by_resource, group, version, rest);
         if let Some(info) = &mut info {
@@ -115,6 +120,7 @@ pub(crate) fn parse_with(
         }
         return Ok(info);
     };
+
     let info = resource(by_resource, group, version, watched).filter(|info| info.subresource.is_empty());
     let Some(mut info) = info else {
         return Ok(None);
@@ -122,6 +128,7 @@ pub(crate) fn parse_with(
     if !matches!(*method, Method::GET | Method::HEAD) {
         return Ok(Some(info));
     }
+
     query.set("watch", "1");
     if !info.name.is_empty() {
         let one = format!("metadata.name={}", info.name);
@@ -132,6 +139,7 @@ pub(crate) fn parse_with(
         query.set("fieldSelector", &one);
         info.name.clear();
     }
+
     info.set_verb(method, query);
     Ok(Some(info))
 }
@@ -139,12 +147,15 @@ pub(crate) fn parse_with(
 /// The decoded segments of a path. Store keys are built from them, so this returns `None` if a segment would
 /// allow path traversal.
 fn segments(path: &str) -> Option<Vec<String>> {
-    let segments = path.trim_matches('/').split('/').map(|segment| {
+    let mut segments = Vec::new();
+    for segment in path.trim_matches('/').split('/') {
         let segment = percent_decode_str(segment).decode_utf8().ok()?;
-        let is_safe = !segment.contains(['/', '\0']) && segment != "..";
-        is_safe.then(|| segment.into_owned())
-    });
-    segments.collect()
+        if segment.contains(['/', '\0']) || segment == ".." {
+            return None;
+        }
+        segments.push(segment.into_owned());
+    }
+    Some(segments)
 }
 
 fn resource(by_resource: Lookup<'_>, group: &str, version: &str, rest: &[&str]) -> Option<RequestInfo> {
@@ -152,6 +163,7 @@ fn resource(by_resource: Lookup<'_>, group: &str, version: &str, rest: &[&str]) 
     if rest.contains(&"") {
         return None;
     }
+
     let (namespace, rest) = match *rest {
         // `/namespaces/x/status` belongs to the Namespace itself, unless the name of a kind follows.
         ["namespaces", namespace, plural, ref more @ ..]
@@ -163,6 +175,7 @@ fn resource(by_resource: Lookup<'_>, group: &str, version: &str, rest: &[&str]) 
         }
         _ => ("", rest.to_vec()),
     };
+
     let (plural, name, subresource) = match rest[..] {
         [plural] => (plural, "", ""),
         [plural, name] => (plural, name, ""),
@@ -173,6 +186,7 @@ fn resource(by_resource: Lookup<'_>, group: &str, version: &str, rest: &[&str]) 
     if kind.namespaced && namespace.is_empty() && !name.is_empty() {
         return None;
     }
+
     Some(RequestInfo {
         verb: "",
         kind,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WARNING, WWW_AUTHENTICATE};
-use http::{HeaderName, StatusCode};
 use serde_json::Value;
 use svcnet_api::{ApiError, Reason};
 use tokio::sync::mpsc;
@@ -102,15 +102,21 @@ impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         let Self(error) = self;
         let mut response = json(error.reason.code(), &error.to_status());
-        let header = match error.reason {
-            Reason::Unauthorized => Some((WWW_AUTHENTICATE, "Bearer realm=\"svcnet\"")),
-            Reason::TooManyRequests | Reason::ServiceUnavailable | Reason::Timeout => {
-                Some((RETRY_AFTER, "1"))
+
+        let headers = response.headers_mut();
+        match error.reason {
+            Reason::Unauthorized => {
+                headers.insert(
+                    WWW_AUTHENTICATE,
+                    HeaderValue::from_static("Bearer realm=\"svcnet\""),
+                );
             }
-            _ => None,
-        };
-        let header = header.map(|(name, value): (HeaderName, _)| (name, HeaderValue::from_static(value)));
-        response.headers_mut().extend(header);
+            Reason::TooManyRequests | Reason::ServiceUnavailable | Reason::Timeout => {
+                headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+            }
+            _ => {}
+        }
+
         notes(&mut response).refusal = Some(error);
         response
     }

@@ -59,16 +59,19 @@ pub(crate) struct Handshake {
 /// Parses the WebSocket handshake of a request, if any. A token among its subprotocols becomes its bearer
 /// token. Fails with 400 for an invalid handshake, and with 401 for an invalid token.
 pub(crate) fn handshake<B>(request: &mut Request<B>) -> Result<Option<Handshake>, ApiError> {
-    let asked = svcnet_websocket::handshake(request.method(), request.headers());
-    let Some(asked) = asked.map_err(|error| ApiError::bad_request(error.to_string()))? else {
+    let asked = svcnet_websocket::handshake(request.method(), request.headers())
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let Some(asked) = asked else {
         return Ok(None);
     };
+
     let (token, others) = split_token(&asked.protocols)?;
     if let Some(token) = token
         && !request.headers().contains_key(AUTHORIZATION)
     {
         request.headers_mut().insert(AUTHORIZATION, token);
     }
+
     // A pod that gets the request must not see the token.
     request.headers_mut().remove(PROTOCOL);
     if let Ok(others) = HeaderValue::from_str(&others.join(", "))
@@ -76,6 +79,7 @@ pub(crate) fn handshake<B>(request: &mut Request<B>) -> Result<Option<Handshake>
     {
         request.headers_mut().insert(PROTOCOL, others);
     }
+
     let protocol = others.first().map(ToString::to_string);
     let upgrade = hyper::upgrade::on(&mut *request);
     request.extensions_mut().insert(upgrade.clone());
@@ -89,9 +93,10 @@ pub(crate) fn handshake<B>(request: &mut Request<B>) -> Result<Option<Handshake>
 /// Returns the token, formatted for `Authorization`, and the other subprotocols. The client expects the
 /// response to echo the selected one.
 fn split_token(offered: &[String]) -> Result<(Option<HeaderValue>, Vec<&str>), ApiError> {
-    let refused = |why: &str| ApiError::new(Reason::Unauthorized, format!("Unauthorized: {why}"));
-    let offered = offered.iter().map(String::as_str);
-    let (tokens, others): (Vec<&str>, Vec<&str>) = offered.partition(|p| p.starts_with(BEARER));
+    let (tokens, others): (Vec<&str>, Vec<&str>) = offered
+        .iter()
+        .map(String::as_str)
+        .partition(|protocol| protocol.starts_with(BEARER));
     let token = match tokens[..] {
         [] => return Ok((None, others)),
         [token] => token.strip_prefix(BEARER).unwrap_or_default(),
@@ -102,11 +107,17 @@ fn split_token(offered: &[String]) -> Result<(Option<HeaderValue>, Vec<&str>), A
             "offer another subprotocol besides the one with the token",
         ));
     }
-    let token = URL_SAFE_NO_PAD.decode(token).ok();
-    let token = token.and_then(|token| HeaderValue::from_bytes(&[b"Bearer ", &token[..]].concat()).ok());
-    let token =
-        token.ok_or_else(|| refused("the token in the subprotocol is not base64url without padding"))?;
+
+    let token = URL_SAFE_NO_PAD
+        .decode(token)
+        .ok()
+        .and_then(|token| HeaderValue::from_bytes(&[b"Bearer ", &token[..]].concat()).ok())
+        .ok_or_else(|| refused("the token in the subprotocol is not base64url without padding"))?;
     Ok((Some(token), others))
+}
+
+fn refused(why: &str) -> ApiError {
+    ApiError::new(Reason::Unauthorized, format!("Unauthorized: {why}"))
 }
 
 impl Handshake {
@@ -135,6 +146,7 @@ impl Handshake {
                 }
             }
         });
+
         let mut response = Response::default();
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         *response.headers_mut() = request.accept(protocol.as_deref());
@@ -166,6 +178,7 @@ async fn serve<S: AsyncRead + AsyncWrite>(connection: S, framing: Framing, conte
         }
         _ = writer.shutdown().await;
     };
+
     tokio::select! {
         () = sending => {}
         () = listening => {}

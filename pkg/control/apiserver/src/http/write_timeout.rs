@@ -37,6 +37,7 @@ impl<S> WriteTimeout<S> {
             self.waiting = None;
             return done;
         }
+
         let unread_max = self.unread_max;
         let waiting = self.waiting.get_or_insert_with(|| Box::pin(sleep(unread_max)));
         waiting.as_mut().poll(context).map(|()| {

@@ -28,6 +28,7 @@ pub(super) async fn convert(response: Response, allowance: Option<&Allowance>) -
     if headers.get(CONTENT_TYPE).is_none_or(|t| t != JSON) || headers.contains_key(CONTENT_ENCODING) {
         return response;
     }
+
     let (mut head, body) = response.into_parts();
     let json = to_bytes(body, usize::MAX).await.unwrap_or_default();
 

@@ -8,6 +8,7 @@ use svcnet_api::types::is_remote_unicast;
 use svcnet_api::wellknown::LABEL_SERVICE_NAME;
 use svcnet_store::{Entry, Key, Range, Store};
 
+use super::Error;
 use super::target::Target;
 
 /// Where to connect for a target.
@@ -19,33 +20,35 @@ pub(super) enum Route {
     Host(String, u16),
 }
 
-pub(super) fn route(store: &Store, target: &Target) -> Result<Route, String> {
+pub(super) fn route(store: &Store, target: &Target) -> Result<Route, Error> {
     let Some((namespace, name)) = &target.service else {
         return Ok(Route::Host(target.server_name.clone(), target.port));
     };
-    let service = get(store, "services", namespace, name);
-    let service = service.and_then(|entry| serde_json::from_slice(&entry.value).ok());
-    let service = service.ok_or_else(|| format!("service {name:?} not found"))?;
+
+    let service = get(store, "services", namespace, name)
+        .and_then(|entry| serde_json::from_slice(&entry.value).ok())
+        .ok_or_else(|| Error(format!("service {name:?} not found")))?;
     of_service(&service, target.port, slices(store, namespace, name))
 }
 
 /// Unlike the proxy, this accepts endpoints that are not Pods: only administrators choose the Service, and
 /// its certificate is verified.
-fn of_service(service: &Value, port: u16, slices: impl Iterator<Item = Value>) -> Result<Route, String> {
+fn of_service(service: &Value, port: u16, slices: impl Iterator<Item = Value>) -> Result<Route, Error> {
     let spec = &service["spec"];
     if spec.text("type") == "ExternalName" {
         return Ok(Route::Host(spec.text("externalName").to_string(), port));
     }
 
-    let found = ready(service, port_name(service, port)?, slices, &|endpoint| {
-        // Consumers of EndpointSlices use only the first address.
-        let address = endpoint["addresses"][0].as_str();
-        address
-            .and_then(|address| address.parse().ok())
-            .into_iter()
-            .collect()
-    });
-    found.map(Route::Endpoints)
+    let found = ready(service, port_name(service, port)?, slices, &first_address)?;
+    Ok(Route::Endpoints(found))
+}
+
+/// Consumers of EndpointSlices use only the first address.
+fn first_address(endpoint: &Value) -> Vec<IpAddr> {
+    match endpoint["addresses"][0].as_str().map(str::parse) {
+        Some(Ok(address)) => vec![address],
+        _ => Vec::new(),
+    }
 }
 
 /// The EndpointSlices of a Service.
@@ -58,29 +61,37 @@ pub(crate) fn slices<'a>(
         namespace: Some(namespace.to_string()),
         ..Range::default()
     };
-    let collection = store.collection("endpointslices.discovery.k8s.io");
-    let snapshot = collection.and_then(|collection| store.list(collection, &range, None).ok());
-    let entries = snapshot.map(|snapshot| snapshot.entries).unwrap_or_default();
+    let entries = store
+        .collection("endpointslices.discovery.k8s.io")
+        .and_then(|collection| store.list(collection, &range, None).ok())
+        .map(|snapshot| snapshot.entries)
+        .unwrap_or_default();
 
     // Searching the text is much cheaper than parsing the slices of all other Services.
     let quoted = format!("\"{name}\"");
     entries.into_iter().filter_map(move |(_, entry)| {
-        let text = str::from_utf8(&entry.value)
-            .ok()
-            .filter(|text| text.contains(&quoted))?;
+        let text = str::from_utf8(&entry.value).ok()?;
+        if !text.contains(&quoted) {
+            return None;
+        }
+
         let slice: Value = serde_json::from_str(text).ok()?;
         (slice["metadata"]["labels"][LABEL_SERVICE_NAME] == name).then_some(slice)
     })
 }
 
 /// The name of a Service's TCP port, by which EndpointSlices refer to it.
-pub(crate) fn port_name(service: &Value, number: u16) -> Result<&str, String> {
-    let mut ports = service["spec"].list("ports").iter();
-    let is_tcp = |port: &Value| matches!(port.text("protocol"), "" | "TCP");
-    let port = ports.find(|port| port.number("port") == i64::from(number) && is_tcp(port));
+pub(crate) fn port_name(service: &Value, number: u16) -> Result<&str, Error> {
+    for port in service["spec"].list("ports") {
+        if port.number("port") == i64::from(number) && matches!(port.text("protocol"), "" | "TCP") {
+            return Ok(port.text("name"));
+        }
+    }
+
     let name = service["metadata"].text("name");
-    let port = port.ok_or_else(|| format!("no service port {number} found for service {name:?}"))?;
-    Ok(port.text("name"))
+    Err(Error(format!(
+        "no service port {number} found for service {name:?}"
+    )))
 }
 
 /// The ready endpoints of a Service's port, starting at a random one. `addresses` returns those of an endpoint
@@ -90,24 +101,32 @@ pub(crate) fn ready(
     port_name: &str,
     slices: impl Iterator<Item = Value>,
     addresses: &dyn Fn(&Value) -> Vec<IpAddr>,
-) -> Result<Vec<SocketAddr>, String> {
+) -> Result<Vec<SocketAddr>, Error> {
     let mut found = Vec::new();
     for slice in slices {
-        let mut ports = slice.list("ports").iter();
-        let port = ports.find(|port| port.text("name") == port_name);
+        let port = slice
+            .list("ports")
+            .iter()
+            .find(|port| port.text("name") == port_name);
         let Some(port) = port.and_then(|port| u16::try_from(port.number("port")).ok()) else {
             continue;
         };
-        let endpoints = slice.list("endpoints").iter();
-        let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] != false);
-        let remote = ready.flat_map(addresses).filter(|ip| is_remote_unicast(*ip));
-        found.extend(remote.map(|ip| SocketAddr::new(ip, port)));
+
+        let ready = slice
+            .list("endpoints")
+            .iter()
+            .filter(|endpoint| endpoint["conditions"]["ready"] != false)
+            .flat_map(addresses)
+            .filter(|ip| is_remote_unicast(*ip))
+            .map(|ip| SocketAddr::new(ip, port));
+        found.extend(ready);
     }
 
     if found.is_empty() {
         let name = service["metadata"].text("name");
-        return Err(format!("no endpoints available for service {name:?}"));
+        return Err(Error(format!("no endpoints available for service {name:?}")));
     }
+
     let first = rand::random_range(0..found.len());
     found.rotate_left(first);
     Ok(found)
@@ -152,9 +171,12 @@ mod tests {
             at(443),
             Ok(Route::Endpoints(vec!["10.244.1.2:8443".parse().unwrap()]))
         );
-        assert_eq!(at(80).unwrap_err(), "no endpoints available for service \"hook\"");
         assert_eq!(
-            at(81).unwrap_err(),
+            at(80).unwrap_err().to_string(),
+            "no endpoints available for service \"hook\""
+        );
+        assert_eq!(
+            at(81).unwrap_err().to_string(),
             "no service port 81 found for service \"hook\""
         );
     }

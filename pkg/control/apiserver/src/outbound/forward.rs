@@ -13,13 +13,12 @@ use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::sign::CertifiedKey;
-use svcnet_runtime::reason;
 use svcnet_runtime::task::spawn;
 use tokio::time::timeout;
 
 use super::endpoints::{self, Route};
 use super::pool::{Connection, Pool};
-use super::{Outbound, Target};
+use super::{Error, Outbound, Target};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit on a connection's buffers, and thus on the head of a response.
@@ -54,7 +53,7 @@ impl Forwarder {
         target: &Target,
         mut request: Request<Body>,
         reuse: Reuse,
-    ) -> Result<Response<Incoming>, String> {
+    ) -> Result<Response<Incoming>, Error> {
         let route = endpoints::route(&outbound.store, target)?;
         // The backend would read the missing bytes from the next request, which may be another user's.
         if request.body().is_end_stream()
@@ -76,14 +75,17 @@ impl Forwarder {
                 }
                 Err(mut failed) => match failed.take_message().or(copy) {
                     Some(again) => request = again,
-                    None => return Err(reason(&failed.into_error())),
+                    None => return Err(Error::caused_by(&failed.into_error())),
                 },
             }
         }
 
         let mut connection = self.connect(outbound, target, &route).await?;
-        let response = connection.sender.send_request(request).await;
-        let response = response.map_err(|error| reason(&error))?;
+        let response = connection
+            .sender
+            .send_request(request)
+            .await
+            .map_err(|error| Error::caused_by(&error))?;
         if is_pooled {
             self.recycle(connection);
         }
@@ -95,15 +97,17 @@ impl Forwarder {
         outbound: &Outbound,
         target: &Target,
         route: &Route,
-    ) -> Result<Connection, String> {
+    ) -> Result<Connection, Error> {
         let opening = outbound.open(target, route, Some(self.identity.clone()));
-        let opened = timeout(CONNECT_TIMEOUT, opening).await;
-        let (peer, stream) = opened.map_err(|_| "timed out while connecting".to_string())??;
+        let (peer, stream) = timeout(CONNECT_TIMEOUT, opening)
+            .await
+            .map_err(|_| Error::new("timed out while connecting"))??;
 
-        let handshake = http1::Builder::new()
+        let (sender, driver) = http1::Builder::new()
             .max_buf_size(BUFFER_BYTES_MAX)
-            .handshake(TokioIo::new(stream));
-        let (sender, driver) = handshake.await.map_err(|error| reason(&error))?;
+            .handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| Error::caused_by(&error))?;
         // The task exits when the sender is dropped and the response is complete or dropped.
         spawn(driver.with_upgrades());
         Ok(Connection::new(target, route, peer, sender))
@@ -125,6 +129,7 @@ fn copy_if_repeatable(request: &Request<Body>) -> Option<Request<Body>> {
     if !request.method().is_safe() || !request.body().is_end_stream() {
         return None;
     }
+
     let mut copy = Request::new(Body::empty());
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();

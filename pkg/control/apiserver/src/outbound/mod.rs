@@ -27,7 +27,7 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::ServerName;
-use svcnet_runtime::resolve;
+use svcnet_runtime::{reason, resolve};
 use svcnet_store::Store;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -49,7 +49,7 @@ const RESPONSE_BYTES_BASE: usize = 8 << 20;
 /// Maximum bytes of an error response that a message quotes (as in client-go).
 const QUOTED_BYTES_MAX: usize = 2048;
 
-/// Why a call has no result.
+/// Why a server cannot be reached, or its response cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Error(String);
@@ -60,6 +60,23 @@ pub(crate) struct Outbound {
     config: Arc<Config>,
     pool: Arc<Pool>,
     failures: Failures,
+}
+
+impl Error {
+    fn new(message: impl Into<String>) -> Self {
+        Self(message.into())
+    }
+
+    /// Describes an error with its causes.
+    pub(crate) fn caused_by(error: &(dyn std::error::Error + 'static)) -> Self {
+        Self(reason(error))
+    }
+}
+
+impl From<Error> for CallError {
+    fn from(error: Error) -> Self {
+        Self::Failed(error.0)
+    }
 }
 
 impl Outbound {
@@ -84,17 +101,19 @@ impl Outbound {
         let path = format!("{}?timeout={}s", target.path, limit.as_millis().div_ceil(1000));
         let mut is_connected = false;
         let sent = self.send(budget, target, &path, body.into(), &mut is_connected);
+
         let why = match timeout(limit, sent).await {
             Ok(Ok((status, body))) if status.is_success() => {
                 reserve_for_response(budget, &body).await?;
                 return Ok(body);
             }
-            Ok(Ok((status, body))) => return Err(CallError::Failed(refusal(status, &body).0)),
+            Ok(Ok((status, body))) => return Err(refusal(status, &body).into()),
             Ok(Err(CallError::Overloaded)) => return Err(CallError::Overloaded),
             Ok(Err(CallError::Failed(why))) => why,
             Err(_) if is_connected => "context deadline exceeded".to_string(),
             Err(_) => self.with_hint(target, "context deadline exceeded".to_string()),
         };
+
         Err(CallError::Failed(format!(
             "Post \"https://{}{path}\": {why}",
             target.authority
@@ -124,16 +143,6 @@ impl Outbound {
         body: Bytes,
         is_connected: &mut bool,
     ) -> Result<(StatusCode, Bytes), CallError> {
-        let request = || {
-            let request = Request::post(path)
-                .header(HOST, &target.authority)
-                .header(USER_AGENT, "kube-apiserver-admission")
-                .header(ACCEPT, "application/json, */*")
-                .header(CONTENT_TYPE, "application/json");
-            request
-                .body(Body::from(body.clone()))
-                .map_err(|error| error.to_string())
-        };
         let bytes_max = RESPONSE_BYTES_BASE.saturating_add(body.len().saturating_mul(2));
         let route = endpoints::route(&self.store, target)?;
 
@@ -142,7 +151,7 @@ impl Outbound {
         if let Some(mut idle) = self.pool.take(target, &route) {
             *is_connected = true;
             if idle.sender.ready().await.is_ok() {
-                match idle.sender.try_send_request(request()?).await {
+                match idle.sender.try_send_request(post(target, path, &body)?).await {
                     Ok(response) => return self.read(budget, idle, response, bytes_max).await,
                     Err(failed) if failed.message().is_some() => {}
                     Err(failed) => return Err(describe(&failed.into_error()).into()),
@@ -153,20 +162,18 @@ impl Outbound {
 
         let (peer, stream) = self.open(target, &route, None).await?;
         *is_connected = true;
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, driver) = handshake.map_err(|error| describe(&error))?;
+        let (mut sender, driver) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| describe(&error))?;
         // The task exits when the sender is dropped, or when the server disconnects.
         svcnet_runtime::task::spawn(driver);
 
-        let response = sender.send_request(request()?).await;
-        let response = response.map_err(|error| describe(&error))?;
-        self.read(
-            budget,
-            Connection::new(target, &route, peer, sender),
-            response,
-            bytes_max,
-        )
-        .await
+        let response = sender
+            .send_request(post(target, path, &body)?)
+            .await
+            .map_err(|error| describe(&error))?;
+        let connection = Connection::new(target, &route, peer, sender);
+        self.read(budget, connection, response, bytes_max).await
     }
 
     /// Reads a response, and returns its connection to the pool.
@@ -188,25 +195,27 @@ impl Outbound {
         target: &Target,
         route: &Route,
         identity: Option<Arc<CertifiedKey>>,
-    ) -> Result<(SocketAddr, TlsStream<TcpStream>), String> {
+    ) -> Result<(SocketAddr, TlsStream<TcpStream>), Error> {
         let config = target.trust.client_config(identity)?;
-        let name = ServerName::try_from(target.server_name.clone());
-        let name = name.map_err(|_| format!("{:?} is not a valid server name", target.server_name))?;
+        let name = ServerName::try_from(target.server_name.clone())
+            .map_err(|_| Error(format!("{:?} is not a valid server name", target.server_name)))?;
 
         let addresses = match route {
             Route::Endpoints(addresses) => addresses.clone(),
-            Route::Host(host, port) => {
-                let found = lookup(host, *port).await;
-                found.map_err(|error| format!("dial tcp: lookup {host}: {error}"))?
-            }
+            Route::Host(host, port) => lookup(host, *port)
+                .await
+                .map_err(|error| Error(format!("dial tcp: lookup {host}: {error}")))?,
         };
         let (peer, stream) = dial::first(&addresses).await.map_err(|failure| match failure {
-            Some((address, why)) => self.with_hint(target, format!("dial tcp {address}: {why}")),
-            None => "dial tcp: the host has no address".to_string(),
+            Some((address, why)) => Error(self.with_hint(target, format!("dial tcp {address}: {why}"))),
+            None => Error::new("dial tcp: the host has no address"),
         })?;
 
-        let secured = TlsConnector::from(config).connect(name, stream).await;
-        Ok((peer, secured.map_err(|error| trust::describe(&error))?))
+        let secured = TlsConnector::from(config)
+            .connect(name, stream)
+            .await
+            .map_err(|error| Error(trust::describe(&error)))?;
+        Ok((peer, secured))
     }
 
     fn with_hint(&self, target: &Target, mut message: String) -> String {
@@ -215,6 +224,16 @@ impl Outbound {
         }
         message
     }
+}
+
+fn post(target: &Target, path: &str, body: &Bytes) -> Result<Request<Body>, Error> {
+    Request::post(path)
+        .header(HOST, &target.authority)
+        .header(USER_AGENT, "kube-apiserver-admission")
+        .header(ACCEPT, "application/json, */*")
+        .header(CONTENT_TYPE, "application/json")
+        .body(Body::from(body.clone()))
+        .map_err(|error| Error(error.to_string()))
 }
 
 /// Avoids the C library's resolver, whose thread would delay a stop while a name server is silent.

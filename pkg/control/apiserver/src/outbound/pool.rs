@@ -79,7 +79,8 @@ impl Pool {
         }
         state.idle.push((Instant::now(), connection));
 
-        if !std::mem::replace(&mut state.is_swept, true) {
+        if !state.is_swept {
+            state.is_swept = true;
             svcnet_runtime::task::spawn(sweep(Arc::downgrade(self)));
         }
     }
@@ -93,6 +94,7 @@ async fn sweep(pool: Weak<Pool>) {
     loop {
         sleep(IDLE_TIMEOUT).await;
         let Some(pool) = pool.upgrade() else { return };
+
         let mut state = pool.lock();
         state.idle.retain(|(used, _)| used.elapsed() < IDLE_TIMEOUT);
         if state.idle.is_empty() {

@@ -45,10 +45,12 @@ pub(super) async fn read(budget: &Budget, mut body: Incoming, bytes_max: usize) 
         if length > bytes_max {
             return Err(format!("the response is larger than {bytes_max} bytes").into());
         }
+
         // The buffer doubles when it grows.
         reserve(budget, 2 * length)?;
         bytes.extend_from_slice(&data);
     }
+
     Ok(bytes.into())
 }
 
@@ -66,6 +68,7 @@ pub(crate) async fn reserve_for_response(budget: &Budget, json: &[u8]) -> Result
             weight_max >> 20
         )));
     }
+
     // The decoded response, and what the object takes from it.
     reserve(budget, 2 * weight)
 }

@@ -26,16 +26,22 @@ pub(crate) struct Target {
 impl Target {
     /// Parses a `WebhookClientConfig`. A bundle without certificates fails the calls, as in kube-apiserver.
     pub(crate) fn parse(client_config: &Value) -> Result<Self, String> {
-        let bundle = STANDARD.decode(client_config.text("caBundle"));
-        let bundle = bundle.map_err(|error| format!("caBundle is not Base64: {error}"))?;
+        let bundle = STANDARD
+            .decode(client_config.text("caBundle"))
+            .map_err(|error| format!("caBundle is not Base64: {error}"))?;
         if client_config.has("url") {
             return Self::url(client_config.text("url"), &bundle);
         }
 
-        let service = client_config.get("service").filter(|service| service.is_object());
-        let service = service.ok_or("webhook configuration must have either service or URL")?;
-        let port = service["port"].as_i64().map_or(Ok(HTTPS_PORT), u16::try_from);
-        let port = port.map_err(|_| format!("{} is not a port", service["port"]))?;
+        let service = &client_config["service"];
+        if !service.is_object() {
+            return Err("webhook configuration must have either service or URL".to_string());
+        }
+        let port = match service["port"].as_i64() {
+            Some(port) => u16::try_from(port).map_err(|_| format!("{} is not a port", service["port"]))?,
+            None => HTTPS_PORT,
+        };
+
         Ok(Self {
             path: format!("/{}", service.text("path").trim_start_matches('/')),
             ..Self::service(
@@ -73,14 +79,17 @@ impl Target {
 
     fn url(url: &str, bundle: &[u8]) -> Result<Self, String> {
         let uri: Uri = url.parse().map_err(|error| format!("unparsable URL: {error}"))?;
-        let authority = uri.authority().filter(|_| uri.scheme_str() == Some("https"));
-        let authority = authority.ok_or("the URL must have the form https://host[/path]")?;
+        let authority = match uri.authority() {
+            Some(authority) if uri.scheme_str() == Some("https") => authority,
+            _ => return Err("the URL must have the form https://host[/path]".to_string()),
+        };
 
         let port = match authority.as_str().strip_prefix(authority.host()) {
             Some("" | ":") => Some(HTTPS_PORT),
             Some(_) => authority.port_u16(),
             None => return Err("user information is not permitted in the URL".to_string()),
         };
+
         Ok(Self {
             service: None,
             server_name: authority.host().trim_matches(['[', ']']).to_string(),

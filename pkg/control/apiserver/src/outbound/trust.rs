@@ -14,6 +14,8 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use svcnet_runtime::any_certificate::AnyCertificate;
 
+use crate::pki::common_name;
+
 /// The host's CAs, loaded by the first connection that needs them.
 static SYSTEM: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
@@ -50,7 +52,7 @@ impl Trust {
     pub(super) fn client_config(
         &self,
         identity: Option<Arc<CertifiedKey>>,
-    ) -> Result<Arc<ClientConfig>, String> {
+    ) -> Result<Arc<ClientConfig>, super::Error> {
         let provider = Arc::new(default_provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier: Arc<dyn ServerCertVerifier> = match self {
@@ -65,7 +67,7 @@ impl Trust {
 
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
+            .map_err(|error| super::Error(error.to_string()))?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
         let mut config = match identity {
@@ -79,15 +81,18 @@ impl Trust {
 }
 
 impl Verifier {
-    fn of_bundle(pem: &[u8], algorithms: WebPkiSupportedAlgorithms) -> Result<Self, String> {
+    fn of_bundle(pem: &[u8], algorithms: WebPkiSupportedAlgorithms) -> Result<Self, super::Error> {
         let pinned: Vec<_> = CertificateDer::pem_slice_iter(pem)
             .map_while(Result::ok)
             .collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(pinned.iter().cloned());
         if roots.is_empty() {
-            return Err("unable to load root certificates: unable to parse bytes as PEM block".to_string());
+            return Err(super::Error::new(
+                "unable to load root certificates: unable to parse bytes as PEM block",
+            ));
         }
+
         Ok(Self {
             roots: Arc::new(roots),
             pinned,
@@ -113,6 +118,7 @@ impl ServerCertVerifier for Verifier {
             verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
             refuse_kubelet(certificate)?;
         }
+
         verify_server_name(&parsed, server_name)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -141,9 +147,10 @@ impl ServerCertVerifier for Verifier {
 }
 
 fn check_validity(certificate: &[u8], now: UnixTime) -> Result<(), CertificateError> {
-    let parsed = x509_parser::parse_x509_certificate(certificate);
-    let (_, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
+    let (_, parsed) =
+        x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+
     match parsed.validity() {
         validity if now < validity.not_before.timestamp() => Err(CertificateError::NotValidYet),
         validity if now > validity.not_after.timestamp() => Err(CertificateError::Expired),
@@ -153,13 +160,11 @@ fn check_validity(certificate: &[u8], now: UnixTime) -> Result<(), CertificateEr
 
 /// Any node can get a certificate from the cluster's CA for an address outside the cluster.
 fn refuse_kubelet(certificate: &[u8]) -> Result<(), CertificateError> {
-    let parsed = x509_parser::parse_x509_certificate(certificate);
-    let (_, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
+    let (_, parsed) =
+        x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
 
-    let name = parsed.subject().iter_common_name().next();
-    let name = name.and_then(|name| name.as_str().ok()).unwrap_or_default();
-    let issuer = parsed.issuer().iter_common_name().next();
-    let issuer = issuer.and_then(|name| name.as_str().ok()).unwrap_or_default();
+    let name = common_name(parsed.subject()).unwrap_or_default();
+    let issuer = common_name(parsed.issuer()).unwrap_or_default();
     if name.starts_with("system:node:") && issuer.starts_with("svcnet-ca") {
         return Err(CertificateError::InvalidPurpose);
     }

@@ -8,6 +8,7 @@
 pub(super) mod kubelet;
 pub(super) mod signing_request;
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -26,6 +27,7 @@ use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
 use svcnet_runtime::clock::{AUTHORITY_NAME, Extensions, Lenient};
 use x509_parser::certificate::{Validity, X509Certificate};
+use x509_parser::x509::X509Name;
 
 use super::clock::{self, Clock, PRESENT_MIN, Reading, TimeSource};
 use super::{files, hex, lost_ca};
@@ -104,6 +106,7 @@ impl Authority {
         if !Self::exists(dir)? {
             Self::make(dir, time().0)?;
         }
+
         let (pem, der, issuer) = load(dir)?;
         Ok(Self {
             issuer,
@@ -137,9 +140,11 @@ impl Authority {
             KeyUsagePurpose::CrlSign,
             KeyUsagePurpose::DigitalSignature,
         ];
+
         let end = now.max(PRESENT_MIN) + CA_LIFETIME;
         Period { now, start: 0, end }.apply(&mut params);
         let pem = params.self_signed(&key).context(CREATE_FAILED)?.pem();
+
         files::write_private(&dir.join("ca.key"), &key.serialize_pem())?;
         files::write_private(&dir.join("ca.crt"), &pem)
     }
@@ -168,6 +173,7 @@ impl Authority {
         } else {
             self.lifetime
         };
+
         Period {
             now,
             // Backdated by a day to allow for clock skew.
@@ -184,14 +190,12 @@ impl Authority {
     /// could replace it; the server rewrites its other kubeconfigs itself.
     pub(crate) fn expiry(&self, certificate: &X509Certificate<'_>) -> i64 {
         let validity = certificate.validity();
-        let groups = certificate
-            .subject()
-            .iter_organization()
-            .filter_map(|o| o.as_str().ok());
-        let groups = groups.filter(|group| !group.starts_with(GROUP_ISSUED_AFTER));
+        let groups =
+            organizations(certificate.subject()).filter(|group| !group.starts_with(GROUP_ISSUED_AFTER));
         if !groups.eq(["system:nodes"]) {
             return validity.not_after.timestamp();
         }
+
         self.clock
             .extended(issued_at(validity), validity.not_after.timestamp())
     }
@@ -248,29 +252,27 @@ impl Authority {
         name: ClientName<'_>,
         after: Option<i64>,
     ) -> anyhow::Result<(String, String)> {
-        let (cert_path, key_path) = (
-            self.dir.join(format!("{file}.crt")),
-            self.dir.join(format!("{file}.key")),
-        );
+        let cert_path = self.dir.join(format!("{file}.crt"));
+        let key_path = self.dir.join(format!("{file}.key"));
         let verified_by = if file == KUBELET_CLIENT {
             VerifiedBy::Peers
         } else {
             VerifiedBy::Server
         };
         let period = self.period(verified_by, after);
+
         let _lock = self.client_files.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
         if let Some((cert, key)) = kept
-            && self.is_reusable(&cert, period, |c| {
-                let common = c.subject().iter_common_name().next();
-                let groups = c.subject().iter_organization().filter_map(|o| o.as_str().ok());
-                common.and_then(|n| n.as_str().ok()) == Some(name.user)
-                    && issued_after(groups) >= after
-                    && key_matches(c, &key)
+            && self.is_reusable(&cert, period, |certificate| {
+                common_name(certificate.subject()) == Some(name.user)
+                    && issued_after(organizations(certificate.subject())) >= after
+                    && key_matches(certificate, &key)
             })
         {
             return Ok((cert, key));
         }
+
         let key = KeyPair::generate().context(CREATE_FAILED)?;
         let cert = self.sign(&client(name, after, period), &key)?;
         files::write_private(&key_path, &key.serialize_pem())?;
@@ -295,6 +297,7 @@ impl Authority {
         let Ok((_, ca)) = x509_parser::parse_x509_certificate(&self.der) else {
             return false;
         };
+
         // A certificate that starts or expires later than a new one would was issued with a wrong clock.
         let validity = certificate.validity();
         let age = period.end - validity.not_after.timestamp();
@@ -314,28 +317,36 @@ impl Extensions for Authority {
 
 impl Period {
     pub(super) fn apply(self, params: &mut CertificateParams) {
-        let date = |at: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(at.unsigned_abs());
-        params.not_before = date(self.start);
-        params.not_after = date(self.end);
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(self.start.unsigned_abs());
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(self.end.unsigned_abs());
     }
 }
 
 /// The CA's certificate as PEM and DER, and its key.
 fn load(dir: &Path) -> anyhow::Result<(String, CertificateDer<'static>, Issuer<'static, KeyPair>)> {
-    let (cert_path, key_path) = (dir.join("ca.crt"), dir.join("ca.key"));
-    let read = |path: &Path| files::read(path)?.ok_or_else(|| lost_ca(path, "is missing"));
-    let (pem, key_pem) = (read(&cert_path)?, read(&key_path)?);
+    let cert_path = dir.join("ca.crt");
+    let key_path = dir.join("ca.key");
+    let pem = read_ca_file(&cert_path)?;
+    let key_pem = read_ca_file(&key_path)?;
 
-    let invalid = || lost_ca(&cert_path, "does not contain a valid certificate");
-    let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| invalid())?;
-    let (_, certificate) = x509_parser::parse_x509_certificate(&der).map_err(|_| invalid())?;
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| invalid_ca(&cert_path))?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(&der).map_err(|_| invalid_ca(&cert_path))?;
     let key = KeyPair::from_pem(&key_pem)
         .map_err(|_| lost_ca(&key_path, "does not contain a valid private key"))?;
     if !key_matches(&certificate, &key_pem) {
         return Err(lost_ca(&key_path, "is not the key of ca.crt"));
     }
-    let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| invalid())?;
+
+    let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| invalid_ca(&cert_path))?;
     Ok((pem, der, issuer))
+}
+
+fn read_ca_file(path: &Path) -> anyhow::Result<String> {
+    files::read(path)?.ok_or_else(|| lost_ca(path, "is missing"))
+}
+
+fn invalid_ca(path: &Path) -> anyhow::Error {
+    lost_ca(path, "does not contain a valid certificate")
 }
 
 fn client(name: ClientName<'_>, after: Option<i64>, period: Period) -> CertificateParams {
@@ -347,6 +358,7 @@ fn client(name: ClientName<'_>, after: Option<i64>, period: Period) -> Certifica
         let organization = DnType::CustomDnType(ORGANIZATION.to_vec());
         subject.push(organization, format!("{GROUP_ISSUED_AFTER}{after}"));
     }
+
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     period.apply(&mut params);
@@ -357,6 +369,25 @@ fn client(name: ClientName<'_>, after: Option<i64>, period: Period) -> Certifica
 pub(super) fn key_matches(certificate: &X509Certificate<'_>, key: &str) -> bool {
     let public = &certificate.public_key().subject_public_key.data;
     KeyPair::from_pem(key).is_ok_and(|key| key.public_key_raw() == &**public)
+}
+
+/// The first attribute CN, if it is readable.
+pub(crate) fn common_name<'a>(name: &'a X509Name<'_>) -> Option<&'a str> {
+    name.iter_common_name().next()?.as_str().ok()
+}
+
+/// The address in a subject alternative name.
+pub(super) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    match <[u8; 4]>::try_from(bytes) {
+        Ok(v4) => Some(v4.into()),
+        Err(_) => Some(<[u8; 16]>::try_from(bytes).ok()?.into()),
+    }
+}
+
+/// The readable attributes O.
+pub(crate) fn organizations<'a>(name: &'a X509Name<'a>) -> impl Iterator<Item = &'a str> {
+    name.iter_organization()
+        .filter_map(|organization| organization.as_str().ok())
 }
 
 /// When a certificate was issued, as Unix time in seconds.
@@ -371,14 +402,16 @@ pub(crate) fn issued_after<'a>(mut groups: impl Iterator<Item = &'a str>) -> Opt
 
 /// When the newest certificate in a directory was issued.
 fn last_issued(dir: &Path) -> Option<i64> {
-    let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let made = files.filter_map(|file| {
-        let pem = std::fs::read(file.path()).ok()?;
-        let der = CertificateDer::from_pem_slice(&pem).ok()?;
-        let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
-        Some(issued_at(certificate.validity()))
-    });
-    made.max()
+    std::fs::read_dir(dir)
+        .ok()?
+        .flatten()
+        .filter_map(|file| {
+            let pem = std::fs::read(file.path()).ok()?;
+            let der = CertificateDer::from_pem_slice(&pem).ok()?;
+            let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
+            Some(issued_at(certificate.validity()))
+        })
+        .max()
 }
 
 #[cfg(test)]

@@ -81,7 +81,9 @@ pub(super) fn system_time() -> TimeSource {
 impl Clock {
     /// Writes nothing yet. `last_issued` is the date of the newest certificate in the directory.
     pub(super) fn open(dir: &Path, lifetime: Duration, last_issued: i64, source: TimeSource) -> Self {
-        let (path, previous) = (dir.join(FILE), source());
+        let path = dir.join(FILE);
+        let previous = source();
+
         let text = files::read(&path).ok().flatten();
         let saved: Option<History> = text.and_then(|text| serde_json::from_str(&text).ok());
         let history = saved.clone().unwrap_or_else(|| {
@@ -123,7 +125,12 @@ impl Clock {
 
         let latest = state.history.latest;
         let is_behind = (PRESENT_MIN..latest.saturating_sub(HOUR)).contains(&now);
-        state.behind_since = is_behind.then(|| state.behind_since.unwrap_or(monotonic));
+        if is_behind {
+            state.behind_since.get_or_insert(monotonic);
+        } else {
+            state.behind_since = None;
+        }
+
         if state
             .behind_since
             .is_some_and(|since| monotonic - since >= TRUST_AFTER)
@@ -138,6 +145,7 @@ impl Clock {
                 "the clock jumped forward: node certificates keep their remaining validity"
             );
         }
+
         state.history.latest = state.history.latest.max(now);
         state.report_if_behind(now);
 
@@ -161,6 +169,7 @@ impl Clock {
                 expiry = expiry.max(to.saturating_add(expiry.saturating_sub(from).min(self.lifetime)));
             }
         }
+
         expiry
     }
 
@@ -181,13 +190,13 @@ impl Clock {
 
     fn save(&self, state: &mut State) {
         let history = &state.history;
-        let is_current = |saved: &History| {
-            saved.jumps == history.jumps
-                && (0..self.save_interval()).contains(&history.latest.saturating_sub(saved.latest))
-        };
-        if state.saved.as_ref().is_some_and(is_current) {
+        if let Some(saved) = &state.saved
+            && saved.jumps == history.jumps
+            && (0..self.save_interval()).contains(&history.latest.saturating_sub(saved.latest))
+        {
             return;
         }
+
         // Not retried until the next change: the history in memory lasts as long as the process.
         if let Err(error) = files::write_private(&self.path, &serde_json::json!(history).to_string()) {
             tracing::warn!(reason = format!("{error:#}"), "cannot save the time");
@@ -206,10 +215,8 @@ impl State {
     fn report_if_behind(&mut self, now: i64) {
         let is_behind = now < self.history.latest.saturating_sub(HOUR);
         if is_behind && !self.is_reported {
-            let [today, known] = [now, self.history.latest].map(|seconds| {
-                let time = jiff::Timestamp::from_second(seconds).unwrap_or_default();
-                time.strftime("%Y-%m-%d %H:%M UTC").to_string()
-            });
+            let today = format_time(now);
+            let known = format_time(self.history.latest);
             tracing::warn!("this host's clock says {today}, before the last known time, {known}: check it");
         }
         self.is_reported = is_behind;
@@ -232,4 +239,9 @@ impl History {
         }
         self.jumps.retain(|jump| jump.from < jump.to);
     }
+}
+
+fn format_time(seconds: i64) -> String {
+    let time = jiff::Timestamp::from_second(seconds).unwrap_or_default();
+    time.strftime("%Y-%m-%d %H:%M UTC").to_string()
 }

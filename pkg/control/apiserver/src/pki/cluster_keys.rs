@@ -57,14 +57,16 @@ impl Keys {
 
     fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
         let [certificate, key, keys] = Self::paths(data_dir);
-        let all = (
-            files::read(&certificate)?,
-            files::read(&key)?,
-            files::read(&keys)?,
-        );
-        let (Some(ca_certificate), Some(ca_key), Some(encryption_keys)) = all else {
+        let Some(ca_certificate) = files::read(&certificate)? else {
             return Ok(None);
         };
+        let Some(ca_key) = files::read(&key)? else {
+            return Ok(None);
+        };
+        let Some(encryption_keys) = files::read(&keys)? else {
+            return Ok(None);
+        };
+
         Ok(Some(Self {
             ca_certificate,
             ca_key,
@@ -82,27 +84,28 @@ impl Keys {
     /// Adds the missing encryption keys from a file, and returns whether there were any. The first key stays
     /// first: it is used for encryption, and running servers do not know the others.
     fn add(&mut self, file: &str) -> bool {
-        let lines = |text: &str| -> Vec<String> {
-            let lines = text
-                .lines()
-                .map(|line| line.split('#').next().unwrap_or_default().trim());
-            lines
-                .filter(|line| !line.is_empty())
-                .map(str::to_string)
-                .collect()
-        };
-        let key = |line: &str| line.split_whitespace().last().map(str::to_string);
-        let known: Vec<_> = lines(&self.encryption_keys)
-            .iter()
-            .map(|line| key(line))
+        let known: Vec<&str> = key_lines(&self.encryption_keys).map(key_of).collect();
+        let missing: Vec<&str> = key_lines(file)
+            .filter(|line| !known.contains(&key_of(line)))
             .collect();
-        let missing = lines(file).into_iter().filter(|line| !known.contains(&key(line)));
-        let missing: Vec<String> = missing.collect();
-        if !missing.is_empty() {
-            self.encryption_keys = format!("{}\n{}\n", self.encryption_keys.trim_end(), missing.join("\n"));
+        if missing.is_empty() {
+            return false;
         }
-        !missing.is_empty()
+
+        self.encryption_keys = format!("{}\n{}\n", self.encryption_keys.trim_end(), missing.join("\n"));
+        true
     }
+}
+
+/// The lines of a key file that are not empty, without comments.
+fn key_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines()
+        .map(|line| line.split('#').next().unwrap_or_default().trim())
+        .filter(|line| !line.is_empty())
+}
+
+fn key_of(line: &str) -> &str {
+    line.split_whitespace().last().unwrap_or_default()
 }
 
 impl ClusterKeys {
@@ -117,6 +120,7 @@ impl ClusterKeys {
             values: SharedValues::new(config)?,
             data_dir: data_dir.to_path_buf(),
         };
+
         for _ in 0..TRIES {
             let Some(sealed) = cluster.values.get(NAME).await? else {
                 if cluster.create(given).await? {
@@ -136,11 +140,17 @@ impl ClusterKeys {
     /// revoked, a server that has the CA's key recovers the current one.
     async fn open(&self, given: Option<&str>, sealed: &[u8]) -> anyhow::Result<(String, Keys)> {
         let path = self.data_dir.join("token");
-        let first = given.map(str::to_string);
-        let first = first.map_or_else(|| files::read(&path), |given| Ok(Some(given)))?;
+        let first = match given {
+            Some(given) => Some(given.to_string()),
+            None => files::read(&path)?,
+        };
         let refused = if first.is_some() { WRONG_TOKEN } else { NO_TOKEN };
-        let texts = first.into_iter().chain(Token::prepared(&path)?);
-        let secrets = texts.map(|text| Token::secret_of(&text).to_string()).collect();
+
+        let secrets = first
+            .into_iter()
+            .chain(Token::prepared(&path)?)
+            .map(|text| Token::secret_of(&text).to_string())
+            .collect();
         if let Some(found) = decrypt_with_any(secrets, sealed)? {
             return Ok(found);
         }
@@ -158,6 +168,7 @@ impl ClusterKeys {
                 self.data_dir.display()
             );
         }
+
         let has_more = keys.add(&files::read(&ring)?.unwrap_or_default());
         if has_more
             && !self
@@ -167,6 +178,7 @@ impl ClusterKeys {
         {
             return Ok(false);
         }
+
         keys.write(&self.data_dir)?;
         let authority = Authority::open(&self.data_dir.join("pki"), CERTIFICATES_LAST)?;
         Token::set(&self.data_dir.join("token"), secret, &authority)?;
@@ -181,8 +193,8 @@ impl ClusterKeys {
         let Some(own) = self.authority_secret()? else {
             return Ok(());
         };
-        let sealed = passphrase::seal(&own, SECRETS, secrets.join("\n").as_bytes());
-        self.values.set(SECRETS, sealed.map_err(damaged)?.into()).await
+        let sealed = passphrase::seal(&own, SECRETS, secrets.join("\n").as_bytes()).map_err(damaged)?;
+        self.values.set(SECRETS, sealed.into()).await
     }
 
     async fn shared_secrets(&self) -> anyhow::Result<Vec<String>> {
@@ -219,6 +231,7 @@ impl ClusterKeys {
                 "is missing, but the data directory contains a cluster",
             ));
         }
+
         // New keys are staged in a separate directory until the datastore has accepted them.
         let dir = if has_keys {
             self.data_dir.clone()
@@ -226,15 +239,18 @@ impl ClusterKeys {
             self.data_dir.join("founding")
         };
         let authority = Authority::open(&dir.join("pki"), CERTIFICATES_LAST)?;
+
         // Restored Secrets need the existing encryption key.
         if !has_keys && let Some(keys) = files::read(&ring)? {
             files::write_private(&dir.join("encryption.key"), &keys)?;
         }
         Keyring::open_or_make(&dir.join("encryption.key"))?;
+
         if let Some(given) = given {
             Token::set(&self.data_dir.join("token"), Token::secret_of(given), &authority)?;
         }
         let token = Token::open(&self.data_dir.join("token"), &authority)?;
+
         let keys = Keys::read(&dir)?.ok_or_else(|| damaged("a key file is missing"))?;
         let sealed = sealed(token.secret(), &keys)?;
         let first = self.values.put(NAME, sealed.into(), None).await?;
@@ -245,6 +261,7 @@ impl ClusterKeys {
             // This token belongs to the keys that were not accepted.
             _ = fs::remove_file(self.data_dir.join("token"));
         }
+
         if !has_keys {
             _ = fs::remove_dir_all(&dir);
         }
@@ -253,14 +270,18 @@ impl ClusterKeys {
 
     /// Re-encrypts the keys with another secret, so that the previous one no longer decrypts them.
     pub(crate) async fn rekey(&self, before: &str, after: &str) -> anyhow::Result<()> {
-        let there = self.values.get(NAME).await?;
-        let there = there.ok_or_else(|| damaged("they are missing"))?;
+        let stored = self
+            .values
+            .get(NAME)
+            .await?
+            .ok_or_else(|| damaged("they are missing"))?;
         let mut known = vec![before.to_string()];
         known.extend(self.shared_secrets().await?);
-        let (before, keys) = decrypt_with_any(known, &there)?.context(WRONG_TOKEN)?;
+        let (before, keys) = decrypt_with_any(known, &stored)?.context(WRONG_TOKEN)?;
+
         let sealed = sealed(after, &keys)?;
         self.share_secrets(&[after, &before]).await?;
-        ensure!(self.values.put(NAME, sealed.into(), Some(&there)).await?, BUSY);
+        ensure!(self.values.put(NAME, sealed.into(), Some(&stored)).await?, BUSY);
         Ok(())
     }
 }

@@ -45,14 +45,17 @@ impl FrontProxy {
         let mut client = params(Self::CLIENT_NAME);
         client.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let client_key = KeyPair::generate().context(CREATE_FAILED)?;
-        let certificate = client.signed_by(&client_key, &Issuer::new(ca, key));
-        let chain = vec![certificate.context(CREATE_FAILED)?.der().clone()];
+        let certificate = client
+            .signed_by(&client_key, &Issuer::new(ca, key))
+            .context(CREATE_FAILED)?;
+        let chain = vec![certificate.der().clone()];
         let client_key = PrivatePkcs8KeyDer::from(client_key.serialize_der());
-        let client = CertifiedKey::from_der(chain, client_key.into(), &default_provider());
+        let client =
+            CertifiedKey::from_der(chain, client_key.into(), &default_provider()).context(CREATE_FAILED)?;
 
         Ok(Self {
             pem,
-            client: Arc::new(client.context(CREATE_FAILED)?),
+            client: Arc::new(client),
         })
     }
 }

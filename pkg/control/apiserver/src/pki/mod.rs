@@ -17,7 +17,9 @@ use std::path::Path;
 
 pub(crate) use authority::kubelet::LOCAL_AGENT;
 pub(crate) use authority::signing_request::{CLIENT_SIGNER, SigningRequest, Terms, expiry_of_chain};
-pub(crate) use authority::{Authority, ClientName, KUBELET_CLIENT, issued_after, issued_at};
+pub(crate) use authority::{
+    Authority, ClientName, KUBELET_CLIENT, common_name, issued_after, issued_at, organizations,
+};
 pub(crate) use cluster_keys::ClusterKeys;
 pub(crate) use front_proxy::FrontProxy;
 pub(crate) use granted_addresses::GrantedAddresses;

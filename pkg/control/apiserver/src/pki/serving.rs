@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 use svcnet_runtime::clock::SERVER_NAME;
 use x509_parser::extensions::GeneralName;
 
-use super::authority::{Authority, CREATE_FAILED, Period, VerifiedBy, key_matches};
+use super::authority::{Authority, CREATE_FAILED, Period, VerifiedBy, ip_address, key_matches};
 use super::{damaged, files};
 use crate::config::Config;
 
@@ -61,29 +61,27 @@ pub(crate) fn sans(config: &Config, advertised: IpAddr) -> BTreeSet<String> {
     ]
     .map(str::to_string)
     .into();
+
     sans.insert(format!("kubernetes.default.svc.{}", config.cluster_domain));
     sans.insert(config.node_name.clone());
     sans.insert(advertised.to_string());
-    let listening = config.listen.iter().map(std::net::SocketAddr::ip);
-    sans.extend(
-        listening
-            .filter(|ip| !ip.is_unspecified())
-            .map(|ip| ip.to_string()),
-    );
-    sans.extend(
-        config
-            .service_cidrs
-            .iter()
-            .filter_map(|c| first_host(*c))
-            .map(|ip| ip.to_string()),
-    );
-    sans.extend(
-        config
-            .tls_sans
-            .iter()
-            .map(|s| s.trim().to_string())
-            .filter(|s| !s.is_empty()),
-    );
+
+    for address in &config.listen {
+        if !address.ip().is_unspecified() {
+            sans.insert(address.ip().to_string());
+        }
+    }
+    for cidr in &config.service_cidrs {
+        if let Some(ip) = first_host(*cidr) {
+            sans.insert(ip.to_string());
+        }
+    }
+    for name in &config.tls_sans {
+        if !name.trim().is_empty() {
+            sans.insert(name.trim().to_string());
+        }
+    }
+
     sans
 }
 
@@ -124,10 +122,12 @@ impl Serving {
         if address.is_loopback() || is_link_local {
             return Ok(());
         }
+
         let mut names = self.names();
         if names.reached.contains(&address) || names.configured.contains(&address.to_string()) {
             return Ok(());
         }
+
         if names.reached.len() == REACHED_MAX {
             names.reached.remove(0);
         }
@@ -168,17 +168,18 @@ impl ResolvesServerCert for Serving {
 }
 
 fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<CertifiedKey> {
-    let (cert_path, key_path) = (
-        authority.dir().join("serving.crt"),
-        authority.dir().join("serving.key"),
-    );
+    let cert_path = authority.dir().join("serving.crt");
+    let key_path = authority.dir().join("serving.key");
     let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
     let period = authority.period(VerifiedBy::Peers, None);
+
     let (cert, key) = match kept {
-        Some(kept)
-            if authority.is_reusable(&kept.0, period, |c| names(c) == *sans && key_matches(c, &kept.1)) =>
+        Some((cert, key))
+            if authority.is_reusable(&cert, period, |certificate| {
+                names(certificate) == *sans && key_matches(certificate, &key)
+            }) =>
         {
-            kept
+            (cert, key)
         }
         _ => {
             let (cert, key) = make(authority, &kept_or_new_key(&key_path)?, sans, period)?;
@@ -187,13 +188,14 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
             (cert, key)
         }
     };
+
     let leaf =
         CertificateDer::from_pem_slice(cert.as_bytes()).map_err(|_| damaged(&cert_path, "certificate"))?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| damaged(&key_path, "private key"))?;
     // Joining nodes know the CA only by its hash: they need its certificate.
     let chain = vec![leaf, authority.der().clone()];
-    let pair = CertifiedKey::from_der(chain, key, &ring::default_provider());
-    pair.map_err(|_| damaged(&key_path, "key that matches serving.crt"))
+    CertifiedKey::from_der(chain, key, &ring::default_provider())
+        .map_err(|_| damaged(&key_path, "key that matches serving.crt"))
 }
 
 /// A new certificate keeps the key, which the commands for joining hosts pin. Rotating it would protect
@@ -215,6 +217,7 @@ fn make(
     params
         .distinguished_name
         .push(rcgen::DnType::CommonName, SERVER_NAME);
+
     for san in sans {
         let name = match san.parse::<IpAddr>() {
             Ok(ip) => SanType::IpAddress(ip),
@@ -226,6 +229,7 @@ fn make(
         };
         params.subject_alt_names.push(name);
     }
+
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     period.apply(&mut params);
@@ -234,21 +238,23 @@ fn make(
 }
 
 fn names(certificate: &x509_parser::certificate::X509Certificate<'_>) -> BTreeSet<String> {
-    let extension = certificate.subject_alternative_name().ok().flatten();
-    let names = extension
-        .map(|e| e.value.general_names.as_slice())
-        .unwrap_or_default();
-    let address = |bytes: &[u8]| match bytes.len() {
-        4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
-        16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
-        _ => None,
+    let Ok(Some(extension)) = certificate.subject_alternative_name() else {
+        return BTreeSet::new();
     };
-    let text = |name: &GeneralName<'_>| match name {
-        GeneralName::DNSName(name) => Some((*name).to_string()),
-        GeneralName::IPAddress(bytes) => address(bytes).map(|ip| ip.to_string()),
+    extension
+        .value
+        .general_names
+        .iter()
+        .filter_map(name_text)
+        .collect()
+}
+
+fn name_text(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.to_string()),
+        GeneralName::IPAddress(bytes) => Some(ip_address(bytes)?.to_string()),
         _ => None,
-    };
-    names.iter().filter_map(text).collect()
+    }
 }
 
 #[cfg(test)]

@@ -23,9 +23,11 @@ impl std::fmt::Debug for Token {
 impl Token {
     /// Loads the token, or creates one. Its hash of the CA is updated.
     pub(crate) fn open(path: &Path, authority: &Authority) -> anyhow::Result<Self> {
-        let kept = files::read(path)?;
-        let secret = kept.and_then(|text| Some(text.trim().split_once("::")?.1.to_string()));
-        let secret = secret.filter(|s| !s.is_empty()).unwrap_or_else(new_secret);
+        let kept = files::read(path)?.unwrap_or_default();
+        let secret = match kept.trim().split_once("::") {
+            Some((_, secret)) if !secret.is_empty() => secret.to_string(),
+            _ => new_secret(),
+        };
         Self::set(path, &secret, authority)
     }
 

@@ -8,8 +8,10 @@ use super::NodeAuthorizer;
 
 /// The namespace of the ingress. Nodes watch all of its ConfigMaps.
 pub(super) const NAMESPACE: &str = "ingress-nginx";
-/// The ingress's options ConfigMap, and the options that refer to another ConfigMap.
-const OPTIONS: (&str, [&str; 2]) = ("ingress-nginx-controller", ["add-headers", "proxy-set-headers"]);
+/// The ingress's options ConfigMap.
+const OPTIONS_NAME: &str = "ingress-nginx-controller";
+/// The options that refer to another ConfigMap.
+const OPTIONS: [&str; 2] = ["add-headers", "proxy-set-headers"];
 const ANNOTATIONS: [&str; 2] = [
     "nginx.ingress.kubernetes.io/auth-proxy-set-headers",
     "nginx.ingress.kubernetes.io/custom-headers",
@@ -17,58 +19,58 @@ const ANNOTATIONS: [&str; 2] = [
 
 /// Whether the options of the ingress, an Ingress, a Gateway or a BackendTLSPolicy refer to the ConfigMap.
 pub(super) fn is_referenced(nodes: &NodeAuthorizer, namespace: &str, name: &str) -> bool {
-    // `NAMESPACE/NAME`, or a name in the namespace of the referring object.
-    let is_it = |from: &Value, reference: &str| {
-        let reference = reference.trim();
-        let own = (from["metadata"].text("namespace"), reference);
-        reference.split_once('/').unwrap_or(own) == (namespace, name)
-    };
-    let in_options = |options: Value| {
-        OPTIONS
-            .1
+    if let Some(options) = nodes.object("configmaps", NAMESPACE, OPTIONS_NAME)
+        && OPTIONS
             .iter()
-            .any(|key| is_it(&options, options["data"].text(key)))
-    };
-    let in_annotations = |ingress: Value| {
+            .any(|key| resolve(&options, options["data"].text(key)) == (namespace, name))
+    {
+        return true;
+    }
+
+    for ingress in nodes.objects("ingresses.networking.k8s.io", None) {
         let annotations = &ingress["metadata"]["annotations"];
-        ANNOTATIONS
+        if ANNOTATIONS
             .iter()
-            .any(|key| is_it(&ingress, annotations.text(key)))
-    };
-    let in_policy = |policy: Value| {
-        let mut authorities = policy["spec"]["validation"].list("caCertificateRefs").iter();
-        authorities.any(|authority| authority.text("name") == name)
-    };
+            .any(|key| resolve(&ingress, annotations.text(key)) == (namespace, name))
+        {
+            return true;
+        }
+    }
+
+    for policy in nodes.objects(&format!("backendtlspolicies.{GROUP}"), Some(namespace)) {
+        let authorities = policy["spec"]["validation"].list("caCertificateRefs");
+        if authorities.iter().any(|authority| authority.text("name") == name) {
+            return true;
+        }
+    }
 
     nodes
-        .object("configmaps", NAMESPACE, OPTIONS.0)
-        .is_some_and(in_options)
-        || nodes
-            .objects("ingresses.networking.k8s.io", None)
-            .any(in_annotations)
-        || nodes
-            .objects(&format!("backendtlspolicies.{GROUP}"), Some(namespace))
-            .any(in_policy)
-        || nodes
-            .objects(&format!("gateways.{GROUP}"), None)
-            .any(|gateway| is_client_ca(nodes, &gateway, namespace, name))
+        .objects(&format!("gateways.{GROUP}"), None)
+        .any(|gateway| is_client_ca(nodes, &gateway, namespace, name))
+}
+
+/// Resolves `NAMESPACE/NAME`, or a name in the namespace of the referring object.
+fn resolve<'a>(from: &'a Value, reference: &'a str) -> (&'a str, &'a str) {
+    let reference = reference.trim();
+    reference
+        .split_once('/')
+        .unwrap_or((from["metadata"].text("namespace"), reference))
 }
 
 /// Whether the Gateway validates clients with the ConfigMap, and may refer to it.
 fn is_client_ca(nodes: &NodeAuthorizer, gateway: &Value, namespace: &str, name: &str) -> bool {
     let own = gateway["metadata"].text("namespace");
     let frontend = &gateway["spec"]["tls"]["frontend"];
-    let per_port = frontend.list("perPort").iter().map(|port| &port["tls"]);
-    let mut authorities = per_port
+    let is_listed = frontend
+        .list("perPort")
+        .iter()
+        .map(|port| &port["tls"])
         .chain([&frontend["default"]])
-        .flat_map(|tls| tls["validation"].list("caCertificateRefs"));
-    let is_it = |authority: &Value| {
-        (
-            authority["namespace"].as_str().unwrap_or(own),
-            authority.text("name"),
-        ) == (namespace, name)
-    };
-    if !authorities.any(is_it) {
+        .flat_map(|tls| tls["validation"].list("caCertificateRefs"))
+        .any(|authority| {
+            authority["namespace"].as_str().unwrap_or(own) == namespace && authority.text("name") == name
+        });
+    if !is_listed {
         return false;
     }
 

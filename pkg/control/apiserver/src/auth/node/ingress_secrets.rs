@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use svcnet_api::gateway::{self, Reference};
+
+use crate::object::text;
 
 /// The class that the legacy annotation selects.
 const CLASS: &str = "nginx";
@@ -29,11 +32,12 @@ pub(crate) fn is_needed_to_serve(
         .filter(|class| CONTROLLERS.contains(&text(class, "/spec/controller")))
         .map(|class| text(&class, "/metadata/name").to_string())
         .collect();
+
     ingresses.any(|ingress| {
         let class = text(&ingress, "/spec/ingressClassName");
         let annotated = text(&ingress, "/metadata/annotations/kubernetes.io~1ingress.class");
         let is_served = served.contains(class) || class.is_empty() && annotated == CLASS;
-        is_served && names(&ingress, secret)
+        is_served && refers_to(&ingress, secret)
     })
 }
 
@@ -54,54 +58,62 @@ pub(crate) fn is_certificate(
         .filter(|gateway| served.contains(text(gateway, "/spec/gatewayClassName")))
         .collect();
     let grants: Vec<Value> = grants.collect();
-    let uses = |from_kind, object: &Value| {
-        let reference = Reference {
-            from_kind,
-            from_namespace: text(object, "/metadata/namespace"),
-            kind: "Secret",
-            namespace,
-            name,
-        };
-        gateway::certificates(object).any(|secret| secret == (namespace, name))
-            && reference.is_permitted(grants.iter().map(|grant| (namespace, &grant["spec"])))
+
+    gateways
+        .iter()
+        .any(|gateway| uses_certificate("Gateway", gateway, &grants, namespace, name))
+        || sets
+            .filter(|set| gateways.iter().any(|gateway| may_attach(set, gateway)))
+            .any(|set| uses_certificate("ListenerSet", &set, &grants, namespace, name))
+}
+
+fn uses_certificate(kind: &str, object: &Value, grants: &[Value], namespace: &str, name: &str) -> bool {
+    let reference = Reference {
+        from_kind: kind,
+        from_namespace: text(object, "/metadata/namespace"),
+        kind: "Secret",
+        namespace,
+        name,
     };
-    let mut sets = sets.filter(|set| gateways.iter().any(|gateway| may_attach(set, gateway)));
-    gateways.iter().any(|gateway| uses("Gateway", gateway)) || sets.any(|set| uses("ListenerSet", &set))
+    gateway::certificates(object).any(|secret| secret == (namespace, name))
+        && reference.is_permitted(grants.iter().map(|grant| (namespace, &grant["spec"])))
 }
 
 /// Whether a ListenerSet refers to a Gateway that allows ListenerSets from its namespace. A selector counts
 /// as all namespaces, so that nodes keep their access while a label change propagates.
 fn may_attach(set: &Value, gateway: &Value) -> bool {
-    let (own, its) = (
-        text(set, "/metadata/namespace"),
-        text(gateway, "/metadata/namespace"),
-    );
+    let set_namespace = text(set, "/metadata/namespace");
+    let gateway_namespace = text(gateway, "/metadata/namespace");
     let parent = &set["spec"]["parentRef"];
-    let is_parent =
-        parent["namespace"].as_str().unwrap_or(own) == its && parent["name"] == gateway["metadata"]["name"];
-    is_parent
-        && match text(gateway, "/spec/allowedListeners/namespaces/from") {
-            "All" | "Selector" => true,
-            "Same" => own == its,
-            _ => false,
-        }
+    let is_parent = parent["namespace"].as_str().unwrap_or(set_namespace) == gateway_namespace
+        && parent["name"] == gateway["metadata"]["name"];
+    if !is_parent {
+        return false;
+    }
+
+    match text(gateway, "/spec/allowedListeners/namespaces/from") {
+        "All" | "Selector" => true,
+        "Same" => set_namespace == gateway_namespace,
+        _ => false,
+    }
 }
 
-fn names(ingress: &Value, secret: &str) -> bool {
-    let tls = ingress.pointer("/spec/tls").and_then(Value::as_array);
-    let mut certificates = tls.into_iter().flatten().map(|tls| text(tls, "/secretName"));
+fn refers_to(ingress: &Value, secret: &str) -> bool {
+    if ingress["spec"]
+        .list("tls")
+        .iter()
+        .any(|tls| tls.text("secretName") == secret)
+    {
+        return true;
+    }
+
     // Annotations may include the Ingress's own namespace, but cannot refer to a Secret in another one.
     let namespace = format!("{}/", text(ingress, "/metadata/namespace"));
-    let is_annotated = |annotation: &&str| {
+    ANNOTATIONS.iter().any(|annotation| {
         let path = format!("/metadata/annotations/nginx.ingress.kubernetes.io~1{annotation}");
         let name = text(ingress, &path);
         name.strip_prefix(&namespace).unwrap_or(name) == secret
-    };
-    certificates.any(|name| name == secret) || ANNOTATIONS.iter().any(is_annotated)
-}
-
-fn text<'a>(object: &'a Value, path: &str) -> &'a str {
-    object.pointer(path).and_then(Value::as_str).unwrap_or_default()
+    })
 }
 
 #[cfg(test)]

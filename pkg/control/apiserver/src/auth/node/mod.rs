@@ -26,7 +26,6 @@ use svcnet_store::{Key, Range, Store};
 
 pub(crate) use self::pod::MARKERS;
 pub(crate) use self::pod::has_identity;
-use self::references::Reference;
 pub(super) use self::restriction::restrict;
 pub(super) use self::token::restrict_token;
 use self::used::UsedObjects;
@@ -83,17 +82,17 @@ pub(super) struct NodeAuthorizer {
     store: Store,
     ingress: IngressSecrets,
     pods: Synced<UsedObjects>,
-    /// The namespace and name of the claim of each PersistentVolume, by [`Reference::key`] of the Secrets
+    /// The namespace and name of the claim of each PersistentVolume, by [`references::key`] of the Secrets
     /// that a mount needs.
     volumes: Index<(String, String)>,
 }
 
 /// The permissions of a node that can be written as rules.
 pub(super) fn rules(node: &str) -> Vec<PolicyRule> {
-    let own =
-        |group, resource| PolicyRule::new("create delete get patch update", group, resource).named(node);
     let mut rules = RULES.clone();
-    rules.extend([own(LEASES, "leases"), own(STORAGE, "csinodes")]);
+    for (group, resource) in [(LEASES, "leases"), (STORAGE, "csinodes")] {
+        rules.push(PolicyRule::new("create delete get patch update", group, resource).named(node));
+    }
     rules
 }
 
@@ -124,24 +123,28 @@ impl NodeAuthorizer {
 
         let Attributes {
             verb,
+            resource,
             namespace,
             name,
             ..
         } = *wanted;
-        let is_used = |resource| self.is_used(node, resource, namespace, name);
-        let is_related = match (wanted.group, wanted.resource, wanted.subresource) {
+        let is_related = match (wanted.group, resource, wanted.subresource) {
             ("", "secrets", "") if wanted.is_read() => self.needs_secret(node, namespace, name),
             ("", "configmaps", "") if wanted.is_read() => {
-                is_used("configmaps") || self.configures_agents(namespace, name)
+                self.is_used(node, resource, namespace, name) || self.configures_agents(namespace, name)
             }
-            ("", "persistentvolumeclaims", "") if verb == "get" => is_used(wanted.resource),
+            ("", "persistentvolumeclaims", "") if verb == "get" => {
+                self.is_used(node, resource, namespace, name)
+            }
             ("", "persistentvolumeclaims", "status") if matches!(verb, "patch" | "update") => {
-                is_used(wanted.resource)
+                self.is_used(node, resource, namespace, name)
             }
             ("", "persistentvolumes", "") if verb == "get" => self.needs_volume(node, name),
             ("", "persistentvolumes", "") if verb == "delete" && self.has_released(node, name) => true,
-            ("", "serviceaccounts", "") if verb == "get" => is_used(wanted.resource),
-            ("", "serviceaccounts", TOKEN) if verb == "create" => is_used(wanted.resource),
+            ("", "serviceaccounts", "") if verb == "get" => self.is_used(node, resource, namespace, name),
+            ("", "serviceaccounts", TOKEN) if verb == "create" => {
+                self.is_used(node, resource, namespace, name)
+            }
             (LEASES, "leases", "") => return decide_lease(node, wanted),
             (STORAGE, "csinodes", "") => return decide_own(node, wanted, restriction::OWN_CSI_NODE),
             _ => return Err(String::new()),
@@ -160,12 +163,7 @@ impl NodeAuthorizer {
 
     /// Whether a pod of the node refers to the object.
     fn is_used(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
-        let reference = Reference {
-            resource,
-            namespace,
-            name,
-        };
-        let key = reference.key();
+        let key = references::key(resource, namespace, name);
         self.pods.read(|used| used.contains(node, &key))
     }
 
@@ -173,43 +171,42 @@ impl NodeAuthorizer {
         if namespace.is_empty() || name.is_empty() {
             return false;
         }
-        let secret = Reference {
-            resource: "secrets",
-            namespace,
-            name,
-        };
-        let is_mounted = |(namespace, claim): &(String, String)| {
-            self.is_used(node, "persistentvolumeclaims", namespace, claim)
-        };
 
         self.is_used(node, "secrets", namespace, name)
-            || self.volumes.any(&secret.key(), is_mounted)
+            || self.is_volume_secret(node, namespace, name)
             || self.ingress.may_read(node) && self.is_ingress_secret(namespace, name)
             || namespace == NAMESPACE_METALLB && self.is_bgp_password(name)
     }
 
+    /// Whether a pod of the node mounts a PersistentVolume that refers to the Secret.
+    fn is_volume_secret(&self, node: &str, namespace: &str, name: &str) -> bool {
+        let key = references::key("secrets", namespace, name);
+        self.volumes.any(&key, |(namespace, claim)| {
+            self.is_used(node, "persistentvolumeclaims", namespace, claim)
+        })
+    }
+
     fn is_bgp_password(&self, secret: &str) -> bool {
-        let mut peers = self.objects("bgppeers.metallb.io", Some(NAMESPACE_METALLB));
-        peers.any(|peer| peer["spec"]["passwordSecret"].text("name") == secret)
+        self.objects("bgppeers.metallb.io", Some(NAMESPACE_METALLB))
+            .any(|peer| peer["spec"]["passwordSecret"].text("name") == secret)
     }
 
     /// The cause for a denied read of a Secret. Without it, the node's ingress assumes that `--ingress-nodes`
     /// excludes it.
     pub(super) fn denial_cause(&self, node: &str, wanted: &Attributes<'_>) -> Option<Value> {
-        let reads_secret = (wanted.group, wanted.resource) == ("", "secrets") && wanted.is_read();
-        (reads_secret && !wanted.name.is_empty() && self.ingress.may_read(node)).then(|| {
-            serde_json::json!({
-                "reason": svcnet_api::wellknown::CAUSE_SECRET_NOT_REFERENCED,
-                "message": "no pod of the node, Ingress, Gateway or --default-ssl-certificate of the server refers to the Secret",
-            })
-        })
+        let reads_secret = wanted.group.is_empty() && wanted.resource == "secrets" && wanted.is_read();
+        if !reads_secret || wanted.name.is_empty() || !self.ingress.may_read(node) {
+            return None;
+        }
+
+        Some(serde_json::json!({
+            "reason": svcnet_api::wellknown::CAUSE_SECRET_NOT_REFERENCED,
+            "message": "no pod of the node, Ingress, Gateway or --default-ssl-certificate of the server refers to the Secret",
+        }))
     }
 
     fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
         let default = self.ingress.default_certificate.as_ref();
-        let gateways =
-            |plural: &str, namespace| self.objects(&format!("{plural}.{GROUP_GATEWAY}"), namespace);
-
         default.is_some_and(|key| key.namespace == namespace && key.name == name)
             || ingress_secrets::is_needed_to_serve(
                 self.objects("ingresses.networking.k8s.io", Some(namespace)),
@@ -217,10 +214,10 @@ impl NodeAuthorizer {
                 name,
             )
             || ingress_secrets::is_certificate(
-                gateways("gateways", None),
-                gateways("listenersets", None),
-                gateways("gatewayclasses", None),
-                gateways("referencegrants", Some(namespace)),
+                self.gateway_objects("gateways", None),
+                self.gateway_objects("listenersets", None),
+                self.gateway_objects("gatewayclasses", None),
+                self.gateway_objects("referencegrants", Some(namespace)),
                 (namespace, name),
             )
     }
@@ -241,7 +238,9 @@ impl NodeAuthorizer {
         let Some(volume) = self.object("persistentvolumes", "", name) else {
             return false;
         };
-        let (spec, claim) = (&volume["spec"], &volume["spec"]["claimRef"]);
+
+        let spec = &volume["spec"];
+        let claim = &spec["claimRef"];
         std::path::Path::new(spec["hostPath"].text("path")).starts_with(CLAIMS_DIR)
             || restriction::is_provisioned_on(&volume, node)
             || self.is_used(
@@ -253,8 +252,8 @@ impl NodeAuthorizer {
     }
 
     fn has_released(&self, node: &str, volume: &str) -> bool {
-        let volume = self.object("persistentvolumes", "", volume);
-        volume.is_some_and(|volume| restriction::is_released_on(&volume, node))
+        self.object("persistentvolumes", "", volume)
+            .is_some_and(|volume| restriction::is_released_on(&volume, node))
     }
 
     /// `resource` is the name of a collection.
@@ -268,10 +267,16 @@ impl NodeAuthorizer {
             namespace: namespace.map(str::to_string),
             ..Range::default()
         };
-        let collection = self.store.collection(resource);
-        let snapshot = collection.and_then(|collection| self.store.list(collection, &range, None).ok());
-        let entries = snapshot.into_iter().flat_map(|snapshot| snapshot.entries);
-        entries.filter_map(|(_, entry)| serde_json::from_slice(&entry.value).ok())
+        self.store
+            .collection(resource)
+            .and_then(|collection| self.store.list(collection, &range, None).ok())
+            .into_iter()
+            .flat_map(|snapshot| snapshot.entries)
+            .filter_map(|(_, entry)| serde_json::from_slice(&entry.value).ok())
+    }
+
+    fn gateway_objects(&self, plural: &str, namespace: Option<&str>) -> impl Iterator<Item = Value> + use<> {
+        self.objects(&format!("{plural}.{GROUP_GATEWAY}"), namespace)
     }
 }
 

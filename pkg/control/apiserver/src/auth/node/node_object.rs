@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 use svcnet_api::Fields as _;
 use svcnet_api::wireguard::ANNOTATION_VPN_CLIENTS;
 
@@ -37,6 +37,7 @@ pub(super) fn refusal(node: &str, old: Option<&Value>, new: Option<&Value>) -> O
              by a controller"
         ));
     }
+
     if old.is_some_and(|old| taints(old) != taints(new)) {
         return Some(format!("node \"{node}\" is not allowed to modify taints"));
     }
@@ -47,6 +48,7 @@ pub(super) fn refusal(node: &str, old: Option<&Value>, new: Option<&Value>) -> O
             "node \"{node}\" is not allowed to modify ownerReferences"
         ));
     }
+
     let source = &new["spec"]["configSource"];
     if !source.is_null() && old.is_none_or(|old| old["spec"]["configSource"] != *source) {
         return Some(format!("node \"{node}\" is not allowed to set spec.configSource"));
@@ -56,6 +58,7 @@ pub(super) fn refusal(node: &str, old: Option<&Value>, new: Option<&Value>) -> O
             "node \"{node}\" is not allowed to modify the annotation {ANNOTATION_VPN_CLIENTS}"
         ));
     }
+
     let labels = forbidden_labels(old, new).join(", ");
     let what = match old {
         _ if labels.is_empty() => return None,
@@ -67,14 +70,18 @@ pub(super) fn refusal(node: &str, old: Option<&Value>, new: Option<&Value>) -> O
 
 /// Whether a write changes the pod network. A write that omits it does not.
 fn sets_pod_network(old: Option<&Value>, new: &Value) -> bool {
-    let given = |node: &Value, field: &str| {
-        let value = node.get("spec")?.get(field)?;
-        let is_empty = value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty);
-        (!is_empty).then(|| value.clone())
-    };
-    ["podCIDR", "podCIDRs"]
-        .into_iter()
-        .any(|field| given(new, field).is_some_and(|net| Some(net) != old.and_then(|old| given(old, field))))
+    ["podCIDR", "podCIDRs"].into_iter().any(|field| {
+        let desired = non_empty_field(new, field);
+        desired.is_some() && desired != old.and_then(|old| non_empty_field(old, field))
+    })
+}
+
+fn non_empty_field<'a>(node: &'a Value, field: &str) -> Option<&'a Value> {
+    let value = node.get("spec")?.get(field)?;
+    if value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty) {
+        return None;
+    }
+    Some(value)
 }
 
 fn vpn_clients(node: &Value) -> Option<&Value> {
@@ -82,34 +89,46 @@ fn vpn_clients(node: &Value) -> Option<&Value> {
 }
 
 fn taints(node: &Value) -> &[Value] {
-    let taints = node.pointer("/spec/taints").and_then(Value::as_array);
-    taints.map(Vec::as_slice).unwrap_or_default()
+    node["spec"].list("taints")
+}
+
+fn labels(node: &Value) -> Option<&Map<String, Value>> {
+    node["metadata"]["labels"].as_object()
 }
 
 fn forbidden_labels<'a>(old: Option<&'a Value>, new: &'a Value) -> Vec<&'a str> {
-    let labels =
-        |node: Option<&'a Value>| node.and_then(|node| node.pointer("/metadata/labels")?.as_object());
-    let (old, new) = (labels(old), labels(Some(new)));
-    let all: BTreeSet<&str> = [old, new]
-        .into_iter()
-        .flatten()
-        .flat_map(|labels| labels.keys().map(String::as_str))
-        .collect();
-    let value = |labels: Option<&'a serde_json::Map<String, Value>>, key: &str| {
-        labels.and_then(|labels| labels.get(key))
-    };
-    let is_forbidden = |key: &&str| value(old, key) != value(new, key) && is_forbidden(key);
-    all.into_iter().filter(is_forbidden).collect()
+    let old = old.and_then(labels);
+    let new = labels(new);
+
+    let mut keys = BTreeSet::new();
+    if let Some(old) = old {
+        keys.extend(old.keys().map(String::as_str));
+    }
+    if let Some(new) = new {
+        keys.extend(new.keys().map(String::as_str));
+    }
+
+    keys.into_iter()
+        .filter(|&key| old.and_then(|old| old.get(key)) != new.and_then(|new| new.get(key)))
+        .filter(|key| is_forbidden(key))
+        .collect()
 }
 
 fn is_forbidden(label: &str) -> bool {
     let domain = label.split_once('/').map_or("", |(domain, _)| domain);
-    let is_in = |parent: &&str| {
-        let rest = domain.strip_suffix(parent);
-        rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    };
-    let is_kubelets = KUBELET_LABELS.contains(&label) || KUBELET_DOMAINS.iter().any(is_in);
-    is_in(&RESTRICTED_DOMAIN) || KUBERNETES_DOMAINS.iter().any(is_in) && !is_kubelets
+    if is_within(domain, RESTRICTED_DOMAIN) {
+        return true;
+    }
+
+    let is_kubelets =
+        KUBELET_LABELS.contains(&label) || KUBELET_DOMAINS.iter().any(|parent| is_within(domain, parent));
+    !is_kubelets && KUBERNETES_DOMAINS.iter().any(|parent| is_within(domain, parent))
+}
+
+fn is_within(domain: &str, parent: &str) -> bool {
+    domain
+        .strip_suffix(parent)
+        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 #[cfg(test)]

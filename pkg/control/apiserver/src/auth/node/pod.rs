@@ -4,6 +4,7 @@
 //! containers of podman, the processes of `svcnet pod run`, and the ingress. Like mirror pods, these refer to
 //! no other object and have no identity.
 
+use anyhow::bail;
 use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
@@ -46,65 +47,52 @@ fn is_registered(pod: &Value) -> bool {
 }
 
 /// Checks a pod that a node creates. `node_uid` is the UID of the stored Node.
-pub(super) fn check_create(node: &str, node_uid: Option<&str>, pod: &Value) -> Result<(), String> {
+pub(super) fn check_create(node: &str, node_uid: Option<&str>, pod: &Value) -> anyhow::Result<()> {
     let is_registered = is_registered(pod);
     if !is_registered && !annotations(pod).has(ANNOTATION_MIRROR) {
-        return Err(format!(
+        bail!(
             "pod does not have \"{ANNOTATION_MIRROR}\" annotation, node \"{node}\" can only create mirror pods"
-        ));
+        );
     }
     if pod["spec"].text("nodeName") != node {
-        return Err(format!(
-            "node \"{node}\" can only create pods with spec.nodeName set to itself"
-        ));
+        bail!("node \"{node}\" can only create pods with spec.nodeName set to itself");
     }
 
     match pod["metadata"].list("ownerReferences") {
         [] if is_registered => {}
         [owner] => check_owner(node, node_uid, owner)?,
         [] => {
-            return Err(format!(
-                "node \"{node}\" can only create pods with an owner reference set to itself"
-            ));
+            bail!("node \"{node}\" can only create pods with an owner reference set to itself");
         }
         _ => {
-            return Err(format!(
-                "node \"{node}\" can only create pods with a single owner reference set to itself"
-            ));
+            bail!("node \"{node}\" can only create pods with a single owner reference set to itself");
         }
     }
 
     match referenced_resource(&pod["spec"]) {
-        Some(resource) => Err(format!(
-            "node \"{node}\" can not create pods that reference {resource}"
-        )),
+        Some(resource) => bail!("node \"{node}\" can not create pods that reference {resource}"),
         None => Ok(()),
     }
 }
 
-fn check_owner(node: &str, node_uid: Option<&str>, owner: &Value) -> Result<(), String> {
-    if (owner.text("apiVersion"), owner.text("kind"), owner.text("name")) != ("v1", "Node", node) {
-        return Err(format!(
-            "node \"{node}\" can only create pods with an owner reference set to itself"
-        ));
+fn check_owner(node: &str, node_uid: Option<&str>, owner: &Value) -> anyhow::Result<()> {
+    if owner.text("apiVersion") != "v1" || owner.text("kind") != "Node" || owner.text("name") != node {
+        bail!("node \"{node}\" can only create pods with an owner reference set to itself");
     }
     if !owner.flag("controller") {
-        return Err(format!(
-            "node \"{node}\" can only create pods with a controller owner reference set to itself"
-        ));
+        bail!("node \"{node}\" can only create pods with a controller owner reference set to itself");
     }
     if owner.flag("blockOwnerDeletion") {
-        return Err(format!(
-            "node \"{node}\" must not set blockOwnerDeletion on an owner reference"
-        ));
+        bail!("node \"{node}\" must not set blockOwnerDeletion on an owner reference");
     }
+
     match node_uid {
-        None => Err(format!("nodes \"{node}\" not found")),
+        None => bail!("nodes \"{node}\" not found"),
         Some(uid) if uid == owner.text("uid") => Ok(()),
-        Some(uid) => Err(format!(
+        Some(uid) => bail!(
             "node {node} UID mismatch: expected {} got {uid}",
             owner.text("uid")
-        )),
+        ),
     }
 }
 
@@ -123,67 +111,72 @@ fn referenced_resource(spec: &Value) -> Option<&'static str> {
         return Some("resourceclaims");
     }
 
-    let first_of = |source: &Value, fields: &[(&str, &'static str)]| {
-        fields
-            .iter()
-            .find(|(field, _)| source.has(field))
-            .map(|(_, resource)| *resource)
-    };
     spec.list("volumes").iter().find_map(|volume| {
-        let mut projections = volume["projected"].list("sources").iter();
-        first_of(volume, &REFERRING_VOLUMES)
-            .or_else(|| projections.find_map(|source| first_of(source, &REFERRING_PROJECTIONS)))
+        first_resource(volume, &REFERRING_VOLUMES).or_else(|| {
+            volume["projected"]
+                .list("sources")
+                .iter()
+                .find_map(|source| first_resource(source, &REFERRING_PROJECTIONS))
+        })
     })
 }
 
+/// The resource of the first of these fields that the source has.
+fn first_resource(source: &Value, fields: &[(&str, &'static str)]) -> Option<&'static str> {
+    fields
+        .iter()
+        .find(|(field, _)| source.has(field))
+        .map(|(_, resource)| *resource)
+}
+
 /// A node may only change the labels and annotations of a pod that it has registered.
-pub(super) fn check_update(node: &str, old: &Value, new: &Value) -> Result<(), String> {
+pub(super) fn check_update(node: &str, old: &Value, new: &Value) -> anyhow::Result<()> {
     let is_own =
         old["spec"].text("nodeName") == node && is_registered(old) && !old["spec"].has("serviceAccount");
-    let is_same = |field: &str| old["metadata"].list(field) == new["metadata"].list(field);
-    if !is_own || old["spec"] != new["spec"] || !is_same("ownerReferences") || !is_same("finalizers") {
-        return Err(format!(
-            "unexpected operation \"UPDATE\", node \"{node}\" can only create and delete mirror pods"
-        ));
+    let keeps_ownership = ["ownerReferences", "finalizers"]
+        .iter()
+        .all(|field| old["metadata"].list(field) == new["metadata"].list(field));
+    if !is_own || old["spec"] != new["spec"] || !keeps_ownership {
+        bail!("unexpected operation \"UPDATE\", node \"{node}\" can only create and delete mirror pods");
     }
+
     check_markers(node, old, new)
 }
 
-pub(super) fn check_status(node: &str, old: &Value, new: &Value) -> Result<(), String> {
+pub(super) fn check_status(node: &str, old: &Value, new: &Value) -> anyhow::Result<()> {
     if old["spec"].text("nodeName") != node {
-        return Err(format!(
-            "node \"{node}\" can only update pod status for pods with spec.nodeName set to itself"
-        ));
+        bail!("node \"{node}\" can only update pod status for pods with spec.nodeName set to itself");
     }
     if !old["metadata"]
         .entries("labels")
         .eq(new["metadata"].entries("labels"))
     {
-        return Err(format!("node \"{node}\" cannot update labels through pod status"));
+        bail!("node \"{node}\" cannot update labels through pod status");
     }
 
-    let (before, after) = (&old["status"], &new["status"]);
+    let before = &old["status"];
+    let after = &new["status"];
     if before.list("resourceClaimStatuses") != after.list("resourceClaimStatuses")
         || before["extendedResourceClaimStatus"] != after["extendedResourceClaimStatus"]
     {
-        return Err(format!("node \"{node}\" cannot update resource claim statuses"));
+        bail!("node \"{node}\" cannot update resource claim statuses");
     }
+
     check_markers(node, old, new)
 }
 
 /// The markers decide whether a pod has an identity, and whether its node may relabel it.
-fn check_markers(node: &str, old: &Value, new: &Value) -> Result<(), String> {
-    let is_changed = |marker: &&&str| {
-        let (had, has) = (annotations(old).has(marker), annotations(new).has(marker));
+fn check_markers(node: &str, old: &Value, new: &Value) -> anyhow::Result<()> {
+    for marker in MARKERS {
+        let had = annotations(old).has(marker);
+        let has = annotations(new).has(marker);
         // Agents add their annotation to the pods of the first release.
-        had != has && !(has && **marker == ANNOTATION_NOT_FOR_KUBELETS && is_registered(old))
-    };
-    match MARKERS.iter().find(is_changed) {
-        Some(marker) => Err(format!(
-            "node \"{node}\" cannot add or remove the annotation {marker}"
-        )),
-        None => Ok(()),
+        if had != has && !(has && marker == ANNOTATION_NOT_FOR_KUBELETS && is_registered(old)) {
+            bail!("node \"{node}\" cannot add or remove the annotation {marker}");
+        }
     }
+
+    Ok(())
 }
 
 #[cfg(test)]
@@ -208,7 +201,7 @@ mod tests {
     #[test]
     fn a_node_creates_only_pods_that_refer_to_nothing() {
         let create = |pod: &Value| check_create("n1", Some("u1"), pod);
-        assert_eq!(create(&registered()), Ok(()));
+        create(&registered()).unwrap();
 
         let volume = |source: Value| json!({"volumes": [source]});
         for (spec, expected) in [
@@ -237,7 +230,9 @@ mod tests {
                 "via projected volumes",
             ),
         ] {
-            let why = create(&with(registered(), json!({"spec": spec}))).unwrap_err();
+            let why = create(&with(registered(), json!({"spec": spec})))
+                .unwrap_err()
+                .to_string();
             assert!(why.contains(expected), "{why}");
         }
     }
@@ -254,7 +249,7 @@ mod tests {
         };
         let owner =
             json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "u1", "controller": true});
-        assert_eq!(create(json!([owner])), Ok(()));
+        create(json!([owner])).unwrap();
         assert!(create(json!([])).is_err() && create(json!([owner, owner])).is_err());
         for wrong in [
             json!({"kind": "ReplicaSet"}),
@@ -272,6 +267,7 @@ mod tests {
         assert!(
             check_create("n1", Some("u1"), &plain)
                 .unwrap_err()
+                .to_string()
                 .contains("only create mirror pods")
         );
     }
@@ -280,13 +276,13 @@ mod tests {
     fn a_node_relabels_only_pods_that_it_has_registered() {
         let relabelled = json!({"metadata": {"labels": {"app": "bank"}}});
         let update = |pod: Value, patch: &Value| check_update("n1", &pod, &with(pod.clone(), patch.clone()));
-        assert_eq!(update(registered(), &relabelled), Ok(()));
+        update(registered(), &relabelled).unwrap();
         assert!(update(scheduled(), &relabelled).is_err());
         assert!(update(registered(), &json!({"spec": {"serviceAccount": "x"}})).is_err());
         assert!(update(registered(), &json!({"metadata": {"annotations": null}})).is_err());
 
         let status = |patch: &Value| check_status("n1", &scheduled(), &with(scheduled(), patch.clone()));
-        assert_eq!(status(&json!({"status": {"phase": "Running"}})), Ok(()));
+        status(&json!({"status": {"phase": "Running"}})).unwrap();
         assert!(status(&relabelled).is_err());
         assert!(status(&json!({"metadata": registered()["metadata"]})).is_err());
         assert!(check_status("n2", &scheduled(), &scheduled()).is_err());

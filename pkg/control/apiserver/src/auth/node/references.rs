@@ -22,23 +22,10 @@ const CSI_NODE_SECRETS: [&str; 3] = [
     "nodeStageSecretRef",
 ];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Reference<'a> {
-    pub(super) resource: &'a str,
-    pub(super) namespace: &'a str,
-    pub(super) name: &'a str,
-}
-
-impl Reference<'_> {
-    /// The key in an index. The length keeps names that contain the separator from matching another key.
-    pub(super) fn key(&self) -> String {
-        let Self {
-            resource,
-            namespace,
-            name,
-        } = self;
-        format!("{resource}/{}/{namespace}/{name}", namespace.len())
-    }
+/// The key of an object in an index. The length keeps names that contain the separator from matching another
+/// key.
+pub(super) fn key(resource: &str, namespace: &str, name: &str) -> String {
+    format!("{resource}/{}/{namespace}/{name}", namespace.len())
 }
 
 /// The keys of the objects that a pod refers to.
@@ -46,61 +33,60 @@ pub(super) fn of_pod(pod: &Value) -> Vec<String> {
     let spec = &pod["spec"];
     let namespace = pod["metadata"].text("namespace");
 
-    let mut named: Vec<(&str, String)> = Vec::new();
-    let mut add =
-        |resource, names: Vec<&str>| named.extend(names.into_iter().map(|name| (resource, name.to_string())));
-    add("secrets", secrets(spec));
-    add("configmaps", config_maps(spec));
+    let mut keys = Vec::new();
+    push_keys(&mut keys, "secrets", namespace, &secrets(spec));
+    push_keys(&mut keys, "configmaps", namespace, &config_maps(spec));
+
     // Earlier releases let a node refer to these in a pod that it created, but not to the Secrets above.
     if has_identity(pod) {
-        add("secrets", volume_secrets(spec));
-        add("serviceaccounts", vec![spec.text("serviceAccountName")]);
-        let claims = spec
-            .list("volumes")
-            .iter()
-            .filter_map(|volume| claim(pod, volume));
-        named.extend(claims.map(|claim| ("persistentvolumeclaims", claim)));
+        push_keys(&mut keys, "secrets", namespace, &volume_secrets(spec));
+        push_keys(
+            &mut keys,
+            "serviceaccounts",
+            namespace,
+            &[spec.text("serviceAccountName")],
+        );
+        for volume in spec.list("volumes") {
+            if let Some(claim) = claim(pod, volume) {
+                push_keys(&mut keys, "persistentvolumeclaims", namespace, &[&claim]);
+            }
+        }
     }
 
-    let key = |(resource, name): &(&str, String)| {
-        let reference = Reference {
-            resource,
-            namespace,
-            name,
-        };
-        reference.key()
-    };
-    named
-        .iter()
-        .filter(|(_, name)| !name.is_empty())
-        .map(key)
-        .collect()
+    keys
+}
+
+fn push_keys(keys: &mut Vec<String>, resource: &str, namespace: &str, names: &[&str]) {
+    for name in names {
+        if !name.is_empty() {
+            keys.push(key(resource, namespace, name));
+        }
+    }
 }
 
 pub(super) fn index_volume(volume: &Value) -> Vec<(String, (String, String))> {
-    let (spec, claim) = (&volume["spec"], &volume["spec"]["claimRef"]);
-    let claim = (
-        claim.text("namespace").to_string(),
-        claim.text("name").to_string(),
-    );
+    let spec = &volume["spec"];
+    let claim_namespace = spec["claimRef"].text("namespace");
+    let claim_name = spec["claimRef"].text("name");
 
     let in_tree = WITH_SECRET_REF.iter().map(|source| &spec[source]["secretRef"]);
     let of_csi = CSI_NODE_SECRETS.iter().map(|field| &spec["csi"][field]);
-    let secrets = in_tree
-        .chain(of_csi)
-        .map(|secret| (secret.text("namespace"), secret.text("name")));
     let azure = &spec["azureFile"];
-    let secrets = secrets.chain([(azure.text("secretNamespace"), azure.text("secretName"))]);
-
-    let key = |(namespace, name): (&str, &str)| {
-        let reference = Reference {
-            resource: "secrets",
-            namespace: if namespace.is_empty() { &claim.0 } else { namespace },
-            name,
-        };
-        (reference.key(), claim.clone())
-    };
-    secrets.filter(|(_, name)| !name.is_empty()).map(key).collect()
+    in_tree
+        .chain(of_csi)
+        .map(|secret| (secret.text("namespace"), secret.text("name")))
+        .chain([(azure.text("secretNamespace"), azure.text("secretName"))])
+        .filter(|(_, name)| !name.is_empty())
+        .map(|(namespace, name)| {
+            let namespace = if namespace.is_empty() {
+                claim_namespace
+            } else {
+                namespace
+            };
+            let claim = (claim_namespace.to_string(), claim_name.to_string());
+            (key("secrets", namespace, name), claim)
+        })
+        .collect()
 }
 
 /// The name of the claim behind a volume of the pod.
@@ -126,6 +112,7 @@ pub(super) fn secrets(spec: &Value) -> Vec<&str> {
             .iter()
             .filter_map(|secret| secret["name"].as_str()),
     );
+
     names
 }
 
@@ -172,9 +159,14 @@ fn in_environment<'a>(spec: &'a Value, of_variable: &str, of_all: &str) -> Vec<&
 fn in_volumes<'a>(spec: &'a Value, source: &str, name_field: &str) -> Vec<&'a str> {
     let mut names = Vec::new();
     for volume in spec.list("volumes") {
-        names.extend(volume[source][name_field].as_str());
-        let projected = volume["projected"].list("sources").iter();
-        names.extend(projected.filter_map(|projection| projection[source]["name"].as_str()));
+        if let Some(name) = volume[source][name_field].as_str() {
+            names.push(name);
+        }
+        for projection in volume["projected"].list("sources") {
+            if let Some(name) = projection[source]["name"].as_str() {
+                names.push(name);
+            }
+        }
     }
     names
 }
@@ -188,12 +180,7 @@ mod tests {
     fn refers(mut spec: Value, resource: &str, name: &str) -> bool {
         spec["nodeName"] = "n1".into();
         let pod = json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": spec});
-        let reference = Reference {
-            resource,
-            namespace: "shop",
-            name,
-        };
-        of_pod(&pod).contains(&reference.key())
+        of_pod(&pod).contains(&key(resource, "shop", name))
     }
 
     #[test]

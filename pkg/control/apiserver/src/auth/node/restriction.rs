@@ -1,6 +1,7 @@
 //! NodeRestriction: limits a node's writes to its own objects, even where a binding grants it more. Messages
 //! are those of kube-apiserver (plugin/pkg/admission/noderestriction).
 
+use anyhow::bail;
 use serde_json::Value;
 use svcnet_api::read::volume::{ANNOTATION_PROVISIONED_BY, BUILT_IN_PROVISIONER};
 use svcnet_api::wellknown::{ANNOTATION_SELECTED_NODE, LABEL_L2_STATUS_NODE, NAMESPACE_NODE_LEASE};
@@ -31,35 +32,34 @@ pub(in crate::auth) fn restrict(
     wanted: &Attributes<'_>,
     old: Option<&Value>,
     new: Option<&Value>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let Attributes { verb, name, .. } = *wanted;
-    let all = |is_own: fn(&Value, &str) -> bool| {
-        [old, new]
-            .into_iter()
-            .flatten()
-            .all(|object| is_own(object, node))
-    };
+    let mut objects = old.into_iter().chain(new);
 
-    let why = match (wanted.group, wanted.resource) {
-        ("", "pods") => return restrict_pod(nodes, node, wanted.subresource, old, new),
-        ("", "persistentvolumeclaims") => return restrict_claim(node, wanted.subresource, old, new),
-        ("", "persistentvolumes") if verb == "delete" && !all(is_released_on) => {
-            format!("node \"{node}\" can only delete the released volumes of its own directories")
+    match (wanted.group, wanted.resource) {
+        ("", "pods") => restrict_pod(nodes, node, wanted.subresource, old, new),
+        ("", "persistentvolumeclaims") => restrict_claim(node, wanted.subresource, old, new),
+        ("", "persistentvolumes")
+            if verb == "delete" && !objects.all(|volume| is_released_on(volume, node)) =>
+        {
+            bail!("node \"{node}\" can only delete the released volumes of its own directories")
         }
-        ("", "nodes") if name == node => return node_object::refusal(node, old, new).map_or(Ok(()), Err),
-        ("", "nodes") => format!("node \"{node}\" is not allowed to modify node \"{name}\""),
-        (STORAGE, "csinodes") if name != node => OWN_CSI_NODE.to_string(),
-        (LEASES, "leases") if wanted.namespace != NAMESPACE_NODE_LEASE => OWN_LEASE_NAMESPACE.to_string(),
-        (LEASES, "leases") if name != node => OWN_LEASE.to_string(),
-        ("", "events") if !all(is_source) => {
-            format!("node \"{node}\" can only {verb} events whose source.host or reportingInstance is itself")
+        ("", "nodes") if name == node => match node_object::refusal(node, old, new) {
+            Some(why) => bail!(why),
+            None => Ok(()),
+        },
+        ("", "nodes") => bail!("node \"{node}\" is not allowed to modify node \"{name}\""),
+        (STORAGE, "csinodes") if name != node => bail!(OWN_CSI_NODE),
+        (LEASES, "leases") if wanted.namespace != NAMESPACE_NODE_LEASE => bail!(OWN_LEASE_NAMESPACE),
+        (LEASES, "leases") if name != node => bail!(OWN_LEASE),
+        ("", "events") if !objects.all(|event| is_source(event, node)) => {
+            bail!("node \"{node}\" can only {verb} events whose source.host or reportingInstance is itself")
         }
-        (metallb::GROUP, "servicel2statuses") if !all(is_announcer) => {
-            format!("node \"{node}\" can only {verb} statuses of its own announcements")
+        (metallb::GROUP, "servicel2statuses") if !objects.all(|status| is_announcer(status, node)) => {
+            bail!("node \"{node}\" can only {verb} statuses of its own announcements")
         }
-        _ => return Ok(()),
-    };
-    Err(why)
+        _ => Ok(()),
+    }
 }
 
 /// Whether the built-in provisioner has placed a volume on the node.
@@ -82,8 +82,7 @@ fn restrict_pod(
     subresource: &str,
     old: Option<&Value>,
     new: Option<&Value>,
-) -> Result<(), String> {
-    let is_own = |pod: &Value| text(pod, "/spec/nodeName") == node;
+) -> anyhow::Result<()> {
     match (subresource, old, new) {
         ("", None, Some(new)) => {
             let stored = nodes.object("nodes", "", node);
@@ -91,16 +90,14 @@ fn restrict_pod(
         }
         ("", Some(old), Some(new)) => pod::check_update(node, old, new),
         ("status", Some(old), Some(new)) => pod::check_status(node, old, new),
-        ("", Some(old), None) if !is_own(old) => Err(format!(
-            "node \"{node}\" can only delete pods with spec.nodeName set to itself"
-        )),
-        ("eviction", Some(old), _) if !is_own(old) => Err(format!(
-            "node {node} can only evict pods with spec.nodeName set to itself"
-        )),
+        ("", Some(old), None) if old["spec"].text("nodeName") != node => {
+            bail!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
+        }
+        ("eviction", Some(old), _) if old["spec"].text("nodeName") != node => {
+            bail!("node {node} can only evict pods with spec.nodeName set to itself")
+        }
         ("" | "eviction" | "status", ..) => Ok(()),
-        _ => Err(format!(
-            "unexpected pod subresource \"{subresource}\", only 'status' and 'eviction' are allowed"
-        )),
+        _ => bail!("unexpected pod subresource \"{subresource}\", only 'status' and 'eviction' are allowed"),
     }
 }
 
@@ -109,28 +106,30 @@ fn restrict_claim(
     subresource: &str,
     old: Option<&Value>,
     new: Option<&Value>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     if subresource != "status" {
-        return Err("may only update PVC status".to_string());
+        bail!("may only update PVC status");
     }
 
-    let protected = |claim: &Value| {
-        let mut claim = claim.clone();
-        object::metadata(&mut claim).remove("managedFields");
-        if let Some(status) = claim["status"].as_object_mut() {
-            status.retain(|field, _| !EXPANSION_FIELDS.contains(&field.as_str()));
-        }
-        claim
-    };
-    if old
-        .zip(new)
-        .is_some_and(|(old, new)| protected(old) != protected(new))
+    if let Some(old) = old
+        && let Some(new) = new
+        && protected_fields(old) != protected_fields(new)
     {
-        return Err(format!(
+        bail!(
             "node \"{node}\" is not allowed to update fields other than status.quantity and status.conditions"
-        ));
+        );
     }
     Ok(())
+}
+
+/// A claim without the fields that a kubelet may change.
+fn protected_fields(claim: &Value) -> Value {
+    let mut claim = claim.clone();
+    object::metadata(&mut claim).remove("managedFields");
+    if let Some(status) = claim["status"].as_object_mut() {
+        status.retain(|field, _| !EXPANSION_FIELDS.contains(&field.as_str()));
+    }
+    claim
 }
 
 /// Whether the node is the source of an Event.

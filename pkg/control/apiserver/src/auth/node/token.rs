@@ -1,5 +1,6 @@
 //! NodeRestriction for tokens: a kubelet may only request the tokens that its own pods' volumes need.
 
+use anyhow::bail;
 use serde_json::Value;
 use svcnet_api::Fields as _;
 
@@ -14,51 +15,69 @@ pub(in crate::auth) fn restrict_token(
     namespace: &str,
     spec: &Value,
     may_request: impl FnOnce(&str) -> bool,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let bound = &spec["boundObjectRef"];
-    if (bound.text("apiVersion"), bound.text("kind")) != ("v1", "Pod") || bound.text("name").is_empty() {
-        return Err("node requested token not bound to a pod".to_string());
+    if bound.text("apiVersion") != "v1" || bound.text("kind") != "Pod" || bound.text("name").is_empty() {
+        bail!("node requested token not bound to a pod");
     }
     if bound.text("uid").is_empty() {
-        return Err("node requested token with a pod binding without a uid".to_string());
+        bail!("node requested token with a pod binding without a uid");
     }
+
     let pod = nodes.object("pods", namespace, bound.text("name"));
     let Some(pod) = pod.filter(|pod| pod["spec"].text("nodeName") == node) else {
-        return Err("node requested token bound to a pod scheduled on a different node".to_string());
+        bail!("node requested token bound to a pod scheduled on a different node");
     };
 
     // The empty audience stands for the API server.
     let audience = match spec.list("audiences") {
         [] => "",
         [only] => only.as_str().unwrap_or_default(),
-        _ => return Err("node may only request 0 or 1 audiences".to_string()),
+        _ => bail!("node may only request 0 or 1 audiences"),
     };
-    let mut volumes = pod["spec"].list("volumes").iter();
-    if volumes.any(|volume| needs_audience(nodes, &pod, volume, audience)) || may_request(audience) {
+    let volumes = pod["spec"].list("volumes");
+    if volumes
+        .iter()
+        .any(|volume| needs_audience(nodes, &pod, volume, audience))
+        || may_request(audience)
+    {
         return Ok(());
     }
-    Err(format!(
+
+    bail!(
         "audience {audience:?} not found in pod spec volume, system:node:{node} is not authorized to request tokens for this audience"
-    ))
+    )
 }
 
 /// Whether the volume projects a token for the audience, or its CSI driver requests one.
 fn needs_audience(nodes: &NodeAuthorizer, pod: &Value, volume: &Value, audience: &str) -> bool {
-    let is_for_audience = |request: &Value| request.is_object() && request.text("audience") == audience;
-    let mut projections = volume["projected"].list("sources").iter();
-    if projections.any(|source| is_for_audience(&source["serviceAccountToken"])) {
+    let projections = volume["projected"].list("sources");
+    if projections
+        .iter()
+        .any(|source| is_for_audience(&source["serviceAccountToken"], audience))
+    {
         return true;
     }
 
     let driver = csi_driver(nodes, pod, volume)
         .and_then(|name| nodes.object(&format!("csidrivers.{STORAGE}"), "", &name));
-    driver.is_some_and(|driver| driver["spec"].list("tokenRequests").iter().any(is_for_audience))
+    driver.is_some_and(|driver| {
+        driver["spec"]
+            .list("tokenRequests")
+            .iter()
+            .any(|request| is_for_audience(request, audience))
+    })
+}
+
+fn is_for_audience(request: &Value, audience: &str) -> bool {
+    request.is_object() && request.text("audience") == audience
 }
 
 fn csi_driver(nodes: &NodeAuthorizer, pod: &Value, volume: &Value) -> Option<String> {
     let Some(claim) = references::claim(pod, volume) else {
         return volume["csi"]["driver"].as_str().map(str::to_string);
     };
+
     let claim = nodes.object(
         "persistentvolumeclaims",
         pod["metadata"].text("namespace"),

@@ -22,7 +22,7 @@ pub(super) struct UsedObjects {
 }
 
 impl UsedObjects {
-    /// Whether a pod of the node refers to the object with this [key](references::Reference::key).
+    /// Whether a pod of the node refers to the object with this [key](references::key).
     pub(super) fn contains(&self, node: &str, key: &str) -> bool {
         self.nodes
             .get(node)
@@ -96,17 +96,11 @@ fn share(keys: &mut BTreeSet<Arc<str>>, key: &str) -> Arc<str> {
 mod tests {
     use serde_json::json;
 
-    use super::references::Reference;
     use super::*;
 
     #[test]
     fn a_node_uses_an_object_until_its_last_pod_that_refers_to_it_is_removed() {
-        let secret = Reference {
-            resource: "secrets",
-            namespace: "shop",
-            name: "x",
-        };
-        let key = secret.key();
+        let key = references::key("secrets", "shop", "x");
         let mut used = UsedObjects::default();
         for (path, node) in [("a", "n1"), ("b", "n1"), ("c", "n2"), ("d", "")] {
             let spec = json!({"nodeName": node, "imagePullSecrets": [{"name": "x"}, {"name": "x"}]});

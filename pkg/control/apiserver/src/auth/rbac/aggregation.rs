@@ -15,11 +15,11 @@ pub(crate) fn plan(roles: &[Value]) -> Vec<(&str, Vec<PolicyRule>)> {
     let rules: Vec<Vec<PolicyRule>> = roles.iter().map(rules_of).collect();
 
     let mut changes = Vec::new();
-    for (index, role) in roles
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| members[*index].is_some())
-    {
+    for (index, role) in roles.iter().enumerate() {
+        if members[index].is_none() {
+            continue;
+        }
+
         let desired = collect(index, &members, &rules);
         if desired != rules[index] {
             changes.push((role["metadata"].text("name"), desired));
@@ -30,11 +30,13 @@ pub(crate) fn plan(roles: &[Value]) -> Vec<(&str, Vec<PolicyRule>)> {
 
 /// The roles that a role selects, or `None` if it aggregates nothing.
 fn members(role: &Value, roles: &[Value]) -> Option<Vec<usize>> {
-    let selectors = role.get("aggregationRule").filter(|rule| rule.is_object())?;
-    let selectors = selectors.list("clusterRoleSelectors").iter();
+    let rule = role.get("aggregationRule").filter(|rule| rule.is_object())?;
 
     let mut members = Vec::new();
-    for selector in selectors.filter_map(|selector| LabelSelector::from_json(selector).ok()) {
+    for selector in rule.list("clusterRoleSelectors") {
+        let Ok(selector) = LabelSelector::from_json(selector) else {
+            continue;
+        };
         members.extend((0..roles.len()).filter(|index| selector.matches_object(&roles[*index])));
     }
     Some(members)
@@ -43,9 +45,11 @@ fn members(role: &Value, roles: &[Value]) -> Option<Vec<usize>> {
 /// The rules of all plain roles that can be reached from `start`. The stored rules of other aggregated roles
 /// are not used: in a cycle they would keep a permission after its source is deleted.
 fn collect(start: usize, members: &[Option<Vec<usize>>], rules: &[Vec<PolicyRule>]) -> Vec<PolicyRule> {
-    let (mut visited, mut seen) = (HashSet::new(), HashSet::new());
+    let mut visited = HashSet::new();
+    let mut seen = HashSet::new();
     let mut collected = Vec::new();
     let mut stack = vec![start];
+
     while let Some(index) = stack.pop() {
         if !visited.insert(index) {
             continue;
@@ -55,6 +59,7 @@ fn collect(start: usize, members: &[Option<Vec<usize>>], rules: &[Vec<PolicyRule
             None => collected.extend(rules[index].iter().filter(|rule| seen.insert(*rule)).cloned()),
         }
     }
+
     collected
 }
 

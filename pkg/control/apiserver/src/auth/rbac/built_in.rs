@@ -27,8 +27,11 @@ static BY_GROUP: LazyLock<[(&str, Vec<PolicyRule>); 4]> = LazyLock::new(|| {
 });
 
 pub(super) fn rules(user: &User) -> impl Iterator<Item = &'static PolicyRule> {
-    let own = BY_GROUP.iter().filter(|(group, _)| user.is_in(group));
-    own.flat_map(|(_, rules)| rules).chain([&*ANYONE])
+    BY_GROUP
+        .iter()
+        .filter(|(group, _)| user.is_in(group))
+        .flat_map(|(_, rules)| rules)
+        .chain([&*ANYONE])
 }
 
 pub(super) fn cluster_admin() -> Vec<PolicyRule> {
@@ -94,11 +97,12 @@ pub(super) fn controller() -> Vec<PolicyRule> {
 /// object.
 pub(in crate::auth) fn for_kinds(verbs: &str, is_selected: impl Fn(&Kind) -> bool) -> Vec<PolicyRule> {
     let mut by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    // Rules do not distinguish API versions.
-    let kinds = registry::kinds()
-        .iter()
-        .filter(|kind| kind.stored_version.is_none());
-    for kind in kinds.filter(|kind| is_selected(kind)) {
+    for kind in registry::kinds() {
+        // Rules do not distinguish API versions.
+        if kind.stored_version.is_some() || !is_selected(kind) {
+            continue;
+        }
+
         let parts = [
             (true, ""),
             (kind.binds, "/ephemeralcontainers"),
@@ -106,14 +110,19 @@ pub(in crate::auth) fn for_kinds(verbs: &str, is_selected: impl Fn(&Kind) -> boo
             (kind.scales, "/scale"),
             (kind.status, "/status"),
         ];
-        let served = parts.iter().filter(|(is_served, _)| *is_served);
         let resources = by_group.entry(kind.group).or_default();
-        resources.extend(served.map(|(_, part)| format!("{}{part}", kind.plural)));
+        for (is_served, part) in parts {
+            if is_served {
+                resources.push(format!("{}{part}", kind.plural));
+            }
+        }
     }
 
-    let rule = |(group, resources)| PolicyRule {
-        resources,
-        ..PolicyRule::new(verbs, group, "")
-    };
-    by_group.into_iter().map(rule).collect()
+    by_group
+        .into_iter()
+        .map(|(group, resources)| PolicyRule {
+            resources,
+            ..PolicyRule::new(verbs, group, "")
+        })
+        .collect()
 }

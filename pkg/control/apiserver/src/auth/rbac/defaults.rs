@@ -166,6 +166,7 @@ pub(crate) fn objects() -> Vec<Value> {
         binding["subjects"] = json!([{"apiGroup": GROUP, "kind": kind, "name": subject}]);
         objects.push(binding);
     }
+
     objects
 }
 
@@ -176,13 +177,16 @@ pub(crate) fn legacy_roles(view: &Value) -> Vec<Value> {
     if view.has("aggregationRule") || view["metadata"]["annotations"].has(AUTOUPDATE) {
         return Vec::new();
     }
-    let legacy = |(target, table): &(&str, Rules)| {
-        let mut role = role("ClusterRole", &format!("svcnet:legacy-{target}"), &rules(table));
-        role["metadata"]["labels"] = json!({label(target): "true"});
-        role["metadata"]["annotations"] = json!({});
-        role
-    };
-    LEGACY.iter().map(legacy).collect()
+
+    LEGACY
+        .iter()
+        .map(|(target, table)| {
+            let mut role = role("ClusterRole", &format!("svcnet:legacy-{target}"), &rules(table));
+            role["metadata"]["labels"] = json!({label(target): "true"});
+            role["metadata"]["annotations"] = json!({});
+            role
+        })
+        .collect()
 }
 
 /// The label that adds a ClusterRole to `view`, `edit` or `admin`.
@@ -205,10 +209,11 @@ fn user_facing_roles() -> Vec<Value> {
     // In Kubernetes these kinds are custom resources, whose charts add them to the roles in the same way.
     let mut add_on_reads = built_in::for_kinds(READ, |kind| kind.is_custom() && kind.namespaced);
     add_on_reads.push(built_in::metrics_reader());
-    let routes = registry::kinds()
+    let routes: Vec<&str> = registry::kinds()
         .iter()
-        .filter(|kind| kind.group == GROUP_GATEWAY && kind.namespaced && kind.stored_version.is_none());
-    let routes: Vec<&str> = routes.map(|kind| kind.plural).collect();
+        .filter(|kind| kind.group == GROUP_GATEWAY && kind.namespaced && kind.stored_version.is_none())
+        .map(|kind| kind.plural)
+        .collect();
     let add_on_writes = vec![PolicyRule::new(WRITE, GROUP_GATEWAY, &routes.join(" "))];
 
     for (owner, target, rules) in [
@@ -226,14 +231,15 @@ fn user_facing_roles() -> Vec<Value> {
 }
 
 fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
-    let get = |paths: &str| PolicyRule::for_paths("get", paths);
-    let health = || get("/healthz /livez /readyz /version /version/");
+    let health = PolicyRule::for_paths("get", "/healthz /livez /readyz /version /version/");
+    let discovery = PolicyRule::for_paths("get", DISCOVERY_PATHS);
     let monitoring = vec![
-        get(HEALTH_PATHS),
-        get("/metrics /metrics/slis"),
+        PolicyRule::for_paths("get", HEALTH_PATHS),
+        PolicyRule::for_paths("get", "/metrics /metrics/slis"),
         PolicyRule::new("get", "", "nodes/metrics"),
     ];
-    let issuer = get(
+    let issuer = PolicyRule::for_paths(
+        "get",
         "/.well-known/openid-configuration /.well-known/openid-configuration/ /openid/v1/jwks /openid/v1/jwks/",
     );
     let mut scheduler = rules(SCHEDULER);
@@ -246,12 +252,13 @@ fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
         ("svcnet:controller", built_in::controller()),
         ("svcnet:viewer", built_in::viewer()),
         ("system:basic-user", built_in::basic_user()),
-        ("system:discovery", vec![health(), get(DISCOVERY_PATHS)]),
+        ("system:discovery", vec![health.clone(), discovery]),
         ("system:kube-scheduler", scheduler),
         ("system:monitoring", monitoring),
-        ("system:public-info-viewer", vec![health()]),
+        ("system:public-info-viewer", vec![health]),
         ("system:service-account-issuer-discovery", vec![issuer]),
     ];
+
     let approver = PolicyRule::new("approve", "certificates.k8s.io", "signers")
         .named("kubernetes.io/kube-apiserver-client");
     roles.push((
@@ -263,8 +270,8 @@ fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
 }
 
 fn rules(table: Rules) -> Vec<PolicyRule> {
-    let rules = table.iter();
-    rules
+    table
+        .iter()
         .map(|(verbs, group, resources)| PolicyRule::new(verbs, group, resources))
         .collect()
 }
@@ -303,11 +310,13 @@ pub(crate) fn reconciled(stored: &Value, default: &Value) -> Value {
     for rule in rules_of(default).into_iter().filter(|rule| !rules.contains(rule)) {
         push(&mut new["rules"], json!(rule));
     }
+
     for subject in default.list("subjects") {
         if !stored.list("subjects").contains(subject) {
             push(&mut new["subjects"], subject.clone());
         }
     }
+
     for selector in default["aggregationRule"].list("clusterRoleSelectors") {
         if !stored["aggregationRule"]
             .list("clusterRoleSelectors")
@@ -319,6 +328,7 @@ pub(crate) fn reconciled(stored: &Value, default: &Value) -> Value {
             );
         }
     }
+
     new
 }
 

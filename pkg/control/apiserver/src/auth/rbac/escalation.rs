@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::bail;
 use serde_json::Value;
 use svcnet_api::registry::{by_kind, by_resource};
-use svcnet_api::{ApiError, Fields as _};
+use svcnet_api::{ApiError, Fields as _, Kind};
 
 use super::rule::quoted;
 use super::{GROUP, PolicyRule, Rbac, RoleRef, built_in, rules_of};
@@ -29,6 +30,7 @@ impl Rbac {
         if old.is_some_and(|old| changes_only_ownership(wanted, old, new)) {
             return Ok(());
         }
+
         match wanted.resource {
             "roles" | "clusterroles" => self.check_role(user, wanted, old, new),
             _ => self.check_binding(user, wanted, new),
@@ -53,81 +55,90 @@ impl Rbac {
         }
 
         let held = self.rules(user, wanted.namespace);
-        confirm(user, &held, &rules_of(new)).map_err(|why| wanted.forbidden(&why))?;
+        confirm(user, &held, &rules_of(new)).map_err(|why| wanted.forbidden(&why.to_string()))?;
 
         // A selector may match any role.
-        let aggregates = |role: &Value| !role["aggregationRule"].list("clusterRoleSelectors").is_empty();
         if (aggregates(new) || old.is_some_and(aggregates))
             && confirm(user, &held, &built_in::cluster_admin()).is_err()
         {
             return Err(wanted.forbidden("must have cluster-admin privileges to use the aggregationRule"));
         }
+
         Ok(())
     }
 
     fn check_binding(&self, user: &User, wanted: &Attributes<'_>, binding: &Value) -> Result<(), ApiError> {
-        let (kind, name) = (binding["roleRef"].text("kind"), binding["roleRef"].text("name"));
-        let kind = by_kind(&format!("{GROUP}/v1"), kind).filter(|_| matches!(kind, "Role" | "ClusterRole"));
-        let Some(kind) = kind else {
+        let kind = binding["roleRef"].text("kind");
+        let name = binding["roleRef"].text("name");
+        let kind = match by_kind(&format!("{GROUP}/v1"), kind) {
+            Some(found) if matches!(kind, "Role" | "ClusterRole") => found,
             // Validation rejects the binding later.
-            return Ok(());
+            _ => return Ok(()),
         };
         if self.allows(user, &Attributes::of("bind", kind, wanted.namespace, name)) {
             return Ok(());
         }
 
-        let granted = self.role(&RoleRef::of(binding));
-        let granted = granted.ok_or_else(|| ApiError::not_found(kind, name))?;
+        let granted = self
+            .role(&RoleRef::of(binding))
+            .ok_or_else(|| ApiError::not_found(kind, name))?;
         let held = self.rules(user, wanted.namespace);
-        confirm(user, &held, &granted).map_err(|why| wanted.forbidden(&why))
+        confirm(user, &held, &granted).map_err(|why| wanted.forbidden(&why.to_string()))
     }
+}
+
+fn aggregates(role: &Value) -> bool {
+    !role["aggregationRule"].list("clusterRoleSelectors").is_empty()
 }
 
 /// Whether the write changes only fields that the garbage collector manages.
 fn changes_only_ownership(wanted: &Attributes<'_>, old: &Value, new: &Value) -> bool {
     let kind = by_resource(GROUP, "v1", wanted.resource);
-    let without_ownership = |object: &Value| {
-        let mut object = object.clone();
-        // Omitting a defaulted field is not a change.
-        if let Some(kind) = kind {
-            (kind.default)(&mut object, Some(old));
-        }
-        for field in ["ownerReferences", "finalizers", "managedFields"] {
-            crate::object::metadata(&mut object).remove(field);
-        }
-        object
-    };
-    without_ownership(old) == without_ownership(new)
+    without_ownership(kind, old, old) == without_ownership(kind, new, old)
+}
+
+fn without_ownership(kind: Option<&Kind>, object: &Value, old: &Value) -> Value {
+    let mut object = object.clone();
+    // Omitting a defaulted field is not a change.
+    if let Some(kind) = kind {
+        (kind.default)(&mut object, Some(old));
+    }
+
+    for field in ["ownerReferences", "finalizers", "managedFields"] {
+        crate::object::metadata(&mut object).remove(field);
+    }
+    object
 }
 
 /// Fails with kube-apiserver's message unless the held rules cover the granted ones.
-fn confirm(user: &User, held: &[PolicyRule], granted: &[PolicyRule]) -> Result<(), String> {
+fn confirm(user: &User, held: &[PolicyRule], granted: &[PolicyRule]) -> anyhow::Result<()> {
     let mut comparison = Comparison::default();
     let held: Vec<&PolicyRule> = held.iter().collect();
-    let is_complete = granted
-        .iter()
-        .all(|rule| comparison.compare(&held, rule).is_some());
+    let is_complete = granted.iter().all(|rule| comparison.compare(&held, rule).is_ok());
 
     if !comparison.missing.is_empty() {
         let missing: Vec<String> = comparison.missing.into_iter().collect();
-        return Err(format!(
+        bail!(
             "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
             user.name,
             quoted(&user.groups),
             missing.join("\n")
-        ));
+        );
     }
     if !is_complete {
-        return Err(format!(
+        bail!(
             "the role has too many combinations of verbs, resources and names to compare with the permissions of user {:?}: split it, \
              or grant the user the verb escalate or bind",
             user.name
-        ));
+        );
     }
     Ok(())
 }
 
-/// A comparison of granted and held rules. Its methods return `None` once it has reached a limit.
+/// A comparison has reached [`COMPARISONS_MAX`] or [`MISSING_MAX`].
+struct LimitReached;
+
+/// A comparison of granted and held rules.
 #[derive(Debug, Default)]
 struct Comparison {
     comparisons: usize,
@@ -138,7 +149,7 @@ struct Comparison {
 type Held<'a> = Vec<&'a PolicyRule>;
 
 impl Comparison {
-    fn compare(&mut self, held: &[&PolicyRule], granted: &PolicyRule) -> Option<()> {
+    fn compare(&mut self, held: &[&PolicyRule], granted: &PolicyRule) -> Result<(), LimitReached> {
         for group in &granted.api_groups {
             let of_group = self.select(held, |rule| &rule.api_groups, |rule| rule.has_group(group))?;
             for resource in &granted.resources {
@@ -154,7 +165,8 @@ impl Comparison {
             };
             self.compare_verbs(&of_path, &granted.verbs, permission)?;
         }
-        Some(())
+
+        Ok(())
     }
 
     fn compare_resource(
@@ -163,7 +175,7 @@ impl Comparison {
         granted: &PolicyRule,
         group: &str,
         resource: &str,
-    ) -> Option<()> {
+    ) -> Result<(), LimitReached> {
         let (parent, subresource) = match resource.split_once('/') {
             Some((parent, subresource)) if !subresource.is_empty() => (parent, subresource),
             _ => (resource, ""),
@@ -186,11 +198,13 @@ impl Comparison {
                 .collect();
             return self.compare_verbs(&for_all, &granted.verbs, permission);
         }
+
         for name in &granted.resource_names {
             let of_name = self.select(&held, |rule| &rule.resource_names, |rule| rule.has_name(name))?;
             self.compare_verbs(&of_name, &granted.verbs, permission.clone().named(name))?;
         }
-        Some(())
+
+        Ok(())
     }
 
     /// Records `permission` with those verbs that no held rule has.
@@ -199,7 +213,7 @@ impl Comparison {
         held: &[&PolicyRule],
         verbs: &[String],
         mut permission: PolicyRule,
-    ) -> Option<()> {
+    ) -> Result<(), LimitReached> {
         // Building the permission copies its strings.
         self.spend(100)?;
         for verb in verbs {
@@ -210,10 +224,14 @@ impl Comparison {
                 permission.verbs.push(verb.clone());
             }
         }
+
         if !permission.verbs.is_empty() {
             self.missing.insert(permission.to_string());
         }
-        (self.missing.len() < MISSING_MAX).then_some(())
+        if self.missing.len() >= MISSING_MAX {
+            return Err(LimitReached);
+        }
+        Ok(())
     }
 
     /// The rules that match. `list` is the field that `matches` searches.
@@ -222,14 +240,17 @@ impl Comparison {
         held: &[&'a PolicyRule],
         list: fn(&PolicyRule) -> &Vec<String>,
         matches: impl Fn(&PolicyRule) -> bool,
-    ) -> Option<Held<'a>> {
+    ) -> Result<Held<'a>, LimitReached> {
         self.spend(1 + held.iter().map(|rule| 1 + list(rule).len()).sum::<usize>())?;
-        Some(held.iter().copied().filter(|rule| matches(rule)).collect())
+        Ok(held.iter().copied().filter(|rule| matches(rule)).collect())
     }
 
-    fn spend(&mut self, comparisons: usize) -> Option<()> {
+    fn spend(&mut self, comparisons: usize) -> Result<(), LimitReached> {
         self.comparisons = self.comparisons.saturating_add(comparisons);
-        (self.comparisons <= COMPARISONS_MAX).then_some(())
+        if self.comparisons > COMPARISONS_MAX {
+            return Err(LimitReached);
+        }
+        Ok(())
     }
 }
 
@@ -238,7 +259,9 @@ mod tests {
     use super::*;
 
     fn refusal(held: &[PolicyRule], granted: PolicyRule) -> Option<String> {
-        confirm(&User::new("alice", []), held, &[granted]).err()
+        confirm(&User::new("alice", []), held, &[granted])
+            .err()
+            .map(|error| error.to_string())
     }
 
     #[test]

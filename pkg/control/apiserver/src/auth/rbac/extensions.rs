@@ -47,7 +47,10 @@ impl Extensions {
 
     /// The user's rules for custom resources. Only their backends know the resources of APIServices.
     pub(super) fn rules(&self, user: &User) -> Vec<PolicyRule> {
-        let (Some(verbs), Some(collection)) = (verbs(user), self.store.collection(DEFINITIONS)) else {
+        let Some(verbs) = verbs(user) else {
+            return Vec::new();
+        };
+        let Some(collection) = self.store.collection(DEFINITIONS) else {
             return Vec::new();
         };
         let Ok(definitions) = self.store.list(collection, &Range::default(), None) else {
@@ -63,6 +66,7 @@ impl Extensions {
                 rules.push(rule);
             }
         }
+
         rules
     }
 

@@ -47,12 +47,11 @@ struct RoleRef {
 
 impl Rbac {
     pub(super) fn new(store: &Store) -> Self {
-        let resource = |plural: &str| format!("{plural}.{GROUP}");
         Self {
-            bindings: Index::new(store, &resource("rolebindings"), by_subject),
-            cluster_bindings: Index::new(store, &resource("clusterrolebindings"), by_subject),
-            roles: Index::new(store, &resource("roles"), by_name),
-            cluster_roles: Index::new(store, &resource("clusterroles"), by_name),
+            bindings: Index::new(store, &format!("rolebindings.{GROUP}"), by_subject),
+            cluster_bindings: Index::new(store, &format!("clusterrolebindings.{GROUP}"), by_subject),
+            roles: Index::new(store, &format!("roles.{GROUP}"), by_name),
+            cluster_roles: Index::new(store, &format!("clusterroles.{GROUP}"), by_name),
             extensions: Extensions::new(store),
         }
     }
@@ -81,6 +80,7 @@ impl Rbac {
             rules.push(rule.clone());
             false
         });
+
         rules.extend(self.extensions.rules(user));
         rules
     }
@@ -96,18 +96,25 @@ impl Rbac {
         }
 
         let groups = user.groups.iter().map(|group| ("Group", group));
-        let mut subjects = std::iter::once(("User", &user.name)).chain(groups);
-        let mut grants = |role: &RoleRef| {
-            let rules = self.role(role);
-            rules.is_some_and(|rules| rules.iter().any(&mut *matches))
-        };
-        subjects.any(|(kind, name)| {
-            self.cluster_bindings
-                .any(&subject_key("", kind, name), &mut grants)
-                || !namespace.is_empty()
-                    && self
-                        .bindings
-                        .any(&subject_key(namespace, kind, name), &mut grants)
+        std::iter::once(("User", &user.name))
+            .chain(groups)
+            .any(|(kind, name)| {
+                self.any_bound_rule(&self.cluster_bindings, &subject_key("", kind, name), matches)
+                    || !namespace.is_empty()
+                        && self.any_bound_rule(&self.bindings, &subject_key(namespace, kind, name), matches)
+            })
+    }
+
+    /// Visits the rules that these bindings grant to a subject until one matches.
+    fn any_bound_rule(
+        &self,
+        bindings: &Index<RoleRef>,
+        subject: &str,
+        matches: &mut dyn FnMut(&PolicyRule) -> bool,
+    ) -> bool {
+        bindings.any(subject, |role| {
+            self.role(role)
+                .is_some_and(|rules| rules.iter().any(&mut *matches))
         })
     }
 
@@ -118,6 +125,7 @@ impl Rbac {
         } else {
             &self.roles
         };
+
         let mut found = None;
         index.any(&role.key, |rules| {
             found = Some(rules.clone());
@@ -153,18 +161,29 @@ fn by_subject(binding: &Value) -> Vec<(String, RoleRef)> {
     let namespace = binding["metadata"].text("namespace");
     let role = RoleRef::of(binding);
 
-    let key = |subject: &Value| match (subject.text("kind"), subject.text("name")) {
-        (kind @ ("User" | "Group"), name) => Some(subject_key(namespace, kind, name)),
-        ("ServiceAccount", name) => {
+    binding
+        .list("subjects")
+        .iter()
+        .filter_map(|subject| key_of_subject(namespace, subject))
+        .map(|key| (key, role.clone()))
+        .collect()
+}
+
+/// `namespace` is that of the binding.
+fn key_of_subject(namespace: &str, subject: &Value) -> Option<String> {
+    let name = subject.text("name");
+    match subject.text("kind") {
+        kind @ ("User" | "Group") => Some(subject_key(namespace, kind, name)),
+        "ServiceAccount" => {
             // The namespace of an account defaults to that of the RoleBinding.
-            let own = Some(subject.text("namespace")).filter(|own| !own.is_empty());
-            let user = account_user(own.unwrap_or(namespace), name);
+            let user = match subject.text("namespace") {
+                "" => account_user(namespace, name),
+                own => account_user(own, name),
+            };
             Some(subject_key(namespace, "User", &user))
         }
         _ => None,
-    };
-    let keys = binding.list("subjects").iter().filter_map(key);
-    keys.map(|key| (key, role.clone())).collect()
+    }
 }
 
 fn by_name(role: &Value) -> Vec<(String, Arc<[PolicyRule]>)> {
@@ -175,8 +194,8 @@ fn by_name(role: &Value) -> Vec<(String, Arc<[PolicyRule]>)> {
 
 /// The rules of a Role or ClusterRole. A rule that does not decode grants nothing.
 pub(crate) fn rules_of(role: &Value) -> Vec<PolicyRule> {
-    let rules = role.list("rules").iter();
-    rules
+    role.list("rules")
+        .iter()
         .filter_map(|rule| PolicyRule::deserialize(rule).ok())
         .collect()
 }

@@ -103,9 +103,9 @@ impl PolicyRule {
     }
 
     pub(super) fn has_path(&self, path: &str) -> bool {
-        let matches =
-            |own: &String| own == path || own.ends_with('*') && path.starts_with(own.trim_end_matches('*'));
-        self.paths.iter().any(matches)
+        self.paths
+            .iter()
+            .any(|own| own == path || own.ends_with('*') && path.starts_with(own.trim_end_matches('*')))
     }
 }
 
@@ -119,8 +119,9 @@ impl fmt::Display for PolicyRule {
             ("ResourceNames", &self.resource_names),
             ("Verbs", &self.verbs),
         ];
-        let set = fields.iter().filter(|(_, values)| !values.is_empty());
-        let set: Vec<String> = set
+        let set: Vec<String> = fields
+            .iter()
+            .filter(|(_, values)| !values.is_empty())
             .map(|(name, values)| format!("{name}:{}", quoted(values)))
             .collect();
         write!(f, "{{{}}}", set.join(", "))

@@ -26,34 +26,40 @@ struct Renewal {
     time: Value,
 }
 
+impl Renewal {
+    fn latest(registry: &Registry, node: &str) -> Option<Self> {
+        let leases = by_resource("coordination.k8s.io", "v1", "leases")?;
+        let entry = registry.get(leases, NAMESPACE_NODE_LEASE, node)?;
+        let lease = object::parse(&entry).ok()?;
+
+        let host = lease["metadata"]["annotations"][ANNOTATION_HOST].as_str();
+        Some(Self {
+            host: host.and_then(|host| host.parse().ok()),
+            time: lease["spec"]["renewTime"].clone(),
+        })
+    }
+}
+
 /// Fails if a host other than the joining one is running as this node.
 pub(super) async fn refuse(
     registry: &Registry,
     node: &str,
     joining: Option<&HostId>,
 ) -> Result<(), ApiError> {
-    let leases = by_resource("coordination.k8s.io", "v1", "leases");
-    let renewal = || {
-        let entry = registry.get(leases?, NAMESPACE_NODE_LEASE, node)?;
-        let lease = object::parse(&entry).ok()?;
-        let host = lease["metadata"]["annotations"][ANNOTATION_HOST].as_str();
-        Some(Renewal {
-            host: host.and_then(|host| host.parse().ok()),
-            time: lease["spec"]["renewTime"].clone(),
-        })
-    };
-    let Some(first) = renewal() else {
+    let Some(first) = Renewal::latest(registry, node) else {
         return Ok(());
     };
-    if let (Some(host), Some(joining)) = (&first.host, joining)
+    if let Some(host) = &first.host
+        && let Some(joining) = joining
         && host.is_same_host(joining)
     {
         return Ok(());
     }
+
     let until = Instant::now() + OBSERVATION_PERIOD;
     while Instant::now() < until {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let Some(now) = renewal() else {
+        let Some(now) = Renewal::latest(registry, node) else {
             return Ok(());
         };
         if now.time != first.time {

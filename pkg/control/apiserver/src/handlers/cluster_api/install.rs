@@ -58,6 +58,7 @@ fn join_token(server: &Server, caller: &Caller, headers: &HeaderMap) -> Option<S
     if !matches!(caller.user.role, Role::Bootstrapper(_)) || caller.impersonator.is_some() {
         return None;
     }
+
     let (_, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let secret = Token::secret_of(token);
     Some(format!("K10{}::{secret}", server.authority.sha256_hex()))

@@ -44,31 +44,38 @@ pub(super) async fn join(
     };
     let JoinRequest { node, csr, host } = read(request, "request to join").await?;
     trail.set_name(&node);
+
     if let Some(problem) = names::dns_subdomain(&node).first() {
         let why = format!("node name {node:?}: {problem} (--node-name)");
         return Err(ApiError::bad_request(why).into());
     }
-    if let Some(only) = only.as_ref().filter(|only| **only != node) {
+    if let Some(only) = only
+        && *only != node
+    {
         let why = format!("this token is valid for node {only:?}, not {node:?} (--node-name)");
         return Err(ApiError::new(Reason::Forbidden, why).into());
     }
+
     server.tokens.check_admitted(&node, only.as_deref())?;
     duplicate_node::refuse(&server.registry, &node, host.parse().ok().as_ref()).await?;
     let certificate = sign(&server, &caller, &node, &csr)?;
+
     let config = &server.config;
-    let list = |items: Vec<String>| items.join(",");
+    let service_cidrs: Vec<String> = config.service_cidrs.iter().map(ToString::to_string).collect();
+    let cluster_dns: Vec<String> = config.cluster_dns.iter().map(ToString::to_string).collect();
     let joined = json!({
         "ca": server.authority.pem(),
         "certificate": certificate,
         "clusterCIDR": config.cluster_cidr,
-        "serviceCIDR": list(config.service_cidrs.iter().map(ToString::to_string).collect()),
-        "clusterDNS": list(config.cluster_dns.iter().map(ToString::to_string).collect()),
+        "serviceCIDR": service_cidrs.join(","),
+        "clusterDNS": cluster_dns.join(","),
         "clusterDomain": config.cluster_domain,
         // The token's scope, for an agent that retains it.
         "token": {
             "node": only, "expires": caller.user.token.as_ref().and_then(|held| held.expires),
         },
     });
+
     let with_server_token = caller.user.holds_server_token();
     server.tokens.record_join(&node, with_server_token).await;
     tracing::info!(node, by = caller.user.name, "a node has joined");
@@ -97,6 +104,7 @@ fn sign(server: &Server, caller: &Caller, node: &str, csr: &str) -> Result<Strin
     // Parsing verifies the signature, which proves that the caller has the key.
     let request = CertificateSigningRequestParams::from_pem(csr)
         .map_err(|e| ApiError::bad_request(format!("cannot parse the certificate request: {e}")))?;
+
     let named = match request.params.distinguished_name.get(&DnType::CommonName) {
         Some(DnValue::Utf8String(name)) => name.as_str() == user,
         Some(DnValue::PrintableString(name)) => name.as_str() == user,
@@ -117,6 +125,8 @@ fn sign(server: &Server, caller: &Caller, node: &str, csr: &str) -> Result<Strin
     if !server.tokens.is_current(&caller.user) {
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
     }
-    let signed = server.authority.sign_node(&request, name, after);
-    signed.map_err(ApiError::internal)
+    server
+        .authority
+        .sign_node(&request, name, after)
+        .map_err(ApiError::internal)
 }

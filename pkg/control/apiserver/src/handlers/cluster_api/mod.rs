@@ -59,10 +59,14 @@ async fn authorize(
     next: Next,
 ) -> Result<Response, ErrorResponse> {
     let path = request.uri().path();
-    let may = |verb: &&str| server.registry.authorizer.allows_path(&caller.user, path, verb);
-    if ["get", "post", "delete"].iter().any(may) {
+    let authorizer = &server.registry.authorizer;
+    if ["get", "post", "delete"]
+        .iter()
+        .any(|verb| authorizer.allows_path(&caller.user, path, verb))
+    {
         return Ok(next.run(request).await);
     }
+
     if path == JOIN {
         return Err(wrong_token().into());
     }
@@ -78,7 +82,8 @@ pub(super) fn wrong_token() -> ApiError {
 }
 
 fn forbidden(caller: &Caller, method: &str, path: &str) -> ApiError {
-    let (user, method) = (&caller.user.name, method.to_lowercase());
+    let user = &caller.user.name;
+    let method = method.to_lowercase();
     let why = format!("forbidden: User \"{user}\" cannot {method} path \"{path}\"");
     ApiError::new(Reason::Forbidden, why)
 }
@@ -141,10 +146,10 @@ async fn revoke_node(
     Path(name): Path<String>,
 ) -> Result<Response, ErrorResponse> {
     note(&trail, "delete", "nodes", &name);
-    let revocation = server
+    server
         .tokens
-        .revoke_all(CertificateSubject::Node(&name), &server.authority);
-    revocation.await?;
+        .revoke_all(CertificateSubject::Node(&name), &server.authority)
+        .await?;
     tracing::info!(node = name, by = caller.user.name, "revoked a node");
     Ok(revoked("nodes", &name))
 }
@@ -156,10 +161,10 @@ async fn revoke_user(
     Path(name): Path<String>,
 ) -> Result<Response, ErrorResponse> {
     note(&trail, "delete", "users", &name);
-    let revocation = server
+    server
         .tokens
-        .revoke_all(CertificateSubject::User(&name), &server.authority);
-    revocation.await?;
+        .revoke_all(CertificateSubject::User(&name), &server.authority)
+        .await?;
     tracing::info!(user = name, by = caller.user.name, "revoked a user");
     Ok(revoked("users", &name))
 }

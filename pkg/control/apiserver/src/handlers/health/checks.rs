@@ -167,13 +167,15 @@ impl Probe {
 }
 
 fn has_priority_classes(registry: &Registry) -> bool {
-    let mut classes = SYSTEM_PRIORITY_CLASSES.into_iter();
-    classes.all(|(name, _)| exists(registry, ("scheduling.k8s.io", "priorityclasses"), "", name))
+    SYSTEM_PRIORITY_CLASSES
+        .iter()
+        .all(|(name, _)| exists(registry, ("scheduling.k8s.io", "priorityclasses"), "", name))
 }
 
 fn has_namespaces(registry: &Registry) -> bool {
-    let mut names = bootstrap::NAMESPACES.into_iter();
-    names.all(|name| exists(registry, ("", "namespaces"), "", name))
+    bootstrap::NAMESPACES
+        .iter()
+        .all(|name| exists(registry, ("", "namespaces"), "", name))
 }
 
 fn exists(registry: &Registry, (group, plural): (&str, &str), namespace: &str, name: &str) -> bool {

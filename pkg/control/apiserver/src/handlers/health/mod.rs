@@ -53,8 +53,10 @@ pub(super) async fn health(
     };
     match only {
         Some(Path(only)) => {
-            let found = endpoint.checks().find(|(name, _)| *name == only);
-            let (name, probe) = found.ok_or_else(|| ApiError::new(Reason::NotFound, "no such check"))?;
+            let (name, probe) = endpoint
+                .checks()
+                .find(|(name, _)| *name == only)
+                .ok_or_else(|| ApiError::new(Reason::NotFound, "no such check"))?;
             report.check(name, probe, true).await;
         }
         None => report.check_all(endpoint, &query).await,
@@ -128,6 +130,7 @@ pub(super) async fn store_failure(store: &Store) -> Option<String> {
             .await;
         None
     };
+
     match tokio::time::timeout(STORE_TIMEOUT, probe).await {
         Ok(failure) => failure.or_else(|| store.failure().map(|why| why.to_string())),
         Err(_) if store.is_shared() => Some(format!("etcd did not respond within {STORE_TIMEOUT:?}")),

@@ -45,6 +45,7 @@ pub(in crate::handlers) fn of_request(
             ..of_kind(review.kind, verb, "resource")
         };
     }
+
     let known = PATHS.into_iter().find(|known| path.starts_with(known));
     Labels {
         verb,
@@ -68,9 +69,8 @@ fn verb_of_method(request: &Request) -> Verb {
 }
 
 fn of_objects(info: &RequestInfo, method: Verb, is_dry_run: bool) -> Labels {
-    let mut served = verbs::subresources(info.kind).map(|(name, _)| name);
-    let subresource = match served.find(|name| *name == info.subresource) {
-        Some(name) => name,
+    let subresource = match verbs::subresources(info.kind).find(|(name, _)| *name == info.subresource) {
+        Some((name, _)) => name,
         None if info.subresource.is_empty() => "",
         None => {
             return Labels {
@@ -86,6 +86,7 @@ fn of_objects(info: &RequestInfo, method: Verb, is_dry_run: bool) -> Labels {
         "watch" => Verb::Watch,
         _ => method,
     };
+
     let scope = if !info.name.is_empty() || info.verb == "create" {
         "resource"
     } else if info.namespace.is_empty() {

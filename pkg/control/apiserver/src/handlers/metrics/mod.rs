@@ -32,8 +32,12 @@ pub(super) async fn serve(State(server): State<Arc<Server>>) -> Response {
         .measurements
         .collect(|labels| served.contains(&(labels.group, labels.version, labels.resource)));
 
-    let render = server.config.metrics.as_ref();
-    let mut text = render.map(|render| render()).unwrap_or_default();
+    let mut text = server
+        .config
+        .metrics
+        .as_ref()
+        .map(|render| render())
+        .unwrap_or_default();
     write_build(&mut text);
     process::write(&mut text);
     write_objects(&mut text, &server.registry, &custom);
@@ -62,8 +66,10 @@ fn write_objects(text: &mut String, registry: &Registry, custom: &[&'static Kind
     let mut seen = BTreeSet::new();
     let mut counts = Vec::new();
     for kind in stored_kinds().chain(custom.iter().copied()) {
-        if seen.insert((kind.group, kind.plural)) {
-            counts.extend(count(registry, kind).map(|count| (kind, count)));
+        if seen.insert((kind.group, kind.plural))
+            && let Some(count) = count(registry, kind)
+        {
+            counts.push((kind, count));
         }
     }
 
@@ -75,6 +81,7 @@ fn write_objects(text: &mut String, registry: &Registry, custom: &[&'static Kind
             kind.resource()
         );
     }
+
     text.push_str("# TYPE apiserver_resource_objects gauge\n");
     for (kind, count) in &counts {
         let labels = format!("group=\"{}\",resource=\"{}\"", kind.group, kind.plural);
@@ -87,8 +94,8 @@ fn count(registry: &Registry, kind: &Kind) -> Option<usize> {
         limit: Some(0),
         ..Range::default()
     };
-    let listed = registry.place(kind).list(&registry.store, &none, None);
-    Some(listed.ok()?.remaining)
+    let listed = registry.place(kind).list(&registry.store, &none, None).ok()?;
+    Some(listed.remaining)
 }
 
 fn write_api_services(text: &mut String, server: &Server) {

@@ -75,8 +75,7 @@ pub(super) fn chunks(totals: Totals) -> impl Iterator<Item = String> {
     let all: Arc<[(Labels, Series)]> = totals.requests.into_iter().collect();
     FAMILIES.iter().flat_map(move |family| {
         let all = all.clone();
-        let starts = (0..all.len()).step_by(CHUNK_LABEL_SETS);
-        let pieces = starts.map(move |start| {
+        let pieces = (0..all.len()).step_by(CHUNK_LABEL_SETS).map(move |start| {
             let mut text = String::new();
             for (labels, series) in all[start..].iter().take(CHUNK_LABEL_SETS) {
                 (family.write)(&mut text, family.name, labels, series);
@@ -124,6 +123,7 @@ fn write_histogram(text: &mut String, name: &str, labels: &str, histogram: &Hist
             .map_or_else(|| "+Inf".to_string(), f64::to_string);
         _ = writeln!(text, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {total}");
     }
+
     _ = writeln!(text, "{name}_sum{{{labels}}} {}", histogram.sum);
     _ = writeln!(text, "{name}_count{{{labels}}} {total}");
 }

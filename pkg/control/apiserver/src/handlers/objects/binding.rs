@@ -34,6 +34,7 @@ impl Call {
         if name.is_empty() {
             return Err(ApiError::bad_request("Name parameter required."));
         }
+
         let pods = by_resource("", "v1", "pods").ok_or_else(not_found)?;
         let request = WriteRequest {
             kind: pods,

@@ -20,6 +20,7 @@ impl Call {
         if done.outcome == Outcome::Terminating || kind.returns_deleted {
             return self.written(&done, Vec::new()).await;
         }
+
         let status = deletion_status(kind, &self.info.name, &done.object);
         Ok(self.with_warnings(response::json(200, &status), Vec::new()))
     }
@@ -32,6 +33,7 @@ impl Call {
             [] => delete_parameters(&self.query)?,
             body => decode::value(request_body::media_type(&self.headers), body)?.0,
         };
+
         let options = DeleteOptions::of(&given)?;
         request.dry_run |= options.dry_run;
         request.options = given;
@@ -81,6 +83,7 @@ impl Call {
 
 fn delete_parameters(query: &Query) -> Result<Value, ApiError> {
     let mut options = json!({});
+
     if let Some(seconds) = query.get("gracePeriodSeconds") {
         let seconds: i64 = seconds.parse().map_err(|_| {
             let why = format!("strconv.ParseInt: parsing {seconds:?}: invalid syntax");
@@ -94,6 +97,7 @@ fn delete_parameters(query: &Query) -> Result<Value, ApiError> {
     if query.get("orphanDependents").is_some() {
         options["orphanDependents"] = query.flag("orphanDependents").into();
     }
+
     Ok(options)
 }
 

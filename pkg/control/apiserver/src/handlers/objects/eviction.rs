@@ -20,16 +20,22 @@ impl Call {
         let (mut eviction, _) = decode::object(&EVICTION, None, media, body, options.validation)?;
         self.intercept(&self.request(&options), Operation::Create, &mut eviction)
             .await?;
-        let (info, registry) = (&self.info, &self.server.registry);
+
+        let info = &self.info;
+        let registry = &self.server.registry;
         let given = meta_text(&eviction, "name");
         if !given.is_empty() && given != info.name {
             let why = format!("name in URL does not match name in Eviction object: {given}");
             return Err(ApiError::bad_request(why));
         }
+
         let mut deletion = DeleteOptions::of(&eviction["deleteOptions"])?;
         let is_dry_run = options.dry_run || deletion.dry_run;
-        let entry = registry.get(info.kind, &info.namespace, &info.name);
-        let pod = object::parse(&entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?)?;
+        let pod = match registry.get(info.kind, &info.namespace, &info.name) {
+            Some(entry) => object::parse(&entry)?,
+            None => return Err(ApiError::not_found(info.kind, &info.name)),
+        };
+
         registry
             .authorizer
             .admit(&self.user, &info.attributes(), Some(&pod), None)?;
@@ -37,6 +43,7 @@ impl Call {
             // The pod's controller may recreate a pod with the same name concurrently.
             deletion.uid = meta_text(&pod, "uid").to_string();
         }
+
         let budgets = by_resource("policy", "v1", "poddisruptionbudgets");
         if let Some(kind) = budgets {
             for entry in registry.entries(kind, Some(&info.namespace)) {
@@ -49,6 +56,7 @@ impl Call {
         {
             self.take_from(kind, &name, &pod, is_dry_run).await?;
         }
+
         self.mark(&mut deletion, is_dry_run).await?;
         let request = WriteRequest {
             verb: "delete",
@@ -58,6 +66,7 @@ impl Call {
             ..self.request(&options)
         };
         registry.delete(request, &deletion).await?;
+
         let done =
             json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
         Ok(response::json(201, &done))
@@ -75,20 +84,24 @@ impl Call {
         let condition = json!({
             "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
         });
+
         // The deletion's preconditions apply to this write, which changes the revision.
         let uid = deletion.uid.clone();
         let revision = std::mem::take(&mut deletion.revision);
-        let mark = |pod: &Value| {
-            let mut pod = pod.clone();
-            object::set_condition(&mut pod, &condition);
-            let metadata = object::metadata(&mut pod);
-            metadata.insert("uid".to_string(), uid.as_str().into());
-            if !revision.is_empty() {
-                metadata.insert("resourceVersion".to_string(), revision.as_str().into());
-            }
-            Ok(pod)
-        };
-        self.server.registry.modify(request, mark).await.map(|_| ())
+        self.server
+            .registry
+            .modify(request, |pod| {
+                let mut pod = pod.clone();
+                object::set_condition(&mut pod, &condition);
+                let metadata = object::metadata(&mut pod);
+                metadata.insert("uid".to_string(), uid.as_str().into());
+                if !revision.is_empty() {
+                    metadata.insert("resourceVersion".to_string(), revision.as_str().into());
+                }
+                Ok(pod)
+            })
+            .await?;
+        Ok(())
     }
 
     /// Counts the eviction in the budget's status, unless a concurrent eviction changed it first.
@@ -105,7 +118,10 @@ impl Call {
             dry_run: is_dry_run,
             ..WriteRequest::internal("update", kind, &self.info.namespace, name)
         };
-        let take = |budget: &Value| take_one(budget, pod);
-        self.server.registry.modify(request, take).await.map(|_| ())
+        self.server
+            .registry
+            .modify(request, |budget| take_one(budget, pod))
+            .await?;
+        Ok(())
     }
 }

@@ -8,6 +8,7 @@ use svcnet_api::ApiError;
 
 use super::{Call, verbs};
 use crate::auth::{LOG, PROXY};
+use crate::handlers::list_body::remove_type;
 use crate::http::request_info;
 use crate::registry::WriteRequest;
 use crate::registry::interception::{Chain, Operation};
@@ -20,9 +21,12 @@ impl Call {
         object: &mut Value,
     ) -> Result<(), ApiError> {
         let registry = &self.server.registry;
-        let Some(chain) = Chain::of(registry, request, operation).filter(|_| object.is_object()) else {
+        let Some(chain) = Chain::of(registry, request, operation) else {
             return Ok(());
         };
+        if !object.is_object() {
+            return Ok(());
+        }
 
         let version = verbs::foreign_kind(&request.subresource)
             .map_or_else(|| "v1".to_string(), |kind| kind.api_version());
@@ -53,9 +57,7 @@ impl Call {
             .await?;
 
         // The request is forwarded with its own query, so a patch must not be ignored silently.
-        admitted
-            .as_object_mut()
-            .map(|fields| (fields.remove("apiVersion"), fields.remove("kind")));
+        remove_type(&mut admitted);
         if admitted == options {
             return Ok(());
         }
@@ -67,7 +69,8 @@ impl Call {
     }
 
     fn connect_options(&self, path: &str) -> Value {
-        let (query, mut options) = (&self.query, json!({}));
+        let query = &self.query;
+        let mut options = json!({});
         if self.info.subresource == PROXY {
             if let Some((_, Some(rest))) = request_info::proxied(path) {
                 options["path"] = format!("/{rest}").into();
@@ -75,23 +78,28 @@ impl Call {
             return options;
         }
 
-        for name in ["stdin", "stdout", "stderr", "tty"]
-            .into_iter()
-            .filter(|name| query.flag(name))
-        {
-            options[name] = true.into();
+        for name in ["stdin", "stdout", "stderr", "tty"] {
+            if query.flag(name) {
+                options[name] = true.into();
+            }
         }
+
         if let Some(container) = query.get("container") {
             options["container"] = container.into();
         }
         if self.info.subresource == "exec" {
             options["command"] = query.all("command").collect();
         }
-        let ports = query.all("ports").flat_map(|ports| ports.split(','));
-        let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
+
+        let ports: Vec<u16> = query
+            .all("ports")
+            .flat_map(|ports| ports.split(','))
+            .filter_map(|port| port.parse().ok())
+            .collect();
         if !ports.is_empty() {
             options["ports"] = ports.into();
         }
+
         options
     }
 }

@@ -37,6 +37,7 @@ impl Call {
         if self.info.verb == "patch" && PatchKind::of(media)? == PatchKind::Apply {
             return self.apply_scale(body).await;
         }
+
         let options = self.options(false)?;
         let change: Change = if self.info.verb == "patch" {
             let how = PatchKind::of(media)?;
@@ -50,15 +51,15 @@ impl Call {
             let (scale, _) = decode::object(&SCALE, None, media, body, options.validation)?;
             Box::new(move |_| Ok(scale.clone()))
         };
+
         let paths = self.scale_paths();
-        let rescale = |workload: &Value| {
-            scale::check_types(workload, paths)?;
-            scale::apply(workload, &change(&scale::of(workload, paths))?, paths)
-        };
         let done = self
             .server
             .registry
-            .modify(self.request(&options), rescale)
+            .modify(self.request(&options), |workload| {
+                scale::check_types(workload, paths)?;
+                scale::apply(workload, &change(&scale::of(workload, paths))?, paths)
+            })
             .await?;
         self.rescaled(&done).await
     }
@@ -69,6 +70,7 @@ impl Call {
         let (patch, strict_errors) = patch::parse(PatchKind::Apply, body)?;
         patch::check_applied(&SCALE, &patch)?;
         managed::check(&SCALE, None, &patch)?;
+
         let workload = scale::applied(self.info.kind, &patch, self.scale_paths())?;
         let (done, _) = self.merge_applied(&workload, &strict_errors, &options).await?;
         self.rescaled(&done).await

@@ -86,10 +86,7 @@ pub(super) async fn request(
     options: &str,
 ) -> Result<Response, ApiError> {
     let node = pod["spec"].text("nodeName");
-    let unavailable = |why: &str| {
-        let message = format!("cannot get the log from the agent of node {node}: {why}");
-        ApiError::new(Reason::ServiceUnavailable, message)
-    };
+
     let parameters = LogRequest {
         namespace: meta_text(pod, "namespace").to_string(),
         pod: meta_text(pod, "name").to_string(),
@@ -99,25 +96,33 @@ pub(super) async fn request(
     let body = serde_json::to_vec(&parameters).map_err(ApiError::internal)?;
     let request = Request::post(route)
         .header(HOST, "localhost")
-        .body(Body::from(body));
-    let request = request.map_err(ApiError::internal)?;
+        .body(Body::from(body))
+        .map_err(ApiError::internal)?;
 
-    let agent = agents::connect(server, node, Access::Full).await;
-    let agent = agent.ok_or_else(|| unavailable("it is not connected"))?;
+    let agent = agents::connect(server, node, Access::Full)
+        .await
+        .ok_or_else(|| unavailable(node, "it is not connected"))?;
     let exchange = async {
         let (mut sender, connection) = http1::handshake(TokioIo::new(agent)).await?;
         // The task exits when the response body is complete, or when the client disconnects.
         svcnet_runtime::task::spawn(connection);
         sender.send_request(request).await
     };
-    let response = timeout(RESPONSE_TIMEOUT, exchange).await;
-    let response = response.map_err(|_| unavailable("it does not respond"))?;
-    let response = response.map_err(|error| unavailable(&reason(&error)))?;
+    let response = timeout(RESPONSE_TIMEOUT, exchange)
+        .await
+        .map_err(|_| unavailable(node, "it does not respond"))?
+        .map_err(|error| unavailable(node, &reason(&error)))?;
 
     if response.status() == StatusCode::NOT_FOUND {
         return Err(unavailable(
+            node,
             "it runs an earlier release, or no longer runs this pod",
         ));
     }
     Ok(response.map(Body::new))
+}
+
+fn unavailable(node: &str, why: &str) -> ApiError {
+    let message = format!("cannot get the log from the agent of node {node}: {why}");
+    ApiError::new(Reason::ServiceUnavailable, message)
 }

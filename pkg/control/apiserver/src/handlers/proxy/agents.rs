@@ -44,6 +44,7 @@ pub(in crate::handlers) async fn stand_by(
         return Err(ApiError::bad_request("only nodes can open a standby connection").into());
     };
     let client = standby_client(caller, connection, request)?;
+
     let taken = server.standbys.put(&node);
     tunnel::serve(&server, client, async move |mut agent| {
         tokio::select! {
@@ -67,13 +68,17 @@ pub(in crate::handlers) async fn hand_over(
     request: Request<Body>,
 ) -> Result<Response, ErrorResponse> {
     let client = standby_client(caller, connection, request)?;
+
     let access = if query.flag(INSPECT_ONLY) {
         Access::Inspect
     } else {
         Access::Full
     };
-    let agent = server.standbys.connect(&node, access).await;
-    let agent = agent.ok_or_else(|| not_connected(&node))?;
+    let agent = server
+        .standbys
+        .connect(&node, access)
+        .await
+        .ok_or_else(|| not_connected(&node))?;
     tunnel::serve(&server, client, |other| tunnel::exchange(other, agent))?;
     Ok(switching(standby_headers()))
 }
@@ -86,29 +91,35 @@ pub(super) async fn forward(
     client: Client,
     request: Request<Body>,
 ) -> Result<Response, ApiError> {
-    let handshake = svcnet_websocket::handshake(request.method(), request.headers());
-    let handshake = handshake.map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let handshake =
-        handshake.filter(|offer| offer.protocols.iter().any(|name| name == port_forward::PROTOCOL));
-    let port = query.get("ports").and_then(|port| port.parse().ok());
-    let (Some(handshake), Some(port)) = (handshake, port) else {
-        return Err(ApiError::bad_request(format!(
-            "forwarding to an agent requires a WebSocket with the protocol {} and a single port in the \
-             parameter ports",
-            port_forward::PROTOCOL
-        )));
-    };
+    let handshake = svcnet_websocket::handshake(request.method(), request.headers())
+        .map_err(|error| ApiError::bad_request(error.to_string()))?
+        .filter(|offer| offer.protocols.iter().any(|name| name == port_forward::PROTOCOL))
+        .ok_or_else(unsupported_forwarding)?;
+    let port = query
+        .get("ports")
+        .and_then(|port| port.parse().ok())
+        .ok_or_else(unsupported_forwarding)?;
+
     let access = if server.registry.authorizer.is_administrator(&client.user) {
         Access::Full
     } else {
         Access::Inspect
     };
-    let agent = connect(server, node, access).await;
-    let agent = agent.ok_or_else(|| not_connected(node))?;
+    let agent = connect(server, node, access)
+        .await
+        .ok_or_else(|| not_connected(node))?;
     tunnel::serve(server, client, async move |socket| {
         _ = port_forward::relay(socket, agent, Side::Server { port }).await;
     })?;
     Ok(switching(handshake.accept(Some(port_forward::PROTOCOL))))
+}
+
+fn unsupported_forwarding() -> ApiError {
+    ApiError::bad_request(format!(
+        "forwarding to an agent requires a WebSocket with the protocol {} and a single port in the \
+         parameter ports",
+        port_forward::PROTOCOL
+    ))
 }
 
 /// A connection to the agent of a node, through this server or another one.
@@ -126,31 +137,40 @@ async fn of_other_servers(server: &Server, node: &str, access: Access) -> Option
     if !server.registry.store.is_shared() || server.registry.get(nodes, "", node).is_none() {
         return None;
     }
+
     let tls = kubelet::tls_for_servers(server).ok()?;
-    let attempts = server.registry.servers.announced().into_iter().map(|address| {
-        let upstream = Upstream {
-            what: "another server".to_string(),
-            addresses: vec![address],
-            tls: Some(tls.clone()),
-        };
-        Box::pin(async move {
-            let request = Request::get(format!(
-                "{STANDBY_PATH}/{node}?{INSPECT_ONLY}={}",
-                access == Access::Inspect
-            ))
-            .header(HOST, address.to_string())
-            .header(CONNECTION, "Upgrade")
-            .header(UPGRADE, STANDBY_PROTOCOL);
-            let request = request.body(Body::empty()).map_err(ApiError::internal)?;
-            upstream.upgrade(request).await
+    let attempts: Vec<_> = server
+        .registry
+        .servers
+        .announced()
+        .into_iter()
+        .map(|address| {
+            let upstream = Upstream {
+                what: "another server".to_string(),
+                addresses: vec![address],
+                tls: Some(tls.clone()),
+            };
+            Box::pin(async move {
+                let request = Request::get(format!(
+                    "{STANDBY_PATH}/{node}?{INSPECT_ONLY}={}",
+                    access == Access::Inspect
+                ))
+                .header(HOST, address.to_string())
+                .header(CONNECTION, "Upgrade")
+                .header(UPGRADE, STANDBY_PROTOCOL)
+                .body(Body::empty())
+                .map_err(ApiError::internal)?;
+                upstream.upgrade(request).await
+            })
         })
-    });
-    let attempts: Vec<_> = attempts.collect();
+        .collect();
+
     if attempts.is_empty() {
         return None;
     }
-    let first = timeout(2 * AGENT_TIMEOUT, select_ok(attempts)).await;
-    Some(first.ok()?.ok()?.0)
+
+    let (stream, _) = timeout(2 * AGENT_TIMEOUT, select_ok(attempts)).await.ok()?.ok()?;
+    Some(stream)
 }
 
 /// Standby connections do not count against the client's request limit: there is only one per node.
@@ -164,6 +184,7 @@ fn standby_client(
             "this request requires an upgrade to {STANDBY_PROTOCOL}"
         )));
     }
+
     Ok(Client {
         user: caller.user,
         connection,

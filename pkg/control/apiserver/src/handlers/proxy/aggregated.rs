@@ -3,6 +3,7 @@
 //! This server authenticates and authorizes the caller. The backend receives the caller's identity in the
 //! front-proxy headers instead of its credentials.
 
+use std::fmt::Display;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::{CORS, Client, outgoing, remove_hop_by_hop, tunnel};
 use crate::aggregation::{Remote, set_identity};
 use crate::auth::{self, Attributes, Caller, User};
 use crate::budget::Allowance;
-use crate::handlers::{read, reviews, watch};
+use crate::handlers::{read, watch};
 use crate::http::errors::not_found;
 use crate::http::query::well_formed;
 use crate::http::response::{self, notes};
@@ -60,9 +61,11 @@ impl Delegated {
         let Some(below) = openapi.unwrap_or(path).strip_prefix("/apis/") else {
             return Ok(None);
         };
+
         let mut parts = below.splitn(3, '/');
-        let mut next = || parts.next().unwrap_or_default();
-        let (group, version, rest) = (next(), next(), next());
+        let group = parts.next().unwrap_or_default();
+        let version = parts.next().unwrap_or_default();
+        let rest = parts.next().unwrap_or_default();
         let Some(remote) = server.aggregator.remote(group, version) else {
             return Ok(None);
         };
@@ -80,8 +83,10 @@ impl Delegated {
 
         let mut resource = resource(method, rest, query)?;
         if let Some((_, object)) = &mut resource {
-            (object.group, object.version) = (group.to_string(), version.to_string());
+            object.group = group.to_string();
+            object.version = version.to_string();
         }
+
         let mut delegated = Self {
             remote,
             resource,
@@ -89,6 +94,7 @@ impl Delegated {
             deadline: Deadline::Never,
             is_openapi: openapi.is_some(),
         };
+
         // A watch has no deadline once it has begun, and the parameters of `proxy` belong to the backend.
         let limit = server.config.limits.request_max;
         let none = Query::default();
@@ -107,8 +113,9 @@ impl Delegated {
     }
 
     fn is_unbounded(&self) -> bool {
-        let resource = self.resource.as_ref();
-        resource.is_some_and(|(verb, object)| *verb == "watch" || auth::is_long_running(&object.subresource))
+        self.resource
+            .as_ref()
+            .is_some_and(|(verb, object)| *verb == "watch" || auth::is_long_running(&object.subresource))
     }
 
     pub(in crate::handlers) async fn serve(
@@ -118,16 +125,17 @@ impl Delegated {
         caller: Caller,
         request: Request,
     ) -> Response {
-        let forwarded = self.forward(server, connection, caller, request).await;
-        forwarded.unwrap_or_else(|error| {
-            let is_throttled = error.reason == Reason::TooManyRequests;
-            let mut response = ErrorResponse(error).into_response();
-            // Otherwise clients retry ten times before they report the backend's failure.
-            if !is_throttled {
-                response.headers_mut().remove(RETRY_AFTER);
-            }
-            response
-        })
+        self.forward(server, connection, caller, request)
+            .await
+            .unwrap_or_else(|error| {
+                let is_throttled = error.reason == Reason::TooManyRequests;
+                let mut response = ErrorResponse(error).into_response();
+                // Otherwise clients retry ten times before they report the backend's failure.
+                if !is_throttled {
+                    response.headers_mut().remove(RETRY_AFTER);
+                }
+                response
+            })
     }
 
     async fn forward(
@@ -137,9 +145,10 @@ impl Delegated {
         caller: Caller,
         mut request: Request,
     ) -> Result<Response, ApiError> {
-        let kind = match self.is_unbounded() {
-            true => RequestKind::Watch,
-            false => RequestKind::Request,
+        let kind = if self.is_unbounded() {
+            RequestKind::Watch
+        } else {
+            RequestKind::Request
         };
         let counted = caller.impersonator.as_ref().unwrap_or(&caller.user);
         let from = connection.from.map(|from| from.ip());
@@ -149,6 +158,7 @@ impl Delegated {
             .allowance(counted, from, connection.abort.clone());
         let permit = server.in_flight.enter(counted, from, kind)?;
         let permit = Arc::new(permit.charged(&allowance, &request)?);
+
         let is_read = request.method() == Method::GET;
         self.authorize(server, &caller.user, &request)?;
         if !self.remote.observed().is_available {
@@ -157,42 +167,44 @@ impl Delegated {
 
         let upgrade = request.extensions_mut().remove();
         let request = self.outgoing(request, &caller.user, &connection)?;
-        let sent = self
+        let sending = self
             .deadline
             .within(self.remote.send(&server.registry, request, Reuse::Allowed));
-        let sent = server.shutdown.run_until_cancelled(sent).await.transpose()?;
-        let sent = sent.unwrap_or_else(|| Err("the server is shutting down".to_string()));
-        let mut answer = sent.map_err(|why| {
-            let message = format!("error trying to reach service: {why}");
-            ApiError::new(Reason::ServiceUnavailable, message)
-        })?;
+        let Some(sent) = server.shutdown.run_until_cancelled(sending).await else {
+            return Err(unreachable_service(&"the server is shutting down"));
+        };
+        let mut backend_response = sent?.map_err(|error| unreachable_service(&error))?;
 
         // A client would follow the redirect with its credentials.
-        if answer.status().is_redirection() && answer.headers().contains_key(LOCATION) {
+        if backend_response.status().is_redirection() && backend_response.headers().contains_key(LOCATION) {
             let refusal = "the backend attempted to redirect this request, which is not permitted";
             return Ok(response::new(502, TEXT, refusal));
         }
-        let mut response = if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+
+        let mut response = if backend_response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let client = Client {
                 user: caller.user,
                 connection,
                 upgrade,
                 permit: Some(permit),
             };
-            tunnel::open(server, client, hyper::upgrade::on(&mut answer))?;
-            answer.map(|_| Body::empty())
+            tunnel::open(server, client, hyper::upgrade::on(&mut backend_response))?;
+            backend_response.map(|_| Body::empty())
         } else {
-            remove_hop_by_hop(answer.headers_mut());
+            remove_hop_by_hop(backend_response.headers_mut());
             for name in CORS {
-                answer.headers_mut().remove(name);
+                backend_response.headers_mut().remove(name);
             }
-            let timeout = (!self.is_unbounded()).then_some(server.config.limits.request_max);
-            let mut answer = answer.map(Body::new);
+
+            let mut response = backend_response.map(Body::new);
+            let mut timeout = None;
             if kind == RequestKind::Request {
-                answer = within_allowance(answer, &allowance, is_read).await?;
+                response = within_allowance(response, &allowance, is_read).await?;
+                timeout = Some(server.config.limits.request_max);
             }
-            permit.hold(answer.map(|body| bounded(body, server.clone(), connection, caller.user, timeout)))
+            permit.hold(response.map(|body| bounded(body, server.clone(), connection, caller.user, timeout)))
         };
+
         notes(&mut response).is_forwarded = true;
         Ok(response)
     }
@@ -228,13 +240,19 @@ impl Delegated {
         let mut request = outgoing(request, unknown, &target, &uri)?;
 
         let headers = request.headers_mut();
-        set_identity(headers, &reviews::user_info(user))?;
-        let from = connection.from.map(|from| from.ip().to_canonical().to_string());
-        if let Some(from) = from.and_then(|from| HeaderValue::from_str(&from).ok()) {
+        set_identity(headers, &user.info())?;
+        if let Some(from) = connection.from
+            && let Ok(from) = HeaderValue::from_str(&from.ip().to_canonical().to_string())
+        {
             headers.insert("x-forwarded-for", from);
         }
         Ok(request)
     }
+}
+
+fn unreachable_service(why: &dyn Display) -> ApiError {
+    let message = format!("error trying to reach service: {why}");
+    ApiError::new(Reason::ServiceUnavailable, message)
 }
 
 /// The verb and object of the path below a group version, as the backend will parse it (k8s.io/apiserver,
@@ -266,12 +284,12 @@ fn resource(
         ["namespaces", namespace, ref rest @ ..] => (namespace, rest),
         _ => ("", parts),
     };
-    let part = |index: usize| parts.get(index).copied().unwrap_or_default().to_string();
+    let mut parts = parts.iter().map(ToString::to_string);
     let mut object = ObjectRef {
         namespace: namespace.to_string(),
-        resource: part(0),
-        name: part(1),
-        subresource: part(2),
+        resource: parts.next().unwrap_or_default(),
+        name: parts.next().unwrap_or_default(),
+        subresource: parts.next().unwrap_or_default(),
         ..ObjectRef::default()
     };
 
@@ -290,16 +308,17 @@ fn resource(
     if in_path.is_none() && matches!(verb, "list" | "watch") {
         object.name = read::selected_name(query).unwrap_or_default();
     }
+
     Ok(Some((verb, object)))
 }
 
 /// Counts the buffers through which a backend's response is streamed. Only a read can still be refused.
 async fn within_allowance(
-    answer: Response,
+    response: Response,
     allowance: &Allowance,
     is_read: bool,
 ) -> Result<Response, ApiError> {
-    let bytes = match response::length(&answer) {
+    let bytes = match response::length(&response) {
         0 => STREAM_BYTES,
         length => length.min(STREAM_BYTES),
     };
@@ -309,7 +328,7 @@ async fn within_allowance(
     } else {
         download.settle(bytes);
     }
-    Ok(response::charged(answer, Arc::new(download)))
+    Ok(response::charged(response, Arc::new(download)))
 }
 
 /// Ends a body when the user's credential becomes invalid or the server shuts down. With a timeout, the body

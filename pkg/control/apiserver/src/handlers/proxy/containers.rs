@@ -36,28 +36,30 @@ pub(in crate::handlers) async fn serve(
     if let Some(node) = agent_of(&info.attributes()) {
         return agents::forward(server, node, query, client, request).await;
     }
-    let entry = server.registry.get(info.kind, &info.namespace, &info.name);
-    let pod = object::parse(&entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?)?;
+
+    let pod = match server.registry.get(info.kind, &info.namespace, &info.name) {
+        Some(entry) => object::parse(&entry)?,
+        None => return Err(ApiError::not_found(info.kind, &info.name)),
+    };
     let reads = info.subresource == LOG;
     if !reads && !requests_upgrade(request.headers()) {
         return Err(ApiError::bad_request("Upgrade request required"));
     }
+
     let path = path(info, &pod, query)?;
     let node = pod["spec"].text("nodeName");
     if node.is_empty() {
-        return match reads {
-            // A container that has not started has no logs.
-            true => Ok(Response::default()),
-            false => Err(ApiError::bad_request(format!(
-                "pod {} does not have a host assigned",
-                info.name
-            ))),
-        };
+        // A container that has not started has no logs.
+        if reads {
+            return Ok(Response::default());
+        }
+        let why = format!("pod {} does not have a host assigned", info.name);
+        return Err(ApiError::bad_request(why));
     }
 
     let closing = client.connection.closing.begun.clone();
     let runner = Runner::of(&pod);
-    if let Some(route) = runner.and_then(Runner::log_route).filter(|_| reads) {
+    if reads && let Some(route) = runner.and_then(Runner::log_route) {
         let options = path.split_once('?').map_or("", |(_, options)| options);
         let response = agent_logs::request(server, route, &pod, options).await?;
         return log(info.kind, query, response, closing).await;
@@ -81,11 +83,10 @@ pub(in crate::handlers) async fn serve(
     }
 
     let uri = request.uri().clone();
-    let sent = upstream.send(server, client, |address| match reads {
-        true => outgoing(plain(request), address, &path, &uri),
-        false => outgoing(request, address, &path, &uri),
-    });
-    let (_, mut response) = sent.await?;
+    let request = if reads { plain(request) } else { request };
+    let (_, mut response) = upstream
+        .send(server, client, |address| outgoing(request, address, &path, &uri))
+        .await?;
     if response.status() == StatusCode::UNAUTHORIZED {
         return Err(kubelet::distrust(&upstream));
     }
@@ -124,6 +125,7 @@ async fn log(
         notes(&mut text).is_output = true;
         return Ok(text);
     }
+
     let mut error = kubelet::refusal(response).await;
     error.details = Some(serde_json::json!({"kind": kind.plural}));
     Err(error)
@@ -171,77 +173,89 @@ fn path(info: &RequestInfo, pod: &Value, query: &Query) -> Result<String, ApiErr
             (action, Some(container(pod, query)?))
         }
     };
+
     let parameters = parameters.finish();
     let slash = container.map_or(String::new(), |name| format!("/{name}"));
     let mark = if parameters.is_empty() { "" } else { "?" };
-    let (namespace, name) = (&info.namespace, &info.name);
+    let RequestInfo { namespace, name, .. } = info;
     Ok(format!("/{action}/{namespace}/{name}{slash}{mark}{parameters}"))
 }
 
 /// Validates the log parameters, because the kubelet rejects invalid numbers without identifying them.
 fn log_parameters(pod: &str, query: &Query, parameters: &mut Serializer<'_, String>) -> Result<(), ApiError> {
-    let invalid = |field: &str, value: &str, why: &str| {
-        let why = format!("PodLogOptions \"{pod}\" is invalid: {field}: Invalid value: {value}: {why}");
-        ApiError::new(Reason::Invalid, why)
-    };
     for name in ["follow", "previous", "timestamps"] {
         if query.flag(name) {
             parameters.append_pair(name, "true");
         }
     }
+
     for (name, least) in [("limitBytes", 1), ("sinceSeconds", 1), ("tailLines", 0)] {
         let Some(value) = query.get(name) else { continue };
         if value.parse::<i64>().is_ok_and(|number| number >= least) {
             parameters.append_pair(name, value);
         } else {
             let why = format!("must be a number greater than or equal to {least}");
-            return Err(invalid(name, value, &why));
+            return Err(invalid_log_option(pod, name, value, &why));
         }
     }
+
     if query.get("sinceSeconds").is_some() && query.get("sinceTime").is_some() {
         let why = "at most one of `sinceTime` or `sinceSeconds` may be specified";
-        return Err(invalid("sinceSeconds", "", why));
+        return Err(invalid_log_option(pod, "sinceSeconds", "", why));
     }
+
     for name in ["sinceTime", "stream"] {
         if let Some(value) = query.get(name) {
             parameters.append_pair(name, value);
         }
     }
+
     Ok(())
+}
+
+fn invalid_log_option(pod: &str, field: &str, value: &str, why: &str) -> ApiError {
+    let why = format!("PodLogOptions \"{pod}\" is invalid: {field}: Invalid value: {value}: {why}");
+    ApiError::new(Reason::Invalid, why)
 }
 
 /// The container that the client specifies, or the pod's only container.
 fn container<'a>(pod: &'a Value, query: &Query) -> Result<&'a str, ApiError> {
-    let names = |list: &str| -> Vec<&'a str> {
-        let containers = pod["spec"].list(list).iter();
-        containers.map(|container| container.text("name")).collect()
-    };
-    let all = [
-        ("", names("containers")),
-        (" or one of the init containers: ", names("initContainers")),
-        (
-            " or one of the ephemeral containers: ",
-            names("ephemeralContainers"),
-        ),
-    ];
+    let regular = container_names(pod, "containers");
+    let init = container_names(pod, "initContainers");
+    let ephemeral = container_names(pod, "ephemeralContainers");
     let pod = object::meta_text(pod, "name");
-    match (query.get("container"), &all[0].1[..]) {
-        (None, [only]) => Ok(only),
-        (None, _) => {
-            let others = all.iter().filter(|(_, names)| !names.is_empty());
-            let choice = others.map(|(words, names)| format!("{words}[{}]", names.join(" ")));
-            Err(ApiError::bad_request(format!(
-                "a container name must be specified for pod {pod}, choose one of: {}",
-                choice.collect::<String>()
-            )))
-        }
-        (Some(given), _) => {
-            let mut known = all.iter().flat_map(|(_, names)| names);
-            let found = known.find(|name| **name == given).copied();
-            let why = || format!("container {given} is not valid for pod {pod}");
-            found.ok_or_else(|| ApiError::bad_request(why()))
+
+    if let Some(given) = query.get("container") {
+        return regular
+            .into_iter()
+            .chain(init)
+            .chain(ephemeral)
+            .find(|name| *name == given)
+            .ok_or_else(|| ApiError::bad_request(format!("container {given} is not valid for pod {pod}")));
+    }
+    if let [only] = regular[..] {
+        return Ok(only);
+    }
+
+    let mut why = format!("a container name must be specified for pod {pod}, choose one of: ");
+    for (words, names) in [
+        ("", regular),
+        (" or one of the init containers: ", init),
+        (" or one of the ephemeral containers: ", ephemeral),
+    ] {
+        if !names.is_empty() {
+            why += &format!("{words}[{}]", names.join(" "));
         }
     }
+    Err(ApiError::bad_request(why))
+}
+
+fn container_names<'a>(pod: &'a Value, list: &str) -> Vec<&'a str> {
+    pod["spec"]
+        .list(list)
+        .iter()
+        .map(|container| container.text("name"))
+        .collect()
 }
 
 #[cfg(test)]

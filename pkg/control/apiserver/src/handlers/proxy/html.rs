@@ -181,7 +181,8 @@ impl HtmlRewriter {
             Some(expected) if *expected == byte.to_ascii_lowercase() => State::RawText(matched + 1),
             None if byte == b'>' => State::Text,
             None if byte == b'/' || byte.is_ascii_whitespace() => State::UntilTagEnd,
-            _ => State::RawText(usize::from(byte == b'<')),
+            _ if byte == b'<' => State::RawText(1),
+            _ => State::RawText(0),
         }
     }
 }

@@ -40,8 +40,8 @@ pub(super) fn forward(
     client: Client,
     request: &Request<Body>,
 ) -> Result<Response, ApiError> {
-    let negotiated = svcnet_streams::negotiate(request, port_forward::PROTOCOLS);
-    let negotiated = negotiated.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let negotiated = svcnet_streams::negotiate(request, port_forward::PROTOCOLS)
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
 
     let node = kubelet::node(server, pod["spec"].text("nodeName"))?;
     let mut ports = Ports::new();
@@ -62,6 +62,7 @@ fn allowed_ports(pod: &Value, node: &Value) -> Vec<u16> {
     if !roles.split(',').any(|role| role == "ingress") {
         return Vec::new();
     }
+
     let declared = pod["spec"]["containers"][0].list("ports");
     PORTS
         .into_iter()

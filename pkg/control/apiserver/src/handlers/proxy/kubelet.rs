@@ -52,14 +52,18 @@ pub(super) fn of_reference(
     reference: &Reference<'_>,
 ) -> Result<Upstream, ApiError> {
     let name = reference.name;
-    let entry = server.registry.get(nodes, "", name);
-    let node = object::parse(&entry.ok_or_else(|| ApiError::not_found(nodes, name))?)?;
+    let entry = server
+        .registry
+        .get(nodes, "", name)
+        .ok_or_else(|| ApiError::not_found(nodes, name))?;
+    let node = object::parse(&entry)?;
+
     let port = kubelet_port(&node);
     match reference.number() {
         Some(other) if Some(other) != port => Ok(Upstream {
             what: format!("node {name}"),
             addresses: addresses(&node, other)?,
-            tls: reference.is_https.then(super::any_server).transpose()?,
+            tls: super::tls_for(reference)?,
         }),
         None if !reference.port.is_empty() => Err(ApiError::bad_request(format!(
             "invalid node request {name:?}: {:?} is not a port number",
@@ -85,10 +89,10 @@ pub(super) fn of_name(
 }
 
 pub(super) fn node(server: &Server, name: &str) -> Result<Value, ApiError> {
-    let nodes = by_resource("", "v1", "nodes");
-    let node = nodes.and_then(|nodes| server.registry.get(nodes, "", name));
-    let gone = || ApiError::new(Reason::ServiceUnavailable, format!("there is no node {name}"));
-    object::parse(&node.ok_or_else(gone)?)
+    let entry = by_resource("", "v1", "nodes")
+        .and_then(|nodes| server.registry.get(nodes, "", name))
+        .ok_or_else(|| ApiError::new(Reason::ServiceUnavailable, format!("there is no node {name}")))?;
+    object::parse(&entry)
 }
 
 fn of_node(
@@ -102,6 +106,7 @@ fn of_node(
         let why = format!("node {name} has no kubelet, which this request requires: {instead}");
         return Err(ApiError::new(Reason::MethodNotAllowed, why));
     };
+
     Ok(Upstream {
         what: format!("the kubelet of node {name}"),
         addresses: addresses(node, port)?,
@@ -126,6 +131,7 @@ pub(super) async fn refusal(response: Response) -> ApiError {
     let why = String::from_utf8_lossy(&body.unwrap_or_default())
         .trim()
         .to_string();
+
     let reason = match status.as_u16() {
         400 | 422 => Reason::BadRequest,
         404 => Reason::NotFound,
@@ -139,9 +145,10 @@ pub(super) async fn refusal(response: Response) -> ApiError {
 fn kubelet_port(node: &Value) -> Option<u16> {
     let status = &node["status"];
     let port = status["daemonEndpoints"]["kubeletEndpoint"].number("Port");
-    match u16::try_from(port).ok().filter(|port| *port > 0) {
-        Some(port) => Some(port),
-        None => is_kubelet(status["nodeInfo"].text("kubeletVersion")).then_some(PORT),
+    match u16::try_from(port) {
+        Ok(port @ 1..) => Some(port),
+        _ if is_kubelet(status["nodeInfo"].text("kubeletVersion")) => Some(PORT),
+        _ => None,
     }
 }
 
@@ -158,16 +165,20 @@ fn in_tunnel(node: &Value) -> Option<IpAddr> {
 
 /// The addresses of a node in order: tunnel, internal, external.
 pub(super) fn addresses(node: &Value, port: u16) -> Result<Vec<SocketAddr>, ApiError> {
-    let all = node["status"].list("addresses");
-    let of = |type_: &'static str| {
-        let some = all.iter().filter(move |address| address.text("type") == type_);
-        some.filter_map(|address| address.text("address").parse::<IpAddr>().ok())
-    };
-    let found = in_tunnel(node)
-        .into_iter()
-        .chain(of("InternalIP"))
-        .chain(of("ExternalIP"));
-    let found: Vec<SocketAddr> = found.map(|ip| SocketAddr::new(ip, port)).collect();
+    let mut found = Vec::new();
+    if let Some(ip) = in_tunnel(node) {
+        found.push(SocketAddr::new(ip, port));
+    }
+    for type_ in ["InternalIP", "ExternalIP"] {
+        for address in node["status"].list("addresses") {
+            if address.text("type") == type_
+                && let Ok(ip) = address.text("address").parse()
+            {
+                found.push(SocketAddr::new(ip, port));
+            }
+        }
+    }
+
     if found.is_empty() {
         let why = format!("node {} has no address yet", object::meta_text(node, "name"));
         return Err(ApiError::new(Reason::ServiceUnavailable, why));
@@ -204,16 +215,19 @@ fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<Clie
             })
         }
     };
+
     let user = User::apiserver();
     let name = ClientName {
         user: &user.name,
         group: user.groups.first().map_or("", String::as_str),
     };
     let revoked = server.tokens.revoked_until(CertificateSubject::User(&user.name));
-    let pair = authority.client_pair(KUBELET_CLIENT, name, revoked);
-    let (certificate, key) = pair.map_err(ApiError::internal)?;
+    let (certificate, key) = authority
+        .client_pair(KUBELET_CLIENT, name, revoked)
+        .map_err(ApiError::internal)?;
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(ApiError::internal)?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(ApiError::internal)?;
+
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(ApiError::internal)?
@@ -241,11 +255,12 @@ struct KubeletVerifier {
 impl KubeletVerifier {
     /// Whether the subject of a certificate is this node, and has not been revoked since.
     fn is_this_node(&self, user: &User) -> bool {
-        let is_revoked = |revocation: Revocation| {
-            let certificate = user.certificate.as_ref();
-            certificate.is_none_or(|certificate| revocation.covers(certificate.issue))
-        };
-        user.node() == Some(&self.node) && !self.revocation.is_some_and(is_revoked)
+        let is_revoked = self.revocation.is_some_and(|revocation| {
+            user.certificate
+                .as_ref()
+                .is_none_or(|certificate| revocation.covers(certificate.issue))
+        });
+        user.node() == Some(&self.node) && !is_revoked
     }
 }
 
@@ -263,8 +278,9 @@ impl ServerCertVerifier for KubeletVerifier {
         }
 
         // A node's certificate may cover an address that another host has acquired since it was issued.
-        let subject = from_certificate(certificate, &self.authority).map(|(user, _)| user);
-        if let Some(user) = subject.filter(|user| user.node().is_some()) {
+        if let Some((user, _)) = from_certificate(certificate, &self.authority)
+            && user.node().is_some()
+        {
             if !self.is_this_node(&user) {
                 let why = format!("its certificate was issued to {}, or has been revoked", user.name);
                 return Err(rustls::Error::General(why));
@@ -274,15 +290,17 @@ impl ServerCertVerifier for KubeletVerifier {
             }
         }
 
-        let name = ServerName::try_from(self.node.as_str()).ok();
-        let is_signed = |name: &ServerName<'_>| {
-            self.signed
+        let node_name = ServerName::try_from(self.node.as_str()).ok();
+        for name in std::iter::once(address).chain(&node_name) {
+            if self
+                .signed
                 .verify_server_cert(certificate, intermediates, name, ocsp, now)
                 .is_ok()
-        };
-        if is_signed(address) || name.as_ref().is_some_and(is_signed) {
-            return Ok(ServerCertVerified::assertion());
+            {
+                return Ok(ServerCertVerified::assertion());
+            }
         }
+
         Err(rustls::Error::General(format!(
             "its certificate is neither the one that the agent on node {} has reported, nor signed by the cluster's CA. Does `svcnet \
              agent` run there? It reports a new certificate within a minute",

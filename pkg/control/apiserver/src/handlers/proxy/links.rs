@@ -78,11 +78,14 @@ impl Links {
             return response;
         }
 
-        let media = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let media = media.and_then(|value| value.split(';').next());
+        let media = headers
+            .get(CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok())
+            .and_then(|value| value.split(';').next());
         if is_partial || !media.is_some_and(|media| media.trim().eq_ignore_ascii_case("text/html")) {
             return response;
         }
+
         let encoding = match headers.get(CONTENT_ENCODING).map(HeaderValue::as_bytes) {
             None | Some(b"identity") => Encoding::Identity,
             Some(b"gzip") => Encoding::Gzip,
@@ -141,21 +144,22 @@ impl Decoder {
     /// Consumes the start of the input. One `write` fills the decoder's own buffer at most once, which bounds
     /// the output.
     fn step(&mut self, input: &mut Bytes) -> io::Result<Bytes> {
-        let mut feed = |decoder: &mut dyn Write| {
-            match decoder.write(input)? {
-                // Discard data after the end of the compressed stream.
-                0 => input.clear(),
-                consumed => input.advance(consumed),
-            }
-            decoder.flush()
-        };
         let output = match self {
             Self::Identity => return Ok(input.split_to(input.len().min(STEP_MAX))),
-            Self::Gzip(decoder) => feed(decoder).map(|()| decoder.get_mut()),
-            Self::Zlib(decoder) => feed(decoder).map(|()| decoder.get_mut()),
-            Self::RawDeflate(decoder) => feed(decoder).map(|()| decoder.get_mut()),
+            Self::Gzip(decoder) => {
+                feed(decoder, input)?;
+                decoder.get_mut()
+            }
+            Self::Zlib(decoder) => {
+                feed(decoder, input)?;
+                decoder.get_mut()
+            }
+            Self::RawDeflate(decoder) => {
+                feed(decoder, input)?;
+                decoder.get_mut()
+            }
         };
-        Ok(std::mem::take(output?).into())
+        Ok(std::mem::take(output).into())
     }
 
     /// Returns the remaining output.
@@ -167,6 +171,15 @@ impl Decoder {
             Self::RawDeflate(decoder) => decoder.finish(),
         }
     }
+}
+
+fn feed(decoder: &mut dyn Write, input: &mut Bytes) -> io::Result<()> {
+    match decoder.write(input)? {
+        // Discard data after the end of the compressed stream.
+        0 => input.clear(),
+        consumed => input.advance(consumed),
+    }
+    decoder.flush()
 }
 
 /// An HTML page in transit.
@@ -202,7 +215,11 @@ impl Page {
                 self.rewriter = None;
             }
         }
-        Ok((!output.is_empty()).then_some((output, self)))
+
+        if output.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some((output, self)))
     }
 }
 

@@ -28,8 +28,9 @@ use axum::response::Response;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, StatusCode, Uri};
 use rustls::ClientConfig;
+use serde_json::Value;
 use svcnet_api::registry::by_resource;
-use svcnet_api::{ApiError, Reason};
+use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_runtime::any_certificate;
 
 pub(super) use self::containers::serve as serve_containers;
@@ -42,6 +43,7 @@ use crate::http::request_info::proxied;
 use crate::http::response::notes;
 use crate::object;
 use crate::outbound::endpoints;
+use crate::registry::Registry;
 use crate::server::Server;
 
 /// Hop-by-hop headers (RFC 9110, section 7.6.1).
@@ -78,19 +80,27 @@ pub(super) async fn forward(
             "the path does not specify a pod or Service to proxy to",
         ));
     };
-    let reference = Reference::parse(&info.name);
-    let invalid = || ApiError::bad_request(format!("invalid {} request {:?}", info.kind.singular, info.name));
-    let reference = reference.ok_or_else(invalid)?;
+    let reference = Reference::parse(&info.name).ok_or_else(|| {
+        ApiError::bad_request(format!("invalid {} request {:?}", info.kind.singular, info.name))
+    })?;
+
     let upgrades = requests_upgrade(request.headers());
     if rest.is_none() && !upgrades && matches!(*request.method(), Method::GET | Method::HEAD) {
         return redirect(&format!("{prefix}/"), &uri);
     }
+
     let upstream = upstream(server, info, &reference)?;
     let path = format!("/{}{}", rest.unwrap_or_default(), query(&uri));
-    let authority = uri.authority().map(ToString::to_string);
-    let host = authority.or_else(|| host(request.headers())).unwrap_or_default();
-    let sent = upstream.send(server, client, |address| outgoing(request, address, &path, &uri));
-    let (address, mut response) = sent.await.map_err(|error| with_hint(server, error))?;
+    let host = uri
+        .authority()
+        .map(ToString::to_string)
+        .or_else(|| host(request.headers()))
+        .unwrap_or_default();
+    let (address, mut response) = upstream
+        .send(server, client, |address| outgoing(request, address, &path, &uri))
+        .await
+        .map_err(|error| with_hint(server, error))?;
+
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(response.headers_mut());
         for name in CORS {
@@ -103,6 +113,7 @@ pub(super) async fn forward(
         };
         response = links.apply(response);
     }
+
     notes(&mut response).is_forwarded = true;
     Ok(response)
 }
@@ -111,17 +122,22 @@ fn upstream(server: &Server, info: &RequestInfo, reference: &Reference<'_>) -> R
     if !info.kind.namespaced {
         return kubelet::of_reference(server, info.kind, reference);
     }
+
     Ok(Upstream {
         what: "service".to_string(),
         addresses: targets(server, info, reference)?,
-        tls: reference.is_https.then(any_server).transpose()?,
+        tls: tls_for(reference)?,
     })
 }
 
 /// Accepts any server certificate, because pods bring their own.
-fn any_server() -> Result<Arc<ClientConfig>, ApiError> {
-    let config = any_certificate::client_config();
-    config.map(Arc::new).map_err(ApiError::internal)
+fn tls_for(reference: &Reference<'_>) -> Result<Option<Arc<ClientConfig>>, ApiError> {
+    if !reference.is_https {
+        return Ok(None);
+    }
+
+    let config = any_certificate::client_config().map_err(ApiError::internal)?;
+    Ok(Some(Arc::new(config)))
 }
 
 /// The addresses to try, in random order.
@@ -130,19 +146,23 @@ fn targets(
     info: &RequestInfo,
     reference: &Reference<'_>,
 ) -> Result<Vec<SocketAddr>, ApiError> {
-    let (registry, namespace) = (&server.registry, info.namespace.as_str());
-    let get = |kind, name: &str| {
-        let entry = registry.get(kind, namespace, name)?;
-        object::parse(&entry).ok()
-    };
-    let object =
-        get(info.kind, reference.name).ok_or_else(|| ApiError::not_found(info.kind, reference.name))?;
+    let registry = &server.registry;
+    let namespace = info.namespace.as_str();
+    let object = stored(registry, info.kind, namespace, reference.name)
+        .ok_or_else(|| ApiError::not_found(info.kind, reference.name))?;
     if info.kind.is_pod() {
         return target::of_pod(reference, &object);
     }
+
     let slices = endpoints::slices(&registry.store, namespace, reference.name);
     let pods = by_resource("", "v1", "pods");
-    target::of_service(reference, &object, slices, |name| get(pods?, name))
+    target::of_service(reference, &object, slices, |name| {
+        stored(registry, pods?, namespace, name)
+    })
+}
+
+fn stored(registry: &Registry, kind: &Kind, namespace: &str, name: &str) -> Option<Value> {
+    object::parse(&registry.get(kind, namespace, name)?).ok()
 }
 
 /// Adds a hint on why this host may be unable to reach pods.
@@ -161,26 +181,34 @@ fn outgoing(
     uri: &Uri,
 ) -> Result<Request<Body>, ApiError> {
     let (mut head, body) = request.into_parts();
-    let path = path.parse::<Uri>();
-    head.uri = path.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    head.uri = path
+        .parse::<Uri>()
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
     head.version = http::Version::HTTP_11;
     head.extensions.clear();
-    let protocol = head.headers.get(header::UPGRADE).cloned();
-    let protocol = protocol.filter(|_| requests_upgrade(&head.headers));
+
+    let protocol = if requests_upgrade(&head.headers) {
+        head.headers.get(header::UPGRADE).cloned()
+    } else {
+        None
+    };
     remove_hop_by_hop(&mut head.headers);
     if let Some(protocol) = protocol {
         let upgrade = HeaderValue::from_static("Upgrade");
         head.headers.insert(header::CONNECTION, upgrade);
         head.headers.insert(header::UPGRADE, protocol);
     }
-    let secret = |name: &HeaderName| {
-        let name = name.as_str();
-        name == "authorization" || name.starts_with("impersonate-") || name.starts_with("x-remote-")
-    };
-    let secrets: Vec<HeaderName> = head.headers.keys().filter(|name| secret(name)).cloned().collect();
-    for name in secrets {
+
+    let credentials: Vec<HeaderName> = head
+        .headers
+        .keys()
+        .filter(|name| is_credential(name))
+        .cloned()
+        .collect();
+    for name in credentials {
         head.headers.remove(name);
     }
+
     let forwarded = [
         ("x-forwarded-uri", uri.path().to_string()),
         (
@@ -197,16 +225,29 @@ fn outgoing(
             head.headers.insert(HeaderName::from_static(name), value);
         }
     }
+
     Ok(Request::from_parts(head, body))
+}
+
+fn is_credential(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    name == "authorization" || name.starts_with("impersonate-") || name.starts_with("x-remote-")
+}
+
+/// The elements of the header `Connection`.
+fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    headers
+        .get_all(header::CONNECTION)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
 }
 
 /// Whether the client requests a protocol upgrade.
 fn requests_upgrade(headers: &HeaderMap) -> bool {
-    let connection = headers.get_all(header::CONNECTION).iter();
-    let mut words = connection
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','));
-    headers.contains_key(header::UPGRADE) && words.any(|word| word.trim().eq_ignore_ascii_case("upgrade"))
+    headers.contains_key(header::UPGRADE)
+        && connection_options(headers).any(|option| option.eq_ignore_ascii_case("upgrade"))
 }
 
 /// The request's query, formatted for appending to another URL.
@@ -219,13 +260,8 @@ fn host(headers: &HeaderMap) -> Option<String> {
 }
 
 fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let listed = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .filter_map(|names| names.to_str().ok());
-    let listed: Vec<HeaderName> = listed
-        .flat_map(|names| names.split(','))
-        .filter_map(|name| name.trim().parse().ok())
+    let listed: Vec<HeaderName> = connection_options(headers)
+        .filter_map(|name| name.parse().ok())
         .collect();
     for name in listed.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
@@ -234,8 +270,9 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
 
 /// Relative links need the slash after `proxy`.
 fn redirect(path: &str, uri: &Uri) -> Result<Response, ApiError> {
-    let location = HeaderValue::from_str(&format!("{path}{}", query(uri)));
-    let location = location.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let location = HeaderValue::from_str(&format!("{path}{}", query(uri)))
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
+
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
     response.headers_mut().insert(header::LOCATION, location);

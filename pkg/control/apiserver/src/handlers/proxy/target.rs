@@ -28,7 +28,11 @@ impl<'a> Reference<'a> {
             [scheme @ ("" | "http" | "https"), name, port] => (scheme, name, port),
             _ => return None,
         };
-        (!name.is_empty()).then_some(Self {
+        if name.is_empty() {
+            return None;
+        }
+
+        Some(Self {
             is_https: scheme == "https",
             name,
             port,
@@ -40,20 +44,24 @@ impl<'a> Reference<'a> {
     }
 }
 
-fn unavailable(message: String) -> ApiError {
-    ApiError::new(Reason::ServiceUnavailable, message)
+fn unavailable(message: impl ToString) -> ApiError {
+    ApiError::new(Reason::ServiceUnavailable, message.to_string())
 }
 
 /// The address of a Pod. Without a port, it is the first one that a container declares.
 pub(super) fn of_pod(reference: &Reference<'_>, pod: &Value) -> Result<Vec<SocketAddr>, ApiError> {
     let name = reference.name;
-    let ip = addresses(pod).next();
-    let ip = ip.ok_or_else(|| unavailable(format!("pod {name:?} has no address yet")))?;
+    let ip = addresses(pod)
+        .next()
+        .ok_or_else(|| unavailable(format!("pod {name:?} has no address yet")))?;
     if !is_remote_unicast(ip) {
         return Err(ApiError::bad_request("address not allowed"));
     }
-    let containers = pod["spec"].list("containers").iter();
-    let mut ports = containers.flat_map(|container| container.list("ports"));
+
+    let mut ports = pod["spec"]
+        .list("containers")
+        .iter()
+        .flat_map(|container| container.list("ports"));
     let declared = match (reference.port, reference.number()) {
         ("", _) => ports.next(),
         (_, Some(number)) => return Ok(vec![SocketAddr::new(ip, number)]),
@@ -83,23 +91,37 @@ pub(super) fn of_service(
         (None, [only]) if reference.port.is_empty() => only.text("name"),
         (None, _) => reference.port,
     };
-    let of_own_pod = |endpoint: &Value| {
-        let target = &endpoint["targetRef"];
-        let Some(pod) = pod(target.text("name")).filter(|_| target.text("kind") == "Pod") else {
-            return Vec::new();
-        };
-        let listed = endpoint.list("addresses");
-        let is_listed = |ip: &IpAddr| listed.iter().any(|own| *own == ip.to_string());
-        addresses(&pod).filter(is_listed).collect()
+    endpoints::ready(service, port_name, slices, &|endpoint| {
+        verified_addresses(endpoint, &pod)
+    })
+    .map_err(unavailable)
+}
+
+/// The addresses of an endpoint that its Pod has.
+fn verified_addresses(endpoint: &Value, pod: &dyn Fn(&str) -> Option<Value>) -> Vec<IpAddr> {
+    let target = &endpoint["targetRef"];
+    if target.text("kind") != "Pod" {
+        return Vec::new();
+    }
+    let Some(pod) = pod(target.text("name")) else {
+        return Vec::new();
     };
-    endpoints::ready(service, port_name, slices, &of_own_pod).map_err(unavailable)
+
+    let listed = endpoint.list("addresses");
+    addresses(&pod)
+        .filter(|ip| listed.iter().any(|own| *own == ip.to_string()))
+        .collect()
 }
 
 fn addresses(pod: &Value) -> impl Iterator<Item = IpAddr> {
     let status = &pod["status"];
-    let all = status.list("podIPs").iter().map(|entry| entry.text("ip"));
-    let first = std::iter::once(status.text("podIP")).filter(|_| status.list("podIPs").is_empty());
-    all.chain(first).filter_map(|ip| ip.parse().ok())
+    let (entries, field) = match status.list("podIPs") {
+        [] => (std::slice::from_ref(status), "podIP"),
+        entries => (entries, "ip"),
+    };
+    entries
+        .iter()
+        .filter_map(move |entry| entry.text(field).parse().ok())
 }
 
 #[cfg(test)]

@@ -69,8 +69,9 @@ impl Translation {
             // As in kube-apiserver, a failure is reported on the error channel. After a refused handshake,
             // kubectl would try SPDY and show only the error of that attempt.
             Session::Command(channels) => {
-                let kubelet = connect(&upstream, &path, COMMAND_SPDY).await;
-                let kubelet = kubelet.map_err(|error| error.to_status().to_string());
+                let kubelet = connect(&upstream, &path, COMMAND_SPDY)
+                    .await
+                    .map_err(|error| error.to_status().to_string());
                 tunnel::serve(server, client, async move |socket| {
                     let _counted = TunnelGauge::new();
                     translate::command(socket, kubelet, channels).await;
@@ -99,23 +100,26 @@ fn channels(query: &Query) -> Channels {
 
 /// Opens a SPDY connection to the kubelet.
 async fn connect(upstream: &Upstream, path: &str, protocol: &str) -> Result<Box<dyn Stream>, ApiError> {
-    let upgraded = timeout(UPGRADE_TIMEOUT, upgrade(upstream, path, protocol)).await;
-    upgraded.unwrap_or_else(|_| {
-        let why = format!("{} did not respond within {UPGRADE_TIMEOUT:?}", upstream.what);
-        Err(ApiError::new(Reason::Timeout, why))
-    })
+    timeout(UPGRADE_TIMEOUT, upgrade(upstream, path, protocol))
+        .await
+        .unwrap_or_else(|_| {
+            let why = format!("{} did not respond within {UPGRADE_TIMEOUT:?}", upstream.what);
+            Err(ApiError::new(Reason::Timeout, why))
+        })
 }
 
 async fn upgrade(upstream: &Upstream, path: &str, protocol: &str) -> Result<Box<dyn Stream>, ApiError> {
-    let sent = upstream.request(|address| {
-        let request = Request::post(path)
-            .header(HOST, address.to_string())
-            .header(CONNECTION, "Upgrade")
-            .header(UPGRADE, "SPDY/3.1")
-            .header(PROTOCOL_VERSION, protocol);
-        request.body(Body::empty()).map_err(ApiError::internal)
-    });
-    let (_, response) = sent.await?;
+    let (_, response) = upstream
+        .request(|address| {
+            Request::post(path)
+                .header(HOST, address.to_string())
+                .header(CONNECTION, "Upgrade")
+                .header(UPGRADE, "SPDY/3.1")
+                .header(PROTOCOL_VERSION, protocol)
+                .body(Body::empty())
+                .map_err(ApiError::internal)
+        })
+        .await?;
 
     if response.status() == StatusCode::UNAUTHORIZED {
         return Err(kubelet::distrust(upstream));

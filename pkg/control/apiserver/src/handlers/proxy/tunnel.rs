@@ -66,7 +66,9 @@ pub(super) fn serve<F: Future<Output = ()> + Send>(
         permit,
     } = client;
     let ours = upgrade.ok_or_else(|| ApiError::bad_request("protocol upgrades require HTTP/1.1"))?;
-    let (server, abort) = (server.clone(), connection.abort.clone());
+    let server = server.clone();
+    let abort = connection.abort.clone();
+
     connection.begin_tunnel();
     connection.sockets.spawn(async move {
         let _permit = permit;

@@ -59,8 +59,9 @@ impl Upstream {
     /// Sends an upgrade request, and returns the upgraded connection.
     pub(super) async fn upgrade(&self, request: Request<Body>) -> Result<Box<dyn Stream>, ApiError> {
         let (address, response) = self.request(|_| Ok(request)).await?;
-        let upgraded = hyper::upgrade::on(response).await;
-        let upgraded = upgraded.map_err(|error| self.unreachable(address, &reason(&error)))?;
+        let upgraded = hyper::upgrade::on(response)
+            .await
+            .map_err(|error| self.unreachable(address, &reason(&error)))?;
         Ok(Box::new(TokioIo::new(upgraded)))
     }
 
@@ -80,8 +81,9 @@ impl Upstream {
         let (address, stream) = self.connect().await?;
         let stream = self.secure(address, stream).await?;
 
-        let sent = connection::send(stream, request(address)?).await;
-        let (response, connection) = sent.map_err(|error| self.unreachable(address, &reason(&error)))?;
+        let (response, connection) = connection::send(stream, request(address)?)
+            .await
+            .map_err(|error| self.unreachable(address, &reason(&error)))?;
         Ok((address, response, connection))
     }
 
@@ -98,6 +100,7 @@ impl Upstream {
         let Some(tls) = &self.tls else {
             return Ok(Box::new(stream));
         };
+
         let name = ServerName::IpAddress(address.ip().into());
         let handshake = TlsConnector::from(tls.clone()).connect(name, stream);
         match timeout(HANDSHAKE_TIMEOUT, handshake).await {

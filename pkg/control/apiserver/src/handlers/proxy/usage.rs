@@ -96,14 +96,14 @@ impl Stats {
 /// Shares requests to kubelets and their recent results among clients.
 pub(in crate::handlers) struct Kubelets {
     recent: Mutex<HashMap<String, Pending>>,
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
 impl Kubelets {
     pub(in crate::handlers) fn new() -> Self {
         Self {
             recent: Mutex::default(),
-            turns: Semaphore::new(REQUESTS_MAX),
+            permits: Semaphore::new(REQUESTS_MAX),
         }
     }
 
@@ -114,10 +114,16 @@ impl Kubelets {
             return pending.clone();
         }
 
-        let request = self.clone().request(server.clone(), node.to_string());
-        let pending = request.boxed().shared();
+        let pending = self
+            .clone()
+            .request(server.clone(), node.to_string())
+            .boxed()
+            .shared();
         recent.insert(node.to_string(), pending.clone());
-        let (kubelets, node, request) = (self.clone(), node.to_string(), pending.clone());
+
+        let kubelets = self.clone();
+        let node = node.to_string();
+        let request = pending.clone();
         spawn(async move {
             _ = request.await;
             sleep(RESULT_TTL).await;
@@ -131,35 +137,42 @@ impl Kubelets {
     }
 
     async fn request(self: Arc<Self>, server: Arc<Server>, node: String) -> Outcome {
-        let turn = timeout(QUEUE_TIMEOUT, self.turns.acquire()).await;
-        let _turn = turn.map_err(|_| "too many other kubelets are slow to respond".to_string())?;
+        let _permit = timeout(QUEUE_TIMEOUT, self.permits.acquire())
+            .await
+            .map_err(|_| "too many other kubelets are slow to respond".to_string())?;
 
         match timeout(REQUEST_TIMEOUT, fetch(&server, &node)).await {
             Ok(Err(error)) if error.reason == Reason::MethodNotAllowed => Ok(None),
-            Ok(fetched) => fetched
-                .map(|it| Some(Arc::new(it)))
-                .map_err(|error| error.message),
+            Ok(Err(error)) => Err(error.message),
+            Ok(Ok(summary)) => Ok(Some(Arc::new(summary))),
             Err(_) => Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())),
         }
     }
 }
 
 async fn fetch(server: &Server, node: &str) -> Result<Summary, ApiError> {
-    let failed = |why: String| ApiError::new(Reason::ServiceUnavailable, why);
     let upstream = kubelet::of_name(server, node, TlsVerification::Verified, "")?;
-    let request = |address: std::net::SocketAddr| {
-        let request = Request::get(PATH).header(HOST, address.to_string());
-        request.body(Body::empty()).map_err(ApiError::internal)
-    };
-
-    let (_, response) = upstream.request(request).await?;
+    let (_, response) = upstream
+        .request(|address| {
+            Request::get(PATH)
+                .header(HOST, address.to_string())
+                .body(Body::empty())
+                .map_err(ApiError::internal)
+        })
+        .await?;
     if !response.status().is_success() {
         return Err(failed(format!(
             "the kubelet responded with {}",
             response.status()
         )));
     }
-    let body = document::read(Body::new(response.into_body()), SUMMARY_MAX).await;
-    let body = body.map_err(|error| failed(format!("cannot read the summary: {error}")))?;
+
+    let body = document::read(Body::new(response.into_body()), SUMMARY_MAX)
+        .await
+        .map_err(|error| failed(format!("cannot read the summary: {error}")))?;
     document::decode(&body, SUMMARY_VALUES_MAX).map_err(|error| failed(format!("invalid summary: {error}")))
+}
+
+fn failed(why: String) -> ApiError {
+    ApiError::new(Reason::ServiceUnavailable, why)
 }

@@ -34,6 +34,7 @@ impl LogFile {
         if lines.is_empty() {
             return;
         }
+
         let count = lines.bytes().filter(|b| *b == b'\n').count();
         match self.try_append(lines) {
             Ok(()) if self.lost > 0 => {
@@ -65,6 +66,7 @@ impl LogFile {
             self.open = None;
             self.rotate()?;
         }
+
         if self.open.is_none() {
             self.open = Some(open(&self.config.path)?);
         }
@@ -84,6 +86,7 @@ impl LogFile {
                 _ => {}
             }
         }
+
         let gone = if self.config.backups_max == 0 {
             fs::remove_file(path)
         } else {

@@ -10,6 +10,8 @@
 mod file;
 mod trail;
 
+use std::path::Path;
+
 use anyhow::Context as _;
 use tokio::sync::{mpsc, oneshot};
 
@@ -36,13 +38,13 @@ impl Audit {
     /// Opens the file and starts the thread that writes it.
     pub(crate) fn open(config: AuditConfig) -> anyhow::Result<Self> {
         let path = config.path.clone();
-        let failed = || format!("cannot write the audit log {} (--audit-log-path)", path.display());
-        let log = file::LogFile::open(config).with_context(failed)?;
+        let log = file::LogFile::open(config).with_context(|| unwritable(&path))?;
+
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         std::thread::Builder::new()
             .name("audit".to_string())
             .spawn(move || write_all(log, queue))
-            .with_context(failed)?;
+            .with_context(|| unwritable(&path))?;
         Ok(Self { requests })
     }
 
@@ -60,9 +62,15 @@ impl Audit {
     }
 }
 
+fn unwritable(path: &Path) -> String {
+    format!("cannot write the audit log {} (--audit-log-path)", path.display())
+}
+
 /// Writes queued lines in batches of about 1 MiB.
 fn write_all(mut log: file::LogFile, mut queue: mpsc::Receiver<Request>) {
-    let (mut text, mut flushed) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut flushed = Vec::new();
+
     while let Some(first) = queue.blocking_recv() {
         let mut next = Some(first);
         while let Some(request) = next {
@@ -82,9 +90,11 @@ fn write_all(mut log: file::LogFile, mut queue: mpsc::Receiver<Request>) {
                 None
             };
         }
+
         log.append(&text);
         text.clear();
     }
+
     for done in flushed {
         _ = done.send(());
     }

@@ -31,9 +31,10 @@ const AUDIT_ID_MAX: usize = 64;
 
 /// The ID that the client chose, or a new one.
 pub(crate) fn request_id(headers: &HeaderMap) -> String {
-    let given = headers.get(AUDIT_ID).and_then(|id| id.to_str().ok());
-    let given = given.filter(|id| (1..=AUDIT_ID_MAX).contains(&id.len()));
-    given.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_string)
+    match headers.get(AUDIT_ID).and_then(|id| id.to_str().ok()) {
+        Some(id) if (1..=AUDIT_ID_MAX).contains(&id.len()) => id.to_string(),
+        _ => uuid::Uuid::new_v4().to_string(),
+    }
 }
 
 /// Collects what the audit event of a request needs. Does nothing without an audit log.
@@ -160,36 +161,37 @@ impl Record {
     }
 
     fn event(&self, code: u16, refusal: Option<&ApiError>) -> Value {
-        let time = |at: Timestamp| at.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string();
-        let person = |user: &User| json!({"username": user.name, "groups": user.groups});
         let mut status = json!({"metadata": {}, "code": code});
         if let Some(refusal) = refusal {
             status["status"] = "Failure".into();
             status["message"] = refusal.message.as_str().into();
             status["reason"] = format!("{:?}", refusal.reason).into();
         }
+
         let sources: Vec<String> = self.from.iter().map(|from| from.ip().to_string()).collect();
         let mut event = json!({
             "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "stage": "ResponseComplete",
             "auditID": self.id, "requestURI": self.uri, "sourceIPs": sources,
-            "responseStatus": status, "requestReceivedTimestamp": time(self.begun),
-            "stageTimestamp": time(Timestamp::now()),
+            "responseStatus": status, "requestReceivedTimestamp": micro_time(self.begun),
+            "stageTimestamp": micro_time(Timestamp::now()),
         });
         if let Some(agent) = &self.agent {
             event["userAgent"] = agent.as_str().into();
         }
+
         let seen = self.seen();
         event["verb"] = seen.verb.as_str().into();
         let anonymous = User::anonymous();
         let user = seen.user.as_ref().unwrap_or(&anonymous);
         let authenticated = seen.impersonator.as_ref().unwrap_or(user);
-        event["user"] = person(authenticated);
+        event["user"] = name_and_groups(authenticated);
         if seen.impersonator.is_some() {
-            event["impersonatedUser"] = person(user);
+            event["impersonatedUser"] = name_and_groups(user);
         }
         if let Some(object) = &seen.object {
             event["objectRef"] = object.to_value(refusal);
         }
+
         let is_forbidden = matches!(code, 401 | 403) && seen.admission.is_empty();
         let mut annotations = json!({
             "authorization.k8s.io/decision": if is_forbidden { "forbid" } else { "allow" },
@@ -203,9 +205,18 @@ impl Record {
         if let Some(token) = &authenticated.token {
             annotations["svcnet.io/token"] = token.id.as_str().into();
         }
+
         event["annotations"] = annotations;
         event
     }
+}
+
+fn micro_time(at: Timestamp) -> String {
+    at.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+}
+
+fn name_and_groups(user: &User) -> Value {
+    json!({"username": user.name, "groups": user.groups})
 }
 
 impl ObjectRef {
@@ -229,12 +240,13 @@ impl ObjectRef {
 
     fn to_value(&self, refusal: Option<&ApiError>) -> Value {
         // The URL of a create has no name, but its error often does.
-        let told = refusal.and_then(|r| r.details.as_ref()?.get("name")?.as_str());
+        let reported = refusal.and_then(|error| error.details.as_ref()?.get("name")?.as_str());
         let name = if self.name.is_empty() {
-            told.unwrap_or_default()
+            reported.unwrap_or_default()
         } else {
             &self.name
         };
+
         let parts = [
             ("resource", self.resource.as_str()),
             ("namespace", &self.namespace),
@@ -243,8 +255,9 @@ impl ObjectRef {
             ("apiVersion", &self.version),
             ("subresource", &self.subresource),
         ];
-        let parts = parts.into_iter().filter(|(_, text)| !text.is_empty());
         parts
+            .into_iter()
+            .filter(|(_, text)| !text.is_empty())
             .map(|(name, text)| (name.to_string(), Value::from(text)))
             .collect()
     }

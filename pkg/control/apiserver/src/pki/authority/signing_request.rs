@@ -1,6 +1,6 @@
 //! The X.509 content of CertificateSigningRequests, and the client certificates that the CA issues for them.
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{
@@ -13,7 +13,7 @@ use x509_parser::error::X509Error;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::Pem;
 
-use super::{Authority, CREATE_FAILED, GROUP_ISSUED_AFTER, Period, Reading};
+use super::{Authority, CREATE_FAILED, GROUP_ISSUED_AFTER, Period, Reading, ip_address};
 
 /// The signer of client certificates for the API server.
 pub(crate) const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
@@ -56,18 +56,25 @@ impl SigningRequest {
     /// Reads `spec.request`, which is PEM in base64.
     pub(crate) fn decode(encoded: &str) -> Result<Self, String> {
         let pem = STANDARD.decode(encoded).unwrap_or_default();
-        let block = Pem::iter_from_buffer(&pem).next().and_then(Result::ok);
-        let block = block.filter(|block| block.label == "CERTIFICATE REQUEST");
-        let block = block.ok_or("PEM block type must be CERTIFICATE REQUEST")?;
+        let block = match Pem::iter_from_buffer(&pem).next() {
+            Some(Ok(block)) if block.label == "CERTIFICATE REQUEST" => block,
+            _ => return Err("PEM block type must be CERTIFICATE REQUEST".to_string()),
+        };
         let Ok(([], request)) = X509CertificationRequest::from_der(&block.contents) else {
             return Err("x509: malformed certificate request".to_string());
         };
-        request.verify_signature().map_err(|error| match error {
-            X509Error::SignatureUnsupportedAlgorithm => {
-                "x509: cannot verify signature: algorithm unimplemented"
+
+        match request.verify_signature() {
+            Ok(()) => {}
+            Err(X509Error::SignatureUnsupportedAlgorithm) => {
+                return Err("x509: cannot verify signature: algorithm unimplemented".to_string());
             }
-            _ => "x509: the signature is invalid, or its RSA key has fewer than 2048 bits",
-        })?;
+            Err(_) => {
+                return Err(
+                    "x509: the signature is invalid, or its RSA key has fewer than 2048 bits".to_string(),
+                );
+            }
+        }
 
         let info = &request.certification_request_info;
         let users = info
@@ -78,12 +85,14 @@ impl SigningRequest {
             .subject
             .iter_organization()
             .map(|name| name.as_str().ok().map(str::to_string));
+
         let mut alternative_names = Vec::new();
         for extension in request.requested_extensions().into_iter().flatten() {
             if let ParsedExtension::SubjectAlternativeName(names) = extension {
                 alternative_names.extend(names.general_names.iter().filter_map(alternative_name));
             }
         }
+
         Ok(Self {
             subject: info.subject.as_raw().to_vec(),
             key: info.subject_pki.raw.to_vec(),
@@ -94,8 +103,10 @@ impl SigningRequest {
 
     /// The user that a certificate would authenticate.
     pub(crate) fn user(&self) -> &str {
-        let user = self.names.as_ref().and_then(|(users, _)| users.first());
-        user.map_or("", String::as_str)
+        self.names
+            .as_ref()
+            .and_then(|(users, _)| users.first())
+            .map_or("", String::as_str)
     }
 
     /// The groups of that user. Fails for a subject that a kubelet would read differently than this server: Go
@@ -117,10 +128,7 @@ fn alternative_name(name: &GeneralName<'_>) -> Option<SanType> {
         GeneralName::DNSName(name) => SanType::DnsName(name.try_into().ok()?),
         GeneralName::RFC822Name(name) => SanType::Rfc822Name(name.try_into().ok()?),
         GeneralName::URI(name) => SanType::URI(name.try_into().ok()?),
-        GeneralName::IPAddress(bytes) => SanType::IpAddress(match <[u8; 4]>::try_from(bytes) {
-            Ok(v4) => v4.into(),
-            Err(_) => <[u8; 16]>::try_from(bytes).ok()?.into(),
-        }),
+        GeneralName::IPAddress(bytes) => SanType::IpAddress(ip_address(bytes)?),
         _ => return None,
     })
 }
@@ -138,9 +146,11 @@ pub(crate) fn expiry_of_chain(encoded: &str) -> Result<i64, String> {
                 block.label
             ));
         }
+
         let certificate = block.parse_x509().map_err(|_| "x509: malformed certificate")?;
         expiry.get_or_insert(certificate.validity().not_after.timestamp());
     }
+
     expiry.ok_or_else(|| "must contain at least one CERTIFICATE PEM block".to_string())
 }
 
@@ -167,12 +177,13 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.subject_alt_names.clone_from(&request.alternative_names);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        params
-            .key_usages
-            .extend(terms.signs.then_some(KeyUsagePurpose::DigitalSignature));
-        params
-            .key_usages
-            .extend(terms.enciphers.then_some(KeyUsagePurpose::KeyEncipherment));
+        if terms.signs {
+            params.key_usages.push(KeyUsagePurpose::DigitalSignature);
+        }
+        if terms.enciphers {
+            params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
+        }
+
         let key =
             SubjectPublicKeyInfo::from_der(&request.key).context("the type of the key is not supported")?;
         let draft = params.signed_by(&key, &self.issuer).context(CREATE_FAILED)?;
@@ -180,10 +191,8 @@ impl Authority {
         let mut subject = elements(&request.subject)?.concat();
         if let Some(after) = terms.after {
             let group = tagged(UTF8_STRING, format!("{GROUP_ISSUED_AFTER}{after}").as_bytes());
-            subject.extend(tagged(
-                SET,
-                &tagged(SEQUENCE, &[&ORGANIZATION[..], &group].concat()),
-            ));
+            let attribute = tagged(SEQUENCE, &[&ORGANIZATION[..], &group].concat());
+            subject.extend(tagged(SET, &attribute));
         }
         let der = self.with_subject(draft.der(), &tagged(SEQUENCE, &subject))?;
 
@@ -199,7 +208,7 @@ impl Authority {
     /// groups.
     fn with_subject(&self, certificate: &[u8], subject: &[u8]) -> anyhow::Result<Vec<u8>> {
         let [content, algorithm, _] = elements(certificate)?[..] else {
-            anyhow::bail!(CREATE_FAILED);
+            bail!(CREATE_FAILED);
         };
         let mut fields = elements(content)?;
         *fields.get_mut(SUBJECT_INDEX).context(CREATE_FAILED)? = subject;

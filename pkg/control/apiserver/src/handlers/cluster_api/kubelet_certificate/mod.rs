@@ -83,14 +83,15 @@ pub(super) async fn issue(
     if !server.tokens.is_current(&caller.user) {
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized").into());
     }
+
     let subject = ClientName {
         user: &format!("{NODE_PREFIX}{node}"),
         group: "system:nodes",
     };
-    let signed = server
+    let certificate = server
         .authority
-        .sign_kubelet(&request.public_key, subject, granted, after);
-    let certificate = signed.map_err(ApiError::internal)?;
+        .sign_kubelet(&request.public_key, subject, granted, after)
+        .map_err(ApiError::internal)?;
     Ok(response::json(
         200,
         &json!({"certificate": certificate, "omitted": omitted}),
@@ -120,5 +121,6 @@ fn names(name: &str, addresses: &[IpAddr], reserved: &Reserved, earlier: &Grante
             Some(conflict) => names.omitted.push(format!("{address} {conflict}")),
         }
     }
+
     names
 }

@@ -56,7 +56,9 @@ impl Reserved {
         let cluster = address_pools::reserved_in_cluster(registry)?;
         let namespaces = registry.objects(by_resource("", "v1", "namespaces"), None);
         let mut reserved = Self {
-            namespaces: namespaces.map(|it| meta_text(&it, "name").to_string()).collect(),
+            namespaces: namespaces
+                .map(|namespace| meta_text(&namespace, "name").to_string())
+                .collect(),
             cluster_domain: server.config.cluster_domain.trim_matches('.').to_lowercase(),
             ..Self::default()
         };
@@ -87,12 +89,14 @@ impl Reserved {
         if applicant.is_this_host {
             reserved.names.remove(applicant.node);
         }
+
         for address in cluster.api {
             reserved.addresses.insert(address, Conflict::ApiServer);
         }
         for address in &server.config.cluster_dns {
             reserved.addresses.insert(*address, Conflict::Service);
         }
+
         let services = cluster.services.into_iter().map(|net| (net, Conflict::Service));
         let pods = cluster.pods.into_iter().map(|net| (net, Conflict::Pod));
         reserved.networks.extend(services.chain(pods));
@@ -115,12 +119,14 @@ impl Reserved {
         let listed = node["status"]
             .list("addresses")
             .iter()
-            .map(|entry| entry.text("address"));
-        let annotation = node["metadata"]["annotations"].text(ANNOTATION_HOST_ADDRESSES);
-        for text in listed
-            .take(NODE_ADDRESSES_MAX)
-            .chain(annotation.split(',').take(NODE_ADDRESSES_MAX))
-        {
+            .map(|entry| entry.text("address"))
+            .take(NODE_ADDRESSES_MAX);
+        let annotated = node["metadata"]["annotations"]
+            .text(ANNOTATION_HOST_ADDRESSES)
+            .split(',')
+            .take(NODE_ADDRESSES_MAX);
+
+        for text in listed.chain(annotated) {
             self.add(text, conflict.clone());
         }
     }
@@ -138,9 +144,10 @@ impl Reserved {
             let name = meta_text(&service, "name").to_string();
             self.names.entry(name).or_insert(Conflict::Service);
 
-            let ingress = service["status"]["loadBalancer"].list("ingress").iter();
-            for address in ingress.filter_map(|entry| entry.text("ip").parse().ok()) {
-                if ranges.iter().any(|range| range.contains(address)) {
+            for ingress in service["status"]["loadBalancer"].list("ingress") {
+                if let Ok(address) = ingress.text("ip").parse()
+                    && ranges.iter().any(|range| range.contains(address))
+                {
                     self.addresses.insert(address, Conflict::Service);
                 }
             }
@@ -156,9 +163,10 @@ impl Reserved {
             return Some(Conflict::NotUnique);
         }
 
-        let network = self.networks.iter().find(|(net, _)| net.contains(&address));
-        let conflict = network.map(|(_, conflict)| conflict);
-        conflict.or_else(|| self.addresses.get(&address)).cloned()
+        match self.networks.iter().find(|(net, _)| net.contains(&address)) {
+            Some((_, conflict)) => Some(conflict.clone()),
+            None => self.addresses.get(&address).cloned(),
+        }
     }
 
     pub(super) fn name_conflict(&self, name: &str) -> Option<Conflict> {
