@@ -13,7 +13,7 @@ use svcnet_runtime::Context;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::task::{spawn, spawn_blocking};
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::claim::{Claim, Holder, Role};
 use crate::decide::{Host, Socket, decide};
@@ -26,6 +26,10 @@ use crate::storage::Storage;
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// While no object could lose a port to a program, only every fifth scan is made.
 const IDLE_SCANS: u32 = 5;
+/// A decision covers all claims and sockets, so submitted claims wait for this multiple of the last one's
+/// duration.
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// The precision of the uptime. An unchanged node is decided again at this interval, for its reservations to age.
 const UPTIME_STEP_SECONDS: u64 = 60;
 /// How long new LoadBalancer Services wait for a role that has never submitted its claims.
@@ -181,6 +185,7 @@ impl Arbiter {
     async fn run(self) {
         let mut scans = svcnet_runtime::ticks::every(SCAN_INTERVAL);
         let mut skipped = 0;
+        let mut paused_until = Instant::now();
         loop {
             tokio::select! {
                 _ = scans.tick() => {
@@ -189,10 +194,17 @@ impl Arbiter {
                         continue;
                     }
                 }
-                () = self.0.submitted.notified() => {}
+                () = self.0.submitted.notified() => {
+                    if let Some(remaining) = paused_until.checked_duration_since(Instant::now()) {
+                        sleep(remaining).await;
+                    }
+                }
             }
             skipped = 0;
+
+            let started = Instant::now();
             self.refresh().await;
+            paused_until = Instant::now() + PAUSE_MAX.min(started.elapsed() * PAUSE_FACTOR);
         }
     }
 

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use svcnet_api::node_addresses::Port;
@@ -36,7 +35,10 @@ enum Known {
     Client(Instant),
     /// Bound to the address of a Service or of a multicast group.
     Unrelated,
-    Own(IpAddr),
+    Own {
+        address: IpAddr,
+        descriptor: u32,
+    },
     Foreign {
         address: IpAddr,
         program: Option<String>,
@@ -80,7 +82,7 @@ impl Scanner {
             let (address, program, is_program) = match known {
                 Known::Unrelated => continue,
                 Known::Client(_) => (Ipv4Addr::UNSPECIFIED.into(), None, false),
-                Known::Own(address) => (*address, Some("svcnet".to_string()), false),
+                Known::Own { address, .. } => (*address, Some("svcnet".to_string()), false),
                 Known::Foreign {
                     address,
                     program,
@@ -134,8 +136,9 @@ impl Scanner {
     }
 
     fn examine(&mut self, new: &[SocketId]) -> io::Result<()> {
+        let inodes = new.iter().map(|id| id.inode).collect();
         // In this order, a socket that this process closes meanwhile is skipped instead of seeming foreign.
-        let own = sockets::inodes_of(Path::new("/proc/self"))?;
+        let own = sockets::own_descriptors(inodes, &self.own_descriptors())?;
         let of_services = relay_addresses();
         let addresses = sockets::addresses()?;
 
@@ -147,8 +150,8 @@ impl Scanner {
             if address.is_multicast() || self.cluster_dns.contains(&address) || of_services.contains(&address)
             {
                 self.known.insert(*id, Known::Unrelated);
-            } else if own.contains(&id.inode) {
-                self.known.insert(*id, Known::Own(address));
+            } else if let Some(&descriptor) = own.get(&id.inode) {
+                self.known.insert(*id, Known::Own { address, descriptor });
             } else {
                 foreign.insert(*id, address);
             }
@@ -165,6 +168,16 @@ impl Scanner {
         }
 
         Ok(())
+    }
+
+    fn own_descriptors(&self) -> BTreeSet<u32> {
+        self.known
+            .values()
+            .filter_map(|known| match known {
+                Known::Own { descriptor, .. } => Some(*descriptor),
+                _ => None,
+            })
+            .collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads the host's listening sockets and their processes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -97,8 +97,45 @@ fn parse(words: &[&str], protocol: Protocol) -> Option<(SocketId, IpAddr)> {
     Some((id, address))
 }
 
+/// The file descriptors of those sockets that this process has open, by inode.
+///
+/// The descriptors in `unlikely` are read last, and usually not at all. They do not affect which sockets are
+/// found.
+pub(crate) fn own_descriptors(
+    mut inodes: BTreeSet<u32>,
+    unlikely: &BTreeSet<u32>,
+) -> io::Result<BTreeMap<u32, u32>> {
+    let directory = Path::new("/proc/self/fd");
+    let mut descriptors = VecDeque::new();
+    for file in fs::read_dir(directory)? {
+        let Ok(descriptor) = file?.file_name().to_string_lossy().parse::<u32>() else {
+            continue;
+        };
+        if unlikely.contains(&descriptor) {
+            descriptors.push_back(descriptor);
+        } else {
+            // New sockets tend to have high numbers.
+            descriptors.push_front(descriptor);
+        }
+    }
+
+    let mut found = BTreeMap::new();
+    for descriptor in descriptors {
+        if inodes.is_empty() {
+            break;
+        }
+        if let Some(inode) = inode(&directory.join(descriptor.to_string()))
+            && inodes.remove(&inode)
+        {
+            found.insert(inode, descriptor);
+        }
+    }
+
+    Ok(found)
+}
+
 /// The inodes of the sockets that a process has open.
-pub(crate) fn inodes_of(process: &Path) -> io::Result<BTreeSet<u32>> {
+fn inodes_of(process: &Path) -> io::Result<BTreeSet<u32>> {
     let mut inodes = BTreeSet::new();
     for file in fs::read_dir(process.join("fd"))? {
         if let Some(inode) = inode(&file?.path()) {
@@ -154,6 +191,7 @@ pub(crate) fn uptime_seconds() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, UdpSocket};
+    use std::os::fd::AsRawFd as _;
 
     use super::*;
 
@@ -173,6 +211,19 @@ mod tests {
             let id = id.unwrap();
             assert_eq!(addresses().unwrap()[&id], address.ip());
             assert!(programs([id.inode].into()).contains_key(&id.inode));
+        }
+    }
+
+    #[test]
+    fn an_own_socket_is_found_even_at_an_unlikely_descriptor() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let descriptor = u32::try_from(listener.as_raw_fd()).unwrap();
+        let own = inode(Path::new(&format!("/proc/self/fd/{descriptor}"))).unwrap();
+        let of_kernel = 0;
+
+        for unlikely in [BTreeSet::new(), BTreeSet::from([descriptor])] {
+            let found = own_descriptors([own, of_kernel].into(), &unlikely).unwrap();
+            assert_eq!(found, BTreeMap::from([(own, descriptor)]));
         }
     }
 }
