@@ -28,6 +28,7 @@ use svcnet_runtime::controller::Events;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Context, if_any};
+use tokio::time::{Instant, sleep_until};
 
 pub use crate::config::Config;
 use crate::objects::{Failures, Objects};
@@ -39,6 +40,8 @@ const COMPONENT: &str = "acme";
 /// Timers do not follow the wall clock, which may be set or pause during suspend.
 const SLEEP_SECONDS_MAX: i64 = 3600;
 const PROBLEMS_MAX: usize = 100;
+/// Collecting the requests covers all host names of the cluster, so frequent changes are coalesced.
+const COLLECT_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 struct Controller {
     config: Arc<Config>,
@@ -104,6 +107,7 @@ impl Controller {
 
         loop {
             let requests = self.view.requests();
+            let paused_until = Instant::now() + COLLECT_INTERVAL_MIN;
             let mut next = None;
             if let Some(requests) = &requests {
                 self.forget_outdated_failures(&requests.by_secret);
@@ -138,6 +142,7 @@ impl Controller {
                 () = if_any(delay.map(tokio::time::sleep)) => {}
             }
 
+            self.observing(&mut events, sleep_until(paused_until)).await;
             while let Some(Some(event)) = events.next().now_or_never() {
                 self.view.observe(event);
             }
