@@ -4,6 +4,7 @@ mod binding;
 mod deletion;
 mod eviction;
 mod interception;
+mod patching;
 mod scale;
 
 use std::pin::pin;
@@ -26,23 +27,20 @@ use svcnet_store::Entry;
 use super::write_options::Options;
 use super::{accounts, body_cost, component_statuses, kubelet, list_options, proxy, read, verbs, watch};
 use crate::auth::{self, Attributes, Caller, PROXY, TOKEN, User};
-use crate::budget::{Allowance, Download, WRITE_COPIES};
+use crate::budget::{Allowance, Download};
 use crate::http::errors::{method_not_allowed, not_found};
 use crate::http::request_info::VERB_OPTIONS;
 use crate::http::response::{self, notes};
 use crate::http::{
     AuditTrail, Connection, ErrorResponse, Form, Permit, Query, RequestInfo, negotiate, request_body,
 };
-use crate::object::decode::{self, FieldValidation};
+use crate::object::decode;
 use crate::object::owner_references::{self, DuplicateSource};
-use crate::object::{self, managed, patch, projection, warnings};
+use crate::object::{self, projection, warnings};
 use crate::registry::catalog::CustomKind;
 use crate::registry::interception::Operation;
-use crate::registry::{AdmissionNotes, Outcome, WriteRequest, WriteResult, no_revision, no_uid};
+use crate::registry::{AdmissionNotes, Outcome, WriteRequest, WriteResult, no_revision};
 use crate::server::Server;
-
-/// Maximum attempts of an apply whose object is concurrently created or deleted.
-const APPLY_TRIES: usize = 4;
 
 /// A request for objects, without its body.
 pub(super) struct Call {
@@ -537,159 +535,6 @@ impl Call {
             None => Ok(self.object(body, options)?.0),
         }
     }
-
-    async fn patch(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let kind = self.info.kind;
-        let how = patch::PatchKind::of(request_body::media_type(&self.headers))?;
-        let options = self.options(how == patch::PatchKind::Apply)?;
-        let (patch, strict_errors) = patch::parse(how, body)?;
-        if how == patch::PatchKind::Apply {
-            return self.apply(patch, &strict_errors, &options).await;
-        }
-
-        self.reserve_for_copies(patch::copies(&patch)).await?;
-
-        let schema = self.schema()?;
-        let mut warnings = Vec::new();
-        let done = self
-            .server
-            .registry
-            .modify(self.request(&options), |current| {
-                let served = kind.is_view().then(|| kind.to_served(current.clone()));
-                let mut new = patch::apply(kind, how, &patch, served.as_ref().unwrap_or(current))?;
-                warnings = decode::check_schema(kind, schema, &mut new, &strict_errors, options.validation)
-                    .map_err(|why| patch::unreadable(how, &patch, &new, &why))?;
-                warnings.extend(owner_references::dedup(&mut new, DuplicateSource::InPatched));
-                Ok(kind.to_stored(new))
-            })
-            .await?;
-        drop(patch);
-
-        self.written(&done, warnings).await
-    }
-
-    /// Each `copy` operation of a JSON patch may double the object.
-    async fn reserve_for_copies(&self, copies: usize) -> Result<(), ApiError> {
-        let budget = &self.server.registry.budget;
-        let job = budget.job();
-        let factor = 2_usize.saturating_pow(u32::try_from(copies).unwrap_or(u32::MAX));
-        let bytes_max = budget.weight_max().saturating_mul(WRITE_COPIES);
-        job.reserve(job.reserved().saturating_mul(factor).min(bytes_max))
-            .await
-    }
-
-    async fn apply(
-        &self,
-        patch: Value,
-        strict_errors: &[String],
-        options: &Options,
-    ) -> Result<Response, ApiError> {
-        let served = self.info.kind;
-        patch::check_applied(served, &patch)?;
-        // Errors name the fields of the kind that the client has applied. For a subresource, a missing object
-        // takes precedence, and the merge checks the configuration.
-        if self.info.subresource.is_empty() {
-            managed::check(served, self.schema()?, &patch)?;
-        }
-
-        let patch = served.to_stored(patch);
-        let (done, warnings) = self.merge_applied(&patch, strict_errors, options).await?;
-        drop(patch);
-        self.written(&done, warnings).await
-    }
-
-    /// Merges an applied configuration of the stored kind into its object.
-    async fn merge_applied(
-        &self,
-        patch: &Value,
-        strict_errors: &[String],
-        options: &Options,
-    ) -> Result<(WriteResult, Vec<String>), ApiError> {
-        let kind = self.info.kind.stored();
-        let request = WriteRequest {
-            applies: true,
-            ..self.request(options)
-        };
-        let schema = self.schema()?;
-        let registry = &self.server.registry;
-
-        for _ in 0..APPLY_TRIES {
-            let modified = registry
-                .modify(request.clone(), |current| {
-                    self.merged(current, patch, schema, strict_errors, options)
-                })
-                .await;
-            let done = match modified {
-                Err(error) if request.subresource.is_empty() && is_missing(&request, &error) => {
-                    self.authorize_create()?;
-                    let mut new =
-                        self.merged(&managed::empty(kind), patch, schema, strict_errors, options)?;
-                    no_uid(&request, &new)?;
-                    // In Kubernetes this is an update, whose storage layer ignores it for a missing object.
-                    object::metadata(&mut new).remove("resourceVersion");
-                    registry.create(request.clone(), new).await
-                }
-                done => done,
-            };
-
-            match done {
-                // Another client created it concurrently.
-                Err(error) if error.reason == Reason::AlreadyExists => {}
-                done => return Ok((done?, strict_warnings(strict_errors, options.validation))),
-            }
-        }
-
-        Err(ApiError::already_exists(kind, &request.name))
-    }
-
-    /// The object that results from applying a configuration to `current`.
-    fn merged(
-        &self,
-        current: &Value,
-        patch: &Value,
-        schema: Option<&Schema>,
-        strict_errors: &[String],
-        options: &Options,
-    ) -> Result<Value, ApiError> {
-        if self.info.subresource == verbs::SCALE {
-            object::scale::check_types(current, self.scale_paths())?;
-        }
-
-        let kind = self.info.kind.stored();
-        let now = object::now();
-        let writer = managed::Writer {
-            kind,
-            schema,
-            versions: self
-                .custom
-                .as_ref()
-                .map(|custom| custom as &dyn managed::Versions),
-            subresource: &self.info.subresource,
-            manager: &options.manager,
-            now: &now,
-        };
-        let mut new = managed::apply(writer, current, patch, options.force)?;
-        decode::checked(kind, schema, &mut new, &[], FieldValidation::Ignore)?;
-
-        match strict_errors {
-            [strict_error, ..] if options.validation == FieldValidation::Strict => {
-                let why =
-                    format!("error strict decoding YAML: error converting YAML to JSON: {strict_error}");
-                Err(ApiError::bad_request(why))
-            }
-            _ => Ok(new),
-        }
-    }
-}
-
-fn strict_warnings(strict_errors: &[String], validation: FieldValidation) -> Vec<String> {
-    if validation != FieldValidation::Warn {
-        return Vec::new();
-    }
-    strict_errors
-        .iter()
-        .map(|error| format!("error converting YAML to JSON: {error}"))
-        .collect()
 }
 
 /// Keeps as much of a reservation as the response needs.
