@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::kind::Kind;
 use crate::rules::Fields;
-use crate::types::{ResizeStatus, Total, Usage};
+use crate::types::{ResizeStatus, Total, Usage, is_pod_level};
 
 /// Resources that each container must specify if a quota limits them.
 const REQUIRED: [(&str, &str, &str); 6] = [
@@ -201,10 +201,6 @@ pub(crate) fn has_pod_level_resources(spec: &Value) -> bool {
             .entries(part)
             .any(|(name, _)| is_pod_level(name))
     })
-}
-
-pub(crate) fn is_pod_level(name: &str) -> bool {
-    name == "cpu" || name == "memory" || name.starts_with("hugepages-")
 }
 
 /// The peak of a Pod's containers: init containers run sequentially, and sidecars keep running.

@@ -26,6 +26,7 @@ pub use link::{IfName, MacAddr, Vni};
 pub use node_ips::NodeIps;
 pub use object_key::ObjectKey;
 pub use pod::Pod;
+pub(crate) use pod_requests::is_pod_level;
 pub use pod_requests::{PodWithRequests, ResourceAmounts};
 pub(crate) use pod_resize::ResizeStatus;
 pub use port::{NodePort, NodePortRange};

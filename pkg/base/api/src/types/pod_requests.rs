@@ -10,7 +10,6 @@ use serde_json::Value;
 
 use super::{Pod, ResizeStatus, nano_quantity};
 use crate::node_features;
-use crate::quota::is_pod_level;
 
 /// A pod as the scheduler watches it. Other roles watch [`Pod`], which does not store these amounts.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -158,6 +157,11 @@ impl ResourceAmounts {
         peak.add(&Self::of_json(&spec["overhead"]));
         peak
     }
+}
+
+/// Whether a resource can be set in a pod's `spec.resources`.
+pub(crate) fn is_pod_level(name: &str) -> bool {
+    name == "cpu" || name == "memory" || name.starts_with("hugepages-")
 }
 
 impl<'de> Deserialize<'de> for PodWithRequests {

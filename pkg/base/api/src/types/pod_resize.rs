@@ -4,8 +4,6 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use crate::rules::Fields as _;
-
 /// What a kubelet reports about the resources of a pod and its containers.
 pub(crate) struct ResizeStatus<'a> {
     pod: &'a Value,
@@ -18,17 +16,12 @@ pub(crate) struct ResizeStatus<'a> {
 impl<'a> ResizeStatus<'a> {
     pub(crate) fn of(pod: &'a Value) -> Self {
         let status = &pod["status"];
-        let statuses = status
-            .list("containerStatuses")
-            .iter()
-            .chain(status.list("initContainerStatuses"))
+        let statuses = items(&status["containerStatuses"])
+            .chain(items(&status["initContainerStatuses"]))
             .filter(|status| status["resources"].is_object())
             .filter_map(|status| Some((status["name"].as_str()?, status)))
             .collect();
-        let pending = status
-            .list("conditions")
-            .iter()
-            .find(|condition| condition["type"] == "PodResizePending");
+        let pending = items(&status["conditions"]).find(|condition| condition["type"] == "PodResizePending");
 
         Self {
             pod,
@@ -76,4 +69,9 @@ impl<'a> ResizeStatus<'a> {
         }
         sources
     }
+}
+
+/// The items of a list that may be missing.
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }

@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value};
 
-use crate::quota::{declared, has_pod_level_resources, is_pod_level, listed};
+use crate::quota::{declared, has_pod_level_resources, listed};
 use crate::rules::Fields;
-use crate::types::{Total, Usage};
+use crate::types::{Total, Usage, is_pod_level};
 
 /// The resources that determine the QoS class.
 const COUNTED: [&str; 2] = ["cpu", "memory"];

@@ -2,8 +2,9 @@
 
 use super::containers::validate_resources;
 use crate::field::FieldError;
-use crate::quota::{is_pod_level, listed, peak};
+use crate::quota::{listed, peak};
 use crate::rules::{Field, Fields};
+use crate::types::is_pod_level;
 
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     let resources = spec.get("resources");
