@@ -1,6 +1,8 @@
 //! Compares objects with their schema: reports errors like a strict kube-apiserver, and removes fields like a
 //! lenient one.
 
+use std::fmt::Write as _;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
@@ -46,8 +48,7 @@ impl Check {
 pub fn check(kind: &Kind, object: &Value) -> Check {
     let mut walk = SchemaChecker {
         struct_name: "",
-        fields: Vec::new(),
-        path: String::new(),
+        path: Vec::new(),
         is_in_union: false,
         found: Check::default(),
     };
@@ -167,7 +168,7 @@ fn is_rfc_3339(text: &str) -> bool {
 }
 
 /// Whether `text` equals `shape`, in which `0` stands for any digit.
-fn has_shape(text: &str, shape: &str) -> bool {
+pub(super) fn has_shape(text: &str, shape: &str) -> bool {
     text.len() == shape.len()
         && text
             .bytes()
@@ -175,18 +176,24 @@ fn has_shape(text: &str, shape: &str) -> bool {
             .all(|(actual, expected)| actual == expected || (expected == b'0' && actual.is_ascii_digit()))
 }
 
-struct SchemaChecker {
-    /// The innermost Go struct and the path of fields to it. Go's messages contain no list indexes.
+/// An element of the path to a value. Paths are formatted only for errors.
+enum Step<'a> {
+    Field(&'a str),
+    Key(&'a str),
+    Index(usize),
+}
+
+struct SchemaChecker<'a> {
+    /// The innermost Go struct.
     struct_name: &'static str,
-    fields: Vec<String>,
-    path: String,
+    path: Vec<Step<'a>>,
     /// Unions have their own decoders, which report no unknown fields and no inner path.
     is_in_union: bool,
     found: Check,
 }
 
-impl SchemaChecker {
-    fn value(&mut self, value: &Value, schema: SchemaNode) {
+impl<'a> SchemaChecker<'a> {
+    fn value(&mut self, value: &'a Value, schema: SchemaNode) {
         match (schema.type_(), value) {
             (_, Value::Null)
             | (Type::String | Type::IntOrString, Value::String(_))
@@ -204,11 +211,7 @@ impl SchemaChecker {
                 let outside = std::mem::replace(&mut self.struct_name, schema.struct_name());
                 for (name, value) in fields {
                     match schema.property(name) {
-                        Some(child) => {
-                            self.fields.push(name.clone());
-                            self.step(&format!(".{name}"), value, child);
-                            self.fields.pop();
-                        }
+                        Some(child) => self.step(Step::Field(name), value, child),
                         None => self.unknown(name),
                     }
                 }
@@ -217,14 +220,14 @@ impl SchemaChecker {
             (Type::Map, Value::Object(entries)) => {
                 if let Some(child) = schema.additional_properties() {
                     for (name, value) in entries {
-                        self.step(&format!(".{name}"), value, child);
+                        self.step(Step::Key(name), value, child);
                     }
                 }
             }
             (Type::List, Value::Array(items)) => {
                 if let Some(child) = schema.items() {
                     for (index, value) in items.iter().enumerate() {
-                        self.step(&format!("[{index}]"), value, child);
+                        self.step(Step::Index(index), value, child);
                     }
                 }
             }
@@ -242,7 +245,7 @@ impl SchemaChecker {
         }
     }
 
-    fn union(&mut self, value: &Value, schema: SchemaNode) {
+    fn union(&mut self, value: &'a Value, schema: SchemaNode) {
         let Some((union, member)) = Union::of(schema) else {
             return;
         };
@@ -265,16 +268,34 @@ impl SchemaChecker {
         self.is_in_union = outside;
     }
 
-    fn step(&mut self, step: &str, value: &Value, schema: SchemaNode) {
-        let length = self.path.len();
-        self.path.push_str(step);
+    fn step(&mut self, step: Step<'a>, value: &'a Value, schema: SchemaNode) {
+        self.path.push(step);
         self.value(value, schema);
-        self.path.truncate(length);
+        self.path.pop();
     }
 
     fn unknown(&mut self, name: &str) {
-        let path = format!("{}.{name}", self.path);
+        let mut path = String::new();
+        for step in &self.path {
+            _ = match step {
+                Step::Field(name) | Step::Key(name) => write!(path, ".{name}"),
+                Step::Index(index) => write!(path, "[{index}]"),
+            };
+        }
+        _ = write!(path, ".{name}");
+
         self.found.unknown.push(path.trim_start_matches('.').to_string());
+    }
+
+    /// The path in Go's type errors, which contains neither keys nor indexes.
+    fn field_path(&self) -> String {
+        let mut names = Vec::new();
+        for step in &self.path {
+            if let Step::Field(name) = step {
+                names.push(*name);
+            }
+        }
+        names.join(".")
     }
 
     fn mismatch(&mut self, value: &Value, schema: SchemaNode) {
@@ -293,7 +314,7 @@ impl SchemaChecker {
             // These types have custom decoders, whose messages omit the field.
             Type::IntOrString | Type::Time => "Go value".to_string(),
             _ if self.struct_name.is_empty() => "Go value".to_string(),
-            _ => format!("Go struct field {}.{}", self.struct_name, self.fields.join(".")),
+            _ => format!("Go struct field {}.{}", self.struct_name, self.field_path()),
         };
 
         self.fail(format!(

@@ -5,7 +5,7 @@
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::check::zero;
+use super::check::{has_shape, zero};
 use super::model::{SchemaNode, Type};
 use crate::kind::Kind;
 
@@ -110,6 +110,9 @@ impl Completion {
         }
 
         for (name, value) in fields {
+            if !may_change(value) {
+                continue;
+            }
             if let Some(child) = schema.property(name) {
                 self.value(value, child, is_status || name == "status");
             }
@@ -127,10 +130,14 @@ impl Completion {
         }
 
         for name in names {
+            if fields.get(name).is_some_and(|value| !value.is_null()) {
+                continue;
+            }
+
             let zero = schema
                 .property(name)
                 .map_or(Value::Null, |field| zero(field.type_()));
-            if !zero.is_null() && fields.get(name).is_none_or(Value::is_null) {
+            if !zero.is_null() {
                 fields.insert(name.to_string(), zero);
                 self.has_changed = true;
             }
@@ -139,16 +146,61 @@ impl Completion {
 
     /// Go cannot decode a `MicroTime` that does not have exactly six decimals.
     fn time(&mut self, text: &mut String, schema: SchemaNode) {
+        let is_micro = schema.struct_name() == "MicroTime";
+        if !is_micro && is_in_utc_seconds(text) {
+            return;
+        }
+
         let Ok(time) = text.parse::<Timestamp>() else {
             return;
         };
-        let format = match schema.struct_name() {
-            "MicroTime" => "%Y-%m-%dT%H:%M:%S.%6fZ",
-            _ => "%Y-%m-%dT%H:%M:%SZ",
+        let format = if is_micro {
+            "%Y-%m-%dT%H:%M:%S.%6fZ"
+        } else {
+            "%Y-%m-%dT%H:%M:%SZ"
         };
 
         let canonical = time.strftime(format).to_string();
         self.has_changed |= *text != canonical;
         *text = canonical;
+    }
+}
+
+/// Whether a value can be a time or contain fields. A time starts with its year, which may have a sign.
+fn may_change(value: &Value) -> bool {
+    match value {
+        Value::Object(_) | Value::Array(_) => true,
+        Value::String(text) => !text.starts_with(|c: char| c.is_ascii_alphabetic()),
+        Value::Null | Value::Bool(_) | Value::Number(_) => false,
+    }
+}
+
+/// Such a text is either invalid or canonical. Leap seconds are neither: they are parsed as second 59.
+fn is_in_utc_seconds(text: &str) -> bool {
+    has_shape(text, "0000-00-00T00:00:00Z") && !text.ends_with("60Z")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_times_are_canonical_or_invalid() {
+        for date in [
+            "0000-01-01",
+            "0987-02-28",
+            "2026-02-30",
+            "2026-12-31",
+            "9999-12-31",
+            "T026-12-31",
+        ] {
+            for clock in ["00:00:00", "23:59:59", "23:59:60", "23:59:61", "24:00:00"] {
+                let text = format!("{date}T{clock}Z");
+                let is_skipped = is_in_utc_seconds(&text) || !may_change(&text.as_str().into());
+                if is_skipped && let Ok(time) = text.parse::<Timestamp>() {
+                    assert_eq!(time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(), text);
+                }
+            }
+        }
     }
 }

@@ -63,29 +63,49 @@ struct Node {
     package: Box<str>,
     /// Sorted by name.
     properties: Box<[(Box<str>, SchemaUse)]>,
+    /// The [`fingerprint`] of each property's name. Scanning these is faster than a search among the names.
+    fingerprints: Box<[u16]>,
     /// The items of a list, the values of a map, or the schema that a union may hold.
     inner: Option<SchemaUse>,
     /// `x-kubernetes-map-type` of a definition, which applies to all its uses.
     atomic_map: bool,
 }
 
+/// The schema of a kind in one group version.
+struct Root {
+    group: String,
+    version: String,
+    slot: SchemaUse,
+}
+
 struct Model {
     nodes: Vec<Node>,
-    /// By `apiVersion` and `kind`.
-    kinds: HashMap<(String, String), SchemaUse>,
+    /// The groups and versions of each `kind`.
+    kinds: HashMap<String, Vec<Root>>,
 }
 
 impl SchemaNode {
     pub fn root(kind: &Kind) -> Option<Self> {
         let model = model();
-        let slot = model.kinds.get(&(kind.api_version(), kind.kind.to_string()))?;
-        Some(Self { model, slot })
+        let root = model
+            .kinds
+            .get(kind.kind)?
+            .iter()
+            .find(|root| root.group == kind.group && root.version == kind.version)?;
+        Some(Self {
+            model,
+            slot: &root.slot,
+        })
     }
 
     pub fn property(self, name: &str) -> Option<Self> {
-        let properties = &self.node()?.properties;
-        let at = properties.binary_search_by(|(own, _)| (**own).cmp(name)).ok()?;
-        let (_, slot) = properties.get(at)?;
+        let node = self.node()?;
+        let wanted = fingerprint(name);
+        let (_, (_, slot)) = node
+            .fingerprints
+            .iter()
+            .zip(&node.properties)
+            .find(|(fingerprint, (own, _))| **fingerprint == wanted && **own == *name)?;
         Some(Self { slot, ..self })
     }
 
@@ -208,6 +228,13 @@ impl SchemaNode {
     }
 }
 
+/// The length and the first byte of a name, which tell most fields of a struct apart.
+fn fingerprint(name: &str) -> u16 {
+    let length = u8::try_from(name.len()).unwrap_or(u8::MAX);
+    let first = name.bytes().next().unwrap_or_default();
+    u16::from_le_bytes([length, first])
+}
+
 fn model() -> &'static Model {
     static MODEL: OnceLock<Model> = OnceLock::new();
     MODEL.get_or_init(|| {
@@ -273,22 +300,24 @@ struct Builder {
     named: HashMap<String, usize>,
     /// The nodes without a name. Equal ones are stored once: most are just strings.
     inline: HashMap<Node, usize>,
-    kinds: HashMap<(String, String), SchemaUse>,
+    kinds: HashMap<String, Vec<Root>>,
 }
 
 impl Builder {
     fn define(&mut self, name: &str, raw: Raw) {
         let at = self.named(name);
         for gvk in &raw.kinds {
-            let version = match gvk.group.as_str() {
-                "" => gvk.version.clone(),
-                group => format!("{group}/{}", gvk.version),
-            };
-            let root = SchemaUse {
-                node: at,
-                ..SchemaUse::default()
-            };
-            self.kinds.insert((version, gvk.kind.clone()), root);
+            let roots = self.kinds.entry(gvk.kind.clone()).or_default();
+            roots.retain(|root| root.group != gvk.group || root.version != gvk.version);
+            roots.reserve_exact(1);
+            roots.push(Root {
+                group: gvk.group.clone(),
+                version: gvk.version.clone(),
+                slot: SchemaUse {
+                    node: at,
+                    ..SchemaUse::default()
+                },
+            });
         }
 
         let mut parts = name.rsplit('.').map(Box::from);
@@ -334,6 +363,7 @@ impl Builder {
 
     fn node(&mut self, raw: Raw) -> Node {
         let type_ = raw.type_();
+        let fingerprints = raw.properties.keys().map(|name| fingerprint(name)).collect();
         let properties = raw
             .properties
             .into_iter()
@@ -350,6 +380,7 @@ impl Builder {
         Node {
             type_,
             properties,
+            fingerprints,
             inner,
             ..Node::default()
         }
@@ -467,5 +498,27 @@ mod tests {
             let node = at(kind, path);
             assert_eq!((node.type_(), node.go_type().as_str()), (type_, go), "{path}");
         }
+    }
+
+    #[test]
+    fn every_property_is_found_by_its_name() {
+        let model = model();
+        for node in &model.nodes {
+            assert_eq!(node.fingerprints.len(), node.properties.len());
+            for ((name, _), own) in node.properties.iter().zip(&node.fingerprints) {
+                assert_eq!(fingerprint(name), *own, "{name}");
+            }
+        }
+
+        let spec = at("Pod", "spec");
+        for (name, child) in spec.properties() {
+            assert!(
+                std::ptr::eq(spec.property(name).unwrap().slot, child.slot),
+                "{name}"
+            );
+        }
+        assert_eq!(fingerprint("hostXYZ"), fingerprint("hostPID"));
+        assert!(spec.property("hostXYZ").is_none());
+        assert!(spec.property("").is_none());
     }
 }
