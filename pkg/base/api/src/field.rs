@@ -1,6 +1,6 @@
 //! Field paths and field errors, with the messages of k8s.io/apimachinery, pkg/util/validation/field.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 use serde_json::{Value, json};
 
@@ -18,20 +18,23 @@ impl FieldPath {
         if self.0.is_empty() {
             Self::new(name)
         } else {
-            Self(format!("{}.{name}", self.0))
+            Self([&self.0, ".", name].concat())
         }
     }
 
     /// An item of a list.
     #[must_use]
     pub fn index(&self, index: usize) -> Self {
-        Self(format!("{}[{index}]", self.0))
+        let mut path = String::with_capacity(self.0.len() + "[999]".len());
+        path.push_str(&self.0);
+        _ = write!(path, "[{index}]");
+        Self(path)
     }
 
     /// An entry of a map.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
-        Self(format!("{}[{key}]", self.0))
+        Self([&self.0, "[", key, "]"].concat())
     }
 }
 

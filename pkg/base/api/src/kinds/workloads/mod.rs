@@ -129,6 +129,15 @@ fn validate_template(template: &Field<'_>, kind: &str) -> Vec<FieldError> {
     errors
 }
 
+/// Like [`validate_template`], but skips a template that an update leaves unchanged: `Kind::validate` would
+/// drop its errors, because the stored object has them too.
+fn validate_changed_template(template: &Field<'_>, old: Option<&Value>, kind: &str) -> Vec<FieldError> {
+    if old.is_some_and(|old| old["spec"]["template"] == *template.value) {
+        return Vec::new();
+    }
+    validate_template(template, kind)
+}
+
 fn validate_not_negative(spec: &Field<'_>, names: &[&str]) -> Vec<FieldError> {
     names
         .iter()

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, INVALID_SELECTOR, SELECTOR, validate_not_negative, validate_selector,
-    validate_template, validate_template_labels,
+    CONTAINERS, IMAGES, INVALID_SELECTOR, SELECTOR, validate_changed_template, validate_not_negative,
+    validate_selector, validate_template_labels,
 };
 use crate::columns::{AGE, NAME, column, integer};
 use crate::field::FieldError;
@@ -57,9 +57,40 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     // kube-apiserver's message also says "deployment".
     errors.extend(validate_selector(&spec, "deployment", INVALID_SELECTOR));
     errors.extend(validate_template_labels(&spec));
-    errors.extend(validate_template(&spec.get("template"), "ReplicaSet"));
+    errors.extend(validate_changed_template(
+        &spec.get("template"),
+        old,
+        "ReplicaSet",
+    ));
 
     let selector = spec.get("selector");
     errors.extend(old.and_then(|old| selector.check_unchanged(&old["spec"]["selector"])));
     errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_errors_of_a_template_are_reported() {
+        let labels = json!({"a": "b"});
+        let template =
+            json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "_", "image": "i"}]}});
+        let mut old = json!({
+            "metadata": {"name": "a", "namespace": "default"},
+            "spec": {"selector": {"matchLabels": labels}, "template": template},
+        });
+        default(&mut old, None);
+        assert!(!KIND.validate(&old, None).is_empty());
+
+        let mut new = old.clone();
+        new["spec"]["replicas"] = json!(2);
+        assert_eq!(KIND.messages(&new, Some(&old)), [""; 0]);
+
+        new["spec"]["template"]["spec"]["nodeName"] = json!("_");
+        let errors = KIND.messages(&new, Some(&old));
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        assert!(errors[0].starts_with("spec.template.spec.nodeName"));
+    }
 }

@@ -21,7 +21,7 @@ pub(crate) use self::containers::{may_overcommit, validate_container_resource_na
 pub(crate) use self::scheduling::{validate_node_selector, validate_toleration};
 pub(crate) use self::volumes::validate_host_path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::default::default;
 use crate::field::FieldError;
@@ -42,8 +42,9 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             }
         }
         Some(old) if old["spec"] != new["spec"] => {
-            // Earlier versions set fewer defaults.
-            let mut filled = old.clone();
+            // Earlier versions set fewer defaults. In an update, those of the spec depend on nothing else.
+            let mut filled = json!({});
+            filled["spec"] = old["spec"].clone();
             default(&mut filled, Some(old));
 
             errors.extend(without_known(validate_spec(&spec), || {
