@@ -230,7 +230,7 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<WriteResult, Stop> {
         let mut attempt = Attempt::begin(self, request, interception::Operation::Delete).await?;
-        let stored = attempt.read(request)?;
+        let mut stored = attempt.read(request)?;
         self.authorizer
             .admit(&request.user, &request.attributes(), Some(&stored.object), None)?;
 
@@ -262,17 +262,24 @@ impl Registry {
             now,
         );
 
-        let mut new = stored.object.clone();
-        if !object::is_terminating(&new) {
-            options.propagation.mark(&mut new);
-            rules::hold_definition(kind, &mut new);
+        // These only add finalizers, so an object that is removed below is still as it was stored.
+        let is_first = !object::is_terminating(&stored.object);
+        if is_first {
+            options.propagation.mark(&mut stored.object);
+            rules::hold_definition(kind, &mut stored.object);
         }
-        if grace == GracePeriod::Over && !object::is_held(&new, kind.finalize) {
+        if grace == GracePeriod::Over && !object::is_held(&stored.object, kind.finalize) {
             return self.remove(request, attempt, stored).await;
         }
 
-        let new = marked(new, kind, &grace, now);
-        let object = if request.dry_run || new == stored.object {
+        // The first deletion sets the timestamp, so only a later one can leave the object unchanged.
+        let old = if is_first {
+            None
+        } else {
+            Some(stored.object.clone())
+        };
+        let new = marked(stored.object, kind, &grace, now);
+        let object = if request.dry_run || old.is_some_and(|old| old == new) {
             new.to_string().into()
         } else {
             // Neither admission nor validation depends on these changes.
@@ -346,7 +353,7 @@ impl Registry {
     }
 }
 
-fn mentions(bytes: &Bytes, wanted: &[u8]) -> bool {
+pub(super) fn mentions(bytes: &Bytes, wanted: &[u8]) -> bool {
     memchr::memmem::find(bytes, wanted).is_some()
 }
 

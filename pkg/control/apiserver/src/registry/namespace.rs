@@ -5,6 +5,7 @@ use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Fields as _, Kind};
 use svcnet_store::Key;
 
+use super::delete::mentions;
 use super::{Registry, WriteRequest};
 use crate::object;
 
@@ -41,7 +42,8 @@ pub(super) fn guard(registry: &Registry, request: &WriteRequest) -> Result<Vec<(
         return Err(ApiError::not_found(kind, namespace));
     };
 
-    if object::is_terminating(&object::parse(&entry)?) {
+    // Few namespaces are being deleted: the others are not parsed.
+    if mentions(&entry.value, b"\"deletionTimestamp\"") && object::is_terminating(&object::parse(&entry)?) {
         let why =
             format!("unable to create new content in namespace {namespace} because it is being terminated");
         let mut error = ApiError::forbidden(request.kind, &request.name, &why);

@@ -1,6 +1,6 @@
 //! Prepares updates: which fields a client may change, and which keep their stored values.
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 use svcnet_api::{ApiError, FieldError, FieldPath};
 
 use super::WriteRequest;
@@ -68,10 +68,7 @@ pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value
         "resourceVersion",
         "selfLink",
     ] {
-        match old["metadata"].get(field) {
-            Some(value) => metadata.insert(field.to_string(), value.clone()),
-            None => metadata.remove(field),
-        };
+        set(metadata, field, old["metadata"].get(field));
     }
 
     if request.subresource.is_empty() && request.kind.is_pod() {
@@ -90,7 +87,7 @@ pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value
 fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
     match request.subresource.as_str() {
         "status" | "approval" => {
-            let mut new = clone_without(old, &["metadata", "status"]);
+            let mut new = unwritten_fields(old, &mut wanted);
             if request.kind.is_custom() {
                 copy(&mut new, old, "metadata");
                 // A status write changes only the managed fields in a custom resource's metadata.
@@ -133,14 +130,22 @@ fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
     }
 }
 
-fn clone_without(object: &Value, omitted: &[&str]) -> Value {
-    object
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(name, _)| !omitted.contains(&name.as_str()))
-        .map(|(name, value)| (name.clone(), value.clone()))
-        .collect()
+/// The fields of `old` but its metadata and status. A patch has copied them already, so they are taken from
+/// `wanted` where it has the same.
+fn unwritten_fields(old: &Value, wanted: &mut Value) -> Value {
+    let mut fields = Map::new();
+    for (name, value) in old.as_object().into_iter().flatten() {
+        if matches!(name.as_str(), "metadata" | "status") {
+            continue;
+        }
+
+        let value = match wanted.get_mut(name) {
+            Some(same) if same == value => same.take(),
+            _ => value.clone(),
+        };
+        fields.insert(name.clone(), value);
+    }
+    Value::Object(fields)
 }
 
 fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError> {
@@ -174,7 +179,7 @@ pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
 }
 
 /// An empty map is the same as none.
-fn annotations_of(object: &Value) -> Option<&serde_json::Map<String, Value>> {
+fn annotations_of(object: &Value) -> Option<&Map<String, Value>> {
     object["metadata"]["annotations"]
         .as_object()
         .filter(|annotations| !annotations.is_empty())
@@ -191,11 +196,18 @@ pub(super) fn take(into: &mut Value, from: &mut Value, field: &str) {
 
 /// Like [`take`], but leaves the source unchanged.
 fn copy(into: &mut Value, from: &Value, field: &str) {
-    let Some(into) = into.as_object_mut() else { return };
-    match from.get(field) {
-        Some(value) => into.insert(field.to_string(), value.clone()),
-        None => into.remove(field),
-    };
+    if let Some(into) = into.as_object_mut() {
+        set(into, field, from.get(field));
+    }
+}
+
+/// Sets or removes a field. It usually has the value already, and comparing is cheaper than replacing.
+fn set(fields: &mut Map<String, Value>, field: &str, value: Option<&Value>) {
+    match value {
+        Some(value) if fields.get(field) == Some(value) => {}
+        Some(value) => _ = fields.insert(field.to_string(), value.clone()),
+        None => _ = fields.remove(field),
+    }
 }
 
 pub(super) fn metadata_generation(object: &Value) -> Option<i64> {
@@ -258,4 +270,22 @@ pub(super) fn preconditions(
     }
 
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_status_write_keeps_the_other_stored_fields() {
+        let old = json!({"kind": "Pod", "metadata": {}, "spec": {"a": [1]}, "status": {}});
+        for mut wanted in [old.clone(), json!({"spec": {"a": [2]}, "other": 1}), json!({})] {
+            assert_eq!(
+                unwritten_fields(&old, &mut wanted),
+                json!({"kind": "Pod", "spec": {"a": [1]}})
+            );
+        }
+    }
 }
