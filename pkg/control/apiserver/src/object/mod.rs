@@ -45,22 +45,14 @@ pub(crate) fn check_depth(object: &Value) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether arrays and objects nest deeper than this. Does not recurse, so that no depth exhausts the stack.
+/// Whether arrays and objects nest deeper than this. Recurses at most `levels` times, so that no depth exhausts
+/// the stack.
 pub(crate) fn nests_deeper(value: &Value, levels: usize) -> bool {
-    let mut open = vec![(value, levels)];
-    while let Some((value, left)) = open.pop() {
-        let inner: &mut dyn Iterator<Item = &Value> = match value {
-            Value::Array(items) => &mut items.iter(),
-            Value::Object(fields) => &mut fields.values(),
-            _ => continue,
-        };
-
-        let Some(left) = left.checked_sub(1) else {
-            return true;
-        };
-        open.extend(inner.map(|value| (value, left)));
+    match value {
+        Value::Array(items) => levels == 0 || items.iter().any(|item| nests_deeper(item, levels - 1)),
+        Value::Object(fields) => levels == 0 || fields.values().any(|field| nests_deeper(field, levels - 1)),
+        _ => false,
     }
-    false
 }
 
 pub(crate) fn parse(entry: &Entry) -> Result<Value, ApiError> {
@@ -202,7 +194,7 @@ pub(crate) fn spec_differs(a: &Value, b: &Value) -> bool {
     let b = b.as_object().unwrap_or(&empty);
 
     a.keys()
-        .chain(b.keys())
+        .chain(b.keys().filter(|name| !a.contains_key(*name)))
         .filter(|name| !matches!(name.as_str(), "metadata" | "status"))
         .any(|name| a.get(name) != b.get(name))
 }

@@ -58,7 +58,7 @@ pub(crate) fn of_yaml(yaml: &[u8], max: usize) -> usize {
 
 pub(crate) fn of(value: &Value) -> usize {
     let mut scale = Scale::new(usize::MAX);
-    _ = Node::new(&mut scale, Place::Member).deserialize(value);
+    _ = scale.value(value, Place::Member);
     scale.weight()
 }
 
@@ -110,6 +110,33 @@ impl Scale {
         let mut deserializer = serde_json::Deserializer::from_slice(json);
         _ = Node::new(self, Place::Member).deserialize(&mut deserializer);
         self.add(0)
+    }
+
+    /// Adds what [`Node`] would. Every write weighs its object twice, and a `Deserializer` is slower.
+    fn value(&mut self, value: &Value, place: Place) -> Result<(), TooHeavy> {
+        match value {
+            Value::Bool(_) => {}
+            Value::Number(_) => self.number()?,
+            Value::String(text) => self.string(text.len())?,
+            Value::Array(items) => {
+                for (index, item) in items.iter().enumerate() {
+                    self.value(item, Place::Item)?;
+                    self.item(index)?;
+                }
+            }
+            Value::Object(fields) if !fields.is_empty() => {
+                for (index, (key, field)) in fields.iter().enumerate() {
+                    self.entry(index, key.len())?;
+                    self.value(field, Place::Member)?;
+                }
+            }
+            Value::Null | Value::Object(_) => {
+                if place == Place::Item {
+                    self.empty_item()?;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn add(&mut self, bytes: usize) -> Result<(), TooHeavy> {

@@ -166,6 +166,13 @@ pub(super) fn rows(kind: &Kind, subresource: &str) -> impl Iterator<Item = &'sta
         .filter(move |(kind, path, _)| applies && *kind == name && path.starts_with("status.") == of_status)
 }
 
+/// The paths that the rows about a status read, each up to its first list.
+pub(super) fn status_paths() -> impl Iterator<Item = &'static str> {
+    ROWS.iter()
+        .filter(|(_, path, _)| path.starts_with("status."))
+        .filter_map(|(_, path, _)| path.split("[]").next())
+}
+
 /// Whether a write can cause a row's warning. For fields without effect, only the write that sets the field
 /// does.
 pub(super) fn sets(

@@ -46,7 +46,7 @@ const ITEM_MAX: usize = 256;
 
 /// What the warnings after a write of the status depend on.
 static STATUS_FIELDS: LazyLock<Projection> =
-    LazyLock::new(|| Projection::of_paths(["metadata.labels", "status"]));
+    LazyLock::new(|| Projection::of_paths(fields::status_paths().chain(["metadata.labels"])));
 
 /// Returns the warnings about an object as a whole. The flag is true for a new object.
 type Rule = fn(&Value, bool) -> Vec<String>;
