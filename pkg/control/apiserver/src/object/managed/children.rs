@@ -70,7 +70,17 @@ impl<K: Ord + Clone, V: Default> Children<K, V> {
         }
     }
 
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+        self.few.retain_mut(|(key, value)| keep(key, value));
+        self.many.retain(keep);
+    }
+
     fn position(&self, key: &K) -> Result<usize, usize> {
+        // Keys are mostly added in order.
+        if self.few.last().is_none_or(|(last, _)| last < key) {
+            return Err(self.few.len());
+        }
+
         self.few.binary_search_by(|(known, _)| known.cmp(key))
     }
 }
@@ -85,6 +95,10 @@ impl<K, V> Children<K, V> {
             .iter_mut()
             .map(|(key, value)| (&*key, value))
             .chain(&mut self.many)
+    }
+
+    pub(super) fn into_entries(self) -> impl Iterator<Item = (K, V)> {
+        self.few.into_iter().chain(self.many)
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::{Map, Value};
 
-use super::path::{Path, PathElement};
+use super::path::PathElement;
 use super::set::Set;
 use super::shape::Shape;
 use super::walk::{MergeType, entries, indexed, items, shape, step_to};
@@ -28,80 +28,129 @@ impl Comparison {
         self.modified.union(&self.added)
     }
 
-    /// The difference without these fields and everything below them.
-    #[must_use]
-    pub(crate) fn excluding(&self, fields: &Set) -> Self {
-        Self {
-            removed: self.removed.recursive_difference(fields),
-            modified: self.modified.recursive_difference(fields),
-            added: self.added.recursive_difference(fields),
-        }
+    /// [`taken`](Self::taken) without a copy.
+    pub(crate) fn into_taken(mut self) -> Set {
+        self.added.append(self.modified);
+        self.added
     }
+
+    /// Removes these fields and everything below them.
+    pub(crate) fn exclude(&mut self, fields: &Set) {
+        self.removed.remove_subtrees(fields);
+        self.modified.remove_subtrees(fields);
+        self.added.remove_subtrees(fields);
+    }
+
+    /// Records the change of a child, and the changes below it.
+    fn attach(&mut self, step: &PathElement, change: Option<Change>, below: Self) {
+        self.removed
+            .attach(step, change == Some(Change::Removed), below.removed);
+        self.modified
+            .attach(step, change == Some(Change::Modified), below.modified);
+        self.added
+            .attach(step, change == Some(Change::Added), below.added);
+    }
+}
+
+/// How a field itself has changed, regardless of the fields below it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Removed,
+    Modified,
+    Added,
 }
 
 pub(crate) fn compare(old: &Value, new: &Value, schema: Option<Shape>) -> Comparison {
-    let mut found = Comparison::default();
-    compare_at([Some(old), Some(new)], schema, &mut Path::default(), &mut found);
-    found
+    let (_, below) = compare_values([Some(old), Some(new)], schema);
+    below
 }
 
-fn compare_at(both: [Option<&Value>; 2], schema: Option<Shape>, at: &mut Path, found: &mut Comparison) {
+/// The change of a field, and the changes below it. The former is only valid if the values differ: callers skip
+/// equal ones, which are most of an object.
+fn compare_values(both: [Option<&Value>; 2], schema: Option<Shape>) -> (Option<Change>, Comparison) {
     let [old, new] = both;
-    // Most of an object is unchanged, and this is much faster than the walk below.
-    if old == new {
-        return;
-    }
-
     let leaf = match shape(schema, both) {
         MergeType::Leaf => true,
         // Both are empty: only their presence can differ.
         MergeType::Map => entries(old).is_none() && entries(new).is_none(),
         MergeType::List => items(old).is_empty() && items(new).is_empty(),
     };
-    match (old, new) {
-        (None, Some(_)) => found.added.insert(at),
-        (Some(_), None) => found.removed.insert(at),
-        (Some(_), Some(_)) if leaf => found.modified.insert(at),
-        _ => {}
-    }
+    let change = match (old, new) {
+        (None, Some(_)) => Some(Change::Added),
+        (Some(_), None) => Some(Change::Removed),
+        (Some(_), Some(_)) if leaf => Some(Change::Modified),
+        _ => None,
+    };
 
     // An untyped field can change from a map to a leaf, or back. The map's entries are then removed or added.
     let is_map = [both, [old, None], [None, new]]
         .into_iter()
         .any(|values| shape(schema, values) == MergeType::Map);
-    if leaf && !is_map {
-        return;
-    }
+    let below = if is_map {
+        compare_maps(entries(old), entries(new), schema)
+    } else if leaf {
+        Comparison::default()
+    } else {
+        compare_lists(items(old), items(new), schema)
+    };
 
-    if is_map {
-        for name in field_names(both) {
-            let children = both.map(|v| v.and_then(|v| v.get(name)));
-            let below = schema.and_then(|s| s.child(name));
-            at.within(PathElement::Field(name.clone()), |at| {
-                compare_at(children, below, at, found)
-            });
+    (change, below)
+}
+
+fn compare_maps(
+    old: Option<&Map<String, Value>>,
+    new: Option<&Map<String, Value>>,
+    schema: Option<Shape>,
+) -> Comparison {
+    let mut found = Comparison::default();
+    for (name, value) in old.into_iter().flatten() {
+        let new_value = new.and_then(|fields| fields.get(name));
+        if new_value != Some(value) {
+            compare_field(name, [Some(value), new_value], schema, &mut found);
         }
-        return;
     }
 
-    let old = indexed(schema, items(old));
-    let new = indexed(schema, items(new));
-    let steps: BTreeSet<&PathElement> = old.keys().chain(new.keys()).collect();
-    for step in steps {
+    for (name, value) in new.into_iter().flatten() {
+        if !old.is_some_and(|fields| fields.contains_key(name)) {
+            compare_field(name, [None, Some(value)], schema, &mut found);
+        }
+    }
+
+    found
+}
+
+fn compare_field(name: &str, both: [Option<&Value>; 2], parent: Option<Shape>, found: &mut Comparison) {
+    let (change, below) = compare_values(both, parent.and_then(|s| s.child(name)));
+    found.attach(&PathElement::Field(name.to_string()), change, below);
+}
+
+fn compare_lists(old: &[Value], new: &[Value], schema: Option<Shape>) -> Comparison {
+    let old = indexed(schema, old);
+    let new = indexed(schema, new);
+    let added = new.keys().filter(|step| !old.contains_key(step));
+
+    let mut found = Comparison::default();
+    for step in old.keys().chain(added) {
         let old = old.get(step).map(Vec::as_slice).unwrap_or_default();
         let new = new.get(step).map(Vec::as_slice).unwrap_or_default();
-        at.within(step.clone(), |at| match (old, new) {
+        if old == new {
+            continue;
+        }
+
+        let (change, below) = match (old, new) {
             ([] | [_], [] | [_]) => {
                 let children = [old.first().copied(), new.first().copied()];
-                compare_at(children, schema.and_then(Shape::items), at, found);
+                compare_values(children, schema.and_then(Shape::items))
             }
             // Items with the same key are compared as one.
-            ([], _) => found.added.insert(at),
-            (_, []) => found.removed.insert(at),
-            (old, new) if old != new => found.modified.insert(at),
-            _ => {}
-        });
+            ([], _) => (Some(Change::Added), Comparison::default()),
+            (_, []) => (Some(Change::Removed), Comparison::default()),
+            _ => (Some(Change::Modified), Comparison::default()),
+        };
+        found.attach(step, change, below);
     }
+
+    found
 }
 
 /// The keys of both maps.

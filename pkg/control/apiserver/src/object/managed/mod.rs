@@ -34,6 +34,7 @@ mod tests;
 mod version_tests;
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 use svcnet_api::schema::{self, SchemaNode};
@@ -281,21 +282,18 @@ impl Writer<'_> {
         let manager = self.manager(name, Operation::Update);
         let api_version = self.kind.api_version();
         let mut updater = self.updater(&api_version, &owners);
-        updater.reset = updater.reset.union(unowned);
+        updater.reset.add_all(unowned);
 
         // The write is first attributed to a temporary manager, which shows whether it changed anything.
         let itself = Manager::new("", Operation::Update, &api_version, self.subresource);
-        let (mut owners, _) = updater.update(live, new, owners, &itself);
+        let mut owners = updater.update(live, new, owners, &itself);
         strip(&mut owners, &itself);
 
         if let Some(taken) = owners.0.remove(&itself) {
-            let before = owners
-                .0
-                .get(&manager)
-                .map(|o| o.fields.clone())
-                .unwrap_or_default();
+            let mut fields = owners.0.remove(&manager).map(|o| o.fields).unwrap_or_default();
+            fields.append(taken.fields);
             let owned = ManagedFieldsEntry {
-                fields: before.union(&taken.fields),
+                fields,
                 time: Some(self.now.to_string()),
                 ..taken
             };
@@ -307,8 +305,8 @@ impl Writer<'_> {
     }
 }
 
-/// Removes the fields that every object has without an owner (`stripMetaManager`).
-fn strip(owners: &mut Owners, manager: &Manager) {
+/// The fields that every object has without an owner.
+static NEVER_OWNED: LazyLock<Set> = LazyLock::new(|| {
     let metadata = [
         "name",
         "namespace",
@@ -328,8 +326,13 @@ fn strip(owners: &mut Owners, manager: &Manager) {
         unowned.insert(&Path::fields(&["metadata", name]));
     }
 
+    unowned
+});
+
+/// Removes [`NEVER_OWNED`] from a manager's fields (`stripMetaManager`).
+fn strip(owners: &mut Owners, manager: &Manager) {
     if let Some(owned) = owners.0.get_mut(manager) {
-        owned.fields = owned.fields.difference(&unowned);
+        owned.fields.remove_all(&NEVER_OWNED);
         if owned.fields.is_empty() {
             owners.0.remove(manager);
         }
@@ -368,6 +371,10 @@ fn has_path(object: &Value, path: &Path) -> bool {
 
 /// Merges the oldest update managers if there are too many (`capManagersManager`).
 fn forget_ancient(owners: &mut Owners) {
+    if owners.0.len() <= UPDATERS_MAX {
+        return;
+    }
+
     let mut updaters: Vec<(Option<String>, Manager)> = owners
         .0
         .iter()

@@ -164,10 +164,15 @@ impl Owners {
     }
 
     /// Removes fields from all managers but one, and drops managers without fields.
-    pub(crate) fn disown(&mut self, fields: impl Fn(&ManagedFieldsEntry) -> Set, but: Option<&Manager>) {
+    pub(crate) fn disown<'a>(
+        &mut self,
+        fields: &dyn Fn(&ManagedFieldsEntry) -> &'a Set,
+        but: Option<&Manager>,
+    ) {
         for (manager, owned) in &mut self.0 {
             if Some(manager) != but {
-                owned.fields = owned.fields.difference(&fields(owned));
+                let lost = fields(owned);
+                owned.fields.remove_all(lost);
             }
         }
         self.0.retain(|_, owned| !owned.fields.is_empty());

@@ -54,6 +54,14 @@ impl PathElement {
             _ => return Err(StepError::NoMap),
         };
 
+        if let [name] = list.list_map_keys()
+            && let Some(Value::String(value)) = fields.get(name)
+            && needs_no_escape(name)
+            && needs_no_escape(value)
+        {
+            return Ok(Self::Key(["{\"", name, "\":\"", value, "\"}"].concat()));
+        }
+
         let mut keys = BTreeMap::new();
         for name in list.list_map_keys() {
             let value = match fields.get(name) {
@@ -81,8 +89,8 @@ impl PathElement {
     /// In the notation of `fieldsV1`.
     pub(crate) fn encode(&self) -> String {
         match self {
-            Self::Field(name) => format!("f:{name}"),
-            Self::Key(keys) => format!("k:{keys}"),
+            Self::Field(name) => ["f:", name].concat(),
+            Self::Key(keys) => ["k:", keys].concat(),
             Self::Value(value) => format!("v:{value}"),
             Self::Index(index) => format!("i:{index}"),
         }
@@ -90,6 +98,10 @@ impl PathElement {
 
     /// Parses the notation of `fieldsV1`.
     pub(crate) fn decode(text: &str) -> Option<Self> {
+        if let Some(name) = text.strip_prefix("f:") {
+            return Some(Self::Field(name.to_string()));
+        }
+
         let (prefix, rest) = text.split_once(':')?;
         if matches!(prefix, "k" | "v") && rest.len() > SHORT_STEP_BYTES {
             let weight_max = rest.len() + STEP_WEIGHT_MAX;
@@ -99,7 +111,7 @@ impl PathElement {
         }
 
         match prefix {
-            "f" => Some(Self::Field(rest.to_string())),
+            "k" if is_single_string_key(rest) => Some(Self::Key(rest.to_string())),
             "k" => {
                 let keys: BTreeMap<String, Value> = serde_json::from_str(rest).ok()?;
                 Some(Self::Key(serde_json::json!(keys).to_string()))
@@ -109,6 +121,22 @@ impl PathElement {
             _ => None,
         }
     }
+}
+
+/// Whether the text is the same inside a JSON string.
+fn needs_no_escape(text: &str) -> bool {
+    text.bytes()
+        .all(|byte| byte >= b' ' && byte != b'"' && byte != b'\\')
+}
+
+/// Whether the JSON has the form `{"name":"value"}` without escapes, as most keys do. It is then canonical.
+fn is_single_string_key(json: &str) -> bool {
+    json.strip_prefix("{\"")
+        .and_then(|rest| rest.strip_suffix("\"}"))
+        .and_then(|pair| pair.split_once('"'))
+        .is_some_and(|(name, rest)| {
+            needs_no_escape(name) && rest.strip_prefix(":\"").is_some_and(needs_no_escape)
+        })
 }
 
 /// Formats the step as in conflict messages: `.spec`, `[port=80,protocol="TCP"]`, `[="a"]`.
@@ -160,7 +188,26 @@ impl fmt::Display for Path {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+    use svcnet_api::registry::by_kind;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn single_string_keys_are_canonical(value in r#"[a":,\\ \n\x7fé}]{0,5}"#) {
+            let pod = Shape::root(by_kind("v1", "Pod").unwrap(), None).unwrap();
+            let containers = pod.child("spec").unwrap().child("containers").unwrap();
+            let item = json!({"name": value});
+            prop_assert_eq!(PathElement::keyed(containers, &item), Ok(PathElement::Key(item.to_string())));
+
+            let unescaped = format!(r#"{{"name":"{value}"}}"#);
+            let parsed = serde_json::from_str::<Value>(&unescaped).ok();
+            let expected = parsed.map(|keys| PathElement::Key(keys.to_string()));
+            prop_assert_eq!(PathElement::decode(&format!("k:{unescaped}")), expected);
+        }
+    }
 
     #[test]
     fn steps_are_encoded_as_in_kubernetes_and_decoded() {

@@ -19,7 +19,7 @@ pub(crate) fn rescale(writer: Writer<'_>, path: &str, live: &Value, new: &mut Va
     // Like any object without owners, such a Scale is not tracked.
     if old_count != new_count && owners.fields().has_path(&path) {
         let fields: Set = [path].into_iter().collect();
-        owners.disown(|_| fields.clone(), None);
+        owners.disown(&|_| &fields, None);
 
         // A Scale omits zero, so the write removes the field instead of taking it.
         if new_count != 0 {

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::children::Children;
 use super::path::{Path, PathElement};
@@ -55,6 +55,13 @@ impl Set {
         }
     }
 
+    /// Adds a step that the set does not have yet: the step itself if it is a `member`, and the paths below it.
+    pub(crate) fn attach(&mut self, step: &PathElement, member: bool, below: Self) {
+        if let Some(node) = (Node { member, below }).non_empty() {
+            self.0.insert(step.clone(), node);
+        }
+    }
+
     /// Whether it contains the path of this single step.
     pub(crate) fn has(&self, step: &PathElement) -> bool {
         self.0.get(step).is_some_and(|node| node.member)
@@ -94,6 +101,20 @@ impl Set {
         }
     }
 
+    /// Like [`add_all`](Self::add_all), but moves subtrees instead of copying them.
+    pub(crate) fn append(&mut self, other: Self) {
+        if self.is_empty() {
+            *self = other;
+            return;
+        }
+
+        for (step, theirs) in other.0.into_entries() {
+            let node = self.0.get_or_default(&step);
+            node.member |= theirs.member;
+            node.below.append(theirs.below);
+        }
+    }
+
     #[must_use]
     pub(crate) fn intersection(&self, other: &Self) -> Self {
         let both = self.0.iter().filter_map(|(step, ours)| {
@@ -117,6 +138,35 @@ impl Set {
     #[must_use]
     pub(crate) fn recursive_difference(&self, other: &Self) -> Self {
         self.without(other, true)
+    }
+
+    /// [`difference`](Self::difference) in place.
+    pub(crate) fn remove_all(&mut self, other: &Self) {
+        self.subtract(other, false);
+    }
+
+    /// [`recursive_difference`](Self::recursive_difference) in place.
+    pub(crate) fn remove_subtrees(&mut self, other: &Self) {
+        self.subtract(other, true);
+    }
+
+    fn subtract(&mut self, other: &Self, recursive: bool) {
+        if other.is_empty() {
+            return;
+        }
+
+        self.0.retain(|step, ours| {
+            let Some(theirs) = other.0.get(step) else {
+                return true;
+            };
+            if recursive && theirs.member {
+                return false;
+            }
+
+            ours.member &= !theirs.member;
+            ours.below.subtract(&theirs.below, recursive);
+            ours.member || !ours.below.is_empty()
+        });
     }
 
     fn without(&self, other: &Self, recursive: bool) -> Self {
@@ -215,14 +265,16 @@ impl Set {
 
     /// Writes `fieldsV1`.
     pub(crate) fn encode(&self) -> Value {
-        let fields = self.0.iter().map(|(step, node)| {
+        let mut fields = Map::new();
+        for (step, node) in self.0.iter() {
             let mut below = node.below.encode();
             if node.member && !node.below.is_empty() {
                 below["."] = json!({});
             }
-            (step.encode(), below)
-        });
-        Value::Object(fields.collect())
+            fields.insert(step.encode(), below);
+        }
+
+        Value::Object(fields)
     }
 
     /// Reads `fieldsV1`.
@@ -301,6 +353,21 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn operations_in_place_equal_those_that_copy(a in any_set(), b in any_set()) {
+            let mut all = a.clone();
+            all.append(b.clone());
+            prop_assert_eq!(all, a.union(&b));
+
+            let mut left = a.clone();
+            left.remove_all(&b);
+            prop_assert_eq!(left, a.difference(&b));
+
+            let mut deep = a.clone();
+            deep.remove_subtrees(&b);
+            prop_assert_eq!(deep, a.recursive_difference(&b));
+        }
+
         #[test]
         fn operations_are_those_of_sets(a in any_set(), b in any_set()) {
             prop_assert_eq!(&Set::decode(&a.encode()).unwrap(), &a);

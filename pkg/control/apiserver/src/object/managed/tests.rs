@@ -561,7 +561,7 @@ fn a_custom_kind_protects_the_owners_of_status_only_in_the_written_version() {
             reset: [Path::fields(&["status"])].into_iter().collect(),
             resets_one_version,
         };
-        let (owners, _) = updater.update(
+        let owners = updater.update(
             &live,
             &json!({"metadata": metadata}),
             Owners::of(&live).unwrap(),

@@ -28,7 +28,8 @@ struct Changes<'a> {
     updater: &'a Updater<'a>,
     /// Without the reset fields.
     own: Comparison,
-    all: Comparison,
+    /// With them. Only for `resets_one_version`.
+    all: Option<Comparison>,
     /// For each of `other_schemas`.
     others: BTreeMap<&'a str, Comparison>,
 }
@@ -37,8 +38,10 @@ impl Changes<'_> {
     fn of(&self, owned: &ManagedFieldsEntry) -> &Comparison {
         if let Some(changes) = self.others.get(owned.api_version.as_str()) {
             changes
-        } else if self.updater.resets_one_version && owned.api_version != self.updater.api_version {
-            &self.all
+        } else if let Some(all) = &self.all
+            && owned.api_version != self.updater.api_version
+        {
+            all
         } else {
             &self.own
         }
@@ -54,19 +57,14 @@ pub(crate) struct Applied {
 impl Updater<'_> {
     /// The owners after a write other than an apply: the manager gets the fields that it added and changed,
     /// which others lose, and all managers lose the removed ones.
-    pub(crate) fn update(
-        &self,
-        live: &Value,
-        new: &Value,
-        mut owners: Owners,
-        manager: &Manager,
-    ) -> (Owners, Comparison) {
+    pub(crate) fn update(&self, live: &Value, new: &Value, mut owners: Owners, manager: &Manager) -> Owners {
         self.reconcile(&mut owners);
         let changes = self.changes(live, new);
-        owners.disown(|owned| changes.of(owned).taken(), Some(manager));
-        owners.disown(|owned| changes.of(owned).removed.clone(), None);
+        owners.disown(&|owned| &changes.of(owned).modified, Some(manager));
+        owners.disown(&|owned| &changes.of(owned).added, Some(manager));
+        owners.disown(&|owned| &changes.of(owned).removed, None);
 
-        let taken = changes.own.taken();
+        let taken = changes.own.into_taken();
         if !taken.is_empty() {
             let owned = owners
                 .0
@@ -76,10 +74,10 @@ impl Updater<'_> {
                     api_version: self.api_version.to_string(),
                     time: None,
                 });
-            owned.fields = owned.fields.union(&taken);
+            owned.fields.append(taken);
         }
 
-        (owners, changes.own)
+        owners
     }
 
     /// Merges an applied configuration into an object, and removes the fields that the manager applied before
@@ -117,27 +115,35 @@ impl Updater<'_> {
             return Err(conflicts);
         }
 
-        owners.disown(|owned| changes.of(owned).taken(), Some(manager));
-        owners.disown(|owned| changes.of(owned).removed.clone(), Some(manager));
+        owners.disown(&|owned| &changes.of(owned).modified, Some(manager));
+        owners.disown(&|owned| &changes.of(owned).added, Some(manager));
+        owners.disown(&|owned| &changes.of(owned).removed, Some(manager));
 
         let object = if changes.own.is_same() { None } else { Some(new) };
         Ok(Applied { object, owners })
     }
 
     fn changes(&self, live: &Value, new: &Value) -> Changes<'_> {
-        let all = compare(live, new, self.schema);
+        let mut own = compare(live, new, self.schema);
+        let all = if self.resets_one_version {
+            Some(own.clone())
+        } else {
+            None
+        };
+        own.exclude(&self.reset);
+
         let mut others = BTreeMap::new();
         for (version, schema) in &self.other_schemas {
             let mut changes = compare(live, new, Some(*schema));
             if !self.resets_one_version {
-                changes = changes.excluding(&self.reset);
+                changes.exclude(&self.reset);
             }
             others.insert(version.as_str(), changes);
         }
 
         Changes {
             updater: self,
-            own: all.excluding(&self.reset),
+            own,
             all,
             others,
         }
