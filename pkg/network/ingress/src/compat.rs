@@ -29,6 +29,22 @@ impl crate::table::Route {
     }
 }
 
+/// The released `Item` has only public fields, so it cannot get one for its outcome. It records an Ingress
+/// that no controller serves as a problem with this prefix.
+const NOT_SERVED: &str = "not served: ";
+
+impl crate::report::Item {
+    pub(crate) fn set_not_served(&mut self, reason: &str) {
+        self.problems.push(format!("{NOT_SERVED}{reason}"));
+    }
+
+    pub(crate) fn is_not_served(&self) -> bool {
+        self.problems
+            .iter()
+            .any(|problem| problem.starts_with(NOT_SERVED))
+    }
+}
+
 pub(crate) mod gateway_attach {
     #[deprecated = "renamed to `GatewayListener`"]
     pub type Bound<'v> = crate::gateway::attach::GatewayListener<'v>;

@@ -63,6 +63,7 @@ impl<K: Resource + Send + Sync + 'static, V: Send + 'static> ConvertedWatch<K, V
             if self.changes.recv_many(&mut batch, BATCH_MAX).await == 0 {
                 return None;
             }
+
             let convert = self.convert.clone();
             self.running = Some(svcnet_runtime::task::spawn_blocking(move || {
                 batch

@@ -78,7 +78,13 @@ pub fn pod_name(node: &str) -> String {
 
 /// The files of the ingress in a run directory.
 pub fn files(run_dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(run_dir).into_iter().flatten().flatten();
-    let own = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(FILE_PREFIX));
-    own.map(|entry| entry.path()).collect()
+    let Ok(entries) = std::fs::read_dir(run_dir) else {
+        return Vec::new();
+    };
+
+    entries
+        .flatten()
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(FILE_PREFIX))
+        .map(|entry| entry.path())
+        .collect()
 }

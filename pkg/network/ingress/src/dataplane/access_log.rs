@@ -22,6 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: File, drained: impl Future<Output = ()>) {
     let mut file = std::io::BufWriter::new(file);
     let mut drained = std::pin::pin!(drained);
+
     loop {
         let entry = tokio::select! {
             biased;
@@ -32,10 +33,13 @@ pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: File, drained: 
             },
             () = &mut drained => return,
         };
+
         let line = entry.formatted.clone().unwrap_or_else(|| entry.to_string()) + "\n";
         let written = file.write_all(line.as_bytes());
-        if let Err(error) = written.and_then(|()| if lines.is_empty() { file.flush() } else { Ok(()) }) {
-            return tracing::warn!(%error, "cannot write the access log; access logging to the file is disabled");
+        let written = written.and_then(|()| if lines.is_empty() { file.flush() } else { Ok(()) });
+        if let Err(error) = written {
+            tracing::warn!(%error, "cannot write the access log; access logging to the file is disabled");
+            return;
         }
     }
 }
@@ -56,6 +60,7 @@ pub(crate) async fn serve(log: AccessLog, path: PathBuf) {
             }
             Err(_) => {}
         }
+
         sleep(CHECK_INTERVAL).await;
     }
 }
@@ -68,29 +73,29 @@ async fn serve_on(socket: &LocalSocket, log: &AccessLog) {
             accepted = socket.accept() => accepted.ok(),
             _ = checks.tick() => None,
         };
+
         if let Some(stream) = accepted {
             let mut lines = log.subscribe();
             tokio::spawn(async move {
-                let json = |entry: &Entry| serde_json::to_string(entry).unwrap_or_default();
                 // The client may disconnect at any time.
-                _ = copy(&mut lines, stream, json).await;
+                _ = copy_as_json(&mut lines, stream).await;
             });
         }
     }
 }
 
-async fn copy(
-    lines: &mut Receiver<Arc<Entry>>,
-    to: impl AsyncWrite + Unpin,
-    format: impl Fn(&Entry) -> String,
-) -> std::io::Result<()> {
+async fn copy_as_json(lines: &mut Receiver<Arc<Entry>>, to: impl AsyncWrite + Unpin) -> std::io::Result<()> {
     let mut to = BufWriter::new(to);
     loop {
         match lines.recv().await {
-            Ok(entry) => to.write_all(format!("{}\n", format(&entry)).as_bytes()).await?,
+            Ok(entry) => {
+                let json = serde_json::to_string(&*entry).unwrap_or_default();
+                to.write_all(format!("{json}\n").as_bytes()).await?;
+            }
             Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => return to.flush().await,
         }
+
         if lines.is_empty() {
             to.flush().await?;
         }

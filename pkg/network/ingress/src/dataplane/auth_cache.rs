@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::response::Parts;
 use ring::digest::{SHA256, digest};
@@ -45,8 +44,7 @@ impl Key {
     pub(super) fn of(auth: &ExternalAuth, found: &RouteMatch<'_>, request: &Request<'_>) -> Option<Self> {
         let values = found.identify(auth.cache_key.as_ref()?, request);
         // As in ingress-nginx, each path has its own cache.
-        let (host, path) = (&found.route.host, &found.route.path);
-        let text = format!("{host} {path} {values}");
+        let text = format!("{} {} {values}", found.route.host, found.route.path);
         Some(Self(digest(&SHA256, text.as_bytes()).as_ref().to_vec()))
     }
 }
@@ -63,11 +61,19 @@ impl AuthCache {
     ) -> Option<Arc<Parts>> {
         let cached = self.lock();
         let cached = cached.get(ingress)?.get(key)?;
+
         let is_same = Arc::ptr_eq(&cached.service, service) || cached.service.settings == service.settings;
-        let varies =
-            |(name, values): &(HeaderName, Vec<HeaderValue>)| request_headers.get_all(name).iter().ne(values);
-        let is_valid = is_same && cached.expires > Instant::now() && !cached.varying.iter().any(varies);
-        is_valid.then(|| cached.response.clone())
+        if !is_same || cached.expires <= Instant::now() {
+            return None;
+        }
+
+        for (name, values) in &cached.varying {
+            if request_headers.get_all(name).iter().ne(values) {
+                return None;
+            }
+        }
+
+        Some(cached.response.clone())
     }
 
     pub(super) fn put(
@@ -81,26 +87,35 @@ impl AuthCache {
         let Some(duration) = duration(&response, &service.settings) else {
             return;
         };
-        let varying = list(&response.headers, header::VARY).filter_map(|name| name.parse().ok());
-        let varying = varying.map(|name: HeaderName| {
-            let values = request_headers.get_all(&name).iter().cloned().collect();
-            (name, values)
-        });
+
+        let varying = list(&response.headers, header::VARY)
+            .filter_map(|name| name.parse().ok())
+            .map(|name: HeaderName| {
+                let values = request_headers.get_all(&name).iter().cloned().collect();
+                (name, values)
+            })
+            .collect();
         let expires = Instant::now() + duration;
         let cached = CachedResponse {
             service: service.clone(),
-            varying: varying.collect(),
+            varying,
             response: Arc::new(response),
             expires,
         };
+
         let mut all = self.lock();
         let all = all.entry(ingress.clone()).or_default();
+
         if all.len() >= RESPONSES_MAX && !all.contains_key(&key) {
-            let first = all.iter().min_by_key(|(_, cached)| cached.expires);
-            if let Some(first) = first.map(|(key, _)| key.clone()) {
+            let first = all
+                .iter()
+                .min_by_key(|(_, cached)| cached.expires)
+                .map(|(key, _)| key.clone());
+            if let Some(first) = first {
                 all.remove(&first);
             }
         }
+
         all.insert(key, cached);
     }
 
@@ -130,23 +145,25 @@ fn duration(response: &Parts, auth: &ExternalAuth) -> Option<Duration> {
     let headers = &response.headers;
     let given = match &auth.cache_durations {
         Some(durations) => {
-            let applies = |(status, _): &&(Option<StatusCode>, Duration)| {
-                status.is_none_or(|status| status == response.status)
-            };
-            durations.iter().find(applies)?.1
+            let (_, duration) = durations
+                .iter()
+                .find(|(status, _)| status.is_none_or(|status| status == response.status))?;
+            *duration
         }
         None if matches!(response.status.as_u16(), 200 | 202 | 401) => DEFAULT_TTL,
         None => return None,
     };
+
     let size: usize = headers
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len())
         .sum();
-    let is_for_one =
+    let is_private =
         headers.contains_key(header::SET_COOKIE) || list(headers, header::VARY).any(|name| name == "*");
-    if is_for_one || size > BYTES_MAX {
+    if is_private || size > BYTES_MAX {
         return None;
     }
+
     let mut max_age = None;
     for directive in list(headers, header::CACHE_CONTROL) {
         let (name, value) = directive.split_once('=').unwrap_or((&directive, ""));
@@ -157,27 +174,30 @@ fn duration(response: &Parts, auth: &ExternalAuth) -> Option<Duration> {
             _ => {}
         }
     }
-    match max_age.map(Duration::from_secs) {
-        Some(max_age) => Some(max_age.min(given)),
+
+    let duration = match max_age.map(Duration::from_secs) {
+        Some(max_age) => max_age.min(given),
         // Most services that send `Expires` do not want their responses cached.
-        None if headers.contains_key(header::EXPIRES) => None,
-        None => Some(given),
-    }
-    .filter(|duration| !duration.is_zero())
+        None if headers.contains_key(header::EXPIRES) => return None,
+        None => given,
+    };
+    if duration.is_zero() { None } else { Some(duration) }
 }
 
 /// Splits a list-valued header into its lowercase elements.
 fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = String> {
-    let values = headers
+    headers
         .get_all(name)
         .into_iter()
-        .filter_map(|value| value.to_str().ok());
-    let parts = values.flat_map(|value| value.split(','));
-    parts.map(|part| part.trim().to_ascii_lowercase())
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .map(|part| part.trim().to_ascii_lowercase())
 }
 
 #[cfg(test)]
 mod tests {
+    use http::StatusCode;
+
     use super::*;
 
     #[test]

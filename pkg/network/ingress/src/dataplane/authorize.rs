@@ -20,8 +20,10 @@ impl Worker {
         request: &Request<'_>,
         peer: IpAddr,
     ) -> Result<AuthGrant, Answer> {
-        let (route, settings) = (found.route, &found.route.settings);
+        let route = found.route;
+        let settings = &route.settings;
         let mut refusals = AuthResponse::default();
+
         if !route.access.is_empty() {
             match found.refuse_source(request.client) {
                 Some(answer) => refusals.add(answer, settings)?,
@@ -29,9 +31,11 @@ impl Worker {
                 None => {}
             }
         }
+
         if route.needs_no_auth {
             return refusals.outcome();
         }
+
         if let Some(users) = &route.users {
             if !self.shared.passwords.verify(request.headers, users).await {
                 refusals.add(no_password(settings), settings)?;
@@ -39,6 +43,7 @@ impl Worker {
                 return Ok(AuthGrant::default());
             }
         }
+
         if let Some(service) = &route.auth_service {
             // Boxed, because few requests need it: keeps the future small.
             match Box::pin(self.check_external_auth(service, found, request, peer, &table.defaults)).await {
@@ -46,16 +51,17 @@ impl Worker {
                 Err(answer) => refusals.add(answer, settings)?,
             }
         }
+
         refusals.outcome()
     }
 }
 
 fn no_password(settings: &Settings) -> Answer {
     let mut answer = Answer::new(StatusCode::UNAUTHORIZED, Reason::Password);
-    let challenge: Result<HeaderValue, _> = format!("Basic realm=\"{}\"", settings.basic_auth.realm).parse();
-    answer
-        .headers
-        .extend(challenge.ok().map(|value| (header::WWW_AUTHENTICATE, value)));
+    let challenge = format!("Basic realm=\"{}\"", settings.basic_auth.realm);
+    if let Ok(challenge) = challenge.parse::<HeaderValue>() {
+        answer.headers.push((header::WWW_AUTHENTICATE, challenge));
+    }
     answer
 }
 
@@ -70,10 +76,15 @@ impl AuthResponse {
         if !settings.satisfy_any || answer.status.is_server_error() {
             return Err(answer);
         }
-        let is_forbidden = |answer: &Answer| answer.status == StatusCode::FORBIDDEN;
-        if self.0.as_ref().is_none_or(is_forbidden) || answer.location.is_some() {
+
+        let has_challenge = self
+            .0
+            .as_ref()
+            .is_some_and(|earlier| earlier.status != StatusCode::FORBIDDEN);
+        if !has_challenge || answer.location.is_some() {
             self.0 = Some(answer);
         }
+
         Ok(())
     }
 

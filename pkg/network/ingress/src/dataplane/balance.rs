@@ -46,8 +46,9 @@ pub(super) fn next(endpoints: &[SocketAddr], tried: &[SocketAddr], order: Order)
 
 /// FNV-1a, which is stable across nodes and versions.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
-    let add = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    mix(bytes.iter().fold(0xcbf2_9ce4_8422_2325, add))
+    mix(bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+    }))
 }
 
 /// The MurmurHash3 finalizer, which spreads the hashes of similar strings.
@@ -92,24 +93,30 @@ impl Affinity {
             self.cookie_name(),
             endpoint_hash(endpoint)
         );
+
         if let Some(domain) = &self.domain {
             cookie.push_str(&format!("; Domain={domain}"));
         }
+
         if let Some(seconds) = self.expires.and_then(|seconds| i64::try_from(seconds).ok()) {
             let time = Timestamp::from_second(now.as_second().saturating_add(seconds)).ok()?;
             cookie.push_str(&time.strftime("; Expires=%a, %d %b %Y %H:%M:%S GMT").to_string());
         }
+
         if let Some(age) = self.max_age.or(self.expires) {
             cookie.push_str(&format!("; Max-Age={age}"));
         }
+
         // As in ingress-nginx, `session-cookie-secure` only adds the attribute.
         if self.secure == Some(true) || scheme == Scheme::Https {
             cookie.push_str("; Secure");
         }
+
         cookie.push_str("; HttpOnly");
         if let Some(same_site) = &self.same_site {
             cookie.push_str(&format!("; SameSite={same_site}"));
         }
+
         cookie.parse().ok()
     }
 }

@@ -145,12 +145,14 @@ impl TimeoutBody {
             self.is_paused = false;
             return Poll::Ready(frame);
         }
+
         let pause = self
             .pause
             .get_or_insert_with(|| Box::pin(sleep(self.read_timeout)));
         if !std::mem::replace(&mut self.is_paused, true) {
             pause.as_mut().reset(Instant::now() + self.read_timeout);
         }
+
         ready!(pause.as_mut().poll(context));
         Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())))
     }
@@ -161,7 +163,11 @@ impl Upload {
     pub(super) fn new(incoming: Source, max: u64, read_timeout: Duration) -> Self {
         let finished = incoming.is_end_stream();
         Self {
-            incoming: (!finished).then(|| TimeoutBody::new(incoming, read_timeout)),
+            incoming: if finished {
+                None
+            } else {
+                Some(TimeoutBody::new(incoming, read_timeout))
+            },
             left: if max == 0 { u64::MAX } else { max },
             progress: Arc::new(Progress::new(finished)),
         }
@@ -247,12 +253,14 @@ impl HttpBody for Upload {
         let Some(incoming) = &mut self.incoming else {
             return Poll::Ready(None);
         };
+
         let frame = ready!(incoming.poll_frame(context));
         let finished = frame.is_none() || incoming.incoming.is_end_stream();
         let bytes = match &frame {
             Some(Ok(frame)) => frame.data_ref().map_or(0, |data| data.len() as u64),
             Some(Err(_)) | None => 0,
         };
+
         let progress = &self.progress;
         let elapsed = progress.started.elapsed().as_millis();
         progress
@@ -260,6 +268,7 @@ impl HttpBody for Upload {
             .store(u64::try_from(elapsed).unwrap_or(u64::MAX), Ordering::Relaxed);
         progress.bytes.fetch_add(bytes, Ordering::Relaxed);
         progress.finished.store(finished, Ordering::Relaxed);
+
         match self.left.checked_sub(bytes) {
             Some(left) => self.left = left,
             None => {
@@ -267,6 +276,7 @@ impl HttpBody for Upload {
                 return Poll::Ready(Some(Err(io::ErrorKind::FileTooLarge.into())));
             }
         }
+
         Poll::Ready(frame)
     }
 
@@ -285,9 +295,9 @@ impl HttpBody for Upload {
 
 impl Body {
     pub(super) fn text(text: impl Into<Bytes>) -> Self {
-        let text = Some(text.into()).filter(|text: &Bytes| !text.is_empty());
+        let text: Bytes = text.into();
         Self {
-            content: Content::Text(text),
+            content: Content::Text(if text.is_empty() { None } else { Some(text) }),
             record: None,
             limiter: None,
             ends_connection: false,
@@ -359,9 +369,13 @@ impl HttpBody for Body {
             },
             Content::Switched(_) => None,
         };
-        if let (Some(Ok(frame)), Some(record)) = (&frame, &mut self.record) {
+
+        if let Some(Ok(frame)) = &frame
+            && let Some(record) = &mut self.record
+        {
             record.sent += frame.data_ref().map_or(0, |data| data.len() as u64);
         }
+
         Poll::Ready(frame)
     }
 

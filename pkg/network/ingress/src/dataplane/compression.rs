@@ -30,13 +30,16 @@ pub(super) fn compress(
     parts: &mut Parts,
     body: Source,
 ) -> Source {
-    let [brotli, gzip] = [&defaults.brotli, &defaults.gzip].map(|options| options.include(parts, &body));
+    let brotli = defaults.brotli.include(parts, &body);
+    let gzip = defaults.gzip.include(parts, &body);
     if !brotli && !gzip {
         return body;
     }
+
     // Caches must know that the response depends on the client.
     let vary = HeaderValue::from_static("Accept-Encoding");
     parts.headers.append(header::VARY, vary);
+
     let (coding, encoder) = if brotli && accepts(request, "br") {
         let encoder = CompressorWriter::new(Vec::new(), BROTLI_BUFFER, defaults.brotli.level, BROTLI_WINDOW);
         ("br", Encoder::Brotli(Box::new(encoder)))
@@ -46,18 +49,22 @@ pub(super) fn compress(
     } else {
         return body;
     };
+
     parts.headers.remove(header::CONTENT_LENGTH);
     parts.headers.remove(header::ACCEPT_RANGES);
     parts
         .headers
         .insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding));
+
     // A strong ETag does not apply to the compressed representation.
     let tag = parts.headers.get(header::ETAG).and_then(|tag| tag.to_str().ok());
-    if let Some(tag) = tag.filter(|tag| !tag.starts_with("W/"))
+    if let Some(tag) = tag
+        && !tag.starts_with("W/")
         && let Ok(weak) = format!("W/{tag}").parse()
     {
         parts.headers.insert(header::ETAG, weak);
     }
+
     let compressed = Compressed {
         body,
         encoder: Some(encoder),
@@ -67,16 +74,20 @@ pub(super) fn compress(
 }
 
 fn accepts(request: &Request<'_>, wanted: &str) -> bool {
-    let codings = request.header("accept-encoding").unwrap_or_default().split(',');
-    let mut codings = codings.map(|coding| coding.split_once(';').unwrap_or((coding, "")));
-    let is_refused = |quality: &str| {
-        let quality = quality
-            .trim()
-            .strip_prefix("q=")
-            .and_then(|value| value.parse().ok());
-        quality == Some(0.0_f32)
-    };
-    codings.any(|(coding, quality)| coding.trim().eq_ignore_ascii_case(wanted) && !is_refused(quality))
+    request
+        .header("accept-encoding")
+        .unwrap_or_default()
+        .split(',')
+        .map(|coding| coding.split_once(';').unwrap_or((coding, "")))
+        .any(|(coding, quality)| coding.trim().eq_ignore_ascii_case(wanted) && !is_zero_quality(quality))
+}
+
+fn is_zero_quality(parameter: &str) -> bool {
+    let quality = parameter
+        .trim()
+        .strip_prefix("q=")
+        .and_then(|value| value.parse().ok());
+    quality == Some(0.0_f32)
 }
 
 impl Compression {
@@ -84,15 +95,11 @@ impl Compression {
         let headers = &parts.headers;
         let type_ = headers
             .get(header::CONTENT_TYPE)
-            .and_then(|value| value.to_str().ok());
-        let type_ = type_
+            .and_then(|value| value.to_str().ok())
             .and_then(|type_| type_.split(';').next())
             .unwrap_or_default()
             .trim();
-        let is_listed = || {
-            let mut listed = self.types.iter();
-            listed.any(|listed| listed == "*" || listed.eq_ignore_ascii_case(type_))
-        };
+
         self.enabled
             && matches!(parts.status.as_u16(), 200 | 403 | 404)
             && !headers.contains_key(header::CONTENT_ENCODING)
@@ -101,7 +108,15 @@ impl Compression {
                 .size_hint()
                 .exact()
                 .is_none_or(|length| length >= self.min_length)
-            && (type_.eq_ignore_ascii_case("text/html") || is_listed())
+            && self.includes_type(type_)
+    }
+
+    fn includes_type(&self, type_: &str) -> bool {
+        type_.eq_ignore_ascii_case("text/html")
+            || self
+                .types
+                .iter()
+                .any(|listed| listed == "*" || listed.eq_ignore_ascii_case(type_))
     }
 }
 
@@ -153,6 +168,7 @@ impl HttpBody for Compressed {
             let Some(encoder) = &mut this.encoder else {
                 return Poll::Ready(None);
             };
+
             match Pin::new(&mut this.body).poll_frame(context) {
                 Poll::Ready(Some(frame)) => {
                     if let Some(data) = frame?.data_ref() {
@@ -174,6 +190,7 @@ impl HttpBody for Compressed {
                     this.is_flushed = true;
                 }
             }
+
             let data = std::mem::take(encoder.output());
             if !data.is_empty() {
                 return Poll::Ready(Some(Ok(Frame::data(data.into()))));

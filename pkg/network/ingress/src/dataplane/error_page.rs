@@ -30,6 +30,7 @@ impl Worker {
         let mut headers = headers::to_backend_via(found, request, peer, &table.defaults);
         headers::strip_body(&mut headers);
         describe(&mut headers, found, request, status);
+
         let head = Head {
             method: request.method.clone(),
             uri: "/".to_string(),
@@ -43,6 +44,7 @@ impl Worker {
             scheme: request.scheme,
             backend_tls: None,
         };
+
         let (mut response, _) = self.forward(route, &head, Upload::nothing()).await.ok()?;
         strip(&mut response, &table.defaults.headers);
         Some(response.map(|body| Body::relayed(body, table.defaults.read_timeout)))
@@ -58,6 +60,7 @@ pub(super) fn describe(
 ) {
     let route = found.route;
     let port = route.backend.port.to_string();
+
     for (name, value) in [
         ("x-code", status.as_str()),
         ("x-format", request.header("accept").unwrap_or_default()),

@@ -24,7 +24,7 @@ use crate::routing::defaults::{Defaults, Headers};
 use crate::routing::gateway::backend_ref::HeaderChanges;
 use crate::routing::request::Request;
 use crate::routing::settings::Affinity;
-use crate::routing::table::{Canary, Endpoints, Table};
+use crate::routing::table::{Endpoints, Table};
 use crate::routing::{Answer, Reason, RouteMatch, SelectedBackend};
 use crate::routing::{headers, reuse};
 
@@ -42,12 +42,15 @@ impl Worker {
             Ok(request) => request,
             Err(status) => return invalid(status),
         };
+
         if let Some(response) = self.answer_challenge(&parts) {
             return response;
         }
+
         let mut id = [0; 32];
         let id = request_id(&request, &table.defaults.headers, &mut id);
         let request = Request { id, ..request };
+
         let found = table.find(&request);
         let settings = found.as_ref().ok().map(|found| &found.route.settings);
         let body_max = settings
@@ -56,6 +59,7 @@ impl Worker {
         let upload = Upload::new(incoming, body_max, table.defaults.client_timeouts.body);
         let progress = upload.progress().clone();
         let mut trace = Trace::new(started, connection.client);
+
         let (handled, page) = match &found {
             Ok(found) => {
                 let handled = self
@@ -74,14 +78,17 @@ impl Worker {
             }
             Err(answer) => (Err(answer.clone()), None),
         };
+
         let (mut response, reason) = match handled {
             Ok(response) => (page.unwrap_or(response), None),
             Err(answer) => (page.unwrap_or_else(|| own_response(&answer)), Some(answer.reason)),
         };
-        let (status, route) = (response.status(), found.as_ref().ok().map(|found| found.route));
+        let status = response.status();
+        let route = found.as_ref().ok().map(|found| found.route);
         if let Ok(found) = &found {
             headers::to_client(response.headers_mut(), found, &request, &table, status);
         }
+
         let responded = Responded {
             status,
             reason: reason.as_ref(),
@@ -103,6 +110,7 @@ impl Worker {
             ),
             _permit: trace.permit.take(),
         };
+
         response.map(|body| body.recorded(record, table.defaults.client_timeouts.idle.is_zero()))
     }
 
@@ -113,10 +121,13 @@ impl Worker {
             .uri
             .path()
             .strip_prefix(svcnet_api::acme::CHALLENGE_PATH)?;
-        let mut response = Response::new(Body::text(self.shared.challenges.load().get(token)?.clone()));
+        let key_authorization = self.shared.challenges.load().get(token)?.clone();
+
+        let mut response = Response::new(Body::text(key_authorization));
         response
             .headers_mut()
             .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+
         Some(response)
     }
 
@@ -129,11 +140,13 @@ impl Worker {
         upgrade: Option<Upgrade>,
         trace: &mut Trace<'t>,
     ) -> Result<Response<Body>, Answer> {
-        let (settings, defaults) = (&found.route.settings, &table.defaults);
+        let settings = &found.route.settings;
+        let defaults = &table.defaults;
         let granted = self.admit(table, found, request, trace).await?;
         if upload.is_too_large() {
             return Err(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::BodyTooLarge));
         }
+
         let (chosen, order) = choose(found, request)?;
         trace.backend = Some(chosen.backend);
         trace.is_canary = chosen.canary.is_some();
@@ -146,15 +159,18 @@ impl Worker {
         if let Some(changes) = chosen.changes {
             headers::change(&mut headers, &changes.request, found, request, StatusCode::OK);
         }
-        let endpoints = chosen.backend.endpoints.as_ref();
-        let endpoints = endpoints
-            .map_err(|why| Answer::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Unavailable(why.clone())))?;
+
+        let endpoints =
+            chosen.backend.endpoints.as_ref().map_err(|why| {
+                Answer::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Unavailable(why.clone()))
+            })?;
         let head = Head {
             method: request.method.clone(),
             uri: found.uri_for(&chosen, request),
             headers,
         };
         let upload = self.mirror(found, chosen.share, request, &head, upload);
+
         let route = Route {
             endpoints,
             order,
@@ -173,16 +189,21 @@ impl Worker {
 
         strip(&mut response, &defaults.headers);
         filter(&mut response, chosen.changes, found, request);
-        if let (Some(upgrade), Source::Switched(_)) = (&upgrade, response.body()) {
+        if let Some(upgrade) = &upgrade
+            && matches!(response.body(), Source::Switched(_))
+        {
             upgrade.add_headers(response.headers_mut());
         }
+
         if settings.affinity.enabled && order != Order::Pinned(endpoint) {
             pin(&mut response, found, request, endpoint);
         }
-        let passes_cookies = granted.always_set_cookie || headers::is_success(response.status());
-        for cookie in granted.cookies.into_iter().filter(|_| passes_cookies) {
-            response.headers_mut().append(header::SET_COOKIE, cookie);
+        if granted.always_set_cookie || headers::is_success(response.status()) {
+            for cookie in granted.cookies {
+                response.headers_mut().append(header::SET_COOKIE, cookie);
+            }
         }
+
         let (mut parts, body) = response.into_parts();
         let body = match body {
             Source::Switched(backend) if upgrade.is_some() => Body::switch(UpgradedBackend {
@@ -197,6 +218,7 @@ impl Worker {
             }
             body => relayed(found, request, defaults, &mut parts, body),
         };
+
         Ok(Response::from_parts(parts, body))
     }
 
@@ -211,11 +233,14 @@ impl Worker {
         if let Some(answer) = found.answer(table, request) {
             return Err(answer);
         }
-        let (route, settings) = (found.route, &found.route.settings);
-        let admitted =
-            self.shared
-                .limits
-                .admit(&settings.limits, &route.ingress, request.client, trace.started);
+
+        let route = found.route;
+        let admitted = self.shared.limits.admit(
+            &route.settings.limits,
+            &route.ingress,
+            request.client,
+            trace.started,
+        );
         trace.permit = admitted.map_err(|exceeded| {
             let status = match exceeded {
                 LimitExceeded::Rate => table.defaults.limit_status,
@@ -223,9 +248,11 @@ impl Worker {
             };
             Answer::new(status, Reason::Limit)
         })?;
+
         if route.is_open() {
             return Ok(AuthGrant::default());
         }
+
         Box::pin(self.authorize(table, found, request, trace.peer)).await
     }
 }
@@ -240,6 +267,7 @@ fn filter(
     if let Some(urls) = &found.route.settings.backend_urls {
         urls.rewrite(response.headers_mut(), |text| found.render(text, request));
     }
+
     let Some(filters) = filters else { return };
     let status = response.status();
     headers::change(response.headers_mut(), &filters.response, found, request, status);
@@ -250,10 +278,11 @@ fn filter(
 
 /// Sets the session affinity cookie.
 fn pin(response: &mut Response<Source>, found: &RouteMatch<'_>, request: &Request<'_>, endpoint: SocketAddr) {
-    let (affinity, path) = (&found.route.settings.affinity, &found.route.path);
-    let cookie = affinity.set_cookie(endpoint, path, request.scheme, Timestamp::now());
-    let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
-    response.headers_mut().extend(cookie);
+    let route = found.route;
+    let affinity = &route.settings.affinity;
+    if let Some(cookie) = affinity.set_cookie(endpoint, &route.path, request.scheme, Timestamp::now()) {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
 }
 
 /// Wraps the backend's response body with the configured compression and rate limit.
@@ -266,14 +295,17 @@ fn relayed(
 ) -> Body {
     let settings = &found.route.settings;
     let read_timeout = settings.timeouts.read.unwrap_or(defaults.read_timeout);
+
     if found.route.gateway.is_some() {
         return Body::relayed(body, read_timeout);
     }
+
     let body = if defaults.gzip.enabled || defaults.brotli.enabled {
         compression::compress(defaults, request, parts, body)
     } else {
         body
     };
+
     Body::relayed(body, read_timeout).rate_limited(settings.rate.unwrap_or(defaults.rate))
 }
 
@@ -282,10 +314,12 @@ pub(super) fn strip(response: &mut Response<Source>, options: &Headers) {
     // The backend may use an older HTTP version than the client.
     *response.version_mut() = Version::default();
     headers::strip_connection(response.headers_mut());
+
     // ingress-nginx also hides the `Server` header.
     if !options.keeps_server {
         response.headers_mut().remove(header::SERVER);
     }
+
     for name in &options.hidden {
         response.headers_mut().remove(name);
     }
@@ -299,9 +333,11 @@ fn complete(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&U
             None => _ = headers.remove(name),
         }
     }
+
     if let Some(upgrade) = upgrade {
         upgrade.add_headers(headers);
     }
+
     // The client gets `100 Continue` when the body is read.
     headers.remove(header::EXPECT);
 }
@@ -309,34 +345,46 @@ fn complete(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&U
 /// Selects the backend and the order in which to try its endpoints. The `affinity` cookie also selects the
 /// canary.
 fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(SelectedBackend<'t>, Order), Answer> {
-    let (route, settings) = (found.route, &found.route.settings);
+    let route = found.route;
+    let settings = &route.settings;
     let affinity = &settings.affinity;
-    let cookie = affinity
-        .enabled
-        .then(|| request.cookie(affinity.cookie_name()))
-        .flatten();
-    let pinned = |chosen: &SelectedBackend<'_>| match &chosen.backend.endpoints {
-        Ok(Endpoints::Addresses(addresses)) => Affinity::endpoint(cookie?, addresses),
-        Ok(Endpoints::Name { .. }) | Err(_) => None,
+    let cookie = if affinity.enabled {
+        request.cookie(affinity.cookie_name())
+    } else {
+        None
     };
+
     if !affinity.ignores_canary {
         let main = SelectedBackend::from(&route.backend);
         // ingress-nginx reads this annotation from the canary Ingress.
-        let sticky = |canary: &&Canary| !canary.settings.affinity.ignores_canary;
-        let canaries = route.canaries.iter().filter(sticky).map(SelectedBackend::from);
+        let canaries = route
+            .canaries
+            .iter()
+            .filter(|canary| !canary.settings.affinity.ignores_canary)
+            .map(SelectedBackend::from);
         for chosen in std::iter::once(main).chain(canaries) {
-            if let Some(endpoint) = pinned(&chosen) {
+            if let Some(endpoint) = pinned_endpoint(&chosen, cookie) {
                 return Ok((chosen, Order::Pinned(endpoint)));
             }
         }
     }
+
     let chosen = found.backend(request, rand::random())?;
-    let order = match (pinned(&chosen), &settings.hash_by) {
+    let order = match (pinned_endpoint(&chosen, cookie), &settings.hash_by) {
         (Some(endpoint), _) => Order::Pinned(endpoint),
         (None, Some(text)) => Order::Hash(balance::hash(found.render(text, request).as_bytes())),
         (None, None) => Order::RoundRobin(chosen.backend.turn.fetch_add(1, Ordering::Relaxed)),
     };
+
     Ok((chosen, order))
+}
+
+/// The endpoint of the backend that the session affinity cookie refers to.
+fn pinned_endpoint(chosen: &SelectedBackend<'_>, cookie: Option<&str>) -> Option<SocketAddr> {
+    match &chosen.backend.endpoints {
+        Ok(Endpoints::Addresses(addresses)) => Affinity::endpoint(cookie?, addresses),
+        Ok(Endpoints::Name { .. }) | Err(_) => None,
+    }
 }
 
 /// The client's ID, or a random one in `buffer`.
@@ -356,6 +404,7 @@ fn random_id(buffer: &mut [u8; 32]) -> &str {
         *digit = b"0123456789abcdef"[bits as usize & 15];
         bits >>= 4;
     }
+
     std::str::from_utf8(buffer).unwrap_or_default()
 }
 
@@ -374,6 +423,7 @@ fn own_response(answer: &Answer) -> Response<Body> {
     for (name, value) in &answer.headers {
         headers.append(name, value.clone());
     }
+
     let text = match (&answer.text, &answer.reason) {
         (Some(text), _) => text.clone(),
         (None, Reason::Preflight) => String::new(),
@@ -382,11 +432,12 @@ fn own_response(answer: &Answer) -> Response<Body> {
     if !text.is_empty() {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     }
-    let location = answer
-        .location
-        .as_ref()
-        .and_then(|location| location.parse().ok());
-    headers.extend(location.map(|location: HeaderValue| (header::LOCATION, location)));
+    if let Some(location) = &answer.location
+        && let Ok(location) = location.parse::<HeaderValue>()
+    {
+        headers.append(header::LOCATION, location);
+    }
+
     let mut response = Response::new(Body::text(text));
     *response.status_mut() = answer.status;
     *response.headers_mut() = headers;

@@ -52,28 +52,28 @@ impl Worker {
     ) -> Result<AuthGrant, Answer> {
         let auth = &service.settings;
         let url = found.render(&service.url, request);
-        let target = Target::of(&url);
-        let call = target.and_then(|target| {
-            let head = head(&target, auth, found, request, peer, defaults)?;
-            Some((target, head))
-        });
-        let Some((target, head)) = call else {
-            return Err(failed(format!("{url} is not a URL")));
+        let Some(target) = Target::of(&url) else {
+            return Err(invalid_url(&url));
         };
+        let head = head(&target, auth, found, request, peer, defaults).ok_or_else(|| invalid_url(&url))?;
+
         let key = Key::of(auth, found, request);
-        let (cache, ingress) = (&self.shared.auth_cache, &found.route.ingress);
+        let cache = &self.shared.auth_cache;
+        let ingress = &found.route.ingress;
         let hit = key
             .as_ref()
             .and_then(|key| cache.get(ingress, key, service, &head.headers));
         if let Some(cached) = hit {
             return interpret(&cached, auth, found, request);
         }
+
         let response = self.call(service, &target, &head, defaults).await?;
-        let judged = interpret(&response, auth, found, request);
+        let outcome = interpret(&response, auth, found, request);
         if let Some(key) = key {
             cache.put(ingress, key, service, &head.headers, response);
         }
-        judged
+
+        outcome
     }
 
     async fn call(
@@ -84,13 +84,13 @@ impl Worker {
         defaults: &Defaults,
     ) -> Result<Parts, Answer> {
         let (endpoints, turn) = match &service.backend {
-            Some(backend) => (
-                backend
+            Some(backend) => {
+                let endpoints = backend
                     .endpoints
                     .as_ref()
-                    .map_err(|why| failed(why.to_string()))?,
-                backend.turn.fetch_add(1, Ordering::Relaxed),
-            ),
+                    .map_err(|why| failed(why.to_string()))?;
+                (endpoints, backend.turn.fetch_add(1, Ordering::Relaxed))
+            }
             None => (&target.endpoints, 0),
         };
         let route = Route {
@@ -101,6 +101,7 @@ impl Worker {
             scheme: target.scheme,
             backend_tls: None,
         };
+
         let sent = self.forward(route, head, Upload::nothing()).await;
         let (response, _) = sent.map_err(|answer| failed(answer.reason.to_string()))?;
         let (parts, body) = response.into_parts();
@@ -116,18 +117,29 @@ fn interpret(
     found: &RouteMatch<'_>,
     request: &Request<'_>,
 ) -> Result<AuthGrant, Answer> {
-    let (status, headers) = (response.status, &response.headers);
+    let status = response.status;
+    let headers = &response.headers;
     let cookies: Vec<HeaderValue> = headers.get_all(header::SET_COOKIE).iter().cloned().collect();
+
     if status.is_success() {
-        let header = |name: &HeaderName| (name.clone(), headers.get(name).cloned());
-        let copied = found.route.settings.external_auth.copied_headers.iter();
-        let copied = copied.map(|(name, source)| (name.clone(), headers.get(source).cloned()));
+        let listed = auth
+            .response_headers
+            .iter()
+            .map(|name| (name.clone(), headers.get(name).cloned()));
+        let copied = found
+            .route
+            .settings
+            .external_auth
+            .copied_headers
+            .iter()
+            .map(|(name, source)| (name.clone(), headers.get(source).cloned()));
         return Ok(AuthGrant {
-            headers: auth.response_headers.iter().map(header).chain(copied).collect(),
+            headers: listed.chain(copied).collect(),
             cookies,
             always_set_cookie: auth.always_set_cookie,
         });
     }
+
     let reason = Reason::ExternalAuth(format!("the authentication service returned {}", status.as_u16()));
     let mut answer = match (status, &auth.signin) {
         (StatusCode::UNAUTHORIZED, Some(signin)) => Answer::redirect(
@@ -138,6 +150,7 @@ fn interpret(
         (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => Answer::new(status, reason),
         _ => Answer::new(StatusCode::INTERNAL_SERVER_ERROR, reason),
     };
+
     if let Some(challenge) = headers.get(header::WWW_AUTHENTICATE) {
         answer.headers.push((header::WWW_AUTHENTICATE, challenge.clone()));
     }
@@ -146,11 +159,16 @@ fn interpret(
             .headers
             .extend(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)));
     }
+
     Err(answer)
 }
 
 fn failed(reason: String) -> Answer {
     Answer::new(StatusCode::INTERNAL_SERVER_ERROR, Reason::ExternalAuth(reason))
+}
+
+fn invalid_url(url: &str) -> Answer {
+    failed(format!("{url} is not a URL"))
 }
 
 async fn drain(body: Source) {
@@ -170,8 +188,10 @@ fn signin_url(
     if signin.contains(&format!("{parameter}=")) {
         return url;
     }
+
     let separator = if signin.contains("?") { '&' } else { '?' };
-    let (scheme, host) = (request.scheme, request.public_host());
+    let scheme = request.scheme;
+    let host = request.public_host();
     format!(
         "{url}{separator}{parameter}={scheme}://{host}{}",
         escape(request.uri)
@@ -189,6 +209,7 @@ fn head(
 ) -> Option<Head> {
     let mut headers = end_to_end(request.headers, defaults);
     strip_body(&mut headers);
+
     let client = request.client.to_string();
     let redirect = match &auth.request_redirect {
         Some(redirect) => found.render(redirect, request),
@@ -211,6 +232,7 @@ fn head(
     )?;
     add(&mut headers, "x-auth-request-redirect", &redirect)?;
     add(&mut headers, "x-request-id", request.id)?;
+
     change(
         &mut headers,
         &auth.request_headers,
@@ -218,6 +240,7 @@ fn head(
         request,
         StatusCode::OK,
     );
+
     Some(Head {
         method: auth.method.clone().unwrap_or(Method::GET),
         uri: target.uri.clone(),

@@ -96,15 +96,22 @@ impl Worker {
         upload: Upload,
     ) -> Result<(Response<Source>, SocketAddr), Answer> {
         let addresses = self.addresses(route.endpoints).await?;
-        let (mut timeouts, limits) = (Timeouts::of(&route), RetryLimits::of(&route));
+        let mut timeouts = Timeouts::of(&route);
+        let limits = RetryLimits::of(&route);
+
         let usual = RetryOn::usual();
-        let (own, common) = (&route.settings.retries, &route.defaults.retries);
+        let own = &route.settings.retries;
+        let common = &route.defaults.retries;
         let retry_on = own.on.as_ref().or(common.on.as_ref()).unwrap_or(&usual);
         let idempotent =
             !matches!(head.method.as_str(), "POST" | "PATCH" | "LOCK") || retry_on.non_idempotent;
         let repeatable = upload.is_end_stream() && idempotent;
-        let (progress, mut upload) = (upload.progress().clone(), Some(upload));
-        let (mut tried, mut attempts, mut last) = (Vec::new(), 0, None);
+
+        let progress = upload.progress().clone();
+        let mut upload = Some(upload);
+        let mut tried = Vec::new();
+        let mut attempts = 0;
+        let mut last_failure = None;
         // The number of attempts before the current pass over the endpoints.
         let mut earlier = 0;
         loop {
@@ -116,15 +123,20 @@ impl Worker {
                 tried.clear();
                 continue;
             };
+
             let Some(peer) = self.peer(address, &route) else {
                 tried.push(address);
                 continue;
             };
-            if let Some(backoff) = limits.backoff.filter(|_| attempts > 0) {
+
+            if attempts > 0
+                && let Some(backoff) = limits.backoff
+            {
                 // Boxed, because few requests need it: keeps the future small.
                 Box::pin(sleep(backoff)).await;
                 timeouts.end_at(limits.deadline);
             }
+
             attempts += 1;
             match self
                 .attempt(&peer, head, &mut upload, &progress, repeatable, &timeouts)
@@ -145,16 +157,18 @@ impl Worker {
                     let stop = !failure.is_retried(retry_on)
                         || !limits.allow(attempts)
                         || failure.sent && !repeatable;
-                    last = Some(failure);
+                    last_failure = Some(failure);
                     if stop {
                         break;
                     }
                 }
             }
+
             // Most requests succeed at once, and never allocate the list.
             tried.push(address);
         }
-        Err(match last {
+
+        Err(match last_failure {
             Some(Failure { reason, status, .. }) => failed(status, reason),
             None => Answer::new(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -166,12 +180,10 @@ impl Worker {
     async fn addresses<'e>(&self, endpoints: &'e Endpoints) -> Result<Cow<'e, [SocketAddr]>, Answer> {
         match endpoints {
             Endpoints::Addresses(addresses) => Ok(addresses.into()),
-            Endpoints::Name { host, port } => {
-                let found = Box::pin(self.shared.names.lookup(host, *port)).await;
-                found
-                    .map(Cow::Owned)
-                    .map_err(|error| failed(StatusCode::BAD_GATEWAY, error.to_string()))
-            }
+            Endpoints::Name { host, port } => Box::pin(self.shared.names.lookup(host, *port))
+                .await
+                .map(Cow::Owned)
+                .map_err(|error| failed(StatusCode::BAD_GATEWAY, error.to_string())),
         }
     }
 
@@ -180,6 +192,7 @@ impl Worker {
         let PolicyDecision::Allowed { from: source } = self.shared.decide(address) else {
             return None;
         };
+
         let (secure, http2) = match route.settings.protocol {
             BackendProtocol::Http => (false, false),
             BackendProtocol::Https => (true, false),
@@ -192,10 +205,13 @@ impl Worker {
             .backend_tls_name
             .as_ref()
             .and_then(|name| ServerName::try_from(name.clone()).ok());
-        // TLS sends no server name (SNI) for an IP address.
-        let tls = secure.then(|| name.unwrap_or_else(|| ServerName::IpAddress(address.ip().into())));
-        let required = route.backend_tls.and_then(|tls| tls.server_name.clone());
-        let tls = required.or(tls);
+        let tls = match route.backend_tls.and_then(|tls| tls.server_name.clone()) {
+            Some(required) => Some(required),
+            // TLS sends no server name (SNI) for an IP address.
+            None if secure => Some(name.unwrap_or_else(|| ServerName::IpAddress(address.ip().into()))),
+            None => None,
+        };
+
         Some(Peer {
             address,
             source,
@@ -230,6 +246,7 @@ impl Worker {
                     sender
                 }
             };
+
             let body = upload.take().unwrap_or_else(|| Upload::empty(progress));
             let sent = match sender {
                 Sender::Http1(backend) => {
@@ -239,6 +256,7 @@ impl Worker {
                 }
                 Sender::Http2(sender) => Box::pin(send_http2(sender, peer, head, body, timeouts)).await,
             };
+
             match sent {
                 Ok(mut response) => {
                     if let Some(connected) = connected {
@@ -259,11 +277,6 @@ impl Worker {
     }
 
     async fn connect(&self, peer: &Peer, timeouts: &Timeouts) -> Result<Sender, Failure> {
-        let failed = |status, reason| Failure {
-            reason,
-            status,
-            sent: false,
-        };
         match timeout(timeouts.connect, peer.connect(timeouts)).await {
             Ok(Ok(sender)) => {
                 if let Sender::Http2(shared) = &sender {
@@ -273,11 +286,11 @@ impl Worker {
             }
             Ok(Err(error)) => {
                 let reason = format!("cannot connect to {}: {error}", peer.address);
-                Err(failed(StatusCode::BAD_GATEWAY, reason))
+                Err(Failure::unsent(StatusCode::BAD_GATEWAY, reason))
             }
             Err(_) => {
                 let reason = format!("timed out connecting to {}", peer.address);
-                Err(failed(StatusCode::GATEWAY_TIMEOUT, reason))
+                Err(Failure::unsent(StatusCode::GATEWAY_TIMEOUT, reason))
             }
         }
     }
@@ -295,23 +308,26 @@ async fn send_http2(
     let request = head
         .request(peer, body)
         .map_err(|error| (None, SendError::Request(io::Error::other(error))))?;
+
     let sent = tokio::select! {
         sent = sender.try_send_request(request) => sent,
         () = progress.timeout(timeouts.send, timeouts.read) => return Err((None, SendError::TimedOut)),
     };
-    sent.map(|response| response.map(Source::Http2))
-        .map_err(|mut error| {
+
+    match sent {
+        Ok(response) => Ok(response.map(Source::Http2)),
+        Err(mut error) => {
             let unsent = error.take_message().map(Request::into_body);
-            (
-                unsent,
-                SendError::Connection(io::Error::other(error.into_error())),
-            )
-        })
+            let error = SendError::Connection(io::Error::other(error.into_error()));
+            Err((unsent, error))
+        }
+    }
 }
 
 impl Timeouts {
     fn of(route: &Route<'_>) -> Self {
-        let (given, defaults) = (route.settings.timeouts, route.defaults);
+        let given = route.settings.timeouts;
+        let defaults = route.defaults;
         Self {
             connect: given.connect.unwrap_or(defaults.connect_timeout),
             send: given.send.unwrap_or(defaults.send_timeout),
@@ -330,7 +346,8 @@ impl Timeouts {
 
 impl RetryLimits {
     fn of(route: &Route<'_>) -> Self {
-        let (own, common) = (&route.settings.retries, &route.defaults.retries);
+        let own = &route.settings.retries;
+        let common = &route.defaults.retries;
         Self {
             tries: match own.tries.or(common.tries).unwrap_or(TRIES) {
                 0 => u32::MAX,
@@ -364,6 +381,14 @@ impl Failure {
         }
     }
 
+    fn unsent(status: StatusCode, reason: String) -> Self {
+        Self {
+            reason,
+            status,
+            sent: false,
+        }
+    }
+
     fn new(peer: &Peer, error: &SendError, sent: bool) -> Self {
         let status = match error {
             SendError::Request(_) | SendError::Connection(_) | SendError::Response(_) => {
@@ -373,6 +398,7 @@ impl Failure {
             SendError::Body(error) if error.kind() == io::ErrorKind::TimedOut => StatusCode::REQUEST_TIMEOUT,
             SendError::Body(_) => StatusCode::BAD_REQUEST,
         };
+
         Self {
             reason: format!("{}: {}", peer.address, svcnet_runtime::reason(error)),
             status,
@@ -398,6 +424,7 @@ impl Head {
                 uri
             }
         };
+
         let mut request = Request::builder()
             .method(self.method.clone())
             .uri(uri)

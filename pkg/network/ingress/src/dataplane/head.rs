@@ -38,15 +38,15 @@ pub(super) fn read<'a>(
     if headers.contains_key(header::TRANSFER_ENCODING) && headers.contains_key(header::CONTENT_LENGTH) {
         return Err(StatusCode::BAD_REQUEST);
     }
+
     let uri = parts.uri.path_and_query().map_or("/", |uri| uri.as_str());
     if uri.len() > URI_MAX {
         return Err(StatusCode::URI_TOO_LONG);
     }
+
     let trusted = defaults.trusts(connection.client);
-    let (forwarded, real_ip) = (
-        trusted && defaults.use_forwarded_headers,
-        trusted && defaults.enable_real_ip,
-    );
+    let forwarded = trusted && defaults.use_forwarded_headers;
+    let real_ip = trusted && defaults.enable_real_ip;
     let mut request = Request {
         scheme: connection.scheme,
         method: &parts.method,
@@ -62,6 +62,7 @@ pub(super) fn read<'a>(
     if forwarded || real_ip {
         request.client = client(&request, defaults).unwrap_or(connection.client);
     }
+
     if forwarded {
         request.scheme = match request.header("x-forwarded-proto") {
             Some("http") => Scheme::Http,
@@ -69,6 +70,7 @@ pub(super) fn read<'a>(
             _ => connection.scheme,
         };
     }
+
     Ok(request)
 }
 
@@ -76,13 +78,15 @@ pub(super) fn read<'a>(
 /// must agree.
 fn host(parts: &Parts) -> Result<&str, StatusCode> {
     let mut given = parts.headers.get_all(header::HOST).into_iter();
-    let (host, second) = (given.next(), given.next());
+    let host = given.next();
+    let is_repeated = given.next().is_some();
     let host = host
         .map(|host| host.to_str().map_err(|_| StatusCode::BAD_REQUEST))
         .transpose()?;
+
     let authority = parts.uri.authority().map(|authority| authority.as_str());
     let named = match (authority, host) {
-        _ if second.is_some() => None,
+        _ if is_repeated => None,
         (Some(authority), Some(host)) if parts.version == Version::HTTP_2 && host != authority => None,
         (Some(authority), _) => Some(authority),
         (None, Some(host)) => Some(host),
@@ -90,17 +94,26 @@ fn host(parts: &Parts) -> Result<&str, StatusCode> {
         (None, None) if parts.version < Version::HTTP_11 => Some(""),
         (None, None) => None,
     };
-    let valid = |host: &&str| {
-        host.bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte))
-    };
-    named.filter(valid).ok_or(StatusCode::BAD_REQUEST)
+
+    named
+        .filter(|host| is_valid_host(host))
+        .ok_or(StatusCode::BAD_REQUEST)
+}
+
+fn is_valid_host(host: &str) -> bool {
+    host.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte))
 }
 
 /// The last address in the header that is not a trusted proxy, or the first one if all are.
 fn client(request: &Request<'_>, defaults: &Defaults) -> Option<IpAddr> {
-    let values = request.headers.get_all(&defaults.forwarded_for).into_iter();
-    let values: Vec<&str> = values.filter_map(|value| value.to_str().ok()).collect();
+    let values: Vec<&str> = request
+        .headers
+        .get_all(&defaults.forwarded_for)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok())
+        .collect();
+
     let mut found = None;
     for text in values.iter().rev().flat_map(|value| value.rsplit(',')) {
         let text = text.trim();
@@ -108,11 +121,13 @@ fn client(request: &Request<'_>, defaults: &Defaults) -> Option<IpAddr> {
             .parse()
             .or_else(|_| without_port(text).trim_matches(['[', ']']).parse());
         let Ok(address) = address else { break };
+
         found = Some(address);
         if !defaults.trusts(address) {
             break;
         }
     }
+
     found
 }
 

@@ -61,10 +61,12 @@ impl Limits {
         client: IpAddr,
         now: Instant,
     ) -> Result<Option<Permit>, LimitExceeded> {
-        let none = limits.per_second.is_none() && limits.per_minute.is_none() && limits.connections.is_none();
-        if none || limits.exempt.iter().any(|network| network.contains(&client)) {
+        let is_unlimited =
+            limits.per_second.is_none() && limits.per_minute.is_none() && limits.connections.is_none();
+        if is_unlimited || limits.exempt.iter().any(|network| network.contains(&client)) {
             return Ok(None);
         }
+
         let key = (ingress.clone(), client);
         let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let burst = limits.burst.unwrap_or(BURST);
@@ -78,13 +80,15 @@ impl Limits {
                 )?;
             }
         }
-        let Some(most) = limits.connections else {
+
+        let Some(connections_max) = limits.connections else {
             return Ok(None);
         };
         let open = clients.open.entry(key.clone()).or_default();
-        if *open >= most {
+        if *open >= connections_max {
             return Err(LimitExceeded::Connections);
         }
+
         *open += 1;
         Ok(Some(Permit {
             limits: self.clone(),
@@ -109,11 +113,13 @@ impl Clients {
         if self.rates.len() >= CLIENTS_MAX {
             self.rates.clear();
         }
+
         let paid_until = self.rates.entry((key.clone(), interval)).or_insert(now);
         let ahead = paid_until.saturating_duration_since(now);
         if ahead > interval.saturating_mul(burst) {
             return Err(LimitExceeded::Rate);
         }
+
         *paid_until = now + ahead + interval;
         Ok(())
     }

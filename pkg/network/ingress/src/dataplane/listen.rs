@@ -74,14 +74,21 @@ impl Server {
         scheme: Scheme,
         entrance: EntryPoint,
     ) -> Result<Listener, ListenError> {
-        let failed = |source| ListenError { address, source };
-        let (bound, sockets) = self.sockets(address).map_err(failed)?;
+        let (bound, sockets) = self
+            .sockets(address)
+            .map_err(|source| ListenError { address, source })?;
         let sockets: Vec<Arc<Socket>> = sockets.into_iter().map(Arc::new).collect();
         let closed = self.shared.shutdown.child_token();
         let open = closed.clone().drop_guard();
+
         for (socket, (runtime, worker)) in sockets.iter().zip(self.workers.iter().cycle()) {
-            let listener: StdListener = socket.try_clone().map_err(failed)?.into();
-            let (worker, closed, socket) = (worker.clone(), closed.clone(), socket.clone());
+            let listener: StdListener = socket
+                .try_clone()
+                .map_err(|source| ListenError { address, source })?
+                .into();
+            let worker = worker.clone();
+            let closed = closed.clone();
+            let socket = socket.clone();
             runtime.spawn(async move {
                 let _socket = socket;
                 match TcpListener::from_std(listener) {
@@ -90,6 +97,7 @@ impl Server {
                 }
             });
         }
+
         Ok(Listener {
             address: bound,
             scheme,
@@ -120,6 +128,7 @@ impl Server {
         while sockets.len() < self.workers.len() {
             sockets.push(bind(bound, true)?);
         }
+
         Ok((bound, sockets))
     }
 }
@@ -130,6 +139,7 @@ fn bind(address: SocketAddr, shared: bool) -> io::Result<Socket> {
         // Also accept IPv4 connections.
         socket.set_only_v6(false)?;
     }
+
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shared)?;
     socket.set_nonblocking(true)?;
@@ -137,6 +147,7 @@ fn bind(address: SocketAddr, shared: bool) -> io::Result<Socket> {
     if shared {
         socket.listen(BACKLOG)?;
     }
+
     Ok(socket)
 }
 
@@ -162,9 +173,11 @@ impl Worker {
                     continue;
                 }
             };
+
             let Ok(permit) = self.shared.connections.admit(from.ip()) else {
                 continue;
             };
+
             let worker = self.clone();
             tokio::spawn(self.shared.open.track_future(async move {
                 let _permit = permit;
@@ -189,6 +202,7 @@ impl Worker {
             handshake: None,
             entrance,
         };
+
         if entrance == EntryPoint::Ingress && self.shared.table.load().defaults.use_proxy_protocol {
             let named = timeout(HEAD_TIMEOUT, proxy_protocol::read(&mut stream)).await??;
             if let Some(client) = named {
@@ -199,6 +213,7 @@ impl Worker {
                 }
             }
         }
+
         match scheme {
             Scheme::Http => self.http(Stream::Plain(stream), connection).await,
             Scheme::Https => {
@@ -212,6 +227,7 @@ impl Worker {
                 let Some(stream) = Box::pin(self.relay_terminated(stream, entrance, name)).await? else {
                     return Ok(());
                 };
+
                 connection.handshake = Some(Arc::new(handshake));
                 self.http(Stream::Tls(Box::new(stream.into())), connection).await
             }
@@ -222,10 +238,12 @@ impl Worker {
         let mut stream = http1::Connection::new(stream);
         stream.head_timeout = self.shared.table.load().defaults.client_timeouts.head;
         let close_idle = self.shared.close_idle.clone();
+
         let is_http2 = tokio::select! {
             is_http2 = timeout(HEAD_TIMEOUT, stream.is_http2()) => is_http2??,
             () = close_idle.cancelled() => return Ok(()),
         };
+
         if is_http2 {
             // Boxed: connections with HTTP/1 need much less memory.
             Box::pin(self.http2(stream, connection)).await
@@ -246,13 +264,16 @@ impl Worker {
             .keep_alive_interval(IDLE_TIMEOUT)
             .max_header_list_size(HEAD_MAX as u32)
             .max_concurrent_streams(STREAMS_MAX);
+
         let service = service_fn(move |request: Request<Incoming>| {
-            let (worker, connection) = (self.clone(), connection.clone());
+            let worker = self.clone();
+            let connection = connection.clone();
             async move {
                 let request = request.map(Source::Http2);
                 Ok::<_, Infallible>(worker.respond(connection, request, None).await)
             }
         });
+
         let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
         tokio::select! {
             served = serving.as_mut() => return Ok(served?),

@@ -44,6 +44,7 @@ impl<'t> LiveRoutes<'t> {
         for routes in of_ports.chain([&*table.gateway, &table.shared.routes]) {
             routes.0.values().flatten().for_each(|route| live.add(route));
         }
+
         live
     }
 
@@ -61,8 +62,11 @@ impl<'t> LiveRoutes<'t> {
         self.routes.insert(RouteKey::of(route, None));
 
         let canaries = route.canaries.iter().map(|canary| &canary.backend);
-        let weighted = route.gateway.iter().flat_map(|entry| entry.backends());
-        let weighted = weighted.filter_map(|weighted| weighted.backend.as_ref().ok());
+        let weighted = route
+            .gateway
+            .iter()
+            .flat_map(|entry| entry.backends())
+            .filter_map(|weighted| weighted.backend.as_ref().ok());
         let own = route.default_backend.iter().chain([&route.backend]);
         for backend in own.chain(canaries).chain(weighted) {
             self.routes.insert(RouteKey::of(route, Some(backend)));

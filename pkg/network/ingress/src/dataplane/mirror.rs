@@ -102,6 +102,7 @@ impl Mirrors {
         if total >= IN_FLIGHT_MAX || own >= IN_FLIGHT_PER_ROUTE_MAX {
             return None;
         }
+
         open.insert(key.clone(), own + 1);
         Some(Permit {
             mirrors: self.clone(),
@@ -135,6 +136,7 @@ impl Worker {
         if found.route.mirrors.is_empty() && of_backend.is_empty() {
             return upload;
         }
+
         let key = &found.route.ingress;
         let mut writers = Vec::new();
         for mirror in found.route.mirrors.iter().chain(of_backend) {
@@ -149,6 +151,7 @@ impl Worker {
                 self.shared.mirrors.missed(key, "unavailable");
                 continue;
             };
+
             let body = if mirror.without_body || upload.is_end_stream() {
                 Upload::nothing()
             } else {
@@ -159,6 +162,7 @@ impl Worker {
             let worker = self.clone();
             tokio::spawn(async move { worker.send_copy(copy, body, permit).await });
         }
+
         if writers.is_empty() {
             upload
         } else {
@@ -175,6 +179,7 @@ impl Worker {
             scheme: copy.scheme,
             backend_tls: copy.tls.as_ref(),
         };
+
         match self.forward(route, &copy.head, body).await {
             Ok((response, _)) => {
                 let mut body = response.into_body();
@@ -199,20 +204,28 @@ impl MirroredRequest {
         if mirror.without_body {
             strip_body(&mut headers);
         }
-        let (backend, target) = match &mirror.destination {
+
+        let mut copy = match &mirror.destination {
             Destination::Service {
-                backend, protocol, ..
-            } => {
-                let settings = Settings {
+                backend,
+                protocol,
+                tls,
+                ..
+            } => Self {
+                endpoints: backend.endpoints.clone().ok()?,
+                head: Head {
+                    method: head.method.clone(),
+                    uri: head.uri.clone(),
+                    headers,
+                },
+                turn: backend.turn.fetch_add(1, Ordering::Relaxed),
+                settings: Settings {
                     protocol: *protocol,
                     ..Settings::default()
-                };
-                let endpoints = backend.endpoints.clone().ok()?;
-                (
-                    Some(backend),
-                    (head.uri.clone(), endpoints, settings, Scheme::Http),
-                )
-            }
+                },
+                scheme: Scheme::Http,
+                tls: tls.clone(),
+            },
             Destination::Url { url, host, backend } => {
                 let url = found.render(url, request);
                 let target = Target::of(&url)?;
@@ -221,8 +234,9 @@ impl MirroredRequest {
                     None => target.authority.host().to_string(),
                 };
                 headers.insert(header::HOST, HeaderValue::from_str(&host).ok()?);
-                let is_host_alone = url.ends_with(&format!("://{}", target.authority));
-                let uri = if is_host_alone {
+
+                let is_host_only = url.ends_with(&format!("://{}", target.authority));
+                let uri = if is_host_only {
                     request.uri.to_string()
                 } else {
                     target.uri
@@ -231,32 +245,30 @@ impl MirroredRequest {
                     Some(backend) => backend.endpoints.clone().ok()?,
                     None => target.endpoints,
                 };
-                (backend.as_ref(), (uri, endpoints, target.settings, target.scheme))
+
+                Self {
+                    head: Head {
+                        method: head.method.clone(),
+                        uri,
+                        headers,
+                    },
+                    endpoints,
+                    turn: backend
+                        .as_ref()
+                        .map_or(0, |backend| backend.turn.fetch_add(1, Ordering::Relaxed)),
+                    settings: target.settings,
+                    scheme: target.scheme,
+                    tls: None,
+                }
             }
         };
-        let (uri, endpoints, settings, scheme) = target;
-        Some(Self {
-            head: Head {
-                method: head.method.clone(),
-                uri,
-                headers,
-            },
-            endpoints,
-            turn: backend.map_or(0, |backend| backend.turn.fetch_add(1, Ordering::Relaxed)),
-            settings: Settings {
-                // Each request is sent to a mirror at most once.
-                retries: Retries {
-                    tries: Some(1),
-                    ..Retries::default()
-                },
-                ..settings
-            },
-            scheme,
-            tls: match &mirror.destination {
-                Destination::Service { tls, .. } => tls.clone(),
-                Destination::Url { .. } => None,
-            },
-        })
+
+        // Each request is sent to a mirror at most once.
+        copy.settings.retries = Retries {
+            tries: Some(1),
+            ..Retries::default()
+        };
+        Some(copy)
     }
 }
 

@@ -224,10 +224,13 @@ impl Server {
     }
 
     pub fn responses(&self) -> ResponseReader {
-        let workers = self.workers.iter().map(|(_, worker)| Arc::downgrade(worker));
         ResponseReader {
             epoch: self.shared.epoch,
-            workers: workers.collect(),
+            workers: self
+                .workers
+                .iter()
+                .map(|(_, worker)| Arc::downgrade(worker))
+                .collect(),
         }
     }
 
@@ -319,6 +322,7 @@ impl Worker {
     async fn run(self: Arc<Self>, is_first: bool) {
         let mut changes = self.shared.changes.subscribe();
         let mut endpoints = self.shared.table.load().endpoints.clone();
+
         let cleaning = async {
             loop {
                 // This fails only if there is no sender, and `self` holds one.
@@ -329,6 +333,7 @@ impl Worker {
                 endpoints = next;
             }
         };
+
         let stopped = async {
             if is_first {
                 let _drained = self.shared.drained.clone().drop_guard();
@@ -336,6 +341,7 @@ impl Worker {
             }
             self.shared.drained.cancelled().await;
         };
+
         tokio::select! {
             () = cleaning => {}
             () = stopped => {}

@@ -28,19 +28,23 @@ impl Names {
         if servers.is_empty() {
             return Ok(Self { resolver: None });
         }
-        let search =
-            ["ingress-nginx.svc.", "svc.", ""].map(|prefix| Name::from_ascii(format!("{prefix}{domain}.")));
-        let search = search.into_iter().filter_map(Result::ok).collect();
+
+        let search = ["ingress-nginx.svc.", "svc.", ""]
+            .into_iter()
+            .filter_map(|prefix| Name::from_ascii(format!("{prefix}{domain}.")).ok())
+            .collect();
         let servers = servers
             .iter()
             .map(|server| NameServerConfig::udp_and_tcp(*server))
             .collect();
+
         let config = ResolverConfig::from_parts(None, search, servers);
         let mut builder = Resolver::builder_with_config(config, Scoped::default());
         let options = builder.options_mut();
         options.use_hosts_file = ResolveHosts::Never;
         options.ndots = NDOTS;
         options.positive_max_ttl = Some(TTL_MAX);
+
         Ok(Self {
             resolver: Some(builder.build().map_err(io::Error::other)?),
         })
@@ -60,8 +64,13 @@ impl Names {
                 .map(|address| address.ip())
                 .collect(),
         };
-        let allowed = found.iter().filter(|address| !is_blocked(**address));
-        let allowed: Vec<SocketAddr> = allowed.map(|address| SocketAddr::new(*address, port)).collect();
+
+        let allowed: Vec<SocketAddr> = found
+            .iter()
+            .filter(|address| !is_blocked(**address))
+            .map(|address| SocketAddr::new(*address, port))
+            .collect();
+
         match found.first() {
             Some(address) if allowed.is_empty() => Err(io::Error::other(format!(
                 "{host} is {address}, which belongs to the node or its network"

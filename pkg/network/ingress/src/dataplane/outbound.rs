@@ -12,6 +12,7 @@ pub(super) fn socket(to: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpSo
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
+
     if let Some(source) = source {
         // The source address is not assigned to any interface. For IPv4, its local route is sufficient.
         if source.is_ipv6() {
@@ -19,6 +20,7 @@ pub(super) fn socket(to: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpSo
         }
         socket.bind(SocketAddr::new(source, 0))?;
     }
+
     Ok(socket)
 }
 

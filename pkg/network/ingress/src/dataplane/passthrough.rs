@@ -38,15 +38,15 @@ impl Worker {
             EntryPoint::Ingress => None,
             EntryPoint::Gateway(port) => table.ports.get(&port),
         };
-        if own
-            .map_or(&*table.passthrough, |port| &port.passthrough)
-            .is_empty()
-        {
+        let passthrough = own.map_or(&*table.passthrough, |port| &port.passthrough);
+        if passthrough.is_empty() {
             return Ok(Some(client));
         }
+
         let Some(name) = server_name(&client).await? else {
             return Ok(Some(client));
         };
+
         let backend = match own {
             Some(port) => port.pass_through(&name, rand::random()),
             None => table.pass_through(&name, rand::random()),
@@ -54,6 +54,7 @@ impl Worker {
         let Some(backend) = backend else {
             return Ok(Some(client));
         };
+
         let backend = backend.map_err(io::Error::other)?;
         let (backend, endpoint) = self.dial(backend, table.defaults.connect_timeout).await?;
         let denied = self.shared.denied(endpoint);
@@ -72,26 +73,34 @@ impl Worker {
         let Some(backends) = table.terminated(entrance, name.unwrap_or_default()) else {
             return Ok(Some(client));
         };
+
         let (backend, share) = pick(backends, rand::random()).map_err(io::Error::other)?;
-        let within = table.defaults.connect_timeout;
-        let (backend, endpoint) = self.dial(backend, within).await?;
+        let connect_timeout = table.defaults.connect_timeout;
+        let (backend, endpoint) = self.dial(backend, connect_timeout).await?;
         let denied = self.shared.denied(endpoint);
-        match share
+
+        let tls = share
             .tls
             .as_ref()
-            .and_then(|tls| Some((tls.for_streams(), tls.server_name.clone()?)))
-        {
+            .and_then(|tls| Some((tls.for_streams(), tls.server_name.clone()?)));
+        match tls {
             Some((config, name)) => {
-                let backend = timeout(within, TlsConnector::from(config).connect(name, backend)).await??;
+                let backend =
+                    timeout(connect_timeout, TlsConnector::from(config).connect(name, backend)).await??;
                 upgrade::relay(client, backend, upgrade::UPGRADE_IDLE_TIMEOUT, denied).await?;
             }
             None => upgrade::relay(client, backend, upgrade::UPGRADE_IDLE_TIMEOUT, denied).await?,
         }
+
         Ok(None)
     }
 
     /// Connects to one of the endpoints, trying each once.
-    async fn dial(&self, backend: &Backend, within: Duration) -> io::Result<(TcpStream, SocketAddr)> {
+    async fn dial(
+        &self,
+        backend: &Backend,
+        connect_timeout: Duration,
+    ) -> io::Result<(TcpStream, SocketAddr)> {
         let endpoints = backend
             .endpoints
             .as_ref()
@@ -100,31 +109,36 @@ impl Worker {
             Endpoints::Addresses(addresses) => addresses.clone(),
             Endpoints::Name { host, port } => self.shared.names.lookup(host, *port).await?,
         };
+
         let order = Order::RoundRobin(backend.turn.fetch_add(1, Ordering::Relaxed));
-        let (mut tried, mut last) = (Vec::new(), io::Error::other("NetworkPolicies deny all endpoints"));
+        let mut tried = Vec::new();
+        let mut last_error = io::Error::other("NetworkPolicies deny all endpoints");
         while let Some(address) = balance::next(&addresses, &tried, order) {
             tried.push(address);
             let PolicyDecision::Allowed { from: source } = self.shared.decide(address) else {
                 continue;
             };
+
             let socket = outbound::socket(address, source)?;
-            match timeout(within, socket.connect(address)).await {
+            match timeout(connect_timeout, socket.connect(address)).await {
                 Ok(Ok(stream)) => {
                     stream.set_nodelay(true)?;
                     return Ok((stream, address));
                 }
-                Ok(Err(error)) => last = error,
-                Err(_) => last = io::ErrorKind::TimedOut.into(),
+                Ok(Err(error)) => last_error = error,
+                Err(_) => last_error = io::ErrorKind::TimedOut.into(),
             }
         }
-        Err(last)
+
+        Err(last_error)
     }
 }
 
 /// Peeks at the server name in the ClientHello without consuming it. Returns `None` for other data.
 async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
     let mut buffer = vec![0; HELLO_MAX];
-    let (mut seen, mut pause) = (0, PEEK_DELAY);
+    let mut seen = 0;
+    let mut pause = PEEK_DELAY;
     loop {
         let length = stream.peek(&mut buffer).await?;
         if length == seen {
@@ -135,6 +149,7 @@ async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
             pause *= 2;
             continue;
         }
+
         seen = length;
         let mut acceptor = Acceptor::default();
         let mut bytes = &buffer[..length];
@@ -143,6 +158,7 @@ async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
                 return Ok(None);
             }
         }
+
         match acceptor.accept() {
             Ok(None) => {}
             Ok(Some(accepted)) => {

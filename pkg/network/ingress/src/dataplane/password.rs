@@ -1,13 +1,13 @@
 //! Basic authentication.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use md5::{Digest as _, Md5};
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use ring::digest::{Digest, SHA1_FOR_LEGACY_USE_ONLY, digest};
 use ring::hmac;
 use tokio::sync::Semaphore;
 
@@ -46,55 +46,65 @@ impl Passwords {
         let Some(hash) = users.get(&user).cloned() else {
             return false;
         };
+
         // The key includes the hash, so that a changed password is verified again.
         let pair = hmac::sign(&self.key, format!("{hash}\0{password}").as_bytes())
             .as_ref()
             .to_vec();
-        let verified = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        if verified().contains(&pair) {
+        if self.verified().contains(&pair) {
             return true;
         }
+
         let Ok(permit) = self.hashing.clone().acquire_owned().await else {
             return false;
         };
         // The hash continues if its request is cancelled, so it owns the permit.
-        let matches = tokio::task::spawn_blocking(move || {
+        let hashing = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             matches(&password, &hash)
         });
-        let matches = matches.await.unwrap_or(false);
+        let matches = hashing.await.unwrap_or(false);
+
         if matches {
-            let mut verified = verified();
+            let mut verified = self.verified();
             if verified.len() >= VERIFIED_MAX {
                 verified.clear();
             }
             verified.insert(pair);
         }
+
         matches
+    }
+
+    fn verified(&self) -> MutexGuard<'_, HashSet<Vec<u8>>> {
+        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Verifies a password. Supports the same hash formats as nginx: htpasswd, crypt(5) and LDAP.
 fn matches(password: &str, hash: &str) -> bool {
-    let sha1 = |salt: &[u8]| digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password.as_bytes(), salt].concat());
-    let computed = if let Some(plain) = hash.strip_prefix("{PLAIN}") {
-        return equal(password.as_bytes(), plain.as_bytes());
+    if let Some(plain) = hash.strip_prefix("{PLAIN}") {
+        equal(password.as_bytes(), plain.as_bytes())
     } else if let Some(encoded) = hash.strip_prefix("{SHA}") {
-        return STANDARD
+        STANDARD
             .decode(encoded)
-            .is_ok_and(|hash| equal(sha1(b"").as_ref(), &hash));
+            .is_ok_and(|hash| equal(sha1(password, b"").as_ref(), &hash))
     } else if let Some(encoded) = hash.strip_prefix("{SSHA}") {
         let hash = STANDARD.decode(encoded).ok();
-        let parts = hash.as_deref().and_then(|hash| hash.split_at_checked(20));
-        return parts.is_some_and(|(hash, salt)| equal(sha1(salt).as_ref(), hash));
+        hash.as_deref()
+            .and_then(|hash| hash.split_at_checked(20))
+            .is_some_and(|(hash, salt)| equal(sha1(password, salt).as_ref(), hash))
     } else if let Some(rest) = hash.strip_prefix("$apr1$") {
-        md5_crypt(password, "$apr1$", rest)
+        equal(md5_crypt(password, "$apr1$", rest).as_bytes(), hash.as_bytes())
     } else if let Some(rest) = hash.strip_prefix("$1$") {
-        md5_crypt(password, "$1$", rest)
+        equal(md5_crypt(password, "$1$", rest).as_bytes(), hash.as_bytes())
     } else {
-        return pwhash::unix::verify(password, hash);
-    };
-    equal(computed.as_bytes(), hash.as_bytes())
+        pwhash::unix::verify(password, hash)
+    }
+}
+
+fn sha1(password: &str, salt: &[u8]) -> Digest {
+    digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password.as_bytes(), salt].concat())
 }
 
 /// Compares in constant time.
@@ -106,48 +116,53 @@ fn equal(a: &[u8], b: &[u8]) -> bool {
 fn md5_crypt(password: &str, magic: &str, rest: &str) -> String {
     let salt = rest.split('$').next().unwrap_or_default();
     let salt = salt.get(..8).unwrap_or(salt);
-    let (password, magic_and_salt) = (password.as_bytes(), format!("{magic}{salt}"));
+    let password = password.as_bytes();
+    let magic_and_salt = format!("{magic}{salt}");
+
     let both = Md5::new().chain(password).chain(salt).chain(password).finalize();
     let mut first = Md5::new().chain(password).chain(&magic_and_salt);
     for chunk in (0..password.len()).step_by(16) {
         first.update(&both[..(password.len() - chunk).min(16)]);
     }
+
     let mut length = password.len();
     while length > 0 {
         // All implementations reproduce this bug of the original: it hashes a zero byte or the first byte.
         first.update(if length & 1 == 1 { &[0] } else { &password[..1] });
         length >>= 1;
     }
+
     let mut hash = first.finalize();
     for round in 0..1000 {
         let mut next = Md5::new();
-        let (odd, even): (&[u8], &[u8]) = (password, &hash);
-        next.update(if round & 1 == 1 { odd } else { even });
+        next.update(if round & 1 == 1 { password } else { &hash[..] });
         if round % 3 != 0 {
             next.update(salt);
         }
         if round % 7 != 0 {
             next.update(password);
         }
-        next.update(if round & 1 == 1 { even } else { odd });
+        next.update(if round & 1 == 1 { &hash[..] } else { password });
         hash = next.finalize();
     }
-    const ALPHABET: &[u8] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-    let groups = [(0, 6, 12), (1, 7, 13), (2, 8, 14), (3, 9, 15), (4, 10, 5)];
-    let triples = groups.map(|(a, b, c)| {
-        (
-            u32::from(hash[a]) << 16 | u32::from(hash[b]) << 8 | u32::from(hash[c]),
-            4,
-        )
-    });
+
     let mut text = format!("{magic_and_salt}$");
-    for (mut bits, letters) in triples.into_iter().chain([(u32::from(hash[11]), 2)]) {
-        for _ in 0..letters {
-            text.push(char::from(ALPHABET[(bits & 63) as usize]));
-            bits >>= 6;
-        }
+    for (a, b, c) in [(0, 6, 12), (1, 7, 13), (2, 8, 14), (3, 9, 15), (4, 10, 5)] {
+        let bits = u32::from(hash[a]) << 16 | u32::from(hash[b]) << 8 | u32::from(hash[c]);
+        push_crypt_base64(&mut text, bits, 4);
     }
+    push_crypt_base64(&mut text, u32::from(hash[11]), 2);
     text
+}
+
+/// Appends digits in the base64 variant of crypt(3), the least significant first.
+fn push_crypt_base64(text: &mut String, mut bits: u32, digits: usize) {
+    const ALPHABET: &[u8] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+
+    for _ in 0..digits {
+        text.push(char::from(ALPHABET[(bits & 63) as usize]));
+        bits >>= 6;
+    }
 }
 
 #[cfg(test)]

@@ -76,6 +76,7 @@ impl Pool {
                 return Some(sender);
             }
         }
+
         None
     }
 
@@ -137,6 +138,7 @@ impl Peer {
         let socket = outbound::socket(self.address, self.source)?;
         let stream = socket.connect(self.address).await?;
         stream.set_nodelay(true)?;
+
         let stream = match &self.tls {
             None => Stream::Plain(stream),
             Some(name) => {
@@ -148,10 +150,12 @@ impl Peer {
                 Stream::Tls(Box::new(connector.connect(name.clone(), stream).await?.into()))
             }
         };
+
         let connection = Connection::new(stream);
         if !self.http2 {
             return Ok(Sender::Http1(Backend::new(connection, timeouts)));
         }
+
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
@@ -161,6 +165,7 @@ impl Peer {
             .await
             .map_err(io::Error::other)?;
         tokio::spawn(connection);
+
         Ok(Sender::Http2(sender))
     }
 }

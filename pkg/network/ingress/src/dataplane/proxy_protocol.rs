@@ -27,6 +27,7 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Op
     if start == *SIGNATURE {
         return version_2(stream).await;
     }
+
     let mut line = start.to_vec();
     // Byte by byte, because the request follows the line.
     while !line.ends_with(b"\r\n") {
@@ -35,6 +36,7 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Op
         }
         line.push(stream.read_u8().await?);
     }
+
     let line = std::str::from_utf8(&line).map_err(|_| invalid("the PROXY line is not ASCII"))?;
     match line.split_ascii_whitespace().collect::<Vec<_>>()[..] {
         ["PROXY", "TCP4" | "TCP6", client, _, _, port] => match (client.parse(), port.parse()) {
@@ -47,11 +49,13 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Op
 }
 
 async fn version_2(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Client>> {
-    let (command, family) = (stream.read_u8().await?, stream.read_u8().await?);
+    let command = stream.read_u8().await?;
+    let family = stream.read_u8().await?;
     let length = usize::from(stream.read_u16().await?);
     if length > HEADER_MAX {
         return Err(invalid("the PROXY header is too long"));
     }
+
     let mut rest = vec![0; length];
     stream.read_exact(&mut rest).await?;
     match (command, family >> 4) {

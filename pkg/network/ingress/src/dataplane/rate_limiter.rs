@@ -60,6 +60,7 @@ impl RateLimiter {
                 end => return Poll::Ready(end),
             }
         }
+
         loop {
             let allowed = self.allowed();
             if allowed > 0 || self.held.is_empty() {
@@ -67,6 +68,7 @@ impl RateLimiter {
                 self.sent += length as u64;
                 return Poll::Ready(Some(Ok(Frame::data(self.held.split_to(length)))));
             }
+
             ready!(self.pause.as_mut().poll(context));
             self.pause.as_mut().reset(Instant::now() + INTERVAL);
         }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::Stream;
-use http::{HeaderValue, StatusCode, Version, header};
+use http::{HeaderName, StatusCode, Version, header};
 use jiff::Timestamp;
 
 use crate::routing::log_format::{Entry, local_time};
@@ -82,18 +82,12 @@ impl Compact {
         backend: Option<&Backend>,
         endpoint: Option<SocketAddr>,
     ) -> Self {
-        let header = |name| {
-            request
-                .headers
-                .get(name)
-                .and_then(|value: &HeaderValue| value.to_str().ok())
-        };
         let user = credentials(request.headers).map(|(user, _)| user);
         let fields = [
             request.method.as_str(),
             request.uri,
-            header(header::REFERER).unwrap_or("-"),
-            header(header::USER_AGENT).unwrap_or("-"),
+            header_or_dash(request, header::REFERER),
+            header_or_dash(request, header::USER_AGENT),
             request.id,
             user.as_deref().unwrap_or_default(),
         ]
@@ -113,6 +107,7 @@ impl Compact {
             texts.extend([&service.namespace, "-", &service.name, "-"]);
             _ = write!(texts, "{port}");
         }
+
         Self {
             texts,
             ends,
@@ -132,6 +127,7 @@ impl Compact {
             let end = usize::from(end);
             self.texts[std::mem::replace(&mut start, end)..end].to_string()
         });
+
         Entry {
             client: self.client,
             user,
@@ -151,6 +147,14 @@ impl Compact {
             ..Entry::default()
         }
     }
+}
+
+pub(super) fn header_or_dash<'r>(request: &Request<'r>, name: HeaderName) -> &'r str {
+    request
+        .headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or("-")
 }
 
 fn truncated(text: &str) -> &str {
@@ -235,6 +239,7 @@ impl RecentLines {
         let present = ring.first + ring.lines.len() as u64;
         let start = present.saturating_sub(tail.unwrap_or(u64::MAX)).max(ring.first);
         let end = if follow { u64::MAX } else { present };
+
         futures::stream::unfold((self.clone(), start), move |(this, mut next)| async move {
             while next < end {
                 let batch = this.batch(&mut next, end);
@@ -254,22 +259,29 @@ impl RecentLines {
         *next += missed;
         let offset = usize::try_from(next.saturating_sub(ring.first)).unwrap_or(usize::MAX);
         let count = usize::try_from(end - *next).map_or(BATCH_MAX, |left| left.min(BATCH_MAX));
-        let wanted = ring.lines.iter().skip(offset).take(count);
-        let stored: Vec<_> = wanted.map(|line| ring.restore(line)).collect();
+        let stored: Vec<_> = ring
+            .lines
+            .iter()
+            .skip(offset)
+            .take(count)
+            .map(|line| ring.restore(line))
+            .collect();
         drop(ring);
 
         *next += stored.len() as u64;
-        let gap = (missed > 0).then(|| {
+
+        let mut lines = Vec::with_capacity(stored.len() + 1);
+        if missed > 0 {
             let time = stored.first().map_or_else(Timestamp::now, |(time, _)| *time);
-            (
+            lines.push((
                 time,
                 format!("svcnet: {missed} lines were dropped before they could be read"),
-            )
-        });
-        let lines = stored
-            .into_iter()
-            .map(|(time, line)| (time, line.into_text(time)));
-        gap.into_iter().chain(lines).collect()
+            ));
+        }
+        for (time, line) in stored {
+            lines.push((time, line.into_text(time)));
+        }
+        lines
     }
 }
 

@@ -50,7 +50,8 @@ struct Slot {
 impl ResponseReader {
     pub fn read(&self) -> RecentResponses {
         let now = self.epoch.elapsed();
-        let (mut rows, mut unmatched) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut unmatched = 0;
         for worker in self.workers.iter().filter_map(Weak::upgrade) {
             worker.metrics.for_each_window(|window| match window.read(now) {
                 Some(row) if window.route.is_some() => rows.push(row),
@@ -93,7 +94,9 @@ impl Window {
         *count = count.saturating_add(1);
         self.latest = now;
 
-        if let Some(reason) = reason.filter(|_| self.status >= 500) {
+        if self.status >= 500
+            && let Some(reason) = reason
+        {
             self.error.clear();
             // Writing to a string cannot fail.
             _ = write!(self.error, "{reason}");
@@ -118,8 +121,13 @@ impl Window {
             origin: self.origin,
             count: latency.0.iter().sum(),
             age_ms: millis(now.saturating_sub(self.latest)),
-            error: (!self.error.is_empty()).then(|| self.error.clone()),
+            error: if self.error.is_empty() {
+                None
+            } else {
+                Some(self.error.clone())
+            },
         };
+
         Some(RouteResponses {
             route: self.route.clone().unwrap_or_default(),
             outcomes: vec![outcome],
@@ -134,12 +142,16 @@ pub(super) fn route_id(route: &Route, chosen: Option<&Backend>) -> RouteId {
         .gateway
         .as_ref()
         .is_none_or(|entry| entry.backends().len() == 1);
-    let backend = chosen.or(is_only_backend.then_some(&*route.backend));
+    let backend = match chosen {
+        None if is_only_backend => Some(&*route.backend),
+        chosen => chosen,
+    };
     let service = backend.map(|backend| &backend.service);
     let kind = route
         .gateway
         .as_ref()
         .map_or("Ingress", |entry| entry.kind.name());
+
     RouteId {
         kind: kind.to_string(),
         namespace: route.ingress.namespace.to_string(),

@@ -113,6 +113,7 @@ impl RecentResponses {
         routes.sort_by_cached_key(|route| std::cmp::Reverse((route.server_errors() > 0, route.count())));
         let omitted = routes.len().saturating_sub(ROUTES_MAX);
         routes.truncate(ROUTES_MAX);
+
         Self {
             window_ms,
             routes,
@@ -130,6 +131,7 @@ pub fn merged(rows: impl IntoIterator<Item = RouteResponses>) -> Vec<RouteRespon
         sum.add(&row);
         sum.route = row.route;
     }
+
     by_route.into_values().collect()
 }
 
@@ -155,8 +157,10 @@ impl RouteResponses {
 
     /// The most recent of [`Self::failures`], with its error.
     pub fn last_failure(&self) -> Option<&Outcome> {
-        let failures = self.outcomes.iter().filter(|outcome| outcome.is_failure());
-        failures.min_by_key(|outcome| outcome.age_ms)
+        self.outcomes
+            .iter()
+            .filter(|outcome| outcome.is_failure())
+            .min_by_key(|outcome| outcome.age_ms)
     }
 
     /// Adds the responses of `other`, regardless of its route.
@@ -166,8 +170,11 @@ impl RouteResponses {
         }
 
         for outcome in &other.outcomes {
-            let key = |outcome: &Outcome| (outcome.status, outcome.origin);
-            match self.outcomes.binary_search_by_key(&key(outcome), key) {
+            let key = (outcome.status, outcome.origin);
+            match self
+                .outcomes
+                .binary_search_by_key(&key, |known| (known.status, known.origin))
+            {
                 Ok(at) => self.outcomes[at].add(outcome),
                 Err(at) => self.outcomes.insert(at, outcome.clone()),
             }
@@ -218,14 +225,17 @@ impl Latency {
     /// its bucket, and at most the largest bound. `None` without responses.
     pub fn quantile_ms(&self, quantile: f64) -> Option<f64> {
         let total: f64 = self.0.iter().map(|count| *count as f64).sum();
-        let (mut rank, mut lower) = (total * quantile, 0.0);
+        let mut rank = total * quantile;
+        let mut lower = 0.0;
         for (count, upper) in self.0.iter().map(|count| *count as f64).zip(LATENCY_BOUNDS_MS) {
             if count > 0.0 && rank <= count {
                 return Some(lower + (upper - lower) * rank / count);
             }
-            (rank, lower) = (rank - count, upper);
+            rank -= count;
+            lower = upper;
         }
-        (total > 0.0).then_some(lower)
+
+        if total > 0.0 { Some(lower) } else { None }
     }
 }
 

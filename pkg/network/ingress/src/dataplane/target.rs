@@ -27,6 +27,7 @@ impl Target {
             (Scheme::Http, 80)
         };
         let host = authority.host().to_string();
+
         Some(Self {
             scheme,
             uri: uri.path_and_query().map_or("/", |uri| uri.as_str()).to_string(),

@@ -80,10 +80,12 @@ impl HttpBody for Tee {
         {
             self.copies.iter().for_each(|copy| copy.push(data));
         }
+
         // Nothing polls the body after its last part.
         if !matches!(frame, Some(Err(_))) && (frame.is_none() || self.body.is_end_stream()) {
             self.copies.drain(..).for_each(|copy| copy.0.end(Ok(())));
         }
+
         Poll::Ready(frame)
     }
 
@@ -103,21 +105,33 @@ impl Writer {
         if state.end.is_some() {
             return;
         }
+
         let fits = state.data.len() + data.len() <= LAG_BYTES_MAX;
-        let length = u32::try_from(data.len()).ok().filter(|_| fits);
-        let quota = length.and_then(|length| self.0.free.clone().try_acquire_many_owned(length).ok());
+        let quota = match u32::try_from(data.len()) {
+            Ok(length) if fits => self.0.free.clone().try_acquire_many_owned(length).ok(),
+            _ => None,
+        };
         let Some(quota) = quota else {
             drop(state);
             return self.0.end(Err(io::ErrorKind::OutOfMemory));
         };
+
         match &mut state.quota {
             Some(held) => held.merge(quota),
             None => state.quota = Some(quota),
         }
         state.data.extend_from_slice(data);
-        let reader = state.reader.take();
-        drop(state);
-        reader.into_iter().for_each(Waker::wake);
+        wake_reader(state);
+    }
+}
+
+/// Unlocks the state first, so that the reader need not wait for the lock.
+fn wake_reader(mut state: MutexGuard<'_, State>) {
+    let reader = state.reader.take();
+    drop(state);
+
+    if let Some(reader) = reader {
+        reader.wake();
     }
 }
 
@@ -138,13 +152,13 @@ impl BodyCopy {
         if state.end.is_some() {
             return;
         }
+
         state.end = Some(end);
         if end.is_err() {
-            (state.data, state.quota) = (BytesMut::new(), None);
+            state.data = BytesMut::new();
+            state.quota = None;
         }
-        let reader = state.reader.take();
-        drop(state);
-        reader.into_iter().for_each(Waker::wake);
+        wake_reader(state);
     }
 }
 
@@ -159,10 +173,12 @@ impl HttpBody for Reader {
         let copied = self.copied.clone();
         let mut state = copied.lock();
         self.quota = state.quota.take();
+
         if !state.data.is_empty() {
             let data = std::mem::take(&mut state.data).freeze();
             return Poll::Ready(Some(Ok(Frame::data(data))));
         }
+
         match state.end {
             Some(Ok(())) => Poll::Ready(None),
             Some(Err(kind)) => Poll::Ready(Some(Err(kind.into()))),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
-use http::{Method, StatusCode, Version};
+use http::{Method, StatusCode, Version, header};
 use jiff::Timestamp;
 use metrics::Gauge;
 use svcnet_runtime::histogram::Histogram;
@@ -20,7 +20,7 @@ use super::body::Progress;
 use super::forward::ConnectTime;
 use super::limits::Permit;
 use super::live_routes::{LiveRoutes, RouteKey};
-use super::recent::{Compact, RecentLines, Stored};
+use super::recent::{Compact, RecentLines, Stored, header_or_dash};
 use super::response_window::{Window, route_id};
 use crate::dataplane::responses::Origin;
 use crate::routing::Reason;
@@ -166,20 +166,26 @@ impl AccessLog {
         trace: &Trace<'_>,
         responded: &Responded<'_>,
     ) -> Option<Line> {
-        let is_skipped = || {
-            options.disabled
-                || route.is_some_and(|route| route.settings.no_access_log)
-                || options.skipped.iter().any(|pattern| pattern.matches(request.uri))
-        };
-        if is_skipped() {
+        let is_skipped = options.disabled
+            || route.is_some_and(|route| route.settings.no_access_log)
+            || options.skipped.iter().any(|pattern| pattern.matches(request.uri));
+        if is_skipped {
             return None;
         }
 
         let backend = trace.backend.map(Arc::as_ref);
-        let compact = || Compact::new((request, version), responded.status, backend, trace.endpoint);
+        let compact = match options.format {
+            Some(_) => None,
+            None => Some(Compact::new(
+                (request, version),
+                responded.status,
+                backend,
+                trace.endpoint,
+            )),
+        };
         let mut line = Line {
             log: self.clone(),
-            compact: options.format.is_none().then(compact),
+            compact,
             entry: None,
             format: None,
         };
@@ -193,7 +199,6 @@ impl AccessLog {
             captures: &captures,
             route,
         };
-        let header = |name| request.header(name).unwrap_or("-").to_string();
         line.entry = Some(Box::new(Entry {
             client: request.client,
             user: credentials(request.headers).map_or_else(String::new, |(user, _)| user),
@@ -204,8 +209,8 @@ impl AccessLog {
             uri: request.uri.to_string(),
             status: responded.status.as_u16(),
             sent: 0,
-            referer: header("referer"),
-            user_agent: header("user-agent"),
+            referer: header_or_dash(request, header::REFERER).to_string(),
+            user_agent: header_or_dash(request, header::USER_AGENT).to_string(),
             received: 0,
             seconds: 0.0,
             backend: trace.backend.map_or_else(String::new, |backend| name(backend)),
@@ -223,15 +228,21 @@ impl Line {
     fn finish(self, sent: u64, received: u64, seconds: f64) {
         let Readers { subscribers, recent } = &*self.log.0;
         if let Some(mut compact) = self.compact {
-            (compact.sent, compact.received, compact.seconds) = (sent, received, seconds);
+            compact.sent = sent;
+            compact.received = received;
+            compact.seconds = seconds;
             recent.push(Stored::Compact(compact));
         }
+
         let Some(mut entry) = self.entry else { return };
-        (entry.sent, entry.received, entry.seconds) = (sent, received, seconds);
+        entry.sent = sent;
+        entry.received = received;
+        entry.seconds = seconds;
         entry.formatted = self.format.map(|format| format.finish(&entry));
         if let Some(text) = &entry.formatted {
             recent.push(Stored::Formatted(text.clone()));
         }
+
         // There may be no subscriber.
         _ = subscribers.send(Arc::from(entry));
     }
@@ -269,6 +280,7 @@ pub(super) fn reloaded(controller_pod: &str, defaults: &Defaults) {
     metrics::gauge!("nginx_ingress_controller_config_hash", &labels).set(hash as f64);
     metrics::gauge!("nginx_ingress_controller_config_last_reload_successful", &labels).set(1.0);
     metrics::counter!("nginx_ingress_controller_success", &labels).increment(1);
+
     let now = Timestamp::now().as_second() as f64;
     metrics::gauge!(
         "nginx_ingress_controller_config_last_reload_successful_timestamp_seconds",
@@ -287,9 +299,11 @@ pub(super) fn measure_process(controller_pod: &str) {
         &[class, namespace, pod, version]
     )
     .set(1.0);
+
     let Some(usage) = ProcessUsage::read() else {
         return;
     };
+
     metrics::gauge!(
         "nginx_ingress_controller_nginx_process_cpu_seconds_total",
         &labels
@@ -319,6 +333,7 @@ impl ProcessUsage {
     fn read() -> Option<Self> {
         const TICKS_PER_SECOND: f64 = 100.0;
         const PAGE: f64 = 4096.0;
+
         let text = std::fs::read_to_string("/proc/self/stat").ok()?;
         // The process name may contain spaces.
         let (_, fields) = text.rsplit_once(')')?;
@@ -326,12 +341,15 @@ impl ProcessUsage {
             .split_whitespace()
             .map(|field| field.parse().unwrap_or_default())
             .collect();
-        // `fields` starts at field 3.
-        let field = |number: usize| fields.get(number - 3).copied();
+
+        // `fields` starts at field 3, and these are the fields 14, 15, 23 and 24.
+        let &[user_ticks, system_ticks, .., virtual_bytes, resident_pages] = fields.get(11..22)? else {
+            return None;
+        };
         Some(Self {
-            cpu_seconds: (field(14)? + field(15)?) / TICKS_PER_SECOND,
-            virtual_bytes: field(23)?,
-            resident_bytes: field(24)? * PAGE,
+            cpu_seconds: (user_ticks + system_ticks) / TICKS_PER_SECOND,
+            virtual_bytes,
+            resident_bytes: resident_pages * PAGE,
         })
     }
 }
@@ -399,6 +417,7 @@ impl Metrics {
             | Method::OPTIONS => method.as_str(),
             _ => "OTHER",
         };
+
         let mut hasher = self.hashes.build_hasher();
         let kind = route.and_then(|route| Some(route.gateway.as_ref()?.kind));
         (method, status.as_u16(), trace.is_canary, origin, kind).hash(&mut hasher);
@@ -419,6 +438,7 @@ impl Metrics {
                 recent: Window::new(id, status, origin),
             })
         });
+
         let now = trace.started.saturating_duration_since(self.epoch) + responded.after;
         counters.recent.record(now, responded.after, responded.reason);
         counters.series.clone()
@@ -435,30 +455,35 @@ fn status_label(status: StatusCode) -> StatusCode {
 
 impl Series {
     fn open(pod: &str, route: Option<&Route>, trace: &Trace<'_>, method: &str, status: StatusCode) -> Self {
-        let of_route = |text: fn(&Route) -> &str| route.map_or("", text);
-        let canary = trace
-            .backend
-            .filter(|_| trace.is_canary)
-            .map_or_else(String::new, |backend| name(backend));
+        let canary = match trace.backend {
+            Some(backend) if trace.is_canary => name(backend),
+            _ => String::new(),
+        };
+        let path = match route {
+            Some(route) if route.path.is_empty() => "/",
+            Some(route) => &route.path,
+            None => "",
+        };
         let labels = Labels::new(&[
             ("controller_class", NGINX_CONTROLLER),
             ("controller_namespace", NAMESPACE),
             ("controller_pod", pod),
-            ("ingress", of_route(|route| &route.ingress.name)),
-            ("exported_namespace", of_route(|route| &route.ingress.namespace)),
+            ("ingress", route.map_or("", |route| &route.ingress.name)),
+            (
+                "exported_namespace",
+                route.map_or("", |route| &route.ingress.namespace),
+            ),
             (
                 "service",
                 trace.backend.map_or("", |backend| &backend.service.name),
             ),
             ("status", status.as_str()),
             ("method", method),
-            ("host", of_route(|route| &route.host)),
-            (
-                "path",
-                of_route(|route| if route.path.is_empty() { "/" } else { &route.path }),
-            ),
+            ("host", route.map_or("", |route| &route.host)),
+            ("path", path),
             ("canary", canary.as_str()),
         ]);
+
         Self {
             requests: Counter::open("nginx_ingress_controller_requests", &labels),
             request_seconds: Histogram::open(
@@ -490,17 +515,21 @@ impl Series {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let (seconds, received) = (self.started.elapsed().as_secs_f64(), self.upload.bytes());
+        let seconds = self.started.elapsed().as_secs_f64();
+        let received = self.upload.bytes();
+
         self.series.requests.increment(1);
         self.series.request_seconds.record(seconds);
         self.series.response_seconds.record(self.responded.as_secs_f64());
         self.series.header_seconds.record(self.responded.as_secs_f64());
+
         if let Some(ConnectTime(connected)) = self.connected {
             self.series.connect_seconds.record(connected.as_secs_f64());
         }
         self.series.request_bytes.record(received as f64);
         self.series.response_bytes.record(self.sent as f64);
         self.series.sent_bytes.record(self.sent as f64);
+
         if let Some(line) = self.line.take() {
             line.finish(self.sent, received, seconds);
         }

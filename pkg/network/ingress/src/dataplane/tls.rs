@@ -34,7 +34,9 @@ pub fn self_signed() -> Result<Certificate, rcgen::Error> {
         .distinguished_name
         .push(rcgen::DnType::CommonName, DEFAULT_SUBJECT);
     let key = rcgen::KeyPair::generate()?;
-    let (certificate, key) = (params.self_signed(&key)?.pem(), key.serialize_pem());
+    let certificate = params.self_signed(&key)?.pem();
+    let key = key.serialize_pem();
+
     Certificate::parse(certificate.as_bytes(), key.as_bytes())
         .map_err(|_| rcgen::Error::CouldNotParseCertificate)
 }
@@ -42,32 +44,50 @@ pub fn self_signed() -> Result<Certificate, rcgen::Error> {
 /// The TLS configurations for client connections. Each handshake takes the certificate for its server name
 /// from the current table, so a new certificate applies to the next handshake.
 pub(super) struct Configs {
-    /// The default configurations, without and with a client certificate request.
-    usual: [Arc<ServerConfig>; 2],
-    /// The configurations for TLS 1.3 only.
-    latest: [Arc<ServerConfig>; 2],
+    all_versions: VersionConfigs,
+    tls13_only: VersionConfigs,
     /// See [`Server::set_unavailable_certificates`].
     unavailable: ArcSwap<HashSet<String>>,
+}
+
+/// The configurations for one set of TLS versions.
+struct VersionConfigs {
+    without_client_certificate: Arc<ServerConfig>,
+    with_client_certificate: Arc<ServerConfig>,
+}
+
+impl VersionConfigs {
+    fn new(
+        versions: &[&'static SupportedProtocolVersion],
+        ticketer: &Arc<dyn ProducesTickets>,
+    ) -> Result<Self, Error> {
+        let verifier = Arc::new(AnyCertificate::new(Arc::new(default_provider())));
+        Ok(Self {
+            without_client_certificate: Arc::new(server_config(versions, None, ticketer.clone())?),
+            with_client_certificate: Arc::new(server_config(versions, Some(verifier), ticketer.clone())?),
+        })
+    }
 }
 
 impl Configs {
     pub(super) fn new() -> Result<Self, Error> {
         let ticketer = Ticketer::new()?;
-        let config = |versions, asks: bool| {
-            let verifier = asks.then(|| Arc::new(AnyCertificate::new(Arc::new(default_provider()))) as _);
-            server_config(versions, verifier, ticketer.clone()).map(Arc::new)
-        };
         Ok(Self {
-            usual: [config(ALL_VERSIONS, false)?, config(ALL_VERSIONS, true)?],
-            latest: [config(TLS13_ONLY, false)?, config(TLS13_ONLY, true)?],
+            all_versions: VersionConfigs::new(ALL_VERSIONS, &ticketer)?,
+            tls13_only: VersionConfigs::new(TLS13_ONLY, &ticketer)?,
             unavailable: ArcSwap::default(),
         })
     }
 
     fn is_unavailable(&self, name: &str) -> bool {
         let hosts = self.unavailable.load();
-        let has_wildcard = || wildcard(name).is_some_and(|wildcard| hosts.contains(&wildcard));
-        !hosts.is_empty() && (hosts.contains(name) || hosts.contains("") || has_wildcard())
+        if hosts.is_empty() {
+            return false;
+        }
+
+        hosts.contains(name)
+            || hosts.contains("")
+            || wildcard(name).is_some_and(|wildcard| hosts.contains(&wildcard))
     }
 }
 
@@ -103,6 +123,7 @@ impl Worker {
             .tls_config(entrance, name.as_deref())
             .map_err(io::Error::other)?
             .ok_or_else(|| io::Error::other("no certificate for the server name"))?;
+
         let stream = start.into_stream(Arc::new(config)).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let handshake = Handshake::new(name, chain);
@@ -112,20 +133,29 @@ impl Worker {
     /// `None` closes the connection without a response.
     fn tls_config(&self, entrance: EntryPoint, name: Option<&str>) -> Result<Option<ServerConfig>, Error> {
         let table = self.shared.table.load();
-        let (options, choice) = (table.defaults.tls, table.tls(entrance, name));
+        let options = table.defaults.tls;
+        let choice = table.tls(entrance, name);
+
         let configs = if options.only_latest {
-            &self.shared.tls.latest
+            &self.shared.tls.tls13_only
         } else {
-            &self.shared.tls.usual
+            &self.shared.tls.all_versions
         };
-        let asks = choice.as_ref().is_some_and(|choice| choice.asks_for_certificate);
-        let mut config = ServerConfig::clone(&configs[usize::from(asks)]);
+        let mut config = if choice.as_ref().is_some_and(|choice| choice.asks_for_certificate) {
+            ServerConfig::clone(&configs.with_client_certificate)
+        } else {
+            ServerConfig::clone(&configs.without_client_certificate)
+        };
+
         let Some(choice) = choice else {
             // `ssl-reject-handshake` sends an alert, as in nginx. The Gateway API requires a closed
             // connection (conformance test TLSRouteHostnameIntersection).
-            let sends_alert = entrance == EntryPoint::Ingress && options.refuses_unknown;
-            return Ok(sends_alert.then_some(config));
+            if entrance == EntryPoint::Ingress && options.refuses_unknown {
+                return Ok(Some(config));
+            }
+            return Ok(None);
         };
+
         if let Some(auth) = choice.client_auth {
             let versions = if options.only_latest {
                 TLS13_ONLY
@@ -134,17 +164,20 @@ impl Worker {
             };
             config = server_config(versions, Some(auth.verifier()), config.ticketer)?;
         }
+
         let key = match choice.certificate {
             Some(certificate) => certificate.key.clone(),
             None if self.shared.tls.is_unavailable(name.unwrap_or_default()) => return Ok(None),
             None => self.shared.default_certificate.load_full(),
         };
         config.cert_resolver = Arc::new(SingleCertAndKey::from(key));
+
         if !choice.is_http {
             config.alpn_protocols.clear();
         } else if !options.http2 {
             config.alpn_protocols.retain(|protocol| protocol != b"h2");
         }
+
         Ok(Some(config))
     }
 }
@@ -166,6 +199,7 @@ fn server_config(
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
+
     let mut config = builder.with_cert_resolver(Arc::new(NoCertificate));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     config.ticketer = ticketer;
@@ -188,6 +222,7 @@ fn unverified(protocol: &[u8]) -> Arc<ClientConfig> {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AnyCertificate::new(provider)))
         .with_no_client_auth();
+
     config.alpn_protocols = vec![protocol.to_vec()];
     Arc::new(config)
 }

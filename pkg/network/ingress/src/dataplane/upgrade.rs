@@ -37,13 +37,18 @@ impl Upgrade {
     /// as the other protocol.
     pub(super) fn requested(parts: &Parts, has_body: bool) -> Option<Self> {
         let protocol = parts.headers.get(header::UPGRADE)?.clone();
-        let connection = parts.headers.get_all(header::CONNECTION).into_iter();
-        let mut options = connection
+        let is_requested = parts
+            .headers
+            .get_all(header::CONNECTION)
+            .into_iter()
             .filter_map(|value| value.to_str().ok())
-            .flat_map(|value| value.split(','));
-        let asked = options.any(|option| option.trim().eq_ignore_ascii_case("upgrade"));
-        let possible = parts.version == Version::HTTP_11 && !has_body && protocol != "h2c";
-        (asked && possible).then_some(Self { protocol })
+            .flat_map(|value| value.split(','))
+            .any(|option| option.trim().eq_ignore_ascii_case("upgrade"));
+        if !is_requested || parts.version != Version::HTTP_11 || has_body || protocol == "h2c" {
+            return None;
+        }
+
+        Some(Self { protocol })
     }
 
     /// Adds the hop-by-hop upgrade headers to a request or response.
@@ -91,7 +96,8 @@ where
         started,
         last: last.clone(),
     };
-    let silence = async {
+
+    let idle = async {
         loop {
             let deadline = started + Duration::from_millis(last.load(Ordering::Relaxed)) + idle_timeout;
             if deadline <= Instant::now() {
@@ -100,9 +106,10 @@ where
             tokio::time::sleep_until(deadline).await;
         }
     };
+
     tokio::select! {
         copied = copy_bidirectional(&mut client, &mut backend) => copied.map(|_| ()),
-        () = silence => Ok(()),
+        () = idle => Ok(()),
         () = denied => Ok(()),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use svcnet_api::types::ObjectKey;
 
 use super::Builder;
@@ -25,16 +26,18 @@ impl Builder<'_> {
         if let Some(closed) = self.closed_by_config_map(key, ingress) {
             return (None, Some(closed));
         }
+
         let settings = &ingress.annotations.settings;
-        let global = self.view.defaults.global_auth_error.as_ref();
         let needs_global = !settings.no_global_auth && settings.external_auth.url.is_none();
-        if let Some(error) = global.filter(|_| needs_global) {
+        if needs_global && let Some(error) = &self.view.defaults.global_auth_error {
             return (None, Some(format!("the ConfigMap's {error}")));
         }
+
         let auth = &settings.basic_auth;
         if !auth.enabled {
             return (None, None);
         }
+
         let secret = self
             .view
             .secrets
@@ -44,6 +47,7 @@ impl Builder<'_> {
             (Some(secret), AuthFormat::File) => secret.htpasswd.clone().ok_or("it has no key named auth"),
             (Some(secret), AuthFormat::Map) => Ok(secret.users.clone()),
         };
+
         match users {
             Ok(users) => (Some(users), None),
             Err(reason) => {
@@ -69,22 +73,22 @@ impl Builder<'_> {
         if name.is_empty() || name.contains('/') {
             return None;
         }
+
         let secret = self.view.secrets.get(&ObjectKey::new(&key.namespace, name));
-        let found = secret
-            .ok_or_else(|| "it does not exist".to_string())
-            .and_then(|secret| {
-                BackendTls::new(
-                    &format!("{}/{name}", key.namespace),
-                    secret,
-                    settings.verify_backend,
-                )
-            });
+        let found = secret.context("it does not exist").and_then(|secret| {
+            BackendTls::new(
+                &format!("{}/{name}", key.namespace),
+                secret,
+                settings.verify_backend,
+            )
+        });
+
         match found {
             Ok(found) => Some(found),
-            Err(reason) => {
+            Err(error) => {
                 let problem = Problem::ClosingSecret {
                     secret: name.clone(),
-                    reason,
+                    reason: error.to_string(),
                 };
                 closed.get_or_insert(problem.to_string());
                 self.report(key, problem);
@@ -101,6 +105,7 @@ impl Builder<'_> {
         } else {
             global
         };
+
         let url = chosen.url.clone()?;
         Some(Arc::new(AuthService {
             backend: self.backends.named_by(url.prefix()),
@@ -118,14 +123,17 @@ impl Builder<'_> {
             if name.is_empty() || name.contains('/') || settings.mode == ClientCertificates::Off {
                 continue;
             }
+
             let secret = self.view.secrets.get(&ObjectKey::new(&key.namespace, name));
             let auth = secret
-                .ok_or_else(|| "it does not exist".to_string())
-                .and_then(|secret| ClientAuth::new(&format!("{}/{name}", key.namespace), secret, settings));
-            let auth = auth.map(Arc::new).map_err(|reason| Problem::ClosingSecret {
-                secret: name.clone(),
-                reason,
-            });
+                .context("it does not exist")
+                .and_then(|secret| ClientAuth::new(&format!("{}/{name}", key.namespace), secret, settings))
+                .map(Arc::new)
+                .map_err(|error| Problem::ClosingSecret {
+                    secret: name.clone(),
+                    reason: error.to_string(),
+                });
+
             for rule in &ingress.rules {
                 let Some(host) = self.hosts.get_mut(&rule.host) else {
                     continue;
@@ -142,6 +150,7 @@ impl Builder<'_> {
                     }
                 }
             }
+
             if let Err(problem) = auth {
                 self.report(key, problem);
             }

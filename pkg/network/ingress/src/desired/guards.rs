@@ -21,20 +21,21 @@ impl Builder<'_> {
         if let Some(finding) = restrictions.closed() {
             return Some(format!("the controller's ConfigMap: {finding}"));
         }
-        let forbidden = |text: &str| {
-            restrictions
+
+        let (name, word) = ingress.annotations.texts.iter().find_map(|(name, text)| {
+            let word = restrictions
                 .words
                 .iter()
-                .find(|word| text.contains(word.as_str()))
-        };
-        let mut texts = ingress.annotations.texts.iter();
-        let (name, word) = texts.find_map(|(name, text)| Some((name, forbidden(text)?)))?;
+                .find(|word| text.contains(word.as_str()))?;
+            Some((name, word))
+        })?;
         let reason =
             format!("annotation-value-word-blocklist of the controller's ConfigMap forbids {word:?}");
         let finding = Finding {
             name: name.clone(),
             effect: Effect::refused(reason, true),
         };
+
         let closed = finding.to_string();
         self.report(key, Problem::Annotation(finding));
         Some(closed)
@@ -59,25 +60,31 @@ impl Builder<'_> {
             if settings.server_rules.is_empty() && settings.server_headers.is_empty() {
                 continue;
             }
-            let is_same = |other: &&Settings| {
-                other.server_rules == settings.server_rules && other.server_headers == settings.server_headers
-            };
+
             for rule in &ingress.rules {
                 let server = servers.entry((&rule.host, &key.namespace)).or_default();
                 // Charts repeat a snippet in each of their Ingresses.
-                if !server.iter().any(is_same) {
+                let is_repeated = server.iter().any(|other| {
+                    other.server_rules == settings.server_rules
+                        && other.server_headers == settings.server_headers
+                });
+                if !is_repeated {
                     server.push(settings);
                 }
             }
         }
+
         let defaults = &self.view.defaults.restrictions;
         for (name, host) in &mut self.hosts {
             for route in &mut host.routes {
-                let server = servers.get(&(name.as_str(), route.ingress.namespace.as_str()));
-                let server = server.cloned().unwrap_or_default();
+                let server = servers
+                    .get(&(name.as_str(), route.ingress.namespace.as_str()))
+                    .cloned()
+                    .unwrap_or_default();
                 route.add_guards(&server, defaults);
             }
         }
+
         if let Some(route) = &mut self.table.fallback {
             let own = route.settings.clone();
             route.add_guards(&[&own], defaults);
@@ -87,40 +94,52 @@ impl Builder<'_> {
 
 /// The rules for a path, without inherited ones.
 pub(super) fn source_ranges(settings: &Settings, defaults: &Restrictions) -> Access {
-    let [allowed, denied] = [
-        [&settings.allowed, &defaults.allowed],
-        [&settings.denied, &defaults.denied],
-    ]
-    .map(|[own, default]| if own.is_empty() { default } else { own });
-    let snippets = [&settings.path_rules, &defaults.path_rules];
-    let snippets = snippets
+    let allowed = if settings.allowed.is_empty() {
+        &defaults.allowed
+    } else {
+        &settings.allowed
+    };
+    let denied = if settings.denied.is_empty() {
+        &defaults.denied
+    } else {
+        &settings.denied
+    };
+
+    AccessRule::of_lists(allowed, denied)
+        .chain(settings.path_rules.access.iter().cloned())
+        .chain(defaults.path_rules.access.iter().cloned())
+        .collect()
+}
+
+fn non_empty<'a>(rules: impl IntoIterator<Item = &'a Arc<Rules>>) -> Vec<Arc<Rules>> {
+    rules
         .into_iter()
-        .flat_map(|rules| rules.access.iter().cloned());
-    AccessRule::of_lists(allowed, denied).chain(snippets).collect()
+        .filter(|rules| !rules.is_empty())
+        .cloned()
+        .collect()
 }
 
 impl Route {
     fn add_guards(&mut self, server: &[&Settings], defaults: &Restrictions) {
         // The most specific change comes last, and takes precedence.
         let of_host = server.iter().flat_map(|settings| &settings.server_headers);
-        let inherited = defaults
+        let inherited: Vec<_> = defaults
             .server_headers
             .iter()
             .chain(of_host)
-            .chain(&defaults.path_headers);
-        let inherited: Vec<_> = inherited.cloned().collect();
+            .chain(&defaults.path_headers)
+            .cloned()
+            .collect();
         if !inherited.is_empty() {
             Arc::make_mut(&mut self.settings)
                 .response_headers
                 .splice(..0, inherited);
         }
-        let some = |rules: &[&Arc<Rules>]| {
-            let rules = rules.iter().filter(|rules| !rules.is_empty());
-            rules.map(|rules| Arc::clone(rules)).collect::<Vec<_>>()
-        };
-        let server = server.iter().map(|settings| &settings.server_rules);
-        let server = some(&Vec::from_iter(server.chain([&defaults.server_rules])));
-        let path = some(&[&self.settings.path_rules, &defaults.path_rules]);
+
+        let of_host = server.iter().map(|settings| &settings.server_rules);
+        let server = non_empty(of_host.chain([&defaults.server_rules]));
+        let path = non_empty([&self.settings.path_rules, &defaults.path_rules]);
+
         if self.access.is_empty() {
             // As in nginx, a level without rules inherits those above it.
             self.access = server
@@ -128,9 +147,11 @@ impl Route {
                 .flat_map(|rules| rules.access.iter().cloned())
                 .collect();
         }
+
         if self.access.is_empty() && !defaults.http_rules.is_empty() {
             self.access = defaults.http_rules.iter().cloned().collect();
         }
+
         if !server.is_empty() || !path.is_empty() {
             self.guards = Some(Arc::new(Guards { server, path }));
         }

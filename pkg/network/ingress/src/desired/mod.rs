@@ -10,6 +10,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use anyhow::{Context as _, bail};
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::types::ObjectKey;
 use svcnet_names::ClaimOrder;
@@ -73,13 +74,15 @@ pub fn desired_with_claims(view: &View, order: Arc<ClaimOrder>) -> Desired {
 fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<ClaimOrder>) -> Desired {
     let mut builder = Builder::new(view);
     builder.add_all(&served(view, view.ingresses.iter()));
-    for overruled in gateway::desired::add(
+
+    let overruled = gateway::desired::add(
         view,
         &port_holders,
         &order,
         &mut builder.backends,
         &mut builder.table,
-    ) {
+    );
+    for overruled in overruled {
         let problem = Problem::NoPassthrough {
             host: overruled.host,
             reason: overruled.reason,
@@ -111,18 +114,19 @@ fn served<'v>(view: &View, ingresses: impl Iterator<Item = Listed<'v>>) -> Vec<L
 }
 
 fn refused(ingress: &Ingress, snippets: bool) -> Vec<Problem> {
-    let treated = ingress.annotations.findings.iter().map(|finding| {
-        if snippets || !is_snippet(&finding.name) {
-            return finding.clone();
+    let mut problems = Vec::new();
+    for finding in &ingress.annotations.findings {
+        if !snippets && is_snippet(&finding.name) {
+            let reason = "allow-snippet-annotations of the controller's ConfigMap is false";
+            problems.push(Problem::Annotation(Finding {
+                name: finding.name.clone(),
+                effect: Effect::refused(reason, false),
+            }));
+        } else if matches!(finding.effect, Effect::Refused { .. }) {
+            problems.push(Problem::Annotation(finding.clone()));
         }
-        let reason = "allow-snippet-annotations of the controller's ConfigMap is false";
-        Finding {
-            name: finding.name.clone(),
-            effect: Effect::refused(reason, false),
-        }
-    });
-    let refused = treated.filter(|finding| matches!(finding.effect, Effect::Refused { .. }));
-    refused.map(Problem::Annotation).collect()
+    }
+    problems
 }
 
 impl<'v> Builder<'v> {
@@ -148,12 +152,17 @@ impl<'v> Builder<'v> {
             let snippets = self.view.defaults.snippets;
             self.problems.insert((*key).clone(), refused(ingress, snippets));
         }
-        let is_canary = |(_, ingress): &Listed<'_>| ingress.annotations.settings.canary.enabled;
-        let (canaries, mains): (Vec<_>, Vec<_>) = ingresses.iter().partition(|listed| is_canary(listed));
-        mains.iter().for_each(|(key, ingress)| self.add(key, ingress));
-        canaries
+
+        let (canaries, mains): (Vec<Listed<'v>>, Vec<Listed<'v>>) = ingresses
             .iter()
-            .for_each(|(key, ingress)| self.add_canary(key, ingress));
+            .partition(|(_, ingress)| ingress.annotations.settings.canary.enabled);
+        for (key, ingress) in &mains {
+            self.add(key, ingress);
+        }
+        for (key, ingress) in &canaries {
+            self.add_canary(key, ingress);
+        }
+
         self.add_client_auth(&mains);
         self.add_guards(&mains);
         self.add_default_service();
@@ -173,6 +182,7 @@ impl<'v> Builder<'v> {
         let settings = &self.with_headers(key, settings, &mut closed);
         let backend_tls = self.backend_tls(key, settings, &mut closed);
         let default_backend = settings.default_backend.as_ref();
+
         Route {
             closed,
             users,
@@ -188,32 +198,30 @@ impl<'v> Builder<'v> {
 
     fn add(&mut self, key: &ObjectKey, ingress: &Ingress) {
         let common = self.common(key, ingress);
-        let defaults = &self.view.defaults;
-        let mut route = |host: &str, path: &str, matcher: PathMatch, backend: &BackendRef| Route {
-            host: host.to_string(),
-            path: path.to_string(),
-            matcher,
-            needs_no_auth: is_below(path, &defaults.no_auth),
-            stays_http: is_below(path, &defaults.no_https_redirect),
-            backend: self.backends.get(&key.namespace, backend),
-            ..common.clone()
-        };
         let mut problems = Vec::new();
+
         let fallback = ingress.default_backend.as_ref();
-        if let Some(backend) = fallback.filter(|_| ingress.rules.is_empty()) {
+        if ingress.rules.is_empty()
+            && let Some(backend) = fallback
+        {
             match &self.table.fallback {
                 Some(other) => problems.push(Problem::Taken {
                     host: String::new(),
                     path: String::new(),
                     by: other.ingress.clone(),
                 }),
-                None => self.table.fallback = Some(route("", "", PathMatch::Fallback, backend)),
+                None => {
+                    let route = self.route(&common, "", "", PathMatch::Fallback, backend);
+                    self.table.fallback = Some(route);
+                }
             }
         }
+
         for rule in &ingress.rules {
-            let host = self.hosts.entry(rule.host.clone()).or_default();
+            let mut host = self.hosts.remove(&rule.host).unwrap_or_default();
             let app_root = ingress.annotations.settings.app_root.as_ref();
             host.app_root = host.app_root.take().or_else(|| app_root.cloned());
+
             for path in &rule.paths {
                 let matcher = match &path.matcher {
                     Ok(matcher) => matcher.clone(),
@@ -225,14 +233,13 @@ impl<'v> Builder<'v> {
                         continue;
                     }
                 };
-                match self
-                    .claims
-                    .entry((rule.host.clone(), path.kind, path.claimed().to_string()))
-                {
+
+                let claim = (rule.host.clone(), path.kind, path.claimed().to_string());
+                match self.claims.entry(claim) {
                     Entry::Vacant(free) => {
                         free.insert(host.routes.len());
                         host.routes
-                            .push(route(&rule.host, &path.path, matcher, &path.backend));
+                            .push(self.route(&common, &rule.host, &path.path, matcher, &path.backend));
                     }
                     Entry::Occupied(taken) => problems.push(Problem::Taken {
                         host: rule.host.clone(),
@@ -241,12 +248,35 @@ impl<'v> Builder<'v> {
                     }),
                 }
             }
+
             if let Some(backend) = fallback {
                 host.routes
-                    .push(route(&rule.host, "", PathMatch::Fallback, backend));
+                    .push(self.route(&common, &rule.host, "", PathMatch::Fallback, backend));
             }
+            self.hosts.insert(rule.host.clone(), host);
         }
+
         self.problems.entry(key.clone()).or_default().extend(problems);
+    }
+
+    fn route(
+        &mut self,
+        common: &Route,
+        host: &str,
+        path: &str,
+        matcher: PathMatch,
+        backend: &BackendRef,
+    ) -> Route {
+        let defaults = &self.view.defaults;
+        Route {
+            host: host.to_string(),
+            path: path.to_string(),
+            matcher,
+            needs_no_auth: is_below(path, &defaults.no_auth),
+            stays_http: is_below(path, &defaults.no_https_redirect),
+            backend: self.backends.get(&common.ingress.namespace, backend),
+            ..common.clone()
+        }
     }
 
     fn mirror(&mut self, settings: &Settings) -> Option<Arc<Mirror>> {
@@ -279,8 +309,11 @@ impl<'v> Builder<'v> {
                         });
                     }
                     None => {
-                        let (host, path) = (rule.host.clone(), path.path.clone());
-                        self.report(key, Problem::NoMainIngress { host, path });
+                        let problem = Problem::NoMainIngress {
+                            host: rule.host.clone(),
+                            path: path.path.clone(),
+                        };
+                        self.report(key, problem);
                     }
                 }
             }
@@ -291,31 +324,36 @@ impl<'v> Builder<'v> {
         let Some(key) = &self.view.default_service else {
             return;
         };
+
         let backend = self.backends.first_port(key);
         self.table.default_backend = Some(backend.clone());
-        let route = || Route::new(ObjectKey::new("", ""), Arc::default(), backend);
-        self.table.fallback.get_or_insert_with(route);
+        self.table
+            .fallback
+            .get_or_insert_with(|| Route::new(ObjectKey::new("", ""), Arc::default(), backend));
     }
 
     /// A TLS connection has no path: the backend of `/` gets all connections to the host.
     fn add_passthrough(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
-        let is_enabled = self.view.defaults.ssl_passthrough;
+        if !self.view.defaults.ssl_passthrough {
+            return;
+        }
+
         let passing = ingresses
             .iter()
-            .filter(|(_, ingress)| is_enabled && ingress.annotations.settings.ssl_passthrough);
+            .filter(|(_, ingress)| ingress.annotations.settings.ssl_passthrough);
         for (key, ingress) in passing {
             for rule in ingress.rules.iter().filter(|rule| !rule.host.is_empty()) {
                 match self.passthrough(key, ingress, rule) {
                     Ok(backend) => {
                         Arc::make_mut(&mut self.table.passthrough).add_ingress(&rule.host, backend);
                     }
-                    Err(reason) => self.report(
-                        key,
-                        Problem::NoPassthrough {
+                    Err(error) => {
+                        let problem = Problem::NoPassthrough {
                             host: rule.host.clone(),
-                            reason,
-                        },
-                    ),
+                            reason: error.to_string(),
+                        };
+                        self.report(key, problem);
+                    }
                 }
             }
         }
@@ -326,18 +364,29 @@ impl<'v> Builder<'v> {
         key: &ObjectKey,
         ingress: &Ingress,
         rule: &Rule,
-    ) -> Result<Arc<Backend>, String> {
+    ) -> anyhow::Result<Arc<Backend>> {
         if let Some(finding) = ingress.annotations.closed_by(self.view.defaults.snippets) {
-            return Err(finding.to_string());
+            bail!("{finding}");
         }
-        let routes = self.hosts.get(&rule.host).map(|host| &host.routes);
+
         // The backend would also get requests to the paths of other Ingresses.
-        let mut others = routes.into_iter().flatten().map(|route| &route.ingress);
-        if let Some(other) = others.find(|other| other.namespace != key.namespace) {
-            return Err(format!("Ingress {other} in another namespace also uses the host"));
+        if let Some(host) = self.hosts.get(&rule.host)
+            && let Some(route) = host
+                .routes
+                .iter()
+                .find(|route| route.ingress.namespace != key.namespace)
+        {
+            bail!(
+                "Ingress {} in another namespace also uses the host",
+                route.ingress
+            );
         }
-        let root = rule.paths.iter().find(|path| path.path == "/");
-        let root = root.ok_or("the Ingress has no rule for the path /")?;
+
+        let root = rule
+            .paths
+            .iter()
+            .find(|path| path.path == "/")
+            .context("the Ingress has no rule for the path /")?;
         Ok(self.backends.get(&key.namespace, &root.backend))
     }
 
@@ -361,6 +410,7 @@ impl<'v> Builder<'v> {
                         continue;
                     }
                 };
+
                 for host in &tls.hosts {
                     if certificate.covers(host) {
                         Arc::make_mut(&mut self.table.certificates)
@@ -374,6 +424,7 @@ impl<'v> Builder<'v> {
                 others.push(certificate);
             }
         }
+
         for certificate in others {
             for name in &certificate.names {
                 Arc::make_mut(&mut self.table.certificates)
@@ -390,6 +441,7 @@ impl<'v> Builder<'v> {
                 .compact_sort_by(|a, b| a.precedence().cmp(&b.precedence()));
             self.names.insert(name, Name::Serves(host));
         }
+
         for (key, ingress) in ingresses {
             let settings = &ingress.annotations.settings;
             for host in ingress.rules.iter().map(|rule| &rule.host) {
@@ -397,6 +449,7 @@ impl<'v> Builder<'v> {
                     served.tls |= ingress.tls.iter().any(|tls| tls.is_for(host));
                 }
             }
+
             let Some(host) = ingress.rules.first().map(|rule| &rule.host) else {
                 continue;
             };
@@ -407,14 +460,14 @@ impl<'v> Builder<'v> {
                 }
             }
         }
+
         // Last, because a redirect must not take a name that another Ingress serves.
         let redirecting = ingresses
             .iter()
-            .filter(|(_, ingress)| ingress.annotations.settings.from_to_www_redirect);
-        for host in redirecting
+            .filter(|(_, ingress)| ingress.annotations.settings.from_to_www_redirect)
             .flat_map(|(_, ingress)| &ingress.rules)
-            .map(|rule| &rule.host)
-        {
+            .map(|rule| &rule.host);
+        for host in redirecting {
             if !host.is_empty() && !host.starts_with('*') {
                 self.names
                     .entry(www_counterpart(host))
@@ -428,15 +481,17 @@ impl<'v> Builder<'v> {
 /// on the request, a client could bypass authentication.
 fn is_below(path: &str, parents: &[String]) -> bool {
     parents.iter().any(|parent| {
-        let rest = path.strip_prefix(parent.as_str());
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        path.strip_prefix(parent.as_str())
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     })
 }
 
 /// Maps `www.a.test` to `a.test`, and vice versa.
 fn www_counterpart(host: &str) -> String {
-    let without = host.strip_prefix("www.");
-    without.map_or_else(|| format!("www.{host}"), str::to_string)
+    match host.strip_prefix("www.") {
+        Some(bare) => bare.to_string(),
+        None => format!("www.{host}"),
+    }
 }
 
 impl Tls {

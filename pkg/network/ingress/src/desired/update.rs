@@ -12,6 +12,7 @@ use svcnet_runtime::Update;
 
 use super::{Builder, Desired, Listed, desired_on_node, served, www_counterpart};
 use crate::routing::table::{Endpoints, Name};
+use crate::routing::template::Template;
 use crate::view::backends::service_of;
 use crate::view::{Ingress, View};
 
@@ -75,6 +76,7 @@ impl Changes {
         self.ingresses.extend(more.ingresses);
         self.services.extend(more.services);
         self.secrets.extend(more.secrets);
+
         let count = self.ingresses.len() + self.services.len() + self.secrets.len();
         if self.all || more.all || count > CHANGES_MAX {
             *self = Self::all();
@@ -88,23 +90,12 @@ impl Changes {
 
     /// `None` if every Ingress may be affected.
     fn affected<'v>(&self, view: &'v View) -> Option<AffectedHosts<'v>> {
-        let global_auth = &view.defaults.global_auth;
-        let for_all = view.default_service.iter().cloned().chain(
-            global_auth
-                .url
-                .iter()
-                .filter_map(|url| Some(service_of(url.prefix(), &view.domain)?.0)),
-        );
         // Ingresses take precedence over routes of the Gateway API.
         let has_gateways = view.gateway.own_gateways().next().is_some();
-        if self.all
-            || has_gateways
-            || for_all
-                .into_iter()
-                .any(|service| self.services.contains(&service))
-        {
+        if self.all || has_gateways || self.affect_global_service(view) {
             return None;
         }
+
         let old = self.ingresses.iter().filter_map(|update| update.old.as_ref());
         let new = self
             .ingresses
@@ -116,52 +107,76 @@ impl Changes {
             .flat_map(Ingress::names)
             .map(Cow::into_owned)
             .collect();
+
         if !self.services.is_empty() || !self.secrets.is_empty() {
-            let concerned = view.ingresses.iter().filter(|listed| self.affect(view, listed));
-            names.extend(
-                concerned
-                    .flat_map(|(_, ingress)| ingress.names())
-                    .map(Cow::into_owned),
-            );
+            let dependent = view
+                .ingresses
+                .iter()
+                .filter(|listed| self.affect(view, listed))
+                .flat_map(|(_, ingress)| ingress.names());
+            names.extend(dependent.map(Cow::into_owned));
         }
+
         // An Ingress may depend on every Ingress that shares a host with it, directly or transitively.
-        let (mut ingresses, mut others) = (Vec::new(), Vec::from_iter(view.ingresses.iter()));
+        let mut ingresses: Vec<Listed<'v>> = Vec::new();
+        let mut others = Vec::from_iter(view.ingresses.iter());
         loop {
-            let (known, found) = (names.len(), ingresses.len());
-            let shares = |listed: &mut Listed<'_>| listed.1.names().any(|name| names.contains(&*name));
-            ingresses.extend(others.extract_if(.., shares));
+            let known = names.len();
+            let found = ingresses.len();
+            ingresses.extend(others.extract_if(.., |(_, ingress)| {
+                ingress.names().any(|name| names.contains(&*name))
+            }));
+
             let more = ingresses[found..].iter().flat_map(|(_, ingress)| ingress.names());
             names.extend(more.map(Cow::into_owned));
             if names.len() == known {
                 break;
             }
         }
-        let now = ingresses.iter().map(|(_, ingress)| *ingress);
+
+        let current = ingresses.iter().map(|(_, ingress)| *ingress);
         let passes_tls = old
-            .chain(now)
+            .chain(current)
             .any(|ingress| ingress.annotations.settings.ssl_passthrough);
-        (!passes_tls || !view.defaults.ssl_passthrough).then_some(AffectedHosts { names, ingresses })
+        if passes_tls && view.defaults.ssl_passthrough {
+            return None;
+        }
+
+        Some(AffectedHosts { names, ingresses })
+    }
+
+    /// Whether the default backend or the global authentication service has changed.
+    fn affect_global_service(&self, view: &View) -> bool {
+        view.default_service
+            .as_ref()
+            .is_some_and(|service| self.services.contains(service))
+            || self.affect_url(view, view.defaults.global_auth.url.as_ref())
+    }
+
+    /// Whether a URL refers to a changed Service.
+    fn affect_url(&self, view: &View, url: Option<&Template>) -> bool {
+        url.and_then(|url| service_of(url.prefix(), &view.domain))
+            .is_some_and(|(service, _)| self.services.contains(&service))
     }
 
     /// Whether the routes of an Ingress depend on a changed Service or Secret.
     fn affect(&self, view: &View, (key, ingress): &Listed<'_>) -> bool {
         let settings = &ingress.annotations.settings;
-        let lists = |changed: &HashSet<ObjectKey>, name: &str| {
-            let mut changed = changed.iter();
-            changed.any(|object| object.name == name && object.namespace == key.namespace)
-        };
-        let paths = ingress.rules.iter().flat_map(|rule| &rule.paths);
-        let backends = paths.map(|path| &path.backend).chain(&ingress.default_backend);
-        let mut services = backends
+        let mut services = ingress
+            .rules
+            .iter()
+            .flat_map(|rule| &rule.paths)
+            .map(|path| &path.backend)
+            .chain(&ingress.default_backend)
             .map(|backend| &backend.service)
             .chain(&settings.default_backend);
-        let urls = [&settings.external_auth.url, &settings.mirror.target]
-            .into_iter()
-            .flatten();
-        let mut named = urls.filter_map(|url| service_of(url.prefix(), &view.domain));
-        services.any(|service| lists(&self.services, service))
-            || named.any(|(service, _)| self.services.contains(&service))
-            || ingress.secrets().any(|secret| lists(&self.secrets, secret))
+
+        services.any(|service| contains(&self.services, &key.namespace, service))
+            || self.affect_url(view, settings.external_auth.url.as_ref())
+            || self.affect_url(view, settings.mirror.target.as_ref())
+            || ingress
+                .secrets()
+                .any(|secret| contains(&self.secrets, &key.namespace, secret))
     }
 
     /// Whether the certificates of hosts may have changed.
@@ -171,10 +186,19 @@ impl Changes {
             let is_canary = ingress.annotations.settings.canary.enabled;
             Some((&ingress.tls, &ingress.class, ingress.created, is_canary))
         }
-        let differs =
-            |update: &Update<Ingress>| tls(update.old.as_ref()) != tls(view.ingresses.get(&update.key));
-        !self.secrets.is_empty() || self.ingresses.iter().any(differs)
+
+        !self.secrets.is_empty()
+            || self
+                .ingresses
+                .iter()
+                .any(|update| tls(update.old.as_ref()) != tls(view.ingresses.get(&update.key)))
     }
+}
+
+/// Searches linearly: the sets are small, and a key to look up would need an allocation.
+fn contains(keys: &HashSet<ObjectKey>, namespace: &str, name: &str) -> bool {
+    keys.iter()
+        .any(|key| key.name == name && key.namespace == namespace)
 }
 
 impl Desired {
@@ -183,12 +207,11 @@ impl Desired {
         // After many deletions, a rebuild also frees the capacity of the table.
         self.served_max = self.served_max.max(self.problems.len());
         let has_shrunk = self.served_max > CHANGES_MAX && self.problems.len() < self.served_max / 2;
-        match changes
-            .affected(view)
-            .filter(|_| self.updates < UPDATES_MAX && !has_shrunk)
-        {
-            Some(affected) => self.replace(view, changes, affected),
-            None => *self = desired_on_node(view, std::mem::take(&mut self.port_holders), self.order.clone()),
+        let needs_rebuild = self.updates >= UPDATES_MAX || has_shrunk;
+
+        match changes.affected(view) {
+            Some(affected) if !needs_rebuild => self.replace(view, changes, affected),
+            _ => *self = desired_on_node(view, std::mem::take(&mut self.port_holders), self.order.clone()),
         }
     }
 
@@ -208,27 +231,34 @@ impl Desired {
         let mut builder = Builder::new(view);
         builder.add_all(&served(view, ingresses.iter().copied()));
         self.updates += 1;
+
         let table = Arc::make_mut(&mut self.table);
         let mut gone = HashSet::new();
         for name in names {
-            let before = table.names.get(&name).filter(|_| !changes.services.is_empty());
-            gone.extend(before.into_iter().flat_map(Name::endpoints).copied());
+            if !changes.services.is_empty()
+                && let Some(before) = table.names.get(&name)
+            {
+                gone.extend(before.endpoints().copied());
+            }
             if name.is_empty() {
                 table.fallback = builder.table.fallback.take();
             }
             let entry = builder.names.remove(&name);
             table.names.set(name, entry);
         }
+
         let current = builder.backends.addresses();
         gone.retain(|endpoint| !current.contains(endpoint));
         let endpoints = Arc::make_mut(&mut table.endpoints);
         endpoints.extend(current);
         if !gone.is_empty() {
             // Other Services may have the same pods.
-            let used = table.names.iter().flat_map(|(_, name)| name.endpoints());
-            used.for_each(|endpoint| _ = gone.remove(endpoint));
+            for endpoint in table.names.iter().flat_map(|(_, name)| name.endpoints()) {
+                gone.remove(endpoint);
+            }
             endpoints.retain(|endpoint| !gone.contains(endpoint));
         }
+
         if changes.affect_certificates(view) {
             let mut all = Builder::new(view);
             let mut with_tls = served(
@@ -241,6 +271,7 @@ impl Desired {
             all.add_certificates(&with_tls);
             table.certificates = all.table.certificates;
         }
+
         let changed = changes.ingresses.iter().map(|update| &update.key);
         for key in changed.chain(ingresses.iter().map(|(key, _)| *key)) {
             self.problems.remove(key);
@@ -254,14 +285,23 @@ impl Ingress {
     pub(crate) fn names(&self) -> impl Iterator<Item = Cow<'_, str>> {
         let settings = &self.annotations.settings;
         let hosts = self.rules.iter().map(|rule| rule.host.as_str());
-        let redirected = hosts
-            .clone()
-            .filter(|_| settings.from_to_www_redirect)
-            .map(www_counterpart);
         let aliases = settings.aliases.iter().map(String::as_str);
-        let any = self.rules.is_empty().then_some("");
-        let given = hosts.chain(aliases).chain(any).map(Cow::Borrowed);
-        given.chain(redirected.map(Cow::Owned))
+        let any_host: &[&str] = if self.rules.is_empty() { &[""] } else { &[] };
+        let redirected = if settings.from_to_www_redirect {
+            &self.rules[..]
+        } else {
+            &[]
+        };
+
+        hosts
+            .chain(aliases)
+            .chain(any_host.iter().copied())
+            .map(Cow::Borrowed)
+            .chain(
+                redirected
+                    .iter()
+                    .map(|rule| Cow::Owned(www_counterpart(&rule.host))),
+            )
     }
 }
 
@@ -283,6 +323,7 @@ impl Name {
                 .chain(&route.default_backend)
                 .chain([&route.backend])
         });
+
         backends.flat_map(|backend| match &backend.endpoints {
             Ok(Endpoints::Addresses(addresses)) => &addresses[..],
             Ok(Endpoints::Name { .. }) | Err(_) => &[],

@@ -56,6 +56,7 @@ impl Placement<'_> {
                 ));
             }
         }
+
         None
     }
 
@@ -72,6 +73,7 @@ impl Placement<'_> {
         if addresses.is_empty() {
             addresses = self.shared.to_vec();
         }
+
         Reach {
             obstacle: self.obstacle(&own, &addresses),
             addresses,
@@ -88,6 +90,7 @@ impl Placement<'_> {
                 nodes.retain(|node| self.is_served(node, bound));
             }
         }
+
         let addresses: Vec<String> = nodes.iter().filter_map(|node| node.address()).collect();
 
         let obstacle = match self.unavailable_port(key) {
@@ -105,16 +108,20 @@ impl Placement<'_> {
             return Some((port, holder.to_string()));
         }
 
-        let mut programmed = self.attached.of(key).filter(|bound| bound.is_programmed());
-        let closed = programmed.find(|bound| !self.nodes.iter().any(|node| self.is_served(node, bound)))?;
+        let closed = self
+            .attached
+            .of(key)
+            .filter(|bound| bound.is_programmed())
+            .find(|bound| !self.nodes.iter().any(|node| self.is_served(node, bound)))?;
         let reason = "no node listens on it, for the reason in the Events of the Gateway";
         Some((closed.listener.socket().1, reason.to_string()))
     }
 
     /// The programmed listeners of the Gateway itself.
     fn own_listeners(&self, key: &ObjectKey) -> Vec<&GatewayListener<'_>> {
-        let all = self.attached.of(key);
-        all.filter(|bound| bound.set.is_none() && bound.is_programmed())
+        self.attached
+            .of(key)
+            .filter(|bound| bound.set.is_none() && bound.is_programmed())
             .collect()
     }
 
@@ -123,6 +130,7 @@ impl Placement<'_> {
         if !bound.is_programmed() {
             return false;
         }
+
         match service(self.view, bound.gateway) {
             Some(service) => uses_nodes(self.view, service) && !self.is_served(node, bound),
             // A node without port 80 can have the address of the ingress only through the ingress's Service.
@@ -142,9 +150,12 @@ impl ServingNode {
 
     fn serves(&self, bound: &GatewayListener<'_>) -> bool {
         let (protocol, port) = bound.listener.socket();
-        let mut held = self.forwarded.iter();
-        let holder = held.find(|one| (one.protocol, one.port) == (protocol, port));
-        let is_holder = holder.map(|holder| holder.service == service_key(bound.gateway));
+        let is_holder = self
+            .forwarded
+            .iter()
+            .find(|held| held.protocol == protocol && held.port == port)
+            .map(|holder| holder.service == service_key(bound.gateway));
+
         if bound.listener.is_served_here() {
             // Nodes of earlier releases do not report the holder.
             self.ports.contains(&port) && is_holder != Some(false)

@@ -125,10 +125,11 @@ pub enum Rejection {
 
 pub fn attach(all: &view::View) -> Attachments<'_> {
     let view = &all.gateway;
-    let own = view.own_gateways();
-    let mut listeners: Vec<_> = own
+    let mut listeners: Vec<_> = view
+        .own_gateways()
         .flat_map(|(key, gateway)| listeners_of(all, key, gateway))
         .collect();
+
     let mut parents = Vec::new();
     for (kind, key, route) in view.routes() {
         for parent in &route.spec.parents {
@@ -149,20 +150,24 @@ pub fn attach(all: &view::View) -> Attachments<'_> {
             });
         }
     }
+
     Attachments { listeners, parents }
 }
 
 /// The Gateway of a parent, if svcnet serves it.
 fn own_gateway<'v>(view: &'v View, parent: &'v Parent) -> Option<&'v ObjectKey> {
-    let of_set = || {
-        view.listener_sets
+    let key = match &parent.gateway {
+        Some(key) => key,
+        None => view
+            .listener_sets
             .get(parent.set.as_ref()?)?
             .spec
             .gateway
-            .as_ref()
+            .as_ref()?,
     };
-    let key = parent.gateway.as_ref().or_else(of_set)?;
-    view.serves(&view.gateways.get(key)?.spec.class).then_some(key)
+
+    let class = &view.gateways.get(key)?.spec.class;
+    if view.serves(class) { Some(key) } else { None }
 }
 
 /// Collects the listeners of a Gateway. If two listeners conflict, the first one is served.
@@ -174,27 +179,41 @@ fn listeners_of<'v>(
     let shares = shares_address(all, key, gateway);
     let mut found: Vec<GatewayListener<'v>> = Vec::new();
     for (set, listener) in all.gateway.listeners(key, &gateway.spec) {
-        let mut winners = found.iter().filter(|other| other.has_port());
-        let conflict = winners.find_map(|other| other.listener.conflict(listener));
-        let validation = gateway.spec.tls.validation(listener.port);
-        let validation = validation.filter(|_| listener.protocol == Protocol::Https);
-        let clients = validation.map(|validation| client_auth(all, key, validation));
-        let lacks_authority = clients.as_ref().is_some_and(|clients| clients.auth.is_none());
-        let unaccepted = conflict
-            .or(listener.check(shares).err())
-            .or(gateway.spec.unsupported.map(Unaccepted::Gateway))
-            .or(lacks_authority.then_some(Unaccepted::NoValidAuthority));
+        let conflict = found
+            .iter()
+            .filter(|other| other.has_port())
+            .find_map(|other| other.listener.conflict(listener));
+        let clients = match gateway.spec.tls.validation(listener.port) {
+            Some(validation) if listener.protocol == Protocol::Https => {
+                Some(client_auth(all, key, validation))
+            }
+            _ => None,
+        };
+
+        let accepted = if let Some(conflict) = conflict {
+            Err(conflict)
+        } else if let Err(invalid) = listener.check(shares) {
+            Err(invalid)
+        } else if let Some(reason) = gateway.spec.unsupported {
+            Err(Unaccepted::Gateway(reason))
+        } else if clients.as_ref().is_some_and(|clients| clients.auth.is_none()) {
+            Err(Unaccepted::NoValidAuthority)
+        } else {
+            Ok(())
+        };
+
         found.push(GatewayListener {
             gateway: key,
             set,
             listener,
-            accepted: unaccepted.map_or(Ok(()), Err),
+            accepted,
             kinds: listener.check_kinds(),
             certificates: resolve(all, (key, set), listener),
             clients: clients.unwrap_or_default(),
             routes: 0,
         });
     }
+
     found
 }
 
@@ -217,8 +236,10 @@ impl GatewayListener<'_> {
 
     /// Why the listener receives no requests, or only some.
     pub fn problem(&self) -> Option<String> {
-        let accepted = self.accepted.as_ref().err().map(ToString::to_string);
-        accepted.or_else(|| self.unresolved().map(ToString::to_string))
+        match &self.accepted {
+            Err(unaccepted) => Some(unaccepted.to_string()),
+            Ok(()) => self.unresolved().map(ToString::to_string),
+        }
     }
 
     pub fn unresolved(&self) -> Option<&Unresolved> {
@@ -240,25 +261,33 @@ impl GatewayListener<'_> {
     }
 }
 
+fn is_tls(protocol: Protocol) -> bool {
+    matches!(protocol, Protocol::Https | Protocol::Passthrough | Protocol::Tls)
+}
+
 impl Listener {
     fn conflict(&self, other: &Self) -> Option<Unaccepted> {
-        let (own, its) = (self.protocol, other.protocol);
-        let is_udp = |protocol| protocol == Protocol::Udp;
-        if self.port != other.port || is_udp(own) != is_udp(its) || its == Protocol::Unsupported {
+        let same_transport = (self.protocol == Protocol::Udp) == (other.protocol == Protocol::Udp);
+        if self.port != other.port || !same_transport || other.protocol == Protocol::Unsupported {
             return None;
         }
-        let is_tls = |protocol| matches!(protocol, Protocol::Https | Protocol::Passthrough | Protocol::Tls);
-        if own != its && !(is_tls(own) && is_tls(its)) {
+
+        if self.protocol != other.protocol && !(is_tls(self.protocol) && is_tls(other.protocol)) {
             Some(Unaccepted::ProtocolConflict)
+        } else if self.hostname == other.hostname {
+            Some(Unaccepted::HostnameConflict)
         } else {
-            (self.hostname == other.hostname).then_some(Unaccepted::HostnameConflict)
+            None
         }
     }
 
     fn check_kinds(&self) -> Result<(), Unresolved> {
         let fitting = self.route_kinds();
-        let mut kinds = self.kinds.iter();
-        if kinds.all(|kind| kind.is_some_and(|kind| fitting.contains(&kind))) {
+        if self
+            .kinds
+            .iter()
+            .all(|kind| kind.is_some_and(|kind| fitting.contains(&kind)))
+        {
             Ok(())
         } else {
             Err(Unresolved::InvalidRouteKinds)
@@ -282,18 +311,19 @@ fn resolve(
     (gateway, set): (&ObjectKey, Option<&ObjectKey>),
     listener: &Listener,
 ) -> Certificates {
-    let invalid = |reason: String| Unresolved::InvalidCertificateRef(reason);
     let mut found = Certificates::default();
     for secret in &listener.certificates {
         let resolved = match secret {
-            Err(kind) => Err(invalid(format!("{kind} is not a Secret"))),
+            Err(kind) => Err(Unresolved::InvalidCertificateRef(format!(
+                "{kind} is not a Secret"
+            ))),
             Ok(secret) if !all.gateway.listener_may_use(gateway, set, secret) => {
                 Err(Unresolved::RefNotPermitted(secret.clone()))
             }
-            Ok(secret) => {
-                certificate(all, secret).map_err(|reason| invalid(format!("Secret {secret}: {reason}")))
-            }
+            Ok(secret) => certificate(all, secret)
+                .map_err(|reason| Unresolved::InvalidCertificateRef(format!("Secret {secret}: {reason}"))),
         };
+
         match (resolved, &mut found.unusable) {
             (Ok(certificate), _) => found.usable.push(certificate),
             (
@@ -306,6 +336,7 @@ fn resolve(
             (Err(why), unusable @ None) => *unusable = Some(why),
         }
     }
+
     found
 }
 
@@ -315,34 +346,44 @@ fn bind(
     (kind, key, route): (RouteKind, &ObjectKey, &Route),
     (gateway, parent): (&ObjectKey, &Parent),
 ) -> Result<Vec<Binding>, Rejection> {
-    let fits = |listener: &Listener| {
-        (parent.section.is_empty() || parent.section == listener.name)
-            && parent.port.is_none_or(|port| port == listener.port)
-    };
-    let named = listeners.iter().enumerate().filter(|(_, bound)| {
-        (bound.gateway, bound.set) == (gateway, parent.set.as_ref()) && fits(bound.listener)
-    });
-    let named: Vec<_> = named.collect();
+    let named: Vec<_> = listeners
+        .iter()
+        .enumerate()
+        .filter(|(_, bound)| {
+            bound.gateway == gateway
+                && bound.set == parent.set.as_ref()
+                && (parent.section.is_empty() || parent.section == bound.listener.name)
+                && parent.port.is_none_or(|port| port == bound.listener.port)
+        })
+        .collect();
     if named.is_empty() {
         return Err(Rejection::NoMatchingParent);
     }
-    let allowed = named.into_iter().filter(|(_, bound)| {
-        let (listener, owner) = (bound.listener, bound.set.unwrap_or(gateway));
-        view.includes(&listener.namespaces, &owner.namespace, &key.namespace)
-            && listener.route_kinds().contains(&kind)
-    });
-    let allowed: Vec<_> = allowed.collect();
+
+    let allowed: Vec<_> = named
+        .into_iter()
+        .filter(|(_, bound)| {
+            let owner = bound.set.unwrap_or(gateway);
+            view.includes(&bound.listener.namespaces, &owner.namespace, &key.namespace)
+                && bound.listener.route_kinds().contains(&kind)
+        })
+        .collect();
     if allowed.is_empty() {
         return Err(Rejection::NotAllowedByListeners);
     }
-    let bindings = allowed.into_iter().map(|(index, bound)| Binding {
-        listener: index,
-        hostnames: common_hostnames(&bound.listener.hostname, &route.hostnames),
-    });
-    let bindings: Vec<Binding> = bindings.filter(|binding| !binding.hostnames.is_empty()).collect();
+
+    let bindings: Vec<Binding> = allowed
+        .into_iter()
+        .map(|(index, bound)| Binding {
+            listener: index,
+            hostnames: common_hostnames(&bound.listener.hostname, &route.hostnames),
+        })
+        .filter(|binding| !binding.hostnames.is_empty())
+        .collect();
     if bindings.is_empty() {
         return Err(Rejection::NoMatchingListenerHostname);
     }
+
     Ok(bindings)
 }
 
@@ -352,16 +393,16 @@ fn common_hostnames(listener: &str, route: &[String]) -> Vec<String> {
     if route.is_empty() {
         return vec![listener.to_string()];
     }
-    let common = route.iter().filter_map(|host| {
+
+    let mut common = Vec::new();
+    for host in route {
         if covers(listener, host) {
-            Some(host.as_str())
+            common.push(host.clone());
         } else if covers(host, listener) {
-            Some(listener)
-        } else {
-            None
+            common.push(listener.to_string());
         }
-    });
-    common.map(str::to_string).collect()
+    }
+    common
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ impl<'v> Claims<'v> {
                 ingresses.entry(host).or_default().insert(key, ingress);
             }
         }
+
         Self { ingresses, order }
     }
 
@@ -72,8 +73,11 @@ impl<'v> Claims<'v> {
 
     /// The served Ingresses that use a host.
     pub(super) fn ingresses(&self, host: &str) -> impl Iterator<Item = (&'v ObjectKey, &'v Ingress)> {
-        let found = self.ingresses.get(host).into_iter().flatten();
-        found.map(|(key, ingress)| (*key, *ingress))
+        self.ingresses
+            .get(host)
+            .into_iter()
+            .flatten()
+            .map(|(key, ingress)| (*key, *ingress))
     }
 }
 
@@ -82,6 +86,7 @@ fn counts_for_route(claimant: &Claimant, host: &str, namespace: &str, bound: &Ga
     if claimant.key.namespace != namespace {
         return false;
     }
+
     let has_host = bound.listener.hostname == host;
     match claimant.kind {
         Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => true,

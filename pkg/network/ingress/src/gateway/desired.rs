@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use anyhow::{anyhow, bail};
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::gateway::Reference;
 use svcnet_api::types::ObjectKey;
@@ -50,11 +51,11 @@ pub enum Unusable {
 }
 
 /// The certificate in a Secret.
-pub(crate) fn certificate(view: &View, secret: &ObjectKey) -> Result<Arc<Certificate>, String> {
+pub(crate) fn certificate(view: &View, secret: &ObjectKey) -> anyhow::Result<Arc<Certificate>> {
     match view.secrets.get(secret).map(|secret| &secret.certificate) {
         Some(Ok(certificate)) => Ok(Arc::new(certificate.clone())),
-        Some(Err(error)) => Err(error.to_string()),
-        None => Err("it does not exist".to_string()),
+        Some(Err(error)) => bail!("{error}"),
+        None => bail!("it does not exist"),
     }
 }
 
@@ -71,9 +72,11 @@ pub(crate) fn add(
     let mut held = HeldHosts::new(view, &claims, table);
     let gateway_ports = held_gateway_ports(view, &attached, port_holders);
     let mut ports: HashMap<EntryPoint, GatewayPort> = HashMap::new();
+
     // `ssl-passthrough` of Ingresses comes first.
     let passthrough = Arc::unwrap_or_clone(std::mem::take(&mut table.passthrough));
     ports.entry(EntryPoint::Ingress).or_default().passthrough = passthrough;
+
     for bound in attached.listeners.iter().filter(|bound| bound.is_programmed()) {
         for entrance in gateway_ports.of(bound.gateway, bound.listener.port) {
             if *entrance == EntryPoint::Ingress {
@@ -83,6 +86,7 @@ pub(crate) fn add(
             ports.entry(*entrance).or_default().add_listener(bound);
         }
     }
+
     let mut parents: Vec<&Attempt<'_>> = attached.parents.iter().collect();
     parents.compact_sort_by_key(|attempt| (attempt.route.created, attempt.key, attempt.kind));
     for attempt in parents {
@@ -91,11 +95,15 @@ pub(crate) fn add(
             let Some(bound) = bound.filter(|bound| bound.is_programmed()) else {
                 continue;
             };
+
             for entrance in gateway_ports.of(bound.gateway, bound.listener.port) {
-                let is_free = |host: &&String| {
-                    *entrance != EntryPoint::Ingress || claims.holder(host, attempt, bound).is_none()
-                };
-                let hostnames: Vec<&String> = binding.hostnames.iter().filter(is_free).collect();
+                let hostnames: Vec<&String> = binding
+                    .hostnames
+                    .iter()
+                    .filter(|host| {
+                        *entrance != EntryPoint::Ingress || claims.holder(host, attempt, bound).is_none()
+                    })
+                    .collect();
                 let shadowed_by = more_specific(&attached, bound);
                 let port = ports.entry(*entrance).or_default();
                 for host in &hostnames {
@@ -108,6 +116,7 @@ pub(crate) fn add(
             }
         }
     }
+
     publish(ports, table);
     held.overruled
 }
@@ -118,10 +127,12 @@ fn publish(mut ports: HashMap<EntryPoint, GatewayPort>, table: &mut Table) {
         // The sort is stable, so ties stay ordered by age and then by rule.
         routes.compact_sort_by_key(precedence);
     }
+
     let mut shared = ports.remove(&EntryPoint::Ingress).unwrap_or_default();
     table.gateway = Arc::new(std::mem::take(&mut shared.routes));
     table.passthrough = Arc::new(std::mem::take(&mut shared.passthrough));
     table.shared = Arc::new(shared);
+
     let own = ports.into_iter().filter_map(|(entrance, port)| match entrance {
         EntryPoint::Ingress => None,
         EntryPoint::Gateway(number) => Some((number, port)),
@@ -144,13 +155,17 @@ impl GatewayPort {
 }
 
 fn add_certificates(bound: &GatewayListener<'_>, table: &mut Table) {
-    let is_https = bound.listener.protocol == Protocol::Https;
-    for certificate in bound.certificates.usable.iter().filter(|_| is_https) {
+    if bound.listener.protocol != Protocol::Https {
+        return;
+    }
+
+    for certificate in &bound.certificates.usable {
         let names = &certificate.names;
         for name in names.iter().chain([&bound.listener.hostname]) {
             if covers(&bound.listener.hostname, name) {
-                let entry = Arc::make_mut(&mut table.certificates).entry(name.clone());
-                entry.or_insert_with(|| certificate.clone());
+                Arc::make_mut(&mut table.certificates)
+                    .entry(name.clone())
+                    .or_insert_with(|| certificate.clone());
             }
         }
     }
@@ -175,6 +190,7 @@ fn add_route(
         // The kernel forwards TCP and UDP directly to the pods.
         Protocol::Tcp | Protocol::Udp | Protocol::Unsupported => return,
     };
+
     for rule in &attempt.route.spec.rules {
         let action = action(view, attempt, rule, backends);
         let usable = match &action {
@@ -183,28 +199,33 @@ fn add_route(
         };
         let backend = usable.unwrap_or_else(|| Backend::none(&attempt.key.namespace));
         let mirrors = mirrors(view, attempt, rule, &rule.mirrors, backends);
-        let entry = |matches: &Match| Entry {
-            kind: attempt.kind,
-            gateway: bound.gateway.clone(),
-            scheme,
-            port: u16::try_from(bound.listener.port).unwrap_or_default(),
-            shadowed_by: shadowed_by.clone(),
-            matches: matches.clone(),
-            action: action.clone(),
-            rewrite: rule.rewrite.clone(),
-            cors: rule.cors.clone(),
-        };
+
         for host in hostnames {
-            let routes = rule.matches.iter().map(|matches| Route {
-                host: host.to_string(),
-                path: matches.path.clone(),
-                matcher: matches.matcher.clone(),
-                mirrors: mirrors.clone(),
-                client_auth: bound.clients.auth.clone(),
-                gateway: Some(Box::new(entry(matches))),
-                ..Route::new(attempt.key.clone(), rule.settings.clone(), backend.clone())
-            });
-            port.routes.0.entry(host.to_string()).or_default().extend(routes);
+            let routes = port.routes.0.entry(host.to_string()).or_default();
+            routes.reserve(rule.matches.len());
+
+            for matches in &rule.matches {
+                let entry = Entry {
+                    kind: attempt.kind,
+                    gateway: bound.gateway.clone(),
+                    scheme,
+                    port: u16::try_from(bound.listener.port).unwrap_or_default(),
+                    shadowed_by: shadowed_by.clone(),
+                    matches: matches.clone(),
+                    action: action.clone(),
+                    rewrite: rule.rewrite.clone(),
+                    cors: rule.cors.clone(),
+                };
+                routes.push(Route {
+                    host: host.to_string(),
+                    path: matches.path.clone(),
+                    matcher: matches.matcher.clone(),
+                    mirrors: mirrors.clone(),
+                    client_auth: bound.clients.auth.clone(),
+                    gateway: Some(Box::new(entry)),
+                    ..Route::new(attempt.key.clone(), rule.settings.clone(), backend.clone())
+                });
+            }
         }
     }
 }
@@ -229,15 +250,19 @@ fn add_connections(
 
 /// The hostnames that more specific listeners on the same port take from this one.
 fn more_specific(attached: &Attachments<'_>, bound: &GatewayListener<'_>) -> Arc<[String]> {
-    let others = attached.listeners.iter().filter(|other| {
-        let (own, its) = (&bound.listener.hostname, &other.listener.hostname);
-        other.gateway == bound.gateway
-            && other.listener.port == bound.listener.port
-            && other.accepted.is_ok()
-            && own != its
-            && covers(own, its)
-    });
-    others.map(|other| other.listener.hostname.clone()).collect()
+    let hostname = &bound.listener.hostname;
+    attached
+        .listeners
+        .iter()
+        .filter(|other| {
+            other.gateway == bound.gateway
+                && other.listener.port == bound.listener.port
+                && other.accepted.is_ok()
+                && other.listener.hostname != *hostname
+                && covers(hostname, &other.listener.hostname)
+        })
+        .map(|other| other.listener.hostname.clone())
+        .collect()
 }
 
 fn action(view: &View, attempt: &Attempt<'_>, rule: &Rule, backends: &mut Backends<'_>) -> Action {
@@ -247,21 +272,27 @@ fn action(view: &View, attempt: &Attempt<'_>, rule: &Rule, backends: &mut Backen
     if let Some(redirect) = &rule.redirect {
         return Action::Redirect(redirect.clone());
     }
-    let weighted = rule.backends.iter().map(|backend| {
-        let usable = usable(view, attempt, backend, backends);
-        let (usable, tls) = usable.map_or_else(|why| (Err(why), None), |(backend, tls)| (Ok(backend), tls));
-        Weighted {
-            weight: backend.weight,
-            changes: backend.changes.clone(),
-            settings: usable
-                .as_ref()
-                .map_or_else(|_| rule.settings.clone(), |usable| settings(view, rule, usable)),
-            backend: usable,
+
+    let mut weighted = Vec::with_capacity(rule.backends.len());
+    for reference in &rule.backends {
+        let (backend, tls) = match usable(view, attempt, reference, backends) {
+            Ok((backend, tls)) => (Ok(backend), tls),
+            Err(error) => (Err(error.to_string()), None),
+        };
+        weighted.push(Weighted {
+            weight: reference.weight,
+            changes: reference.changes.clone(),
+            settings: match &backend {
+                Ok(backend) => settings(view, rule, backend),
+                Err(_) => rule.settings.clone(),
+            },
+            backend,
             tls,
-            mirrors: mirrors(view, attempt, rule, backend.mirrors(), backends),
-        }
-    });
-    Action::Forward(weighted.collect())
+            mirrors: mirrors(view, attempt, rule, reference.mirrors(), backends),
+        });
+    }
+
+    Action::Forward(weighted.into())
 }
 
 /// The settings of a rule, with the protocol that the Service port specifies.
@@ -283,20 +314,22 @@ fn mirrors(
     filters: &[MirrorRef],
     backends: &mut Backends<'_>,
 ) -> Vec<Arc<Mirror>> {
-    let mirror = |mirror: &MirrorRef| {
-        let (backend, tls) = usable(view, attempt, &mirror.backend, backends).ok()?;
-        let protocol = settings(view, rule, &backend).protocol;
-        Some(Arc::new(Mirror {
-            destination: Destination::Service {
-                backend,
-                protocol,
-                tls,
-            },
-            share: mirror.share,
-            without_body: false,
-        }))
-    };
-    filters.iter().filter_map(mirror).collect()
+    filters
+        .iter()
+        .filter_map(|mirror| {
+            let (backend, tls) = usable(view, attempt, &mirror.backend, backends).ok()?;
+            let protocol = settings(view, rule, &backend).protocol;
+            Some(Arc::new(Mirror {
+                destination: Destination::Service {
+                    backend,
+                    protocol,
+                    tls,
+                },
+                share: mirror.share,
+                without_body: false,
+            }))
+        })
+        .collect()
 }
 
 /// A backend and how to connect to it. With an invalid BackendTLSPolicy, no connection is made.
@@ -305,19 +338,21 @@ fn usable(
     attempt: &Attempt<'_>,
     backend: &BackendRef,
     backends: &mut Backends<'_>,
-) -> Result<(Arc<Backend>, Option<BackendTls>), String> {
+) -> anyhow::Result<(Arc<Backend>, Option<BackendTls>)> {
     let service = check(view, attempt.kind, attempt.key, backend).map_err(|why| match why {
         Unusable::BackendNotFound(service) if view.services.get(&service).is_some() => {
-            format!("the Service {service} has no port {}", backend.port)
+            anyhow!("the Service {service} has no port {}", backend.port)
         }
-        why => why.to_string(),
+        why => anyhow!("{why}"),
     })?;
+
     let port = view::BackendRef {
         service: service.name.clone(),
         port: PortRef::Number(backend.port),
     };
     let backend = backends.get(&service.namespace, &port);
-    let tls = backend_tls(view, attempt.gateway, &backend).map_err(|why| why.to_string())?;
+
+    let tls = backend_tls(view, attempt.gateway, &backend).map_err(|why| anyhow!("{why}"))?;
     Ok((backend, tls))
 }
 
@@ -332,6 +367,7 @@ pub(super) fn check<'r>(
         .service
         .as_ref()
         .map_err(|kind| Unusable::InvalidKind(kind.clone()))?;
+
     let reference = Reference {
         from_kind: kind.name(),
         from_namespace: &route.namespace,
@@ -346,6 +382,7 @@ pub(super) fn check<'r>(
             service: service.clone(),
         });
     }
+
     match view.services.get(service) {
         Some(found) if found.external_name.is_some() => Err(Unusable::ExternalName(service.clone())),
         Some(found) if found.ports.iter().any(|port| port.number == backend.port) => Ok(service),
@@ -364,18 +401,17 @@ fn precedence(route: &Route) -> impl Ord + use<> {
         } = &entry.matches;
         (method.is_some(), headers.len(), query.len())
     });
+
     let is_exact = matches!(route.matcher, PathMatch::Exact(_));
     let length = route.path.trim_end_matches('/').len();
     Reverse((is_exact, length, method, headers, query))
 }
 
 fn speaks_h2c(view: &View, backend: &Backend) -> bool {
-    let ports = view
-        .services
-        .get(&backend.service)
-        .into_iter()
-        .flat_map(|service| &service.ports);
-    ports
-        .into_iter()
-        .any(|port| port.h2c && backend.port == PortRef::Number(port.number))
+    view.services.get(&backend.service).is_some_and(|service| {
+        service
+            .ports
+            .iter()
+            .any(|port| port.h2c && backend.port == PortRef::Number(port.number))
+    })
 }

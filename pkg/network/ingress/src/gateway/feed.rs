@@ -2,12 +2,12 @@
 
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::DynamicObject;
-use svcnet_runtime::{Change, Informers, Scope};
+use svcnet_runtime::{Change, Informers, ResourceName, Scope};
 use tokio::sync::mpsc::Receiver;
 
 use crate::converted::ConvertedWatch;
 use crate::view::gateway::{
-    CLASSES, GATEWAYS, GRANTS, LISTENER_SETS, Object, Route, RouteKind, TLS_POLICIES, View, labels,
+    CLASSES, GATEWAYS, GRANTS, LISTENER_SETS, Object, Route, RouteKind, TLS_POLICIES, View, labels, spec,
 };
 
 /// Watches the kinds of the Gateway API.
@@ -29,29 +29,18 @@ pub(crate) struct Feed {
 
 impl Feed {
     pub(crate) fn subscribe(informers: &Informers, keep_status: bool) -> Self {
-        let watch = |resource| {
-            informers.subscribe(Scope {
-                resource: Some(resource),
-                ..Scope::default()
-            })
-        };
-        let routes = |kind: RouteKind| {
-            ConvertedWatch::new(watch(kind.resource()), move |object| {
-                Some(Object::route(kind, object, keep_status))
-            })
-        };
         Self {
             keep_status,
-            classes: watch(CLASSES),
-            gateways: watch(GATEWAYS),
-            listener_sets: watch(LISTENER_SETS),
-            http: routes(RouteKind::Http),
-            grpc: routes(RouteKind::Grpc),
-            tls: routes(RouteKind::Tls),
-            tcp: routes(RouteKind::Tcp),
-            udp: routes(RouteKind::Udp),
-            grants: watch(GRANTS),
-            tls_policies: watch(TLS_POLICIES),
+            classes: watch(informers, CLASSES),
+            gateways: watch(informers, GATEWAYS),
+            listener_sets: watch(informers, LISTENER_SETS),
+            http: watch_routes(informers, RouteKind::Http, keep_status),
+            grpc: watch_routes(informers, RouteKind::Grpc, keep_status),
+            tls: watch_routes(informers, RouteKind::Tls, keep_status),
+            tcp: watch_routes(informers, RouteKind::Tcp, keep_status),
+            udp: watch_routes(informers, RouteKind::Udp, keep_status),
+            grants: watch(informers, GRANTS),
+            tls_policies: watch(informers, TLS_POLICIES),
             namespaces: informers.subscribe(Scope::default()),
         }
     }
@@ -68,15 +57,17 @@ impl Feed {
                 return Some(!view.gateways.take(change, |object| Some(Object::gateway(object, keep))).is_empty());
             }
             Some(change) = self.listener_sets.recv() => {
-                let read = |object: &DynamicObject| Some(Object::listener_set(object, keep));
-                return Some(!view.listener_sets.take(change, read).is_empty());
+                let updates = view
+                    .listener_sets
+                    .take(change, |object| Some(Object::listener_set(object, keep)));
+                return Some(!updates.is_empty());
             }
             Some(change) = self.grants.recv() => {
-                return Some(!view.grants.take(change, |object| Some(object.data["spec"].clone())).is_empty());
+                return Some(!view.grants.take(change, |object| Some(spec(object).clone())).is_empty());
             }
             Some(change) = self.tls_policies.recv() => {
-                let read = |object: &DynamicObject| Some(Object::tls_policy(object, keep));
-                return Some(!view.tls_policies.take(change, read).is_empty());
+                let updates = view.tls_policies.take(change, |object| Some(Object::tls_policy(object, keep)));
+                return Some(!updates.is_empty());
             }
             Some(change) = self.namespaces.recv() => {
                 return Some(!view.namespaces.take(change, |object| Some(labels(object))).is_empty());
@@ -90,6 +81,23 @@ impl Feed {
         };
         Some(!change.apply_to(view.routes_mut(kind)).is_empty())
     }
+}
+
+fn watch(informers: &Informers, resource: ResourceName) -> Receiver<Change<DynamicObject>> {
+    informers.subscribe(Scope {
+        resource: Some(resource),
+        ..Scope::default()
+    })
+}
+
+fn watch_routes(
+    informers: &Informers,
+    kind: RouteKind,
+    keep_status: bool,
+) -> ConvertedWatch<DynamicObject, Object<Route>> {
+    ConvertedWatch::new(watch(informers, kind.resource()), move |object| {
+        Some(Object::route(kind, object, keep_status))
+    })
 }
 
 impl View {

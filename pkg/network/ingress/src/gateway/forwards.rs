@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
 
+use anyhow::{anyhow, bail};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 use svcnet_api::forwarded_port;
@@ -16,11 +17,10 @@ use svcnet_api::types::{ObjectKey, Protocol};
 use svcnet_api::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
 use svcnet_runtime::Index;
 
-use super::attach::{Attachments, Attempt, GatewayListener};
+use super::attach::{Attachments, Attempt};
 use super::desired::check;
 use super::ports::SHARED;
 use super::services::{Kind, MANAGER, Objects};
-use crate::routing::gateway::backend_ref::BackendRef;
 use crate::view::{PortRef, View};
 
 /// The ConfigMaps in the ingress namespace, named as in the ingress-nginx documentation and in its Helm
@@ -52,85 +52,77 @@ pub struct Backend {
 /// The ports of a Gateway's TCP and UDP listeners. The oldest route of a port wins; a port without a route
 /// refuses connections.
 pub(crate) fn of_gateway(view: &View, attached: &Attachments<'_>, gateway: &ObjectKey) -> Vec<Forward> {
-    let listeners = attached.listeners.iter().enumerate();
-    let forwarded = listeners.filter(|(_, bound)| {
-        bound.gateway == gateway && bound.has_port() && !bound.listener.is_served_here()
-    });
-    let forward = |(place, bound): (usize, &GatewayListener<'_>)| {
-        let routes = attached.parents.iter().filter(|attempt| {
-            let mut bindings = attempt.outcome.iter().flatten();
-            bound.is_programmed() && bindings.any(|binding| binding.listener == place)
-        });
-        let oldest = routes.min_by_key(|attempt| (attempt.route.created, attempt.key));
+    let mut forwards = Vec::new();
+    for (index, bound) in attached.listeners.iter().enumerate() {
+        if bound.gateway != gateway || !bound.has_port() || bound.listener.is_served_here() {
+            continue;
+        }
+
+        let oldest = attached
+            .parents
+            .iter()
+            .filter(|attempt| {
+                attempt
+                    .outcome
+                    .iter()
+                    .flatten()
+                    .any(|binding| binding.listener == index)
+            })
+            .min_by_key(|attempt| (attempt.route.created, attempt.key));
+        let backends = match oldest {
+            Some(attempt) if bound.is_programmed() => backends_of(view, attempt),
+            _ => Vec::new(),
+        };
+
         let (protocol, port) = bound.listener.socket();
-        Forward {
+        forwards.push(Forward {
             protocol,
             port,
-            backends: oldest.map_or_else(Vec::new, |attempt| backends_of(view, attempt)),
-        }
-    };
-    forwarded.map(forward).collect()
+            backends,
+        });
+    }
+    forwards
 }
 
 fn backends_of(view: &View, attempt: &Attempt<'_>) -> Vec<Backend> {
-    let backend = |backend: &BackendRef| {
-        Some(Backend {
-            service: check(view, attempt.kind, attempt.key, backend).ok()?.clone(),
-            port: PortRef::Number(backend.port),
-            weight: backend.weight,
-        })
-    };
-    let rules = attempt.route.spec.rules.iter();
-    rules
+    attempt
+        .route
+        .spec
+        .rules
+        .iter()
         .flat_map(|rule| &rule.backends)
-        .filter_map(backend)
+        .filter_map(|backend| {
+            Some(Backend {
+                service: check(view, attempt.kind, attempt.key, backend).ok()?.clone(),
+                port: PortRef::Number(backend.port),
+                weight: backend.weight,
+            })
+        })
         .collect()
 }
 
 /// Returns the valid ports in the ConfigMaps, and an error for each invalid entry.
 pub fn of_config_maps(view: &View) -> (Vec<Forward>, Vec<String>) {
-    let (mut forwards, mut problems) = (Vec::<Forward>::new(), Vec::new());
+    let mut forwards = Vec::new();
+    let mut problems = Vec::new();
+
     for (name, protocol) in CONFIG_MAPS {
         for (port, target) in view.port_services.get(name).into_iter().flatten() {
-            let mut report = |reason: &str| problems.push(format!("ConfigMap {name}: {port}: {reason}"));
-            let forward = match Forward::parse(protocol, port, target) {
-                Ok(forward) => forward,
-                Err(reason) => {
-                    report(&reason);
-                    continue;
-                }
-            };
-            let mut services = forward
-                .backends
-                .iter()
-                .filter_map(|backend| view.services.get(&backend.service));
-            if protocol == Protocol::Tcp && SHARED.contains(&forward.port.into()) {
-                report("the port is reserved for the ingress");
-            } else if forwards
-                .iter()
-                .any(|other| (other.protocol, other.port) == (protocol, forward.port))
+            match Forward::parse(protocol, port, target)
+                .and_then(|forward| forward.validated(view, &forwards))
             {
-                report("another entry already uses this port");
-            } else if services.any(|service| service.external_name.is_some()) {
-                report("ExternalName Services are not supported, because they have no endpoints");
-            } else {
-                forwards.push(forward);
+                Ok(forward) => forwards.push(forward),
+                Err(error) => problems.push(format!("ConfigMap {name}: {port}: {error}")),
             }
         }
     }
+
     (forwards, problems)
 }
 
 /// The additional ports of a Service. No Pod has ports with these names: the endpoints come from [`slices`].
 pub fn service_ports(forwards: &[Forward]) -> Vec<Value> {
-    let port = |forward: &Forward| {
-        let name = forward.port_name();
-        json!({
-            "name": name, "port": forward.port, "targetPort": name, "protocol": forward.protocol.as_str(),
-            "appProtocol": forwarded_port::APP_PROTOCOL,
-        })
-    };
-    forwards.iter().map(port).collect()
+    forwards.iter().map(Forward::service_port).collect()
 }
 
 /// Builds the EndpointSlices for these ports. `pods` holds the endpoints of the backends.
@@ -155,6 +147,7 @@ pub fn slices(
             if objects.contains_key(&(Kind::EndpointSlice, ObjectKey::new(&service.namespace, &name))) {
                 name = format!("{name}-{number}");
             }
+
             let object = json!({
                 "apiVersion": "discovery.k8s.io/v1",
                 "kind": "EndpointSlice",
@@ -171,15 +164,23 @@ pub fn slices(
             objects.insert((Kind::EndpointSlice, key), object);
         }
     }
+
     objects
 }
 
 /// The value of `svcnet.io/weights`, if a port has several backends. It is exact for one port only: see
 /// [`port_weights`].
 pub fn weights(view: &View, forwards: &[Forward], pods: &Index<EndpointSlice>) -> Option<String> {
-    let shares = forwards.iter().flat_map(|forward| forward.shares(view, pods));
-    let shares: BTreeMap<_, _> = shares.map(|(socket, share)| (socket.ip(), share)).collect();
-    (!shares.is_empty()).then(|| format_shares(&shares))
+    let shares: BTreeMap<_, _> = forwards
+        .iter()
+        .flat_map(|forward| forward.shares(view, pods))
+        .map(|(socket, share)| (socket.ip(), share))
+        .collect();
+    if shares.is_empty() {
+        return None;
+    }
+
+    Some(format_shares(&shares))
 }
 
 /// The value of `weights.svcnet.io/PORT` for the Service port with this name. Empty means equal weights.
@@ -189,15 +190,18 @@ pub(super) fn port_weights(
     pods: &Index<EndpointSlice>,
     port_name: &str,
 ) -> String {
-    let forward = forwards.iter().find(|forward| forward.port_name() == port_name);
-    forward.map_or_else(String::new, |forward| format_shares(&forward.shares(view, pods)))
+    match forwards.iter().find(|forward| forward.port_name() == port_name) {
+        Some(forward) => format_shares(&forward.shares(view, pods)),
+        None => String::new(),
+    }
 }
 
 fn format_shares(shares: &BTreeMap<impl Display, u64>) -> String {
-    let entries = shares
+    shares
         .iter()
-        .map(|(endpoint, share)| format!("{endpoint}={share}"));
-    entries.collect::<Vec<_>>().join(", ")
+        .map(|(endpoint, share)| format!("{endpoint}={share}"))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 impl Forward {
@@ -215,14 +219,15 @@ impl Forward {
             .map(|backend| u64::from(backend.weight))
             .sum();
         for backend in &self.backends {
-            let sources = self
+            let (v4, v6): (Vec<_>, Vec<_>) = self
                 .sources(view, pods)
-                .filter(|(of, ..)| std::ptr::eq(*of, backend));
-            let sockets = sources.flat_map(|(_, source, port)| {
-                let ready = endpoint_slice::endpoints(source).filter(|endpoint| endpoint.ready);
-                ready.filter_map(move |endpoint| Some(SocketAddr::new(endpoint.address()?, port)))
-            });
-            let (v4, v6): (Vec<_>, Vec<_>) = sockets.partition(SocketAddr::is_ipv4);
+                .filter(|(of, ..)| std::ptr::eq(*of, backend))
+                .flat_map(|(_, source, port)| {
+                    endpoint_slice::endpoints(source)
+                        .filter(|endpoint| endpoint.ready)
+                        .filter_map(move |endpoint| Some(SocketAddr::new(endpoint.address()?, port)))
+                })
+                .partition(SocketAddr::is_ipv4);
 
             for family in [v4, v6] {
                 let share = SHARE_MAX * u64::from(backend.weight) / total / (family.len() as u64).max(1);
@@ -237,19 +242,24 @@ impl Forward {
     }
 
     /// `NAMESPACE/SERVICE:PORT`
-    fn parse(protocol: Protocol, port: &str, target: &str) -> Result<Self, String> {
-        let number = port.parse().ok().filter(|number| *number != 0);
-        let port = number.ok_or_else(|| format!("{port:?} is not a port"))?;
+    fn parse(protocol: Protocol, port: &str, target: &str) -> anyhow::Result<Self> {
+        let port = port
+            .parse()
+            .ok()
+            .filter(|number| *number != 0)
+            .ok_or_else(|| anyhow!("{port:?} is not a port"))?;
+
         let parts: Vec<&str> = target.trim().split(':').collect();
         let (service, number) = match parts.as_slice() {
             [service, number] | [service, number, ""] | [service, number, "", ""] => (service, number),
-            [_, _, ..] => {
-                return Err("the PROXY protocol is not supported for TCP and UDP services".to_string());
-            }
-            _ => return Err(format!("{target:?} is not NAMESPACE/SERVICE:PORT")),
+            [_, _, ..] => bail!("the PROXY protocol is not supported for TCP and UDP services"),
+            _ => bail!("{target:?} is not NAMESPACE/SERVICE:PORT"),
         };
-        let named = service.split_once('/').filter(|_| !number.is_empty());
-        let (namespace, name) = named.ok_or_else(|| format!("{target:?} is not NAMESPACE/SERVICE:PORT"))?;
+        let (namespace, name) = match service.split_once('/') {
+            Some(parts) if !number.is_empty() => parts,
+            _ => bail!("{target:?} is not NAMESPACE/SERVICE:PORT"),
+        };
+
         Ok(Self {
             protocol,
             port,
@@ -263,7 +273,42 @@ impl Forward {
         })
     }
 
-    fn port_name(&self) -> String {
+    /// Checks an entry of a ConfigMap against the Services and the `earlier` entries.
+    fn validated(self, view: &View, earlier: &[Self]) -> anyhow::Result<Self> {
+        if self.protocol == Protocol::Tcp && SHARED.contains(&self.port.into()) {
+            bail!("the port is reserved for the ingress");
+        }
+        if earlier
+            .iter()
+            .any(|other| other.protocol == self.protocol && other.port == self.port)
+        {
+            bail!("another entry already uses this port");
+        }
+
+        let has_external_name = self
+            .backends
+            .iter()
+            .filter_map(|backend| view.services.get(&backend.service))
+            .any(|service| service.external_name.is_some());
+        if has_external_name {
+            bail!("ExternalName Services are not supported, because they have no endpoints");
+        }
+
+        Ok(self)
+    }
+
+    fn service_port(&self) -> Value {
+        let name = self.port_name();
+        json!({
+            "name": name,
+            "port": self.port,
+            "targetPort": name,
+            "protocol": self.protocol.as_str(),
+            "appProtocol": forwarded_port::APP_PROTOCOL,
+        })
+    }
+
+    pub(super) fn port_name(&self) -> String {
         format!("{}-{}", self.protocol.as_str().to_ascii_lowercase(), self.port)
     }
 
@@ -275,10 +320,12 @@ impl Forward {
     ) -> impl Iterator<Item = (&'a Backend, &'a EndpointSlice, u16)> {
         let served = self.backends.iter().filter(|backend| backend.weight > 0);
         served.flat_map(move |backend| {
-            let service = view.services.get(&backend.service);
-            let ports = service.into_iter().flat_map(|service| &service.ports);
-            let mut ports = ports.filter(|port| port.protocol == self.protocol);
-            let name = ports
+            let name = view
+                .services
+                .get(&backend.service)
+                .into_iter()
+                .flat_map(|service| &service.ports)
+                .filter(|port| port.protocol == self.protocol)
                 .find(|port| match &backend.port {
                     PortRef::Number(number) => port.number == *number,
                     PortRef::Name(name) => port.name == *name,
@@ -289,9 +336,9 @@ impl Forward {
                     && endpoint_slice::service(slice) == Some(&backend.service.name)
             });
             slices.filter_map(move |(_, slice)| {
-                let mut ports = endpoint_slice::ports(slice);
-                let port = ports.find(|(of, protocol, _)| Some(*of) == name && *protocol == self.protocol);
-                Some((backend, slice, port?.2))
+                let (_, _, port) = endpoint_slice::ports(slice)
+                    .find(|(of, protocol, _)| Some(*of) == name && *protocol == self.protocol)?;
+                Some((backend, slice, port))
             })
         })
     }

@@ -61,10 +61,13 @@ impl<'a, 'v> HeldHosts<'a, 'v> {
             self.report(host, attempt);
         }
 
-        let mut usable = bound.certificates.usable.iter();
         if bound.listener.protocol == Protocol::Https
             && self.has_foreign_certificate(host, namespace, table)
-            && let Some(own) = usable.find(|certificate| certificate.covers(host))
+            && let Some(own) = bound
+                .certificates
+                .usable
+                .iter()
+                .find(|certificate| certificate.covers(host))
         {
             Arc::make_mut(&mut table.certificates).insert(host.to_string(), own.clone());
         }
@@ -81,11 +84,13 @@ impl<'a, 'v> HeldHosts<'a, 'v> {
             return false;
         }
 
-        let secrets = self.view.secrets.iter();
-        let mut own = secrets
+        !self
+            .view
+            .secrets
+            .iter()
             .filter(|(key, _)| key.namespace == namespace)
-            .filter_map(|(_, secret)| secret.certificate.as_ref().ok());
-        !own.any(|certificate| Arc::ptr_eq(&certificate.key, &chosen.key))
+            .filter_map(|(_, secret)| secret.certificate.as_ref().ok())
+            .any(|certificate| Arc::ptr_eq(&certificate.key, &chosen.key))
     }
 
     fn report(&mut self, host: &str, attempt: &Attempt<'_>) {

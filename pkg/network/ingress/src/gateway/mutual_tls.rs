@@ -20,13 +20,14 @@ pub(super) fn authorities(view: &View, config_map: &ObjectKey) -> Option<Vec<Cer
     let found: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
         .flatten()
         .collect();
-    (!found.is_empty()).then_some(found)
+    if found.is_empty() { None } else { Some(found) }
 }
 
 /// Builds the client certificate validation of a port. An invalid CA does not affect the clients of the other
 /// CAs.
 pub(super) fn client_auth(view: &View, gateway: &ObjectKey, validation: &ClientValidation) -> Clients {
-    let (mut trusted, mut unusable) = (Vec::new(), None);
+    let mut trusted = Vec::new();
+    let mut unusable = None;
     for reference in &validation.authorities {
         let found = match reference {
             Err(kind) => Err(Unresolved::InvalidAuthorityKind(kind.clone())),
@@ -40,6 +41,7 @@ pub(super) fn client_auth(view: &View, gateway: &ObjectKey, validation: &ClientV
             Err(why) => _ = unusable.get_or_insert(why),
         }
     }
+
     Clients {
         auth: ClientAuth::of_gateway(&trusted, validation.is_optional).map(Arc::new),
         unusable,
@@ -51,16 +53,17 @@ pub(super) fn backend_certificate(
     view: &View,
     gateway: &ObjectKey,
 ) -> Result<Option<Arc<Certificate>>, Unresolved> {
-    let invalid = Unresolved::InvalidClientCertificate;
     let object = view.gateway.gateways.get(gateway);
     match object.and_then(|object| object.spec.tls.backend.as_ref()) {
         None => Ok(None),
-        Some(Err(kind)) => Err(invalid(format!("{kind} is not a Secret"))),
+        Some(Err(kind)) => Err(Unresolved::InvalidClientCertificate(format!(
+            "{kind} is not a Secret"
+        ))),
         Some(Ok(secret)) if !view.gateway.may_use(gateway, secret) => {
             Err(Unresolved::RefNotPermitted(secret.clone()))
         }
         Some(Ok(secret)) => certificate(view, secret)
             .map(Some)
-            .map_err(|reason| invalid(format!("Secret {secret}: {reason}"))),
+            .map_err(|reason| Unresolved::InvalidClientCertificate(format!("Secret {secret}: {reason}"))),
     }
 }

@@ -92,7 +92,11 @@ impl ObjectWriter {
         let was_synced = self.slices.is_synced();
         let updates = self.slices.take(change, |slice| {
             let manager = slice.metadata.labels.as_ref()?.get(LABEL_MANAGED_BY)?;
-            (manager == MANAGER).then(|| slice.clone())
+            if manager == MANAGER {
+                Some(slice.clone())
+            } else {
+                None
+            }
         });
 
         let mut needs_sync = !was_synced;
@@ -106,6 +110,7 @@ impl ObjectWriter {
                 needs_sync = true;
             }
         }
+
         needs_sync
     }
 }
@@ -115,7 +120,10 @@ impl Reconciler for ObjectWriter {
 
     async fn next(&mut self) -> Option<Trigger> {
         let changed = tokio::select! {
-            changed = self.desired.changed() => changed.is_ok().then_some(true)?,
+            changed = self.desired.changed() => {
+                changed.ok()?;
+                true
+            }
             change = self.changes.recv() => self.observe(change?),
         };
         Some(if changed { Trigger::Sync } else { Trigger::Nothing })
@@ -201,6 +209,7 @@ fn plan<'d>(desired: &'d DesiredObjects, written: &Objects) -> Vec<((Kind, Objec
             operations.push((id.clone(), Some(object)));
         }
     }
+
     operations.extend(slices.into_iter().map(|id| (id, None)));
     operations
 }
@@ -225,6 +234,7 @@ async fn write(
             .await
             .map(|_| ());
     }
+
     match api.delete(&key.name, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         deleted => deleted.map(|_| ()),
@@ -241,18 +251,31 @@ async fn is_applied(client: &kube::Client, key: &ObjectKey, desired: &Value) -> 
 
 /// Whether an object has labels or annotations that svcnet applied earlier, and no longer desires.
 fn has_former_entries(stored: &Value, desired: &Value) -> bool {
-    let mut managers = stored["metadata"].list("managedFields").iter();
-    let Some(own) = managers.find(|entry| entry["manager"] == MANAGER) else {
+    let managers = stored
+        .get("metadata")
+        .map_or(&[][..], |metadata| metadata.list("managedFields"));
+    let Some(own) = managers.iter().find(|entry| entry.text("manager") == MANAGER) else {
         return true;
     };
-    ["labels", "annotations"].into_iter().any(|map| {
-        let owned = own["fieldsV1"]["f:metadata"][format!("f:{map}")].as_object();
-        let mut keys = owned
-            .into_iter()
-            .flatten()
-            .filter_map(|(key, _)| key.strip_prefix("f:"));
-        keys.any(|key| !desired["metadata"][map].has(key))
-    })
+
+    for map in ["labels", "annotations"] {
+        let Some(Value::Object(owned)) = own.pointer(&format!("/fieldsV1/f:metadata/f:{map}")) else {
+            continue;
+        };
+
+        let desired = desired
+            .pointer(&format!("/metadata/{map}"))
+            .unwrap_or(&Value::Null);
+        if owned
+            .keys()
+            .filter_map(|key| key.strip_prefix("f:"))
+            .any(|key| !desired.has(key))
+        {
+            return true;
+        }
+    }
+
+    false
 }
 
 /// Whether a stored value has everything that is desired. Maps may have more keys, such as defaults.
@@ -272,8 +295,9 @@ pub(crate) fn contains(stored: &Value, desired: &Value) -> bool {
 /// Whether a slice still has the Service, ports and endpoints with which it was written.
 fn has_content(observed: &EndpointSlice, written: &Value) -> bool {
     EndpointSlice::deserialize(written).is_ok_and(|written| {
-        (service(&written), &written.ports, &written.endpoints)
-            == (service(observed), &observed.ports, &observed.endpoints)
+        service(&written) == service(observed)
+            && written.ports == observed.ports
+            && written.endpoints == observed.endpoints
     })
 }
 

@@ -15,7 +15,7 @@ use svcnet_api::types::{ObjectKey, Protocol as Transport};
 use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, GatewayListener};
-use super::forwards::of_config_maps;
+use super::forwards::{Forward, of_config_maps};
 use crate::routing::entry_point::EntryPoint;
 use crate::view::gateway::{Gateway, Listener, Object, Protocol};
 use crate::view::{PortRef, Service, View};
@@ -86,9 +86,12 @@ pub fn label_value(gateway: &str) -> String {
 
 /// The Service of a Gateway, if it exists.
 pub fn service<'v>(view: &'v View, gateway: &ObjectKey) -> Option<&'v Service> {
-    let name = service_name(&gateway.name);
-    let service = view.services.get(&ObjectKey::new(&gateway.namespace, &name))?;
-    (service.gateway.as_ref() == Some(&label_value(&gateway.name))).then_some(service)
+    let service = view.services.get(&service_key(gateway))?;
+    if service.gateway.as_ref() == Some(&label_value(&gateway.name)) {
+        Some(service)
+    } else {
+        None
+    }
 }
 
 /// Whether a Gateway shares the address of the ingress.
@@ -98,8 +101,11 @@ pub fn shares_address(view: &View, key: &ObjectKey, gateway: &Object<Gateway>) -
 
 /// Whether clients reach a Gateway at the node addresses, because its Service will not get an address.
 pub fn uses_nodes(view: &View, service: &Service) -> bool {
-    let exists_elsewhere = || view.services.iter().any(|(_, other)| !other.external.is_empty());
-    service.external.is_empty() && (service.is_refused || !exists_elsewhere())
+    if !service.external.is_empty() {
+        return false;
+    }
+
+    service.is_refused || view.services.iter().all(|(_, other)| other.external.is_empty())
 }
 
 /// The first listener at each port of a Gateway.
@@ -108,8 +114,9 @@ pub(super) fn ports<'a, 'v>(
     gateway: &'a ObjectKey,
 ) -> impl Iterator<Item = &'a GatewayListener<'v>> {
     let mut seen = HashSet::new();
-    let listeners = attached.of(gateway);
-    listeners.filter(move |bound| bound.has_port() && seen.insert(bound.listener.socket()))
+    attached
+        .of(gateway)
+        .filter(move |bound| bound.has_port() && seen.insert(bound.listener.socket()))
 }
 
 /// Gives each port on the nodes to the oldest Gateway that requests it.
@@ -151,8 +158,10 @@ fn assign<'v>(view: &'v View, attached: &Attachments<'v>, mut found: GatewayPort
         .map(|(key, gateway)| (!shares_address(view, key, gateway), gateway.created, key))
         .collect();
     gateways.compact_sort();
+
     let mut targets = HashSet::new();
     found.add_config_maps(view);
+
     for (has_own, _, key) in gateways {
         let service = service(view, key);
         let at_nodes = service.is_some_and(|service| uses_nodes(view, service));
@@ -168,12 +177,16 @@ fn assign<'v>(view: &'v View, attached: &Attachments<'v>, mut found: GatewayPort
                 }
                 continue;
             }
+
             let target = service.and_then(|service| service.target(listener.port));
             let mut reached = Vec::new();
-            if let Some(target) = target.filter(|target| targets.insert(*target)) {
+            if let Some(target) = target
+                && targets.insert(target)
+            {
                 found.request(Some(key), (protocol, target), PortUse::Listener);
                 reached.push(EntryPoint::Gateway(target));
             }
+
             if !has_own {
                 found.request(None, (protocol, port), PortUse::Shared);
                 found
@@ -189,6 +202,7 @@ fn assign<'v>(view: &'v View, attached: &Attachments<'v>, mut found: GatewayPort
                     EntryPoint::Gateway(port)
                 });
             }
+
             found
                 .reached
                 .entry(key)
@@ -196,14 +210,18 @@ fn assign<'v>(view: &'v View, attached: &Attachments<'v>, mut found: GatewayPort
                 .push((listener.port, reached));
         }
     }
+
     found
 }
 
 impl<'v> GatewayPorts<'v> {
     pub fn of(&self, gateway: &ObjectKey, port: i64) -> &[EntryPoint] {
-        let mut ports = self.reached.get(gateway).into_iter().flatten();
-        let found = ports.find(|(of, _)| *of == port);
-        found.map_or(&[], |(_, reached)| reached.as_slice())
+        self.reached
+            .get(gateway)
+            .into_iter()
+            .flatten()
+            .find(|(of, _)| *of == port)
+            .map_or(&[], |(_, reached)| reached.as_slice())
     }
 
     /// The port that a Gateway could not claim on the nodes, and its holder.
@@ -236,22 +254,28 @@ impl<'v> GatewayPorts<'v> {
 
     /// Claims the ports of `tcp-services` and `udp-services`.
     fn add_config_maps(&mut self, view: &View) {
-        let (forwards, key) = (of_config_maps(view).0, ObjectKey::new(NAMESPACE, CONTROLLER));
-        let service = view.services.get(&key).filter(|_| !forwards.is_empty());
-        if !service.is_some_and(|service| uses_nodes(view, service)) {
+        let (forwards, _) = of_config_maps(view);
+        let key = ObjectKey::new(NAMESPACE, CONTROLLER);
+        if forwards.is_empty()
+            || !view
+                .services
+                .get(&key)
+                .is_some_and(|service| uses_nodes(view, service))
+        {
             return;
         }
-        for forward in forwards {
-            let (protocol, port, service) = (forward.protocol, forward.port, key.clone());
+
+        for Forward { protocol, port, .. } in forwards {
             if reserved(protocol, port).is_some() {
                 continue;
             }
+
             self.request(None, (protocol, port), PortUse::Forwarded);
             if *self.of_nodes.entry((protocol, port)).or_insert(Holder::Ingress) == Holder::Ingress {
                 self.forwarded.push(ForwardedPort {
                     port,
                     protocol,
-                    service,
+                    service: key.clone(),
                 });
             }
         }
@@ -260,7 +284,11 @@ impl<'v> GatewayPorts<'v> {
     /// Claims a listener's port on the nodes for its Gateway, unless the port is taken.
     fn claim(&mut self, gateway: &'v ObjectKey, listener: &Listener) -> bool {
         let (protocol, port) = listener.socket();
-        let holder = reserved(protocol, port).filter(|_| !listener.fits_ingress());
+        let holder = if listener.fits_ingress() {
+            None
+        } else {
+            reserved(protocol, port)
+        };
         if holder.is_none() {
             self.request(Some(gateway), (protocol, port), listener.port_use());
         }
@@ -287,8 +315,10 @@ fn reserved(protocol: Transport, port: u16) -> Option<Holder<'static>> {
         SHARED.contains(&port.into()) || INGRESS_TARGET_PORTS.contains(&port) || PORTS.contains(&port);
     if NODE_PORTS.contains(&port) {
         Some(Holder::NodePorts)
+    } else if protocol == Transport::Tcp && is_of_ingress {
+        Some(Holder::Ingress)
     } else {
-        (protocol == Transport::Tcp && is_of_ingress).then_some(Holder::Ingress)
+        None
     }
 }
 
@@ -304,9 +334,12 @@ impl fmt::Display for Holder<'_> {
 
 impl Listener {
     pub(super) fn socket(&self) -> (Transport, u16) {
-        let is_udp = self.protocol == Protocol::Udp;
-        let port = u16::try_from(self.port).unwrap_or_default();
-        (if is_udp { Transport::Udp } else { Transport::Tcp }, port)
+        let transport = if self.protocol == Protocol::Udp {
+            Transport::Udp
+        } else {
+            Transport::Tcp
+        };
+        (transport, u16::try_from(self.port).unwrap_or_default())
     }
 
     fn port_use(&self) -> PortUse {
@@ -339,8 +372,10 @@ impl Listener {
 impl Service {
     /// The port on the nodes that a port of a Gateway's Service routes to.
     pub fn target(&self, port: i64) -> Option<u16> {
-        let mut ports = self.ports.iter().filter(|one| one.protocol == Transport::Tcp);
-        let found = ports.find(|one| i64::from(one.number) == port)?;
+        let found = self
+            .ports
+            .iter()
+            .find(|one| one.protocol == Transport::Tcp && i64::from(one.number) == port)?;
         match found.target {
             PortRef::Number(target) => u16::try_from(target).ok().filter(|target| PORTS.contains(target)),
             PortRef::Name(_) => None,

@@ -21,10 +21,12 @@ pub(crate) async fn write(client: &kube::Client, write: &Write) -> Result<(), ku
     } else {
         Api::namespaced_with(client.clone(), &write.key.namespace, &resource)
     };
+
     let patch = json!({"metadata": {"resourceVersion": write.version}, "status": write.status});
     let patched = api
         .patch_status(&write.key.name, &PatchParams::default(), &Patch::Merge(patch))
         .await;
+
     match patched {
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
         patched => patched.map(|_| ()),
@@ -38,6 +40,7 @@ pub(crate) async fn create_class(client: &kube::Client) -> Result<(), kube::Erro
         "controllerName": CONTROLLER,
         "description": "HTTP, gRPC, TLS, TCP and UDP routes on every node",
     }}));
+
     let api = Api::<DynamicObject>::all_with(client.clone(), &resource);
     match api.create(&PostParams::default(), &class).await {
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),

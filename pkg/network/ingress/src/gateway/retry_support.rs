@@ -67,20 +67,24 @@ impl RetrySupport {
 
     async fn read(&mut self, client: &kube::Client) -> anyhow::Result<()> {
         let index: Value = get(client, "/openapi/v3").await?;
-        let url = index["paths"][GROUP_VERSION]["serverRelativeURL"].as_str();
-        let url = url.context("the Gateway API is not published")?;
+        let url = index
+            .get("paths")
+            .and_then(|paths| paths.get(GROUP_VERSION)?.get("serverRelativeURL")?.as_str())
+            .context("the Gateway API is not published")?;
         if self.known.as_ref().is_some_and(|(known, _)| known == url) {
             return Ok(());
         }
 
         let document: Document = get(client, url).await?;
-        let route = document.components.schemas.get(ROUTE_SCHEMA);
-        let rules = route.and_then(|route| route.properties.get("spec")?.properties.get("rules"));
-        let rule = rules.and_then(|rules| rules.items.as_ref());
-        let has_retry = rule
-            .context("it is not published")?
-            .properties
-            .contains_key("retry");
+        let rule = document
+            .components
+            .schemas
+            .get(ROUTE_SCHEMA)
+            .and_then(|route| route.properties.get("spec")?.properties.get("rules"))
+            .and_then(|rules| rules.items.as_ref())
+            .context("it is not published")?;
+        let has_retry = rule.properties.contains_key("retry");
+
         self.known = Some((url.to_string(), has_retry));
         Ok(())
     }

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
-use svcnet_api::Fields;
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::gateway::GROUP;
 use svcnet_api::types::{Family, ObjectKey};
@@ -15,9 +14,9 @@ use svcnet_api::wellknown::{
 use svcnet_runtime::Index;
 use svcnet_sort::CompactSort as _;
 
-use super::attach::attach;
-use super::forwards;
-use super::ports::{self, PORTS, label_value, service, service_name};
+use super::attach::{Attachments, attach};
+use super::forwards::{self, Forward};
+use super::ports::{self, PORTS, label_value, service, service_key, service_name};
 use crate::view::View;
 use crate::view::gateway::{Gateway, LABEL_GATEWAY, Object};
 
@@ -63,6 +62,7 @@ pub fn keeps_shared_address(
     if service(view, key).is_some() {
         return false;
     }
+
     let wanted = &gateway.spec.addresses;
     let current = gateway.spec.current_addresses();
     // While no node is serving, an address assigned by an earlier release cannot be recognised.
@@ -80,44 +80,45 @@ pub fn objects(
     let mut objects = Objects::new();
     let attached = attach(view);
     let mut used: HashSet<u16> = HashSet::new();
+
     let mut gateways: Vec<_> = view.gateway.own_gateways().collect();
     gateways.compact_sort_by_key(|(key, gateway)| (gateway.created, *key));
     gateways.retain(|(key, gateway)| !keeps_shared_address(view, key, gateway, shared));
-    let target = |key: &ObjectKey, port: i64| service(view, key)?.target(port);
-    let ports = |key: &ObjectKey| -> Vec<i64> {
-        let served = ports::ports(&attached, key).filter(|bound| bound.listener.is_served_here());
-        served.map(|bound| bound.listener.port).collect()
-    };
+
     let assigned: HashSet<u16> = gateways
         .iter()
-        .flat_map(|(key, _)| ports(key).into_iter().filter_map(move |port| target(key, port)))
+        .flat_map(|(key, _)| {
+            served_ports(&attached, key).filter_map(move |port| target_port(view, key, port))
+        })
         .collect();
+
     for (key, gateway) in gateways {
         let mut targets = BTreeMap::new();
-        for port in ports(key) {
+        for port in served_ports(&attached, key) {
             // Two controllers may have assigned the same port at once: the older Gateway keeps it.
-            let own = target(key, port).filter(|port| !used.contains(port));
-            let free = || {
-                PORTS
-                    .clone()
-                    .find(|port| !used.contains(port) && !assigned.contains(port))
-            };
-            if let Some(target) = own.or_else(free) {
+            let target = target_port(view, key, port)
+                .filter(|port| !used.contains(port))
+                .or_else(|| {
+                    PORTS
+                        .clone()
+                        .find(|port| !used.contains(port) && !assigned.contains(port))
+                });
+            if let Some(target) = target {
                 used.insert(target);
                 targets.insert(port, target);
             }
         }
+
         let forwards = forwards::of_gateway(view, &attached, key);
         if targets.is_empty() && forwards.is_empty() {
             continue;
         }
-        let name = ObjectKey::new(&key.namespace, service_name(&key.name));
-        let mut service_object = service_of(key, gateway, &targets);
-        if let Some(ports) = service_object["spec"]["ports"].as_array_mut() {
-            ports.extend(forwards::service_ports(&forwards));
-        }
-        add_weights(&mut service_object, view, &forwards, pods);
+
+        let name = service_key(key);
+        let weights = weight_annotations(view, &targets, &forwards, pods);
+        let service_object = service_of(key, gateway, &targets, &forwards, weights);
         objects.insert((Kind::Service, name.clone()), service_object);
+
         if service(view, key).is_some() {
             objects.extend(forwards::slices(
                 view,
@@ -129,35 +130,48 @@ pub fn objects(
             for family in [Family::V4, Family::V6] {
                 for (port, target) in &targets {
                     let slice = slice_of((key, gateway), &name.name, family, (*port, *target), nodes);
-                    let name = ObjectKey::new(&key.namespace, slice["metadata"].text("name"));
+                    let name = ObjectKey::new(&key.namespace, slice_name(&name.name, *port, family));
                     objects.insert((Kind::EndpointSlice, name), slice);
                 }
             }
         }
     }
+
     objects
 }
 
-/// Adds the weights of each port, if a TCPRoute or UDPRoute has several backends.
-fn add_weights(
-    service: &mut Value,
+/// The ports of a Gateway at which svcnet accepts the connections.
+fn served_ports<'a>(attached: &'a Attachments<'a>, gateway: &'a ObjectKey) -> impl Iterator<Item = i64> {
+    ports::ports(attached, gateway)
+        .filter(|bound| bound.listener.is_served_here())
+        .map(|bound| bound.listener.port)
+}
+
+/// The port on the nodes that the Gateway's Service has for a listener's port.
+fn target_port(view: &View, gateway: &ObjectKey, port: i64) -> Option<u16> {
+    service(view, gateway)?.target(port)
+}
+
+/// The annotations with the weights of each port, if a TCPRoute or UDPRoute has several backends.
+fn weight_annotations(
     view: &View,
-    forwards: &[forwards::Forward],
+    targets: &BTreeMap<i64, u16>,
+    forwards: &[Forward],
     pods: &Index<EndpointSlice>,
-) {
+) -> Vec<(String, String)> {
     let Some(weights) = forwards::weights(view, forwards, pods) else {
-        return;
+        return Vec::new();
     };
 
-    let ports = service["spec"].list("ports").iter();
-    let names: Vec<String> = ports.map(|port| port.text("name").to_string()).collect();
-    let annotations = &mut service["metadata"]["annotations"];
     // Proxies of earlier releases know only this annotation.
-    annotations[ANNOTATION_WEIGHTS] = weights.into();
-    for name in names {
-        annotations[format!("{ANNOTATION_PORT_WEIGHTS_PREFIX}{name}")] =
-            forwards::port_weights(view, forwards, pods, &name).into();
+    let mut annotations = vec![(ANNOTATION_WEIGHTS.to_string(), weights)];
+
+    let served = targets.keys().map(|port| port_name(*port));
+    for name in served.chain(forwards.iter().map(Forward::port_name)) {
+        let weights = forwards::port_weights(view, forwards, pods, &name);
+        annotations.push((format!("{ANNOTATION_PORT_WEIGHTS_PREFIX}{name}"), weights));
     }
+    annotations
 }
 
 fn owner(key: &ObjectKey, gateway: &Object<Gateway>) -> Value {
@@ -167,15 +181,31 @@ fn owner(key: &ObjectKey, gateway: &Object<Gateway>) -> Value {
     }])
 }
 
-fn service_of(key: &ObjectKey, gateway: &Object<Gateway>, targets: &BTreeMap<i64, u16>) -> Value {
+fn service_of(
+    key: &ObjectKey,
+    gateway: &Object<Gateway>,
+    targets: &BTreeMap<i64, u16>,
+    forwards: &[Forward],
+    weights: Vec<(String, String)>,
+) -> Value {
     let spec = &gateway.spec;
     let mut labels = spec.labels.clone();
     labels.insert(LABEL_GATEWAY.to_string(), label_value(&key.name));
+
     let mut annotations = spec.annotations.clone();
     if !spec.addresses.is_empty() {
         annotations.insert(ANNOTATION_ADDRESSES.to_string(), spec.addresses.join(","));
     }
-    let port = |(port, target): (&i64, &u16)| json!({"name": port_name(*port), "port": port, "targetPort": target, "protocol": "TCP"});
+    for (name, value) in weights {
+        annotations.insert(name, value);
+    }
+
+    let mut ports = Vec::new();
+    for (port, target) in targets {
+        ports.push(json!({"name": port_name(*port), "port": port, "targetPort": target, "protocol": "TCP"}));
+    }
+    ports.extend(forwards::service_ports(forwards));
+
     json!({
         "apiVersion": "v1",
         "kind": "Service",
@@ -188,13 +218,18 @@ fn service_of(key: &ObjectKey, gateway: &Object<Gateway>, targets: &BTreeMap<i64
             // Preserves the client's address.
             "externalTrafficPolicy": "Local",
             "ipFamilyPolicy": "PreferDualStack",
-            "ports": targets.iter().map(port).collect::<Vec<_>>(),
+            "ports": ports,
         },
     })
 }
 
 fn port_name(port: i64) -> String {
     format!("port-{port}")
+}
+
+fn slice_name(service: &str, port: i64, family: Family) -> String {
+    let suffix = if family == Family::V6 { "-ipv6" } else { "" };
+    format!("{service}-{port}{suffix}")
 }
 
 fn slice_of(
@@ -212,12 +247,12 @@ fn slice_of(
             .find(|address| Family::of(**address) == family)?;
         Some(json!({"addresses": [address], "nodeName": node.name, "conditions": {"ready": true}}))
     });
-    let suffix = if family == Family::V6 { "-ipv6" } else { "" };
+
     json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
         "metadata": {
-            "name": format!("{service}-{port}{suffix}"), "namespace": key.namespace,
+            "name": slice_name(service, port, family), "namespace": key.namespace,
             "labels": {LABEL_SERVICE_NAME: service, LABEL_MANAGED_BY: MANAGER, LABEL_GATEWAY: label_value(&key.name)},
             "ownerReferences": owner(key, gateway),
         },
@@ -229,10 +264,10 @@ fn slice_of(
 
 /// Services of Gateways that no longer need one.
 pub fn obsolete(view: &View, objects: &Objects) -> Vec<ObjectKey> {
-    let behind = view
-        .services
+    view.services
         .iter()
-        .filter(|(_, service)| service.gateway.is_some());
-    let left = behind.filter(|(key, _)| !objects.contains_key(&(Kind::Service, (*key).clone())));
-    left.map(|(key, _)| key.clone()).collect()
+        .filter(|(_, service)| service.gateway.is_some())
+        .filter(|(key, _)| !objects.contains_key(&(Kind::Service, (*key).clone())))
+        .map(|(key, _)| key.clone())
+        .collect()
 }

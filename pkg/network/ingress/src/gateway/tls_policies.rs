@@ -29,19 +29,19 @@ fn policy<'v>(
     service: &ObjectKey,
     port: &str,
 ) -> Option<(&'v ObjectKey, &'v Object<TlsPolicy>)> {
-    let policies = view.gateway.tls_policies.iter();
-    let fitting = policies.filter_map(|(key, policy)| {
-        let mut targets = policy.spec.targets.iter();
-        let fits = |(name, section): &&(String, String)| {
-            *name == service.name && (section.is_empty() || section == port)
-        };
-        let (_, section) = targets
-            .find(fits)
-            .filter(|_| key.namespace == service.namespace)?;
-        Some((section.is_empty(), policy.created, key, policy))
-    });
-    let first = fitting.min_by_key(|(is_general, created, key, _)| (*is_general, *created, *key));
-    first.map(|(.., key, policy)| (key, policy))
+    view.gateway
+        .tls_policies
+        .iter()
+        .filter(|(key, _)| key.namespace == service.namespace)
+        .filter_map(|(key, policy)| {
+            let (_, section) =
+                policy.spec.targets.iter().find(|(name, section)| {
+                    *name == service.name && (section.is_empty() || section == port)
+                })?;
+            Some((section.is_empty(), key, policy))
+        })
+        .min_by_key(|(is_general, key, policy)| (*is_general, policy.created, *key))
+        .map(|(_, key, policy)| (key, policy))
 }
 
 /// How a Gateway connects to a backend; `None` without a policy.
@@ -50,16 +50,17 @@ pub(super) fn backend_tls(
     gateway: &ObjectKey,
     backend: &Backend,
 ) -> Result<Option<BackendTls>, PolicyError> {
-    let ports = view
+    let name = view
         .services
         .get(&backend.service)
         .into_iter()
-        .flat_map(|service| &service.ports);
-    let mut ports = ports.filter(|port| backend.port == PortRef::Number(port.number));
-    let name = ports.next().map_or("", |port| port.name.as_str());
+        .flat_map(|service| &service.ports)
+        .find(|port| backend.port == PortRef::Number(port.number))
+        .map_or("", |port| port.name.as_str());
     let Some((key, policy)) = policy(view, &backend.service, name) else {
         return Ok(None);
     };
+
     // The Gateway's condition reports an invalid certificate, and backends that need one reject the
     // connection.
     let own = backend_certificate(view, gateway).unwrap_or_default();
@@ -75,6 +76,7 @@ fn connection(
     if let Some(field) = policy.unsupported {
         return Err(PolicyError::Unsupported(field));
     }
+
     let mut trusted: Option<Vec<_>> = None;
     for authority in &policy.authorities {
         let name = authority
@@ -84,14 +86,15 @@ fn connection(
         let found = authorities(view, &name).ok_or(PolicyError::InvalidAuthority(name))?;
         trusted.get_or_insert_default().extend(found);
     }
-    let first = || {
-        policy
+
+    let Some(verifier) = PolicyVerifier::new(trusted, &policy.names) else {
+        let first = policy
             .config_maps(&key.namespace)
             .next()
-            .unwrap_or_else(|| key.clone())
+            .unwrap_or_else(|| key.clone());
+        return Err(PolicyError::InvalidAuthority(first));
     };
-    let verifier =
-        PolicyVerifier::new(trusted, &policy.names).ok_or_else(|| PolicyError::InvalidAuthority(first()))?;
+
     BackendTls::verified(verifier, &policy.hostname, own)
         .ok_or(PolicyError::Unsupported("hostname: not a valid host name"))
 }
@@ -99,6 +102,7 @@ fn connection(
 /// Whether a policy is in effect, for its status.
 pub(super) fn check(view: &View, key: &ObjectKey, own: &Object<TlsPolicy>) -> Result<(), PolicyError> {
     connection(view, key, &own.spec, None)?;
+
     for (name, section) in &own.spec.targets {
         let service = ObjectKey::new(&key.namespace, name);
         let (winner, its) = policy(view, &service, section).unwrap_or((key, own));
@@ -107,5 +111,6 @@ pub(super) fn check(view: &View, key: &ObjectKey, own: &Object<TlsPolicy>) -> Re
             return Err(PolicyError::Conflicted(winner.clone()));
         }
     }
+
     Ok(())
 }

@@ -27,15 +27,18 @@ impl Objects {
             self.add_class(&class);
         }
         self.has_all_classes = true;
+
         for config in Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE)
             .list_leniently(&all)
             .await?
         {
             self.add_config(&config);
         }
+
         for ingress in Api::<Ingress>::all(client.clone()).list_leniently(&all).await? {
             self.add_ingress(&ingress);
         }
+
         Ok(())
     }
 
@@ -47,6 +50,7 @@ impl Objects {
             let key = ObjectKey::of(&service.metadata);
             self.view.services.set(key, Some(view::Service::of(&service)));
         }
+
         for slice in Api::<EndpointSlice>::all(client.clone())
             .list_leniently(&all)
             .await?
@@ -54,10 +58,12 @@ impl Objects {
             let key = ObjectKey::of(&slice.metadata);
             self.view.slices.set(key, view::Slice::of(&slice));
         }
+
         self.read_gateways(client).await?;
         if self.view.gateway.own_gateways().next().is_some() {
             self.order = Arc::new(ClaimOrder::read(client).await?);
         }
+
         let needed: BTreeSet<ObjectKey> = self.view.secrets_needed().collect();
         for key in needed {
             let secrets = Api::<Secret>::namespaced(client.clone(), &key.namespace);
@@ -66,6 +72,7 @@ impl Objects {
                 secret => _ = self.view.secrets.set(key, secret?.as_ref().map(view::Secret::of)),
             }
         }
+
         let needed: Vec<ObjectKey> = self.view.config_maps_needed().collect();
         for key in needed {
             let maps = Api::<ConfigMap>::namespaced(client.clone(), &key.namespace);
@@ -73,16 +80,20 @@ impl Objects {
             let data = map.map(|map| map.data.unwrap_or_default());
             self.view.config_maps.set(key, Some(data));
         }
+
         Ok(())
     }
 
     /// Reads the kinds of the Gateway API that the API serves.
     async fn read_gateways(&mut self, client: &kube::Client) -> Result<(), kube::Error> {
-        let (all, view) = (ListParams::default(), &mut self.view.gateway);
+        let all = ListParams::default();
+        let view = &mut self.view.gateway;
+
         for namespace in Api::<Namespace>::all(client.clone()).list_leniently(&all).await? {
             let key = ObjectKey::of(&namespace.metadata);
             view.namespaces.set(key, Some(gateway::labels(&namespace)));
         }
+
         for resource in gateway::View::resources() {
             let objects = Api::<DynamicObject>::all_with(client.clone(), &resource.into());
             match objects.list_leniently(&all).await {
@@ -90,6 +101,7 @@ impl Objects {
                 objects => objects?.iter().for_each(|object| view.add(resource, object)),
             }
         }
+
         Ok(())
     }
 }

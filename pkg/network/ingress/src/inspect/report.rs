@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1 as networking;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use svcnet_api::manifest::{self, ManifestError};
 use svcnet_api::registry;
@@ -25,9 +24,39 @@ use crate::view::{Class, ClassName, Ingress, PathType, View};
 use crate::{CONTROLLER, NAMESPACE};
 
 /// The kinds that a report reads.
-const KINDS: [&str; 3] = ["Ingress", "IngressClass", "ConfigMap"];
-/// The prefix of the problem of an Ingress that no controller serves.
-const NOT_SERVED: &str = "not served: ";
+#[derive(Clone, Copy)]
+enum Kind {
+    Ingress,
+    IngressClass,
+    ConfigMap,
+}
+
+impl Kind {
+    const ALL: [Self; 3] = [Self::Ingress, Self::IngressClass, Self::ConfigMap];
+
+    fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.name() == name)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ingress => "Ingress",
+            Self::IngressClass => "IngressClass",
+            Self::ConfigMap => "ConfigMap",
+        }
+    }
+}
+
+/// How much of an Ingress is served.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Complete,
+    Partial,
+    /// Its paths return 503.
+    Closed,
+    /// No controller serves it.
+    NotServed,
+}
 
 #[derive(Debug, Default)]
 pub struct Report {
@@ -87,13 +116,16 @@ impl Objects {
     pub fn add_manifest(&mut self, text: &str) -> Result<(), ManifestError> {
         for object in manifest::objects(text)? {
             let kind = object.kind().to_string();
-            if !KINDS.contains(&kind.as_str()) {
+            let Some(read_as) = Kind::named(&kind) else {
                 let version = object.api_version();
-                self.unread.extend(intended_kind(version, &kind).map(|intended| {
-                    format!("no matches for kind {kind:?} in version {version:?}: did you mean {intended}?")
-                }));
+                if let Some(intended) = intended_kind(version, &kind) {
+                    self.unread.push(format!(
+                        "no matches for kind {kind:?} in version {version:?}: did you mean {intended}?"
+                    ));
+                }
                 continue;
-            }
+            };
+
             let Some(known) = registry::by_kind(object.api_version(), &kind) else {
                 self.unread.push(format!(
                     "{kind} of version {}: only networking.k8s.io/v1 is served",
@@ -101,11 +133,13 @@ impl Objects {
                 ));
                 continue;
             };
+
             match object.check(known, "default") {
                 Err(error) => self.unread.push(error.to_string()),
-                Ok(value) => self.add(&kind, value),
+                Ok(value) => self.add(read_as, value),
             }
         }
+
         Ok(())
     }
 
@@ -114,21 +148,22 @@ impl Objects {
         self.unread.push(error);
     }
 
-    fn add(&mut self, kind: &str, value: Value) {
-        fn typed<K: DeserializeOwned>(value: Value) -> Result<K, String> {
-            serde_json::from_value(value).map_err(|error| error.to_string())
-        }
+    fn add(&mut self, kind: Kind, value: Value) {
         let added = match kind {
-            "Ingress" => typed(value).map(|object| self.add_ingress(&object)),
-            "IngressClass" => typed(value).map(|object| self.add_class(&object)),
-            _ => typed(value).map(|object| self.add_config(&object)),
+            Kind::Ingress => serde_json::from_value(value).map(|object| self.add_ingress(&object)),
+            Kind::IngressClass => serde_json::from_value(value).map(|object| self.add_class(&object)),
+            Kind::ConfigMap => serde_json::from_value(value).map(|object| self.add_config(&object)),
         };
-        self.unread.extend(added.err());
+
+        if let Err(error) = added {
+            self.unread.push(error.to_string());
+        }
     }
 
     /// Adds the class that svcnet's server creates, unless the manifests define it.
     fn assume_own_class(&mut self) {
-        let (key, classes) = (ObjectKey::new("", INGRESS_CLASS), &mut self.view.classes);
+        let key = ObjectKey::new("", INGRESS_CLASS);
+        let classes = &mut self.view.classes;
         if classes.get(&key).is_none() {
             let class = Class {
                 controller: "k8s.io/ingress-nginx".to_string(),
@@ -145,7 +180,9 @@ impl Objects {
             if self.has_all_classes {
                 why = why.or_else(|| missing_class(&self.view, &ingress.class));
             }
-            found.extend(why.map(|why| (key.clone(), why)));
+            if let Some(why) = why {
+                found.insert(key.clone(), why);
+            }
         }
         found
     }
@@ -154,6 +191,7 @@ impl Objects {
         if !self.has_all_classes {
             self.assume_own_class();
         }
+
         let without_class = self.without_class();
         let view = &self.view;
         let mut ingresses = BTreeMap::new();
@@ -161,14 +199,17 @@ impl Objects {
             let Some(ingress) = view.ingresses.get(&key) else {
                 continue;
             };
+
             let mut findings = ingress.annotations.findings.clone();
             if !view.defaults.ssl_passthrough && ingress.annotations.settings.ssl_passthrough {
                 let reason = "enable-ssl-passthrough is not set in the controller's ConfigMap";
-                let own = findings
-                    .iter_mut()
-                    .filter(|finding| finding.name == "ssl-passthrough");
-                own.for_each(|finding| finding.effect = Effect::WithoutEffect(reason.to_string()));
+                for finding in &mut findings {
+                    if finding.name == "ssl-passthrough" {
+                        finding.effect = Effect::WithoutEffect(reason.to_string());
+                    }
+                }
             }
+
             // The ConfigMap may forbid more than the annotations themselves.
             for problem in &problems {
                 if let Problem::Annotation(refused) = problem
@@ -177,6 +218,7 @@ impl Objects {
                     *finding = refused.clone();
                 }
             }
+
             let item = Item {
                 findings,
                 problems: problems
@@ -188,16 +230,15 @@ impl Objects {
             };
             ingresses.insert(key, item);
         }
+
         for (key, difference) in differences(view, &ingresses) {
             ingresses.entry(key).or_default().differences.push(difference);
         }
+
         for (key, why) in without_class {
-            ingresses
-                .entry(key)
-                .or_default()
-                .problems
-                .push(format!("{NOT_SERVED}{why}"));
+            ingresses.entry(key).or_default().set_not_served(&why);
         }
+
         Report {
             others: view.ingresses.len() - ingresses.len(),
             ingresses,
@@ -232,14 +273,20 @@ fn intended_kind(api_version: &str, kind: &str) -> Option<&'static str> {
     if !["", "networking.k8s.io", "extensions"].contains(&group) {
         return None;
     }
-    // Input methods for East Asian languages produce full-width letters.
-    let narrow = |letter: char| match letter {
+
+    let kind = kind.chars().map(to_half_width).collect::<String>().to_lowercase();
+    Kind::ALL
+        .into_iter()
+        .map(Kind::name)
+        .find(|known| strsim::damerau_levenshtein(&known.to_lowercase(), &kind) <= 2)
+}
+
+/// Input methods for East Asian languages produce full-width letters.
+fn to_half_width(letter: char) -> char {
+    match letter {
         'Ａ'..='ｚ' => char::from_u32(u32::from(letter) - 0xFEE0).unwrap_or(letter),
         _ => letter,
-    };
-    let kind: String = kind.chars().map(narrow).collect();
-    let distance = |known: &str| strsim::damerau_levenshtein(&known.to_lowercase(), &kind.to_lowercase());
-    KINDS.into_iter().find(|known| distance(known) <= 2)
+    }
 }
 
 /// Whether a problem is relevant to a report. A report reads no Secrets or ConfigMaps, and lists annotations
@@ -260,30 +307,33 @@ fn concerns_manifest(problem: &Problem) -> bool {
 }
 
 fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKey, String)> {
-    let ingresses = || {
-        served
-            .keys()
-            .filter_map(|key| Some((key, view.ingresses.get(key)?)))
-    };
-    let uses_regexes = |ingress: &Ingress| {
-        let settings = &ingress.annotations.settings;
-        settings.use_regex || settings.rewrite_target.is_some()
-    };
+    let ingresses: Vec<_> = served
+        .keys()
+        .filter_map(|key| Some((key, view.ingresses.get(key)?)))
+        .collect();
+
     let mut regex_hosts: BTreeMap<&str, &ObjectKey> = BTreeMap::new();
-    for (key, ingress) in ingresses().filter(|(_, ingress)| uses_regexes(ingress)) {
-        for rule in &ingress.rules {
-            regex_hosts.entry(&rule.host).or_insert(key);
+    for &(key, ingress) in &ingresses {
+        let settings = &ingress.annotations.settings;
+        if settings.use_regex || settings.rewrite_target.is_some() {
+            for rule in &ingress.rules {
+                regex_hosts.entry(&rule.host).or_insert(key);
+            }
         }
     }
+
     let mut found = Vec::new();
-    for (key, ingress) in ingresses() {
+    for (key, ingress) in ingresses {
         let mut without_slash = Vec::new();
         for rule in &ingress.rules {
             let regex = regex_hosts.get(rule.host.as_str());
             for path in &rule.paths {
                 let is_literal = !matches!(path.matcher, Ok(PathMatch::Regex(_)) | Err(_));
                 let place = shown(&rule.host, &path.path);
-                if let Some(by) = regex.filter(|_| is_literal && path.path != "/") {
+                if is_literal
+                    && path.path != "/"
+                    && let Some(by) = regex
+                {
                     let text = format!(
                         "{place} is matched by its pathType; in ingress-nginx, it is a regular expression \
                             because of {by}"
@@ -294,6 +344,7 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
                 }
             }
         }
+
         let redirected = match without_slash.as_slice() {
             [] => None,
             [one] => Some(format!("{one} is served; ingress-nginx redirects it to {one}/")),
@@ -302,42 +353,58 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
                 all.join(", ")
             )),
         };
-        found.extend(redirected.map(|text| (key.clone(), text)));
+        if let Some(text) = redirected {
+            found.push((key.clone(), text));
+        }
+
         let canary = &ingress.annotations.settings.canary;
-        if let Some(total) = canary.weight_total.filter(|total| canary.enabled && *total < 100) {
+        if canary.enabled
+            && let Some(total) = canary.weight_total
+            && total < 100
+        {
             let text = format!("canary-weight is relative to {total}; in ingress-nginx, to 100");
             found.push((key.clone(), text));
         }
     }
+
     found
 }
 
 impl Report {
     /// Whether everything that the manifests request is served.
     pub fn is_complete(&self) -> bool {
-        self.unread.is_empty() && self.refused.is_empty() && self.ingresses.values().all(Item::is_complete)
+        self.unread.is_empty()
+            && self.refused.is_empty()
+            && self.count(Outcome::Complete) == self.ingresses.len()
+    }
+
+    fn count(&self, outcome: Outcome) -> usize {
+        self.ingresses
+            .values()
+            .filter(|item| Outcome::of(item) == outcome)
+            .count()
     }
 }
 
-impl Item {
-    fn is_complete(&self) -> bool {
-        let refused = self
-            .findings
-            .iter()
-            .any(|finding| matches!(finding.effect, Effect::Refused { .. }));
-        !refused && self.problems.is_empty()
-    }
+impl Outcome {
+    fn of(item: &Item) -> Self {
+        if item.is_not_served() {
+            return Self::NotServed;
+        }
 
-    fn lacks_class(&self) -> bool {
-        self.problems
-            .iter()
-            .any(|problem| problem.starts_with(NOT_SERVED))
-    }
-
-    fn is_closed(&self) -> bool {
-        self.findings
-            .iter()
-            .any(|finding| matches!(finding.effect, Effect::Refused { closes: true, .. }))
+        let mut outcome = if item.problems.is_empty() {
+            Self::Complete
+        } else {
+            Self::Partial
+        };
+        for finding in &item.findings {
+            match finding.effect {
+                Effect::Refused { closes: true, .. } => return Self::Closed,
+                Effect::Refused { closes: false, .. } => outcome = Self::Partial,
+                _ => {}
+            }
+        }
+        outcome
     }
 }
 
@@ -350,11 +417,13 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (key, item) in &self.ingresses {
             line(f, key)?;
-            let served = item
+
+            let served: Vec<&str> = item
                 .findings
                 .iter()
-                .filter(|finding| finding.effect == Effect::Served);
-            let served: Vec<&str> = served.map(|finding| finding.name.as_str()).collect();
+                .filter(|finding| finding.effect == Effect::Served)
+                .map(|finding| finding.name.as_str())
+                .collect();
             if !served.is_empty() {
                 line(f, format_args!("  served: {}", served.join(", ")))?;
             }
@@ -365,6 +434,7 @@ impl fmt::Display for Report {
             {
                 line(f, format_args!("  {finding}"))?;
             }
+
             for problem in &item.problems {
                 line(f, format_args!("  {problem}"))?;
             }
@@ -383,19 +453,17 @@ impl fmt::Display for Report {
             writeln!(f, "not read: {error}")?;
         }
 
-        let count = |is: fn(&Item) -> bool| self.ingresses.values().filter(|item| is(item)).count();
-        let (complete, closed) = (count(Item::is_complete), count(Item::is_closed));
-        let without_class = count(Item::lacks_class);
-        let partly = self.ingresses.len() - complete - closed - without_class;
+        let complete = self.count(Outcome::Complete);
         write!(
             f,
             "{complete} of {} Ingresses are served in full",
             self.ingresses.len()
         )?;
+
         for (count, text) in [
-            (partly, "in part"),
-            (closed, "closed"),
-            (without_class, "not served"),
+            (self.count(Outcome::Partial), "in part"),
+            (self.count(Outcome::Closed), "closed"),
+            (self.count(Outcome::NotServed), "not served"),
             (self.others, "handled by other controllers"),
         ] {
             if count > 0 {

@@ -1,8 +1,8 @@
-//! The ports of the node that the ingress claims, and what the arbiter has made of them. Pure.
+//! The ports of the node that the ingress claims, and the arbiter's decisions about them. No I/O.
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::gateway::GROUP;
@@ -33,6 +33,7 @@ pub(super) fn of_gateways(view: &View, with_forwarded: bool) -> Vec<Claim> {
             PortUse::Forwarded => {}
         }
     }
+
     claims
 }
 
@@ -61,14 +62,15 @@ impl Held {
             let Some(&Port(port, protocol)) = ports.first() else {
                 continue;
             };
-            let with_service = |service| ForwardedPort {
-                port,
-                protocol,
-                service,
-            };
 
             if let Some(service) = &claim.forward_to {
-                held.forwarded.extend(key(service).map(with_service));
+                if let Some(service) = key(service) {
+                    held.forwarded.push(ForwardedPort {
+                        port,
+                        protocol,
+                        service,
+                    });
+                }
                 continue;
             }
             if claim.reach == Reach::All {
@@ -76,11 +78,17 @@ impl Held {
             }
             if let Holder::Gateway(name) = &claim.holder
                 && !PORTS.contains(&port)
+                && let Some(gateway) = key(name)
             {
-                let service = key(name).map(|gateway| service_key(&gateway));
-                held.of_gateways.extend(service.map(with_service));
+                let service = service_key(&gateway);
+                held.of_gateways.push(ForwardedPort {
+                    port,
+                    protocol,
+                    service,
+                });
             }
         }
+
         held
     }
 
@@ -103,19 +111,26 @@ pub(super) fn waiting<'a>(
         let Some(refusal) = &entry.refusal else {
             continue;
         };
+
         let claim = &entry.claim;
         match &claim.holder {
-            Holder::Gateway(name) => waiting.extend(gateway(view, name).map(|object| (object, refusal))),
+            Holder::Gateway(name) => {
+                if let Some(object) = gateway(view, name) {
+                    waiting.push((object, refusal));
+                }
+            }
             Holder::Ingress if claim.forward_to.is_some() => {
-                let service = claim.forward_to.as_deref().and_then(key);
-                let object = service.map(|key| reference::<k8s_openapi::api::core::v1::Service>(&key, ""));
-                waiting.extend(object.map(|object| (object, refusal)));
+                if let Some(service) = claim.forward_to.as_deref().and_then(key) {
+                    waiting.push((reference::<Service>(&service, ""), refusal));
+                }
             }
             Holder::Ingress if claim.reach == Reach::All => {
                 of_ingresses.push(refusal);
                 for sharing in entries.iter().filter(|other| other.held == claim.ports) {
-                    if let Holder::Gateway(name) = &sharing.claim.holder {
-                        waiting.extend(gateway(view, name).map(|object| (object, refusal)));
+                    if let Holder::Gateway(name) = &sharing.claim.holder
+                        && let Some(object) = gateway(view, name)
+                    {
+                        waiting.push((object, refusal));
                     }
                 }
             }
@@ -133,6 +148,7 @@ pub(super) fn waiting<'a>(
             waiting.extend(of_ingresses.iter().map(|refusal| (object.clone(), *refusal)));
         }
     }
+
     waiting
 }
 

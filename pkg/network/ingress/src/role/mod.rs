@@ -135,17 +135,28 @@ impl IngressRole {
                 .map(|sources| sources as Arc<dyn ConnectionPolicy>),
         };
         let server = Server::start_with(dataplane_config, restart.handover.clone()).context(START)?;
+
         if let Some(path) = config.access_log {
-            let file = std::fs::File::options().create(true).append(true).open(&path);
-            let file = file.with_context(|| format!("cannot write the access log {}", path.display()))?;
+            let file = std::fs::File::options()
+                .create(true)
+                .append(true)
+                .open(&path)
+                .with_context(|| format!("cannot write the access log {}", path.display()))?;
             let writing = access_log::write(server.access_log().subscribe(), file, server.when_drained());
             restart.handover.spawn("access-log", writing).context(START)?;
         }
+
         let mut feed = Feed::subscribe(context, true);
         feed.view.domain = config.domain;
         feed.view.default_certificate = config.default_certificate;
         feed.view.default_service = config.default_service;
-        let registration = (!config.node_ips.is_empty()).then(|| Registration::new(context, config.node_ips));
+
+        let registration = if config.node_ips.is_empty() {
+            None
+        } else {
+            Some(Registration::new(context, config.node_ips))
+        };
+
         Ok(Self {
             feed,
             desired: Desired::default(),
@@ -184,22 +195,27 @@ impl IngressRole {
 
     /// Serves until shutdown. Then either the keeper takes over, or the role drains the requests in flight.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let (component, shutdown) = (self.component.clone(), self.shutdown.clone());
+        let component = self.component.clone();
+        let shutdown = self.shutdown.clone();
         let serving_log = access_log::serve(self.server.access_log().clone(), self.log_socket.clone());
         tokio::select! {
             () = reconcile(&mut self, &component, &shutdown) => {}
             () = serving_log => {}
         }
+
         _ = std::fs::remove_file(&self.log_socket);
         if !self.has_published {
             self.server.shutdown();
         } else if self.restart.handover.has_grace_period() {
-            let registration = self.registration.as_ref().filter(|_| self.is_used);
-            let withdrawal = registration.map(Registration::withdrawal);
+            let withdrawal = match &self.registration {
+                Some(registration) if self.is_used => Some(registration.withdrawal()),
+                _ => None,
+            };
             self.restart.hand_over(self.server, self.ports, withdrawal)?;
         } else {
             self.leave().await;
         }
+
         Ok(())
     }
 
@@ -254,13 +270,16 @@ impl IngressRole {
 
     /// Directs new clients to other nodes, if there is anything to serve, and drains open requests.
     async fn leave(&mut self) {
-        if let Some(registration) = self.registration.as_mut().filter(|_| self.is_used) {
+        if self.is_used
+            && let Some(registration) = &mut self.registration
+        {
             // The server may stop at the same time.
             match timeout(WITHDRAW_TIMEOUT, registration.leave()).await {
                 Ok(Ok(())) => tokio::time::sleep(WITHDRAW_DELAY).await,
                 failed => tracing::debug!(?failed, "cannot report that the ingress is stopping"),
             }
         }
+
         self.server.shutdown();
         self.ports = Ports::default();
         self.server.drained().await;
@@ -274,6 +293,7 @@ impl IngressRole {
         let Some(key) = &view.default_certificate else {
             return;
         };
+
         let found = match view.secrets.get(key).map(|secret| &secret.certificate) {
             Some(Ok(certificate)) => Ok(certificate),
             Some(Err(error)) => Err(error.to_string()),
@@ -281,8 +301,11 @@ impl IngressRole {
         };
         self.server
             .set_default_certificate(found.as_ref().map_or(&self.self_signed, |found| found));
+
         let fault = found.err();
-        if let Some(reason) = fault.as_ref().filter(|_| fault != self.certificate_fault) {
+        if fault != self.certificate_fault
+            && let Some(reason) = &fault
+        {
             tracing::warn!(%key, reason, "cannot use the Secret of --default-ssl-certificate");
         }
         self.certificate_fault = fault;
@@ -312,16 +335,20 @@ impl Reconciler for IngressRole {
     async fn sync(&mut self) -> Result<(), SyncError> {
         self.feed.watch_named();
         // Wait only at startup: later, a missing object must not delay other routes.
-        if let Some(name) = self.feed.named.awaited().filter(|_| !self.has_published) {
+        if !self.has_published
+            && let Some(name) = self.feed.named.awaited()
+        {
             return Err(SyncError::Waiting(format!("waiting for {name}")));
         }
         if self.awaits_policies() && !self.has_published {
             return Err(SyncError::Waiting("waiting for NetworkPolicies".to_string()));
         }
+
         self.use_default_certificate();
         self.server.set_challenges(self.feed.challenges());
         self.server
             .set_unavailable_certificates(unavailable_hosts(&self.feed));
+
         let certificates = self.desired.table.certificates.clone();
         self.desired.order = self.feed.claim_order();
         self.desired
@@ -329,21 +356,25 @@ impl Reconciler for IngressRole {
         let served = self.desired.problems.len();
         let uses_shared_ports = served > 0 || self.desired.table.has_gateways;
         let held = self.claim_ports(uses_shared_ports).await;
+
         let table = self.desired.table.clone();
         self.is_used = uses_shared_ports || !table.ports.is_empty();
         if let Some((_, condition)) = &mut self.sources {
             // The condition must be true before the first request, or other nodes would drop the connection.
             condition.keep(self.is_used).await;
         }
+
         self.server.publish(table.clone());
         if !self.has_published {
             self.take_over().await;
             self.has_published = true;
         }
+
         if !Arc::ptr_eq(&table.certificates, &certificates) {
             self.expiry_gauges = expiry_gauges(&table);
         }
         self.server.measure();
+
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
         let opened = self.listen(&held);
         let ports = self.ports.named();
@@ -354,17 +385,27 @@ impl Reconciler for IngressRole {
             "log": self.log_socket,
             "ports": ports.iter().map(|(_, port)| port).collect::<Vec<_>>(),
         }));
+
         let unknown = self.feed.named.unknown_since_start();
-        let opened = opened.and(unknown.map_or(Ok(()), |name| Err(waiting_for(name))));
+        let opened = match unknown {
+            Some(name) if opened.is_ok() => Err(waiting_for(name)),
+            _ => opened,
+        };
         let Some(registration) = &mut self.registration else {
             return opened;
         };
+
         let ports = ports.into_iter().map(|(name, port)| (name.to_string(), port));
         // A node that lacks certificates which other nodes have reports that it is not ready. Under another
         // API server, all agents have the same permissions.
         let ready = unknown.is_none() && (is_foreign || !self.feed.named.is_node_excluded());
-        let of_gateways = self.ports.of_gateways().into_iter().map(|port| port.to_string());
-        let of_gateways = of_gateways.chain(held.forwarded.iter().map(ToString::to_string));
+        let of_gateways = self
+            .ports
+            .of_gateways()
+            .into_iter()
+            .map(|port| port.to_string())
+            .chain(held.forwarded.iter().map(ToString::to_string));
+
         registration.report_holders(&held.of_gateways);
         match registration
             .keep(ports.collect(), of_gateways.collect(), ready)
@@ -394,15 +435,18 @@ impl Reconciler for IngressRole {
 }
 
 fn expiry_gauges(table: &Table) -> Vec<Gauge> {
-    let gauges = table.certificates.iter().map(|(host, certificate)| {
-        let labels = Labels::new(&[("host", host)]);
-        Gauge::open(
-            "nginx_ingress_controller_ssl_expire_time_seconds",
-            &labels,
-            certificate.expires as f64,
-        )
-    });
-    gauges.collect()
+    table
+        .certificates
+        .iter()
+        .map(|(host, certificate)| {
+            let labels = Labels::new(&[("host", host)]);
+            Gauge::open(
+                "nginx_ingress_controller_ssl_expire_time_seconds",
+                &labels,
+                certificate.expires as f64,
+            )
+        })
+        .collect()
 }
 
 fn waiting_for(name: &Name) -> SyncError {

@@ -45,10 +45,11 @@ impl Ports {
             {
                 continue;
             }
+
             let choices = if fixed { 1 } else { CHOICES };
-            let mut tried =
-                (first..first + choices).map(|port| listen(server, port, scheme, EntryPoint::Ingress));
-            let found = tried.find(|result| !matches!(result, Err(error) if error.is_taken()));
+            let found = (first..first + choices)
+                .map(|port| listen(server, port, scheme, EntryPoint::Ingress))
+                .find(|result| !matches!(result, Err(error) if error.is_taken()));
             *listener = found.transpose()?;
             if fixed && listener.is_none() {
                 let others = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, first)));
@@ -60,6 +61,7 @@ impl Ports {
                 )));
             }
         }
+
         Ok(())
     }
 
@@ -72,8 +74,11 @@ impl Ports {
                 .chain(&self.https)
                 .map(|listener| listener.address.port()),
         );
-        let claim = |port| Claim::own("ingress", Port(port, Protocol::Tcp));
-        ports.into_iter().map(claim).collect()
+
+        ports
+            .into_iter()
+            .map(|port| Claim::own("ingress", Port(port, Protocol::Tcp)))
+            .collect()
     }
 
     /// Listens on those of the node's ports 80 and 443 that the ingress holds.
@@ -84,6 +89,7 @@ impl Ports {
             if !held.contains(&port) || self.host.iter().any(|listener| listener.address.port() == port) {
                 continue;
             }
+
             match listen(server, port, scheme, EntryPoint::Ingress) {
                 Ok(listener) => {
                     tracing::info!(port, "listening on a port of the node");
@@ -107,6 +113,7 @@ impl Ports {
                     .get(port)
                     .is_some_and(|wanted| wanted.scheme() == listener.scheme)
         });
+
         for (number, port) in wanted {
             if held.contains(number) && !self.gateways.contains_key(number) {
                 match listen(server, *number, port.scheme(), EntryPoint::Gateway(*number)) {
@@ -118,9 +125,13 @@ impl Ports {
     }
 
     pub(crate) fn sockets(&self) -> Vec<Arc<Socket>> {
-        let all = [&self.http, &self.https].into_iter().flatten();
-        let all = all.chain(&self.host).chain(self.gateways.values());
-        all.flat_map(Listener::sockets).collect()
+        self.http
+            .iter()
+            .chain(&self.https)
+            .chain(&self.host)
+            .chain(self.gateways.values())
+            .flat_map(Listener::sockets)
+            .collect()
     }
 
     /// The open ports of Gateways.
@@ -132,8 +143,7 @@ impl Ports {
 
     /// Name and number of each port, for the Pod.
     pub(crate) fn named(&self) -> Vec<(&'static str, u16)> {
-        let pod = [("http", &self.http), ("https", &self.https)];
-        let pod = pod
+        let pod = [("http", &self.http), ("https", &self.https)]
             .into_iter()
             .filter_map(|(name, listener)| Some((name, listener.as_ref()?.address.port())));
         let host = self.host.iter().map(|listener| match listener.address.port() {

@@ -62,9 +62,12 @@ impl Restart {
     async fn withdraw(&self, withdrawal: &Withdrawal) {
         let written = async {
             let client = connect::client(&self.kubeconfig).await;
-            let written = withdrawal.write(client.map_err(|error| reason(&error))?).await;
-            written.map_err(|error| reason(&error))
+            withdrawal
+                .write(client.map_err(|error| reason(&error))?)
+                .await
+                .map_err(|error| reason(&error))
         };
+
         match timeout(WITHDRAW_TIMEOUT, written).await {
             Ok(Ok(())) => sleep(WITHDRAW_DELAY).await,
             failed => tracing::debug!(?failed, "cannot report that the ingress is stopping"),

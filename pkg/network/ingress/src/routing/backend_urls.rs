@@ -1,59 +1,83 @@
 //! Rewrites a backend's own address in its responses: `proxy-redirect-*`, `proxy-cookie-domain` and
 //! `proxy-cookie-path`.
 
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::routing::settings::BackendUrls;
 use crate::routing::template::Template;
 
+/// Fills in the variables of the request.
+type Render<'a> = &'a dyn Fn(&Template) -> String;
+
 impl BackendUrls {
     /// Changes the headers of a response. `render` fills in the variables of the request.
     pub(crate) fn rewrite(&self, headers: &mut HeaderMap, render: impl Fn(&Template) -> String) {
-        let replace_prefix = |text: &str, (from, to): (&Template, &Template)| {
-            Some(render(to) + text.strip_prefix(&render(from))?)
-        };
-        let redirect = self.redirect_from.as_ref().zip(self.redirect_to.as_ref());
-        let attribute = |text: &str| {
-            let (name, value) = text.split_once('=')?;
-            let value = match name.trim().to_ascii_lowercase().as_str() {
-                "path" => self
-                    .cookie_path
-                    .as_ref()
-                    .and_then(|(from, to)| replace_prefix(value, (from, to)))?,
-                "domain" => {
-                    let (from, to) = self.cookie_domain.as_ref()?;
-                    let is_same = value
-                        .trim_start_matches('.')
-                        .eq_ignore_ascii_case(render(from).trim_start_matches('.'));
-                    is_same.then(|| render(to))?
-                }
-                _ => return None,
-            };
-            // A variable must not add attributes.
-            (!value.contains(';')).then(|| format!("{name}={value}"))
-        };
-        let changed = |name: &header::HeaderName, text: &str| match *name {
-            header::LOCATION => replace_prefix(text, redirect?),
-            header::REFRESH => {
-                let (delay, url) = text.split_at(text.to_ascii_lowercase().find("url=")? + "url=".len());
-                Some(delay.to_string() + &replace_prefix(url, redirect?)?)
-            }
-            header::SET_COOKIE => {
-                let (cookie, attributes) = text.split_once(';')?;
-                let attributes = attributes
-                    .split(';')
-                    .map(|text| attribute(text).unwrap_or_else(|| text.to_string()));
-                Some(attributes.fold(cookie.to_string(), |cookie, attribute| {
-                    format!("{cookie};{attribute}")
-                }))
-            }
-            _ => None,
-        };
         for (name, value) in headers.iter_mut() {
-            let text = value.to_str().ok().and_then(|text| changed(name, text));
-            if let Some(new) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
-                *value = new;
+            if let Ok(text) = value.to_str()
+                && let Some(text) = self.rewrite_header(name, text, &render)
+                && let Ok(rewritten) = HeaderValue::try_from(text)
+            {
+                *value = rewritten;
             }
         }
     }
+
+    fn rewrite_header(&self, name: &HeaderName, text: &str, render: Render<'_>) -> Option<String> {
+        match *name {
+            header::LOCATION => self.rewrite_url(text, render),
+            header::REFRESH => {
+                let (delay, url) = text.split_at(text.to_ascii_lowercase().find("url=")? + "url=".len());
+                Some(delay.to_string() + &self.rewrite_url(url, render)?)
+            }
+            header::SET_COOKIE => {
+                let (cookie, attributes) = text.split_once(';')?;
+                let mut cookie = cookie.to_string();
+                for attribute in attributes.split(';') {
+                    let rewritten = self.rewrite_attribute(attribute, render);
+                    cookie.push(';');
+                    cookie.push_str(rewritten.as_deref().unwrap_or(attribute));
+                }
+                Some(cookie)
+            }
+            _ => None,
+        }
+    }
+
+    fn rewrite_url(&self, url: &str, render: Render<'_>) -> Option<String> {
+        replace_prefix(
+            url,
+            self.redirect_from.as_ref()?,
+            self.redirect_to.as_ref()?,
+            render,
+        )
+    }
+
+    fn rewrite_attribute(&self, attribute: &str, render: Render<'_>) -> Option<String> {
+        let (name, value) = attribute.split_once('=')?;
+        let value = match name.trim().to_ascii_lowercase().as_str() {
+            "path" => {
+                let (from, to) = self.cookie_path.as_ref()?;
+                replace_prefix(value, from, to, render)?
+            }
+            "domain" => {
+                let (from, to) = self.cookie_domain.as_ref()?;
+                let domain = value.trim_start_matches('.');
+                if !domain.eq_ignore_ascii_case(render(from).trim_start_matches('.')) {
+                    return None;
+                }
+                render(to)
+            }
+            _ => return None,
+        };
+
+        // A variable must not add attributes.
+        if value.contains(';') {
+            return None;
+        }
+        Some(format!("{name}={value}"))
+    }
+}
+
+fn replace_prefix(text: &str, from: &Template, to: &Template, render: Render<'_>) -> Option<String> {
+    Some(render(to) + text.strip_prefix(&render(from))?)
 }

@@ -35,6 +35,7 @@ pub(crate) fn blocked_literal(url: &str) -> Option<IpAddr> {
         None if host.matches(':').count() == 1 => host.split(':').next()?,
         None => host,
     };
+
     // Resolvers map this name to an address of the node itself.
     if host.trim_end_matches('.').eq_ignore_ascii_case("localhost") {
         return Some(IpAddr::from([127, 0, 0, 1]));

@@ -39,6 +39,7 @@ impl Certificate {
             .map_err(|_| CertificateError::Malformed)?;
         let first = chain.first().ok_or(CertificateError::NoCertificate)?;
         let (names, expires) = names_and_expiry(first).ok_or(CertificateError::Malformed)?;
+
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::NoKey)?;
         let key = CertifiedKey::from_der(chain, key, &default_provider())
             .map_err(|error| CertificateError::Mismatch(error.to_string()))?;
@@ -72,15 +73,17 @@ fn names_and_expiry(certificate: &CertificateDer<'_>) -> Option<(Vec<String>, i6
             _ => None,
         })
         .collect();
+
     // As in ingress-nginx: certificates of old CAs have only a common name.
     if names.is_empty() {
-        let common = certificate.subject().iter_common_name();
-        names.extend(
-            common
-                .filter_map(|name| name.as_str().ok())
-                .map(str::to_ascii_lowercase),
-        );
+        names = certificate
+            .subject()
+            .iter_common_name()
+            .filter_map(|name| name.as_str().ok())
+            .map(str::to_ascii_lowercase)
+            .collect();
     }
+
     Some((names, certificate.validity().not_after.timestamp()))
 }
 

@@ -6,6 +6,7 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, PoisonError};
 
+use anyhow::Context as _;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::StatusCode;
@@ -41,9 +42,9 @@ pub struct ClientAuth {
 
 impl ClientAuth {
     /// Fails with the reason why the Secret cannot be used.
-    pub(crate) fn new(name: &str, secret: &Secret, settings: &ClientAuthSettings) -> Result<Self, String> {
-        let auth = Self::trusting(&secret.authorities, (name, &secret.version), settings.clone());
-        auth.ok_or_else(|| "ca.crt contains no CA certificate".to_string())
+    pub(crate) fn new(name: &str, secret: &Secret, settings: &ClientAuthSettings) -> anyhow::Result<Self> {
+        Self::trusting(&secret.authorities, (name, &secret.version), settings.clone())
+            .context("ca.crt contains no CA certificate")
     }
 
     /// Creates the validation for `spec.tls.frontend`. Returns `None` if no CA is valid.
@@ -71,6 +72,7 @@ impl ClientAuth {
             WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::new(default_provider()));
         let mut hasher = DefaultHasher::new();
         identity.hash(&mut hasher);
+
         Some(Self {
             id: hasher.finish(),
             verifier: verifier.build().ok()?,
@@ -92,16 +94,7 @@ impl ClientAuth {
         let handshake = request.handshake;
         let chain = handshake.map_or(&[][..], |handshake| &handshake.chain);
         let mode = self.settings.mode;
-        let refused = |reason| {
-            let page = &self.settings.error_page;
-            Some(AuthRejection {
-                status: page
-                    .as_ref()
-                    .map_or(StatusCode::BAD_REQUEST, |_| StatusCode::FOUND),
-                location: page.clone(),
-                reason,
-            })
-        };
+
         if chain.is_empty() {
             let name = handshake.and_then(|handshake| handshake.server_name.as_deref());
             // The connection was opened for another host that requires no certificate: the client must open
@@ -113,30 +106,50 @@ impl ClientAuth {
                     reason: "the connection was established for another host",
                 });
             }
+
             if mode == ClientCertificates::Required {
-                return refused("the client sent no certificate");
+                return Some(self.rejection("the client sent no certificate"));
             }
         } else if mode != ClientCertificates::Unverified && !self.trusts(handshake) {
-            return refused("no trusted CA signed the certificate");
+            return Some(self.rejection("no trusted CA signed the certificate"));
         }
-        let unexpected = self
-            .settings
-            .match_subject
-            .as_ref()
-            .is_some_and(|wanted| !wanted.is_match(&self.subject(chain)));
-        unexpected.then_some(AuthRejection {
-            status: StatusCode::FORBIDDEN,
-            location: None,
-            reason: "the certificate subject does not match",
-        })
+
+        if let Some(wanted) = &self.settings.match_subject
+            && !wanted.is_match(&self.subject(chain))
+        {
+            return Some(AuthRejection {
+                status: StatusCode::FORBIDDEN,
+                location: None,
+                reason: "the certificate subject does not match",
+            });
+        }
+
+        None
+    }
+
+    /// Redirects the client to the error page, if there is one.
+    fn rejection(&self, reason: &'static str) -> AuthRejection {
+        let location = self.settings.error_page.clone();
+        let status = if location.is_some() {
+            StatusCode::FOUND
+        } else {
+            StatusCode::BAD_REQUEST
+        };
+        AuthRejection {
+            status,
+            location,
+            reason,
+        }
     }
 
     fn trusts(&self, handshake: Option<&Handshake>) -> bool {
-        let Some((handshake, (first, others))) =
-            handshake.and_then(|handshake| Some((handshake, handshake.chain.split_first()?)))
-        else {
+        let Some(handshake) = handshake else {
             return false;
         };
+        let Some((first, others)) = handshake.chain.split_first() else {
+            return false;
+        };
+
         let mut verdict = handshake.verdict.lock().unwrap_or_else(PoisonError::into_inner);
         match *verdict {
             Some((id, trusted)) if id == self.id => trusted,
@@ -166,6 +179,7 @@ impl ClientAuth {
         } else {
             String::new()
         };
+
         [
             ("ssl-client-verify", verified.to_string()),
             ("ssl-client-subject-dn", subject),
@@ -191,14 +205,17 @@ pub(crate) fn certificate(request: &Request<'_>) -> String {
 
 /// Subject and issuer of the client's certificate; empty without one.
 pub(crate) fn names_of(request: &Request<'_>) -> (String, String) {
-    let chain = request.handshake.map(|handshake| &handshake.chain);
-    chain.and_then(|chain| names(chain)).unwrap_or_default()
+    request
+        .handshake
+        .and_then(|handshake| names(&handshake.chain))
+        .unwrap_or_default()
 }
 
 fn pem(certificate: &CertificateDer<'_>) -> String {
     let text = BASE64_STANDARD.encode(certificate);
-    let lines = text.as_bytes().chunks(PEM_LINE);
-    let lines: String = lines
+    let lines: String = text
+        .as_bytes()
+        .chunks(PEM_LINE)
         .map(|line| format!("{}\n", String::from_utf8_lossy(line)))
         .collect();
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
@@ -230,6 +247,7 @@ fn distinguished(name: &X509Name<'_>) -> String {
             format!("{kind}={value}")
         })
         .collect();
+
     parts.reverse();
     parts.join(",")
 }

@@ -189,8 +189,9 @@ impl Default for Defaults {
 
 impl Defaults {
     pub fn trusts(&self, proxy: std::net::IpAddr) -> bool {
-        let trusted = self.trusted.as_ref();
-        trusted.is_none_or(|networks| networks.iter().any(|network| network.contains(&proxy)))
+        self.trusted
+            .as_ref()
+            .is_none_or(|networks| networks.iter().any(|network| network.contains(&proxy)))
     }
 }
 
@@ -244,14 +245,19 @@ impl Default for ClientTimeouts {
 impl Hsts {
     /// The value of `Strict-Transport-Security`.
     pub fn header(self) -> Option<HeaderValue> {
+        if !self.enabled {
+            return None;
+        }
+
         let subdomains = if self.subdomains {
             "; includeSubDomains"
         } else {
             ""
         };
         let preload = if self.preload { "; preload" } else { "" };
-        let value = format!("max-age={}{subdomains}{preload}", self.max_age);
-        self.enabled.then(|| value.parse().ok()).flatten()
+        format!("max-age={}{subdomains}{preload}", self.max_age)
+            .parse()
+            .ok()
     }
 }
 

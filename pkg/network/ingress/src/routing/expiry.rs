@@ -10,19 +10,22 @@ use crate::routing::table::Table;
 /// Returns the cause and the remedy if the certificate has expired.
 pub(crate) fn expired(certificate: &Certificate, now: Timestamp) -> Option<String> {
     let end = Timestamp::from_second(certificate.expires).ok()?;
-    (end < now).then(|| {
-        let names = certificate.names.join(", ");
-        format!(
-            "the certificate for {names} expired at {end}, so clients reject the connection: renew it in \
-             its Secret"
-        )
-    })
+    if end >= now {
+        return None;
+    }
+
+    let names = certificate.names.join(", ");
+    Some(format!(
+        "the certificate for {names} expired at {end}, so clients reject the connection: renew it in its \
+         Secret"
+    ))
 }
 
 /// Applies [`expired`] to all certificates in use, and sorts the result.
 pub(crate) fn all_expired(table: &Table, now: Timestamp) -> Vec<String> {
-    let certificates = table.certificates.values();
-    let mut all: Vec<String> = certificates
+    let mut all: Vec<String> = table
+        .certificates
+        .values()
         .filter_map(|certificate| expired(certificate, now))
         .collect();
     all.compact_sort();

@@ -37,22 +37,22 @@ const ADDED: usize = 10;
 /// The headers of a request to forward, with capacity for those that svcnet adds.
 pub fn end_to_end(received: &HeaderMap, defaults: &Defaults) -> HeaderMap {
     let listed = listed_by_connection(received);
-    let goes_on = |name: &HeaderName, value: &HeaderValue| {
-        !HOP_BY_HOP.contains(name)
+    let mut headers = reuse::header_map(received.len() + ADDED);
+
+    for (name, value) in received {
+        let is_forwarded = !HOP_BY_HOP.contains(name)
             // CGI programs and some libraries would use it as the proxy for their own requests ("httpoxy").
             && *name != PROXY
             && !listed.contains(name)
             // `trailers` is the only value of `TE` that may be forwarded.
             && (*name != header::TE || value == "trailers")
             // Backends may treat `Remote_User` as `Remote-User`.
-            && (defaults.underscores || !name.as_str().contains('_'))
-    };
-    let mut headers = reuse::header_map(received.len() + ADDED);
-    for (name, value) in received {
-        if goes_on(name, value) {
+            && (defaults.underscores || !name.as_str().contains('_'));
+        if is_forwarded {
             headers.append(name, value.clone());
         }
     }
+
     headers
 }
 
@@ -69,15 +69,16 @@ pub fn strip_connection(headers: &mut HeaderMap) {
 
 /// The headers that `Connection` lists, except the common `Keep-Alive`, which is always hop-by-hop.
 fn listed_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
-    let values = headers.get_all(header::CONNECTION).iter();
-    let names = values
+    headers
+        .get_all(header::CONNECTION)
+        .iter()
         .filter(|value| *value != "keep-alive")
         .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','));
-    let names = names
+        .flat_map(|value| value.split(','))
         .map(str::trim)
-        .filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
-    names.filter_map(|name| name.parse().ok()).collect()
+        .filter(|name| !name.eq_ignore_ascii_case("keep-alive"))
+        .filter_map(|name| name.parse().ok())
+        .collect()
 }
 
 /// Removes the body's headers from a request that is forwarded without its body.
@@ -100,6 +101,7 @@ fn keep_originals(headers: &mut HeaderMap) {
     if let Some(original) = headers.remove(&FORWARDED_HOST) {
         headers.insert(ORIGINAL_FORWARDED_HOST, original);
     }
+
     let original = HeaderValue::try_from(forwarded_chain(headers)).ok();
     insert(headers, ORIGINAL_FORWARDED_FOR, original);
 }
@@ -108,8 +110,11 @@ fn keep_originals(headers: &mut HeaderMap) {
 /// `use-forwarded-headers`. `peer` is the remote end of the connection, or the client that the PROXY protocol
 /// reports.
 pub(crate) fn full_forwarded_for(request: &Request<'_>, peer: IpAddr, defaults: &Defaults) -> Option<String> {
-    (defaults.headers.appends_forwarded_for && defaults.use_forwarded_headers)
-        .then(|| append_forwarded_for(request.headers, peer))
+    if defaults.headers.appends_forwarded_for && defaults.use_forwarded_headers {
+        Some(append_forwarded_for(request.headers, peer))
+    } else {
+        None
+    }
 }
 
 /// The headers for the backend, for a request that its client sent directly.
@@ -129,42 +134,30 @@ pub(crate) fn to_backend_via(
     let forwarded_for = full_forwarded_for(request, peer, defaults).and_then(|chain| chain.try_into().ok());
 
     // Most values are constant or already in the request. Sharing them is faster than allocating strings.
-    let (scheme, port) = match request.scheme {
-        Scheme::Http => ("http", "80"),
-        Scheme::Https => ("https", "443"),
-    };
-    let [scheme, port] = [scheme, port].map(HeaderValue::from_static);
-    let forwarded_port = request
-        .trusted
-        .then(|| request.headers.get(&FORWARDED_PORT))
-        .flatten();
-    let of_listener = found.route.gateway.as_ref().map(|entry| entry.port);
-    let port = of_listener
-        .filter(|port| ![80, 443].contains(port))
-        .map_or(port, HeaderValue::from);
-    let given = request.headers.get(header::HOST);
-    let shared = |text: &str| match given {
-        Some(given) if given.as_bytes() == text.as_bytes() => Some(given.clone()),
-        _ => HeaderValue::from_str(text).ok(),
-    };
-    let public_host = shared(request.public_host());
+    let scheme = HeaderValue::from_static(match request.scheme {
+        Scheme::Http => "http",
+        Scheme::Https => "https",
+    });
+    let public_host = host_value(request, request.public_host());
     let host = match &found.route.settings.host_header {
-        Some(host) => shared(&found.render(host, request)),
+        Some(host) => host_value(request, &found.render(host, request)),
         None => public_host.clone(),
     };
+
     let address = reuse::address_value(request.client);
     for (name, value) in [
         (header::HOST, host),
         (REAL_IP, address.clone()),
         (FORWARDED_FOR, forwarded_for.or(address)),
         (FORWARDED_HOST, public_host),
-        (FORWARDED_PORT, Some(forwarded_port.cloned().unwrap_or(port))),
+        (FORWARDED_PORT, Some(forwarded_port(found, request))),
         (FORWARDED_PROTO, Some(scheme.clone())),
         (FORWARDED_SCHEME, Some(scheme.clone())),
         (SCHEME, Some(scheme)),
     ] {
         insert(&mut headers, name, value);
     }
+
     if let Some(auth) = &found.route.client_auth {
         for (name, value) in auth.headers(request) {
             set(&mut headers, HeaderName::from_static(name), &value);
@@ -176,6 +169,7 @@ pub(crate) fn to_backend_via(
     if found.route.users.is_some() {
         headers.remove(header::AUTHORIZATION);
     }
+
     if found.route.gateway.is_none() {
         if defaults.headers.original_uri {
             set(&mut headers, ORIGINAL_URI, request.uri);
@@ -190,7 +184,34 @@ pub(crate) fn to_backend_via(
         request,
         StatusCode::OK,
     );
+
     headers
+}
+
+/// Shares the request's `Host` value if it has this text.
+fn host_value(request: &Request<'_>, host: &str) -> Option<HeaderValue> {
+    match request.headers.get(header::HOST) {
+        Some(given) if given.as_bytes() == host.as_bytes() => Some(given.clone()),
+        _ => HeaderValue::from_str(host).ok(),
+    }
+}
+
+fn forwarded_port(found: &RouteMatch<'_>, request: &Request<'_>) -> HeaderValue {
+    if request.trusted
+        && let Some(port) = request.headers.get(&FORWARDED_PORT)
+    {
+        return port.clone();
+    }
+    if let Some(entry) = &found.route.gateway
+        && ![80, 443].contains(&entry.port)
+    {
+        return HeaderValue::from(entry.port);
+    }
+
+    HeaderValue::from_static(match request.scheme {
+        Scheme::Http => "80",
+        Scheme::Https => "443",
+    })
 }
 
 /// Adds the configured headers to a response, including responses that svcnet generates.
@@ -205,14 +226,17 @@ pub fn to_client(
     if let Some(origin) = settings.cors.allowed_origin(request) {
         settings.cors.add(headers, origin);
     }
+
     let entry = found.route.gateway.as_ref();
     if let Some(cors) = entry.and_then(|entry| entry.cors.as_ref()) {
         cors.add(headers, request);
     }
+
     let tls = request.scheme == Scheme::Https && found.has_tls(table, request);
-    if let Some(hsts) = table.defaults.hsts.header().filter(|_| tls) {
+    if tls && let Some(hsts) = table.defaults.hsts.header() {
         headers.insert(header::STRICT_TRANSPORT_SECURITY, hsts);
     }
+
     if entry.is_none() {
         change(headers, &table.defaults.headers.response, found, request, status);
     }
@@ -262,6 +286,19 @@ fn insert(headers: &mut HeaderMap, name: HeaderName, value: Option<HeaderValue>)
     }
 }
 
+/// In `allowed`, a wildcard matches one label.
+fn origin_matches(allowed: &str, origin: &str) -> bool {
+    let Some((scheme, parent)) = allowed.split_once("://*.") else {
+        return allowed == origin;
+    };
+
+    origin
+        .strip_prefix(scheme)
+        .and_then(|rest| rest.strip_prefix("://"))
+        .and_then(|host| host.strip_suffix(parent)?.strip_suffix('.'))
+        .is_some_and(|label| !label.is_empty() && !label.contains(['.', '/']))
+}
+
 impl Cors {
     /// The value of `Access-Control-Allow-Origin`, if the origin may read responses.
     pub fn allowed_origin(&self, request: &Request<'_>) -> Option<HeaderValue> {
@@ -271,19 +308,14 @@ impl Cors {
         let Some(origins) = &self.origins else {
             return Some(HeaderValue::from_static("*"));
         };
+
         let given = request.headers.get(header::ORIGIN)?;
         let origin = given.to_str().ok()?.to_ascii_lowercase();
-        let matches = |allowed: &String| match allowed.split_once("://*.") {
-            Some((scheme, parent)) => {
-                let host = origin
-                    .strip_prefix(scheme)
-                    .and_then(|rest| rest.strip_prefix("://"));
-                let labels = host.and_then(|host| host.strip_suffix(parent)?.strip_suffix('.'));
-                labels.is_some_and(|label| !label.is_empty() && !label.contains(['.', '/']))
-            }
-            None => *allowed == origin,
-        };
-        origins.iter().any(matches).then(|| given.clone())
+        if origins.iter().any(|allowed| origin_matches(allowed, &origin)) {
+            Some(given.clone())
+        } else {
+            None
+        }
     }
 
     fn add(&self, headers: &mut HeaderMap, origin: HeaderValue) {
@@ -294,6 +326,7 @@ impl Cors {
                 HeaderValue::from_static("true"),
             );
         }
+
         headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, self.methods.clone());
         headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, self.headers.clone());
         if let Some(exposed) = &self.exposed {

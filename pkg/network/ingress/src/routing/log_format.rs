@@ -141,54 +141,76 @@ pub(crate) fn local_time(time: Timestamp) -> String {
 
 /// Returns `value`, or an empty string if svcnet generated the response.
 fn of_backend(entry: &Entry, value: String) -> String {
-    entry.endpoint.map_or_else(String::new, |_| value)
+    if entry.endpoint.is_some() {
+        value
+    } else {
+        String::new()
+    }
 }
 
 impl PartialEq for LogFormat {
     fn eq(&self, other: &Self) -> bool {
-        (&self.text, self.escaping) == (&other.text, other.escaping)
+        self.text == other.text && self.escaping == other.escaping
     }
 }
 
 impl LogFormat {
     /// Fails with the name of a variable that is not supported.
     pub fn parse(text: &str, escaping: Escaping) -> Result<Self, String> {
-        let part = |token: Token<'_>| match token {
-            Token::Text(text) => Ok(LogSegment::Text(text.to_string())),
-            Token::Variable(name) => match FIELDS.iter().find(|(field, _)| *field == name) {
-                Some((_, field)) => Ok(LogSegment::Field(*field)),
-                None => Variable::parse(name)
-                    .map(LogSegment::Request)
-                    .ok_or_else(|| format!("the variable ${name} is not supported")),
-            },
-        };
+        let mut parts = Vec::new();
+        for token in tokens(text) {
+            parts.push(match token {
+                Token::Text(text) => LogSegment::Text(text.to_string()),
+                Token::Variable(name) => LogSegment::variable(name)
+                    .ok_or_else(|| format!("the variable ${name} is not supported"))?,
+            });
+        }
+
         Ok(Self {
             text: text.to_string(),
             escaping,
-            parts: tokens(text).into_iter().map(part).collect::<Result<_, _>>()?,
+            parts,
         })
     }
 
     pub(crate) fn begin(&self, request: &impl Variables) -> PartialLine {
-        let part = |part: &LogSegment| match part {
-            LogSegment::Request(variable) => LogSegment::Text(self.escaping.apply(&request.value(variable))),
-            other => other.clone(),
-        };
+        let parts = self
+            .parts
+            .iter()
+            .map(|part| match part {
+                LogSegment::Request(variable) => {
+                    LogSegment::Text(self.escaping.apply(&request.value(variable)))
+                }
+                other => other.clone(),
+            })
+            .collect();
+
         PartialLine {
             escaping: self.escaping,
-            parts: self.parts.iter().map(part).collect(),
+            parts,
+        }
+    }
+}
+
+impl LogSegment {
+    fn variable(name: &str) -> Option<Self> {
+        match FIELDS.iter().find(|(field, _)| *field == name) {
+            Some((_, field)) => Some(Self::Field(*field)),
+            None => Variable::parse(name).map(Self::Request),
         }
     }
 }
 
 impl PartialLine {
     pub(crate) fn finish(&self, entry: &Entry) -> String {
-        let part = |part: &LogSegment| match part {
-            LogSegment::Text(text) => text.clone(),
-            LogSegment::Field(field) => self.escaping.apply(&field(entry)),
-            LogSegment::Request(_) => String::new(),
-        };
-        self.parts.iter().map(part).collect()
+        self.parts
+            .iter()
+            .map(|part| match part {
+                LogSegment::Text(text) => text.clone(),
+                LogSegment::Field(field) => self.escaping.apply(&field(entry)),
+                LogSegment::Request(_) => String::new(),
+            })
+            .collect()
     }
 }
 
@@ -218,6 +240,7 @@ impl Escaping {
             // An entry must remain a single line.
             Self::None => escaped.extend(value.chars().filter(|character| *character != '\n')),
         }
+
         escaped
     }
 }
@@ -240,6 +263,7 @@ impl fmt::Display for Entry {
             seconds,
             ..
         } = self;
+
         // Clients control these values, and must not be able to forge lines or fields.
         let [user, uri, referer, user_agent] =
             [user, uri, referer, user_agent].map(|text| Escaping::Default.apply(text));
@@ -249,6 +273,7 @@ impl fmt::Display for Entry {
              {seconds:.3} [{}] [] ",
             self.backend
         )?;
+
         match self.endpoint {
             Some(endpoint) => write!(f, "{endpoint} {sent} {seconds:.3} {status}")?,
             None => f.write_str("- - - -")?,

@@ -49,15 +49,15 @@ impl PathMatch {
     pub fn matches(&self, path: &str) -> Option<Captures> {
         let matched = match self {
             Self::Exact(exact) => path == exact,
-            Self::Prefix(prefix) => {
-                let rest = path.strip_prefix(prefix.as_str());
-                rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            }
+            Self::Prefix(prefix) => path
+                .strip_prefix(prefix.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
             Self::Text(text) => path.starts_with(text.as_str()),
             Self::Regex(regex) => return regex.captures(path),
             Self::Fallback => true,
         };
-        matched.then(Captures::new)
+
+        if matched { Some(Captures::new()) } else { None }
     }
 }
 
@@ -66,10 +66,12 @@ pub fn normalise(raw: &str) -> Result<String, BadPath> {
     if !raw.starts_with('/') {
         return Err(BadPath::Relative);
     }
+
     let decoded = percent_decode_str(raw).decode_utf8_lossy();
     if decoded.contains('\0') {
         return Err(BadPath::Nul);
     }
+
     let mut segments: Vec<&str> = Vec::new();
     let mut directory = false;
     for segment in decoded.split('/') {
@@ -80,6 +82,7 @@ pub fn normalise(raw: &str) -> Result<String, BadPath> {
             name => segments.push(name),
         }
     }
+
     let mut path = String::with_capacity(decoded.len());
     for segment in segments {
         path.push('/');
@@ -88,6 +91,7 @@ pub fn normalise(raw: &str) -> Result<String, BadPath> {
     if directory {
         path.push('/');
     }
+
     Ok(path)
 }
 

@@ -70,10 +70,13 @@ impl<'a> Request<'a> {
 
     /// The host that the client requested, with the port.
     pub fn public_host(&self) -> &'a str {
+        if !self.trusted {
+            return self.host;
+        }
+
         // Several proxies may have added theirs; the first one is the client's.
-        let forwarded = self.trusted.then(|| self.header("x-forwarded-host")).flatten();
-        let first = forwarded.and_then(|hosts| hosts.split(',').next());
-        first
+        self.header("x-forwarded-host")
+            .and_then(|hosts| hosts.split(',').next())
             .map(str::trim)
             .filter(|host| !host.is_empty())
             .unwrap_or(self.host)
@@ -98,20 +101,20 @@ impl<'a> Request<'a> {
     }
 
     pub fn cookie(&self, name: &str) -> Option<&'a str> {
-        let cookies = self
-            .headers
+        self.headers
             .get_all(header::COOKIE)
             .into_iter()
-            .filter_map(|value| value.to_str().ok());
-        let mut pairs = cookies
+            .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(';'))
-            .filter_map(|pair| pair.trim().split_once('='));
-        pairs.find(|(given, _)| *given == name).map(|(_, value)| value)
+            .filter_map(|pair| pair.trim().split_once('='))
+            .find(|(given, _)| *given == name)
+            .map(|(_, value)| value)
     }
 
     pub(crate) fn argument(&self, name: &str) -> Option<&'a str> {
-        let mut pairs = self.query()?.split('&').filter_map(|pair| pair.split_once('='));
-        pairs
+        self.query()?
+            .split('&')
+            .filter_map(|pair| pair.split_once('='))
             .find(|(given, _)| given.eq_ignore_ascii_case(name))
             .map(|(_, value)| value)
     }
@@ -119,11 +122,10 @@ impl<'a> Request<'a> {
 
 /// Joins all `X-Forwarded-For` lines into one list. Non-ASCII lines cannot be addresses, and are skipped.
 pub(crate) fn forwarded_chain(headers: &HeaderMap) -> String {
-    let lines = headers
+    headers
         .get_all("x-forwarded-for")
         .into_iter()
-        .filter_map(|line| line.to_str().ok());
-    lines
+        .filter_map(|line| line.to_str().ok())
         .filter(|line| !line.is_empty())
         .collect::<Vec<_>>()
         .join(", ")
@@ -144,10 +146,11 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
         .to_str()
         .ok()?
         .split_once(' ')?;
-    let decoded = STANDARD
-        .decode(encoded.trim())
-        .ok()
-        .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+
+    let decoded = STANDARD.decode(encoded.trim()).ok()?;
     let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
     Some((user.to_string(), password.to_string()))
 }

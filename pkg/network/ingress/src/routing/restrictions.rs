@@ -43,30 +43,18 @@ pub enum Pattern {
 impl Restrictions {
     /// Why the paths of all Ingresses are closed.
     pub fn closed(&self) -> Option<&Finding> {
-        let closes = |finding: &&Finding| matches!(finding.effect, Effect::Refused { closes: true, .. });
-        self.refused.iter().find(closes)
+        self.refused
+            .iter()
+            .find(|finding| matches!(finding.effect, Effect::Refused { closes: true, .. }))
     }
 
     /// The option that blocks a request.
     pub fn blocks(&self, request: &Request<'_>) -> Option<&'static str> {
-        let matches = |patterns: &[Pattern], name: HeaderName| {
-            // Most clusters have no such options.
-            let given = || {
-                request
-                    .headers
-                    .get(name)
-                    .map_or(&[][..], |value| value.as_bytes())
-            };
-            !patterns.is_empty() && {
-                let text = String::from_utf8_lossy(given());
-                patterns.iter().any(|pattern| pattern.matches(&text))
-            }
-        };
         if self.blocks_client(request.client) {
             Some("block-cidrs")
-        } else if matches(&self.user_agents, header::USER_AGENT) {
+        } else if header_matches(request, header::USER_AGENT, &self.user_agents) {
             Some("block-user-agents")
-        } else if matches(&self.referers, header::REFERER) {
+        } else if header_matches(request, header::REFERER, &self.referers) {
             Some("block-referers")
         } else {
             None
@@ -78,11 +66,25 @@ impl Restrictions {
     }
 }
 
+fn header_matches(request: &Request<'_>, name: HeaderName, patterns: &[Pattern]) -> bool {
+    // Most clusters have no such options.
+    if patterns.is_empty() {
+        return false;
+    }
+
+    let value = request
+        .headers
+        .get(name)
+        .map_or(&[][..], |value| value.as_bytes());
+    let text = String::from_utf8_lossy(value);
+    patterns.iter().any(|pattern| pattern.matches(&text))
+}
+
 impl Pattern {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         Ok(match (text.strip_prefix("~*"), text.strip_prefix('~')) {
-            (Some(pattern), _) => Self::Regex(Regex::new(pattern, true)?),
-            (None, Some(pattern)) => Self::Regex(Regex::new(pattern, false)?),
+            (Some(pattern), _) => Self::Regex(Regex::parse(pattern, true)?),
+            (None, Some(pattern)) => Self::Regex(Regex::parse(pattern, false)?),
             (None, None) => Self::Text(text.trim_matches(['"', '\'']).to_string()),
         })
     }

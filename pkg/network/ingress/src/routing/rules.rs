@@ -113,13 +113,17 @@ impl AccessRule {
 
     /// The rules for an allow list and a deny list; either may be empty.
     pub fn of_lists<'n>(allowed: &'n [IpNet], denied: &'n [IpNet]) -> impl Iterator<Item = Self> + 'n {
-        let allow = |network: &IpNet| Self {
-            allows: true,
-            network: Some(*network),
+        let others = if allowed.is_empty() {
+            None
+        } else {
+            Some(Self::DENY_ALL)
         };
         let denied = denied.iter().copied().map(Self::deny);
-        let others = (!allowed.is_empty()).then_some(Self::DENY_ALL);
-        denied.chain(allowed.iter().map(allow)).chain(others)
+        let allowed = allowed.iter().map(|network| Self {
+            allows: true,
+            network: Some(*network),
+        });
+        denied.chain(allowed).chain(others)
     }
 }
 
@@ -135,8 +139,20 @@ impl Access {
     }
 
     pub fn admits(&self, client: IpAddr) -> bool {
-        let matches = |rule: &&AccessRule| rule.network.is_none_or(|network| network.contains(&client));
-        self.0.iter().find(matches).is_none_or(|rule| rule.allows)
+        self.0
+            .iter()
+            .find(|rule| rule.network.is_none_or(|network| network.contains(&client)))
+            .is_none_or(|rule| rule.allows)
+    }
+
+    /// The networks of the `allow` rules or of the `deny` rules, separated by commas.
+    fn networks(&self, allows: bool) -> String {
+        self.0
+            .iter()
+            .filter(|rule| rule.allows == allows)
+            .filter_map(|rule| rule.network.as_ref().map(ToString::to_string))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -177,12 +193,9 @@ impl fmt::Display for LocationMatch {
 impl fmt::Display for Access {
     /// Formats the rules as `only for clients in 10.0.0.0/8, but not in 10.1.0.0/16`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let networks = |allows: bool| {
-            let rules = self.0.iter().filter(|rule| rule.allows == allows);
-            let networks = rules.filter_map(|rule| rule.network.as_ref().map(ToString::to_string));
-            networks.collect::<Vec<_>>().join(", ")
-        };
-        let (allowed, denied) = (networks(true), networks(false));
+        let allowed = self.networks(true);
+        let denied = self.networks(false);
+
         match (allowed.is_empty(), denied.is_empty()) {
             (false, true) => write!(f, "only for clients in {allowed}"),
             (false, false) => write!(f, "only for clients in {allowed}, but not in {denied}"),

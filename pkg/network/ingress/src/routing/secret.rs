@@ -1,8 +1,9 @@
 //! The contents of a Secret that routes use: certificates and password hashes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1 as core;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -35,38 +36,41 @@ impl PartialEq for Secret {
 impl Secret {
     pub fn of(object: &core::Secret) -> Self {
         let data = object.data.clone().unwrap_or_default();
-        let bytes = |key: &str| data.get(key).map_or(&[][..], |value| &value.0);
-        let text = |value: &[u8]| String::from_utf8_lossy(value).trim().to_string();
-        let users = data.iter().map(|(user, hash)| (user.clone(), text(&hash.0)));
-        let lines = |file: &[u8]| {
-            // A comment may be in any code page.
-            let file =
-                svcnet_text::decode(file).unwrap_or_else(|_| String::from_utf8_lossy(file).into_owned());
-            let users = file.lines().filter_map(|line| line.trim().split_once(':'));
-            // After the hash, a line may contain a comment.
-            let users = users.map(|(user, hash)| {
-                (
-                    user.to_string(),
-                    hash.split(':').next().unwrap_or_default().to_string(),
-                )
-            });
-            Arc::new(users.collect())
-        };
-        let is_certificate = data.contains_key("tls.crt");
+
+        let mut users = Users::new();
+        if !data.contains_key("tls.crt") {
+            for (user, hash) in &data {
+                users.insert(user.clone(), String::from_utf8_lossy(&hash.0).trim().to_string());
+            }
+        }
+
         Self {
             version: object.metadata.resource_version.clone(),
-            authorities: CertificateDer::pem_slice_iter(bytes("ca.crt"))
+            authorities: CertificateDer::pem_slice_iter(bytes(&data, "ca.crt"))
                 .filter_map(Result::ok)
                 .collect(),
-            certificate: Certificate::parse(bytes("tls.crt"), bytes("tls.key")),
-            htpasswd: data.get("auth").map(|file| lines(&file.0)),
-            users: Arc::new(if is_certificate {
-                Users::new()
-            } else {
-                users.collect()
-            }),
+            certificate: Certificate::parse(bytes(&data, "tls.crt"), bytes(&data, "tls.key")),
+            htpasswd: data.get("auth").map(|file| Arc::new(parse_htpasswd(&file.0))),
+            users: Arc::new(users),
         }
     }
+}
+
+fn bytes<'d>(data: &'d BTreeMap<String, ByteString>, key: &str) -> &'d [u8] {
+    data.get(key).map_or(&[], |value| &value.0)
+}
+
+fn parse_htpasswd(file: &[u8]) -> Users {
+    // A comment may be in any code page.
+    let file = svcnet_text::decode(file).unwrap_or_else(|_| String::from_utf8_lossy(file).into_owned());
+
+    let mut users = Users::new();
+    for (user, rest) in file.lines().filter_map(|line| line.trim().split_once(':')) {
+        // After the hash, a line may contain a comment.
+        let hash = rest.split(':').next().unwrap_or_default();
+        users.insert(user.to_string(), hash.to_string());
+    }
+    users
 }
 
 #[cfg(test)]

@@ -76,22 +76,25 @@ impl Template {
         if text.contains(|c: char| c.is_ascii_control() && c != '\t') {
             return Err(TemplateError::ControlCharacter);
         }
+
         Self::body(text)
     }
 
     /// Parses multi-line text for the body of a response.
     pub fn body(text: &str) -> Result<Self, TemplateError> {
-        let part = |token: Token<'_>| match token {
-            Token::Text(text) => Ok(TemplateSegment::Text(text.to_string())),
-            Token::Variable(name) => {
-                let variable = Variable::parse(name);
-                variable
-                    .map(TemplateSegment::Variable)
-                    .ok_or_else(|| TemplateError::Unsupported(name.into()))
-            }
-        };
-        let parts: Result<_, _> = tokens(text).into_iter().map(part).collect();
-        Ok(Self(parts?))
+        let mut segments = Vec::new();
+        for token in tokens(text) {
+            segments.push(match token {
+                Token::Text(text) => TemplateSegment::Text(text.to_string()),
+                Token::Variable(name) => {
+                    let variable =
+                        Variable::parse(name).ok_or_else(|| TemplateError::Unsupported(name.into()))?;
+                    TemplateSegment::Variable(variable)
+                }
+            });
+        }
+
+        Ok(Self(segments))
     }
 
     /// Text without variables: a dollar sign has no special meaning.
@@ -107,6 +110,7 @@ impl Template {
                 TemplateSegment::Variable(variable) => text.push_str(&variables.value(variable)),
             }
         }
+
         text
     }
 
@@ -120,6 +124,7 @@ impl Template {
                 text.push_str(&format!("{}:{value}", value.len()));
             }
         }
+
         text
     }
 
@@ -172,6 +177,7 @@ pub(crate) fn tokens(text: &str) -> Vec<Token<'_>> {
             Some(braced) => braced,
             None => after.split_at(name_length(after)),
         };
+
         let text = if name.is_empty() {
             &rest[..=at]
         } else {
@@ -185,9 +191,11 @@ pub(crate) fn tokens(text: &str) -> Vec<Token<'_>> {
         }
         rest = behind;
     }
+
     if !rest.is_empty() {
         tokens.push(Token::Text(rest));
     }
+
     tokens
 }
 
@@ -196,13 +204,17 @@ fn name_length(text: &str) -> usize {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return 1;
     }
-    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    end.unwrap_or(text.len())
+    text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+        .unwrap_or(text.len())
+}
+
+/// The rest of a variable's name after a prefix such as `http_`. It must not be empty.
+fn after_prefix<'n>(name: &'n str, prefix: &str) -> Option<&'n str> {
+    name.strip_prefix(prefix).filter(|rest| !rest.is_empty())
 }
 
 impl Variable {
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let prefixed = |prefix| name.strip_prefix(prefix).filter(|rest: &&str| !rest.is_empty());
         Some(match name {
             "host" | "best_http_host" => Self::Host,
             "http_host" => Self::Authority,
@@ -229,11 +241,11 @@ impl Variable {
             // ingress-nginx overwrites nginx's own value.
             "proxy_host" | "proxy_upstream_name" => Self::UpstreamName,
             _ => {
-                if let Some(header) = prefixed("http_") {
+                if let Some(header) = after_prefix(name, "http_") {
                     Self::Header(header.replace('_', "-").parse().ok()?)
-                } else if let Some(cookie) = prefixed("cookie_") {
+                } else if let Some(cookie) = after_prefix(name, "cookie_") {
                     Self::Cookie(cookie.to_string())
-                } else if let Some(arg) = prefixed("arg_") {
+                } else if let Some(arg) = after_prefix(name, "arg_") {
                     Self::Arg(arg.to_string())
                 } else {
                     Self::Capture(name.parse().ok()?)

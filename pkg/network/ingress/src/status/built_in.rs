@@ -128,17 +128,25 @@ impl BuiltInObjects {
                 due.push(object);
             }
         }
+
         due
     }
 }
 
 impl BuiltIn {
     fn exists(self, view: &View) -> bool {
-        let global = |name| ObjectKey::new("", name);
         match self {
-            Self::Namespace => view.gateway.namespaces.get(&global(NAMESPACE)).is_some(),
-            Self::IngressClass => view.classes.get(&global(INGRESS_CLASS)).is_some(),
-            Self::GatewayClass => view.gateway.classes.get(&global(gateway::CLASS)).is_some(),
+            Self::Namespace => view
+                .gateway
+                .namespaces
+                .get(&ObjectKey::new("", NAMESPACE))
+                .is_some(),
+            Self::IngressClass => view.classes.get(&ObjectKey::new("", INGRESS_CLASS)).is_some(),
+            Self::GatewayClass => view
+                .gateway
+                .classes
+                .get(&ObjectKey::new("", gateway::CLASS))
+                .is_some(),
             Self::ConfigMap => !view.config_uid.is_empty(),
             Self::Service => view
                 .services
@@ -155,55 +163,82 @@ impl BuiltIn {
             Self::ConfigMap => create::<ConfigMap>(client, config_map()).await?,
             Self::Service => create::<Service>(client, service()).await?,
         };
+
         Ok(())
     }
 }
 
 /// Whether a creation failed because its namespace is missing or terminating.
 pub(crate) fn lacks_namespace(status: &Status) -> bool {
-    let mut causes = status.details.iter().flat_map(|details| &details.causes);
-    status.code == 404 || causes.any(|cause| cause.reason == "NamespaceTerminating")
+    status.code == 404
+        || status
+            .details
+            .iter()
+            .flat_map(|details| &details.causes)
+            .any(|cause| cause.reason == "NamespaceTerminating")
 }
 
 /// Metadata that lets a default installation of the ingress-nginx chart adopt an object. Helm refuses to
 /// install over objects without it.
-fn metadata(name: &str, namespace: Option<&str>) -> Value {
-    let mut labels = Value::from_iter(LABELS);
-    labels["app.kubernetes.io/managed-by"] = json!("Helm");
+fn metadata(name: &str, namespace: Option<&str>, more_annotations: &[(&str, &str)]) -> Value {
+    let mut labels = LABELS.to_vec();
+    labels.push(("app.kubernetes.io/managed-by", "Helm"));
+
+    let mut annotations = vec![
+        ("meta.helm.sh/release-name", "ingress-nginx"),
+        ("meta.helm.sh/release-namespace", NAMESPACE),
+    ];
+    annotations.extend_from_slice(more_annotations);
+
     json!({
-        "name": name, "namespace": namespace, "labels": labels,
-        "annotations": {"meta.helm.sh/release-name": "ingress-nginx", "meta.helm.sh/release-namespace": NAMESPACE},
+        "name": name,
+        "namespace": namespace,
+        "labels": Value::from_iter(labels),
+        "annotations": Value::from_iter(annotations),
     })
 }
 
 fn ingress_class(view: &View) -> Value {
-    let mut metadata = metadata(INGRESS_CLASS, None);
+    let mut annotations = Vec::new();
     // The newest default class wins, so this one would displace the user's.
     if !view.classes.iter().any(|(_, class)| class.is_default) {
-        metadata["annotations"]["ingressclass.kubernetes.io/is-default-class"] = json!("true");
+        annotations.push(("ingressclass.kubernetes.io/is-default-class", "true"));
     }
-    json!({"metadata": metadata, "spec": {"controller": "k8s.io/ingress-nginx"}})
+
+    json!({
+        "metadata": metadata(INGRESS_CLASS, None, &annotations),
+        "spec": {"controller": "k8s.io/ingress-nginx"},
+    })
 }
 
 fn config_map() -> Value {
-    let mut metadata = metadata(CONTROLLER, Some(NAMESPACE));
     // Without this annotation, `kubectl apply` prints a warning.
-    let applied = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONTROLLER, "namespace": NAMESPACE}});
-    metadata["annotations"]["kubectl.kubernetes.io/last-applied-configuration"] = json!(applied.to_string());
-    json!({"metadata": metadata})
+    let applied = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": CONTROLLER, "namespace": NAMESPACE},
+    })
+    .to_string();
+    let annotations = [(
+        "kubectl.kubernetes.io/last-applied-configuration",
+        applied.as_str(),
+    )];
+
+    json!({"metadata": metadata(CONTROLLER, Some(NAMESPACE), &annotations)})
 }
 
 fn service() -> Value {
-    let port =
-        |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": name, "appProtocol": name});
     json!({
-        "metadata": metadata(CONTROLLER, Some(NAMESPACE)),
+        "metadata": metadata(CONTROLLER, Some(NAMESPACE), &[]),
         "spec": {
             "type": "LoadBalancer",
             // Preserves the client's address.
             "externalTrafficPolicy": "Local",
             "selector": Value::from_iter(LABELS),
-            "ports": [port("http", 80), port("https", 443)],
+            "ports": [
+                {"name": "http", "port": 80, "targetPort": "http", "appProtocol": "http"},
+                {"name": "https", "port": 443, "targetPort": "https", "appProtocol": "https"},
+            ],
         },
     })
 }

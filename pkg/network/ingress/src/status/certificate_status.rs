@@ -14,12 +14,16 @@ use crate::watch::feed::Feed;
 pub(crate) fn unavailable_hosts(feed: &Feed) -> HashSet<String> {
     let mut unavailable = HashSet::new();
     for secret in feed.named.unavailable_secrets() {
-        let named = hosts(&feed.view, secret).into_iter();
-        unavailable.extend(named.filter(|host| !host.is_empty()));
+        unavailable.extend(
+            hosts(&feed.view, secret)
+                .into_iter()
+                .filter(|host| !host.is_empty()),
+        );
         if feed.view.default_certificate.as_ref() == Some(secret) {
             unavailable.insert(String::new());
         }
     }
+
     unavailable
 }
 

@@ -46,10 +46,14 @@ impl NodeCondition {
         let Some(change) = self.changes.recv().await else {
             return std::future::pending().await;
         };
-        let name = &self.name;
-        let own =
-            |node: &Node| (node.metadata.name.as_ref() == Some(name)).then(|| ingress_node::serves(node));
-        !self.observed.take(change, own).is_empty()
+
+        let updates = self.observed.take(change, |node| {
+            if node.metadata.name.as_ref() != Some(&self.name) {
+                return None;
+            }
+            Some(ingress_node::serves(node))
+        });
+        !updates.is_empty()
     }
 
     /// Writes the condition if necessary. Failures are retried at the next check, without delaying anything.
@@ -59,6 +63,7 @@ impl NodeCondition {
         if observed.is_none_or(|is_true| *is_true == self.wanted) {
             return;
         }
+
         let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let (status, reason, message) = if self.wanted {
             (
@@ -73,19 +78,24 @@ impl NodeCondition {
             "type": CONDITION_INGRESS, "status": status, "reason": reason, "message": message,
             "lastHeartbeatTime": now, "lastTransitionTime": now,
         });
+
         let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
         let parameters = PatchParams::default();
         let written = timeout(
             WRITE_TIMEOUT,
             self.nodes.patch_status(&self.name, &parameters, &patch),
         );
+
         let reason = match written.await {
             Ok(Ok(_)) => None,
             Ok(Err(error)) => Some(error.to_string()),
             Err(elapsed) => Some(elapsed.to_string()),
         };
+
         let failed = reason.is_some();
-        if let Some(reason) = reason.filter(|_| !self.reported_failure) {
+        if !self.reported_failure
+            && let Some(reason) = reason
+        {
             tracing::warn!(
                 reason,
                 "cannot update the Node condition {CONDITION_INGRESS}: isolated pods on other nodes are \

@@ -50,6 +50,7 @@ pub(crate) fn addresses(view: &View, service: &ObjectKey, nodes: &BTreeSet<IpAdd
     if !service.is_empty() {
         return service;
     }
+
     nodes.iter().map(ToString::to_string).collect()
 }
 
@@ -99,6 +100,7 @@ pub(crate) fn plan(
             }
         }
     }
+
     for (message, is_warning) in config_messages(view) {
         if !reported.contains(&(config_map(), message.clone())) {
             let uid = view.config_uid.clone();
@@ -109,17 +111,24 @@ pub(crate) fn plan(
             });
         }
     }
+
     ops
 }
 
 /// The Event messages for the options of the ConfigMap, and whether each is a warning. Options without effect
 /// share one Event.
 pub(crate) fn config_messages(view: &View) -> Vec<(String, bool)> {
-    let (mut messages, mut needless) = (Vec::new(), Vec::new());
     let missing = missing_headers(view);
-    let findings = view.defaults.findings.iter().chain(&missing);
-    let restrictions = view.defaults.restrictions.refused.iter();
-    for finding in findings.chain(restrictions) {
+    let findings = view
+        .defaults
+        .findings
+        .iter()
+        .chain(&missing)
+        .chain(&view.defaults.restrictions.refused);
+
+    let mut messages = Vec::new();
+    let mut needless = Vec::new();
+    for finding in findings {
         let message = (finding.to_string(), true);
         match &finding.effect {
             Effect::Served => {}
@@ -128,12 +137,14 @@ pub(crate) fn config_messages(view: &View) -> Vec<(String, bool)> {
             Effect::Refused { .. } => messages.push(message),
         }
     }
+
     let (_, of_ports) = of_config_maps(view);
     messages.extend(of_ports.into_iter().map(|problem| (problem, true)));
     if !needless.is_empty() {
         let text = format!("no effect (see `svcnet ingress report`): {}", needless.join(", "));
         messages.push((text, false));
     }
+
     messages
 }
 

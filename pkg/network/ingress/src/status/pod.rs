@@ -74,7 +74,10 @@ impl Pod {
     /// Whether svcnet wrote the object, in this release or an earlier one.
     pub(crate) fn is_ours(object: &DynamicObject) -> bool {
         has_annotation(&object.metadata, ANNOTATION_NOT_FOR_KUBELETS)
-            || object.data["spec"]["containers"][0]["image"] == FORMER_IMAGE
+            || object
+                .data
+                .pointer("/spec/containers/0/image")
+                .is_some_and(|image| image == FORMER_IMAGE)
     }
 
     /// Whether clients reach the ingress at port 80 of this node.
@@ -84,19 +87,19 @@ impl Pod {
 
     /// The ports on which clients reach the ingress without its Service.
     pub(crate) fn host_ports(&self) -> impl Iterator<Item = u16> {
-        let ports = self
-            .ports
+        self.ports
             .iter()
-            .filter(|(_, port)| self.ready && [80, 443].contains(port));
-        ports.map(|(_, port)| *port)
+            .map(|(_, port)| *port)
+            .filter(|port| self.ready && [80, 443].contains(port))
     }
 
     pub(crate) fn change(&self, observed: Option<&Self>) -> PodChange {
         match observed {
             None => PodChange::Create,
             Some(observed)
-                if (&observed.ports, &observed.node, observed.not_for_kubelets)
-                    != (&self.ports, &self.node, self.not_for_kubelets) =>
+                if observed.ports != self.ports
+                    || observed.node != self.node
+                    || observed.not_for_kubelets != self.not_for_kubelets =>
             {
                 PodChange::Replace
             }
@@ -135,7 +138,6 @@ impl Pod {
     /// A patch of the status.
     pub(crate) fn status(&self, now: Timestamp) -> Value {
         let now = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-        let condition = |kind: &str, holds: bool| json!({"type": kind, "status": if holds { "True" } else { "False" }, "lastTransitionTime": now});
         let addresses: Vec<Value> = self.addresses.iter().map(|ip| json!({"ip": ip})).collect();
         json!({"status": {
             "phase": "Running",
@@ -145,10 +147,10 @@ impl Pod {
             "podIP": self.addresses.first(),
             "podIPs": addresses,
             "conditions": [
-                condition("Initialized", true),
-                condition("Ready", self.ready),
-                condition("ContainersReady", self.ready),
-                condition("PodScheduled", true),
+                condition("Initialized", true, &now),
+                condition("Ready", self.ready, &now),
+                condition("ContainersReady", self.ready, &now),
+                condition("PodScheduled", true, &now),
             ],
             "containerStatuses": [{
                 "name": "controller",
@@ -163,9 +165,16 @@ impl Pod {
     }
 }
 
+fn condition(type_: &str, holds: bool, now: &str) -> Value {
+    let status = if holds { "True" } else { "False" };
+    json!({"type": type_, "status": status, "lastTransitionTime": now})
+}
+
 fn has_annotation(metadata: &ObjectMeta, name: &str) -> bool {
-    let annotations = metadata.annotations.as_ref();
-    annotations.is_some_and(|all| all.contains_key(name))
+    metadata
+        .annotations
+        .as_ref()
+        .is_some_and(|all| all.contains_key(name))
 }
 
 #[cfg(test)]

@@ -82,7 +82,9 @@ impl Publisher {
         let mut built_in = vec![BuiltIn::GatewayClass];
         if create {
             built_in.extend([BuiltIn::Namespace, BuiltIn::IngressClass, BuiltIn::ConfigMap]);
-            built_in.extend(service.is_none().then_some(BuiltIn::Service));
+            if service.is_none() {
+                built_in.push(BuiltIn::Service);
+            }
         }
         built_in.compact_sort();
 
@@ -92,12 +94,22 @@ impl Publisher {
             nodes: ServingNodes::subscribe(context, create),
             client: context.client.clone(),
             built_in: BuiltInObjects::new(built_in),
-            retry_support: (!create).then(RetrySupport::default),
+            retry_support: if create {
+                None
+            } else {
+                Some(RetrySupport::default())
+            },
             service: service.unwrap_or_else(|| ObjectKey::new(NAMESPACE, CONTROLLER)),
-            is_leader: (!create).then(|| {
+            is_leader: if create {
+                None
+            } else {
                 let lease = ObjectKey::new(NAMESPACE_SYSTEM, LEASE_INGRESS);
-                leader::elect(context, lease, ("the ingress status controller", COMPONENT))
-            }),
+                Some(leader::elect(
+                    context,
+                    lease,
+                    ("the ingress status controller", COMPONENT),
+                ))
+            },
             reported: BTreeSet::new(),
             writer: Some(writer),
             writer_handle,
@@ -136,12 +148,15 @@ impl Publisher {
     async fn apply(&mut self, op: Operation) -> Result<(), kube::Error> {
         match op {
             Operation::SetAddresses { ingress, addresses } => {
-                let entry = |address: &String| match address.parse::<std::net::IpAddr>() {
-                    Ok(_) => json!({"ip": address}),
-                    Err(_) => json!({"hostname": address}),
-                };
-                let entries: Vec<Value> = addresses.iter().map(entry).collect();
+                let entries: Vec<Value> = addresses
+                    .iter()
+                    .map(|address| match address.parse::<std::net::IpAddr>() {
+                        Ok(_) => json!({"ip": address}),
+                        Err(_) => json!({"hostname": address}),
+                    })
+                    .collect();
                 let patch = json!({"status": {"loadBalancer": {"ingress": entries}}});
+
                 let ingresses = Api::<Ingress>::namespaced(self.client.clone(), &ingress.namespace);
                 match ingresses
                     .patch_status(&ingress.name, &PatchParams::default(), &Patch::Merge(patch))
@@ -176,6 +191,7 @@ impl Publisher {
                 self.reported.insert((config_map(), message));
             }
         }
+
         Ok(())
     }
 
@@ -186,8 +202,10 @@ impl Publisher {
             return Ok(());
         };
         // A recreated Service lacks the ports.
-        let has_port = |port: &Value| observed.ports.iter().any(|one| port["name"] == one.name);
-        if self.ports.as_ref() == Some(&ports) && ports.iter().all(has_port) {
+        let has_ports = ports
+            .iter()
+            .all(|port| observed.ports.iter().any(|one| port.text("name") == one.name));
+        if self.ports.as_ref() == Some(&ports) && has_ports {
             return Ok(());
         }
 
@@ -218,15 +236,19 @@ impl Publisher {
     fn forwarded(&self) -> BTreeSet<ObjectKey> {
         let view = &self.feed.view;
         let attached = gateway::attach::attach(view);
-        let gateways = view.gateway.own_gateways();
-        let of_gateways = gateways.flat_map(|(key, _)| forwards::of_gateway(view, &attached, key));
+        let of_gateways = view
+            .gateway
+            .own_gateways()
+            .flat_map(|(key, _)| forwards::of_gateway(view, &attached, key));
         let all: Vec<Forward> = of_gateways.chain(forwards::of_config_maps(view).0).collect();
         forwards::backends(all.iter()).cloned().collect()
     }
 
     /// The Services and EndpointSlices of Gateways, and the slices of `tcp-services` and `udp-services`.
     fn desired_objects(&self, shared: &[String], ports: &[Forward]) -> DesiredObjects {
-        let (view, pods) = (&self.feed.view, &self.pods.slices);
+        let view = &self.feed.view;
+        let pods = &self.pods.slices;
+
         let mut objects = gateway::services::objects(view, shared, &self.nodes.nodes(), pods);
         if view.services.get(&self.service).is_some() {
             objects.extend(forwards::slices(view, &self.service, &json!([]), ports, pods));
@@ -247,8 +269,8 @@ impl Publisher {
         let view = &self.feed.view;
         let of_config = config_messages(view);
         self.reported.retain(|(object, message)| {
-            let is_current = || of_config.iter().any(|(text, _)| text == message);
-            view.ingresses.get(object).is_some() || *object == config_map() && is_current()
+            view.ingresses.get(object).is_some()
+                || *object == config_map() && of_config.iter().any(|(text, _)| text == message)
         });
 
         // An unknown object looks like a missing one.
@@ -276,13 +298,14 @@ impl Publisher {
         );
 
         // The conditions of these kinds would report an unknown certificate as missing.
-        let is_referenced = |name: &Name| match name {
+        let lacks_reference = self.feed.named.unknown().any(|name| match name {
             Name::Secret(key) => view.gateway.secrets_needed().any(|needed| needed == *key),
             Name::ConfigMap(key) => view.gateway.config_maps_needed().any(|needed| needed == *key),
-        };
-        if self.feed.named.unknown().any(is_referenced) {
+        });
+        if lacks_reference {
             writes.retain(|write| ![GATEWAYS, LISTENER_SETS, TLS_POLICIES].contains(&write.resource));
         }
+
         writes
     }
 
@@ -297,10 +320,8 @@ impl Publisher {
             failure.defer(self.apply(op).await)?;
         }
 
-        if let Some(support) = self
-            .retry_support
-            .as_mut()
-            .filter(|_| !self.feed.view.gateway.classes.is_empty())
+        if !self.feed.view.gateway.classes.is_empty()
+            && let Some(support) = &mut self.retry_support
         {
             support.refresh(&self.client).await;
         }
@@ -308,14 +329,19 @@ impl Publisher {
             tracing::debug!(%status, "writing");
             failure.defer(gateway::publisher::write(&self.client, &status).await)?;
         }
+
         Ok(())
     }
 }
 
 /// Whether a Service has these forwarded ports, and no others.
 fn has_forwarded_ports(stored: &Value, desired: &[Value]) -> bool {
-    let ports = stored["spec"].list("ports").iter();
-    let forwarded: Vec<&Value> = ports.filter(|port| port["appProtocol"] == APP_PROTOCOL).collect();
+    let ports = stored.get("spec").map_or(&[][..], |spec| spec.list("ports"));
+    let forwarded: Vec<&Value> = ports
+        .iter()
+        .filter(|port| port.text("appProtocol") == APP_PROTOCOL)
+        .collect();
+
     forwarded.len() == desired.len()
         && desired
             .iter()
@@ -381,6 +407,7 @@ impl Reconciler for Publisher {
         self.desired.order = self.feed.claim_order();
         self.desired
             .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
+
         if self
             .is_leader
             .as_ref()

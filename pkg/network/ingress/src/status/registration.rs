@@ -81,6 +81,7 @@ impl Registration {
             ready: true,
             not_for_kubelets: true,
         };
+
         Self {
             pods,
             pod,
@@ -123,8 +124,10 @@ impl Registration {
         of_gateways: Vec<String>,
         ready: bool,
     ) -> Result<(), kube::Error> {
-        (self.pod.ports, self.pod.ready) = (ports, ready);
+        self.pod.ports = ports;
+        self.pod.ready = ready;
         self.of_gateways = of_gateways;
+
         if self.retry_at.is_some() {
             self.annotate();
             return Ok(());
@@ -143,6 +146,7 @@ impl Registration {
             Ok(Err(error)) => reason(&error),
             Err(_) => "the API server does not respond".to_string(),
         };
+
         let delay = self
             .backoff
             .failed_quietly("cannot write the ingress Pod, retrying", &failure);
@@ -152,8 +156,9 @@ impl Registration {
 
     /// Reports which Gateway's Service each listener belongs to.
     pub(crate) fn report_holders(&self, holders: &[ForwardedPort]) {
-        let listed = holders.iter().take(HOLDERS_MAX);
-        let listed: Vec<String> = listed
+        let listed: Vec<String> = holders
+            .iter()
+            .take(HOLDERS_MAX)
             .map(|one| format!("{}={}", one.port, one.service))
             .collect();
         self.holders.send_replace(Some(listed.join(",")));
@@ -178,9 +183,11 @@ impl Registration {
     }
 
     fn annotate(&self) {
-        let of_gateways = self.of_gateways.iter().filter(|_| self.pod.ready);
-        let ports = self.pod.host_ports().map(|port| port.to_string());
-        let ports: Vec<String> = ports.chain(of_gateways.cloned()).collect();
+        let mut ports: Vec<String> = self.pod.host_ports().map(|port| port.to_string()).collect();
+        if self.pod.ready {
+            ports.extend_from_slice(&self.of_gateways);
+        }
+
         self.ports.send_replace(Some(ports.join(",")));
     }
 
@@ -199,6 +206,7 @@ impl Registration {
         if change == PodChange::None {
             return Ok(());
         }
+
         if change == PodChange::Replace {
             self.pods
                 .delete(&name, &DeleteParams::default().grace_period(0))
@@ -211,6 +219,7 @@ impl Registration {
                 created => _ = created?,
             }
         }
+
         let status = Patch::Merge(self.pod.status(Timestamp::now()));
         self.pods
             .patch_status(&name, &PatchParams::default(), &status)
@@ -260,9 +269,9 @@ async fn follow(client: kube::Client, name: String, news: mpsc::Sender<ObservedP
             }
         }
     }
+
     let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let mut events = std::pin::pin!(watcher::watcher(objects, config).default_backoff());
-    let read = |object: DynamicObject| object.try_parse().ok().as_ref().and_then(Pod::of);
     let mut listed = None;
     while let Some(event) = events.next().await {
         let pod = match event {
@@ -271,21 +280,26 @@ async fn follow(client: kube::Client, name: String, news: mpsc::Sender<ObservedP
                 continue;
             }
             Ok(watcher::Event::InitApply(pod)) => {
-                listed = read(pod);
+                listed = parse_pod(pod);
                 continue;
             }
             Ok(watcher::Event::InitDone) => listed.take(),
-            Ok(watcher::Event::Apply(pod)) => read(pod),
+            Ok(watcher::Event::Apply(pod)) => parse_pod(pod),
             Ok(watcher::Event::Delete(_)) => None,
             Err(error) => {
                 tracing::debug!(%error, "cannot watch the ingress Pod");
                 continue;
             }
         };
+
         if news.send(ObservedPod::Pod(pod)).await.is_err() {
             return;
         }
     }
+}
+
+fn parse_pod(object: DynamicObject) -> Option<Pod> {
+    Pod::of(&object.try_parse().ok()?)
 }
 
 /// Deletes the Pod that an earlier release wrote to another API server, where a kubelet tries to start it.
@@ -307,6 +321,7 @@ async fn delete_previous(pods: &Api<DynamicObject>, name: &str) {
             Ok(_) => return,
             Err(_) => Ok(()),
         };
+
         match (found, deleted) {
             (Ok(_), Ok(())) => {
                 return tracing::info!(object.name = name, "deleted the Pod object of an earlier release");
@@ -355,9 +370,14 @@ async fn keep_annotation(
         observed,
     };
     let keep = part.keep(client, &node, |ports: &String, noted: &String| {
-        let wanted = (!ports.is_empty()).then_some(ports);
-        (ports != noted).then(|| json!({"metadata": {"annotations": {annotation: wanted}}}))
+        if ports == noted {
+            return None;
+        }
+
+        let wanted = if ports.is_empty() { None } else { Some(ports) };
+        Some(json!({"metadata": {"annotations": {annotation: wanted}}}))
     });
+
     let follow = async {
         while let Some(change) = changes.recv().await {
             if let Some(node) = one_node(&change, &node) {
@@ -391,8 +411,9 @@ fn parse_holder(text: &str) -> Option<ForwardedPort> {
 }
 
 fn annotated<'a>(node: &'a Node, annotation: &str) -> &'a str {
-    let annotations = node.metadata.annotations.as_ref();
-    annotations
+    node.metadata
+        .annotations
+        .as_ref()
         .and_then(|all| all.get(annotation))
         .map_or("", String::as_str)
 }

@@ -37,7 +37,11 @@ impl ServingNodes {
         Self {
             nodes: Index::default(),
             changes: informers.subscribe(Scope::default()),
-            pods: has_pods.then(|| (Index::default(), informers.subscribe(pods))),
+            pods: if has_pods {
+                Some((Index::default(), informers.subscribe(pods)))
+            } else {
+                None
+            },
         }
     }
 
@@ -52,6 +56,7 @@ impl ServingNodes {
                 None => std::future::pending().await,
             }
         };
+
         let changed = tokio::select! {
             change = self.changes.recv() => change.map(|change| !self.nodes.take(change, serving).is_empty()),
             changed = pods => changed,
@@ -70,18 +75,17 @@ impl ServingNodes {
     /// The addresses of the nodes that serve Ingresses at port 80.
     pub(crate) fn addresses(&self) -> BTreeSet<IpAddr> {
         match &self.pods {
-            Some((pods, _)) => {
-                let serving = pods.iter().filter(|(_, pod)| pod.has_host_port());
-                serving
-                    .filter_map(|(_, pod)| pod.addresses.first().copied())
-                    .collect()
-            }
-            None => {
-                let serving = self.nodes.iter().filter(|(_, node)| node.ports.contains(&80));
-                serving
-                    .filter_map(|(_, node)| node.addresses.first().copied())
-                    .collect()
-            }
+            Some((pods, _)) => pods
+                .iter()
+                .filter(|(_, pod)| pod.has_host_port())
+                .filter_map(|(_, pod)| pod.addresses.first().copied())
+                .collect(),
+            None => self
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.ports.contains(&80))
+                .filter_map(|(_, node)| node.addresses.first().copied())
+                .collect(),
         }
     }
 
@@ -92,8 +96,10 @@ impl ServingNodes {
 
 /// A Node that is ready and serves a port.
 fn serving(node: &Node) -> Option<ServingNode> {
-    let ports = annotated_ports(node).split(',');
-    let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
+    let ports: Vec<u16> = annotated_ports(node)
+        .split(',')
+        .filter_map(|port| port.parse().ok())
+        .collect();
 
     let mut forwarded = Vec::new();
     // Other proxies do not read the annotation.
@@ -103,7 +109,11 @@ fn serving(node: &Node) -> Option<ServingNode> {
     forwarded.extend(annotated_holders(node).filter(|holder| ports.contains(&holder.port)));
 
     let serves = !ports.is_empty() || !forwarded.is_empty();
-    (serves && node::is_ready(node)).then(|| ServingNode {
+    if !serves || !node::is_ready(node) {
+        return None;
+    }
+
+    Some(ServingNode {
         name: node.metadata.name.clone().unwrap_or_default(),
         addresses: node::internal_ips(node).collect(),
         ports,

@@ -43,6 +43,7 @@ impl SourceAddresses {
         if self.local.load().contains(&address) {
             return Some(address);
         }
+
         let mut rtnl = self.rtnl.lock().unwrap_or_else(PoisonError::into_inner);
         if let Err(error) = rtnl.claim_local_address(LocalFor::IngressSource, address) {
             tracing::debug!(%error, "cannot add the source address of the ingress");
@@ -55,6 +56,7 @@ impl SourceAddresses {
             local.push(address);
             self.local.store(Arc::new(local));
         }
+
         Some(address)
     }
 

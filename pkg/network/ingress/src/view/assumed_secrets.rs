@@ -13,6 +13,7 @@ use crate::view::{Secret, View};
 /// and a list of users.
 pub(crate) fn assume_valid(view: &View, secrets: &[ObjectKey]) -> anyhow::Result<View> {
     let certificate = crate::dataplane::self_signed().context("cannot create a certificate")?;
+
     let mut assumed = view.clone();
     for key in secrets {
         let secret = Secret {
@@ -27,6 +28,7 @@ pub(crate) fn assume_valid(view: &View, secrets: &[ObjectKey]) -> anyhow::Result
         };
         assumed.secrets.set(key.clone(), Some(secret));
     }
+
     Ok(assumed)
 }
 
@@ -40,14 +42,13 @@ pub(crate) fn hosts(view: &View, secret: &ObjectKey) -> Vec<String> {
         .filter(|(key, _)| key.namespace == secret.namespace)
     {
         for tls in ingress.tls.iter().filter(|tls| tls.secret == secret.name) {
-            let of_rules = ingress.rules.iter().map(|rule| &rule.host);
-            hosts.extend(
-                tls.hosts
-                    .iter()
-                    .chain(of_rules.filter(|_| tls.hosts.is_empty()))
-                    .cloned(),
-            );
+            if tls.hosts.is_empty() {
+                hosts.extend(ingress.rules.iter().map(|rule| rule.host.clone()));
+            } else {
+                hosts.extend_from_slice(&tls.hosts);
+            }
         }
     }
+
     hosts
 }

@@ -24,6 +24,7 @@ impl<'v> Backends<'v> {
         for (_, slice) in view.slices.iter() {
             slices.entry(&slice.service).or_default().push(slice);
         }
+
         Self {
             view,
             slices,
@@ -37,6 +38,7 @@ impl<'v> Backends<'v> {
         if let Some(known) = self.known.get(&key) {
             return known.clone();
         }
+
         let made = Arc::new(Backend {
             service: key.0.clone(),
             port: key.1.clone(),
@@ -49,9 +51,11 @@ impl<'v> Backends<'v> {
 
     /// The first port of a Service.
     pub(crate) fn first_port(&mut self, service: &ObjectKey) -> Arc<Backend> {
-        let ports = self.view.services.get(service).map(|service| &service.ports);
-        let number = ports
-            .and_then(|ports| ports.first())
+        let number = self
+            .view
+            .services
+            .get(service)
+            .and_then(|service| service.ports.first())
             .map_or(80, |port| port.number);
         let backend = BackendRef {
             service: service.name.clone(),
@@ -64,6 +68,7 @@ impl<'v> Backends<'v> {
     pub(crate) fn named_by(&mut self, url: &str) -> Option<Arc<Backend>> {
         let (service, port) = service_of(url, &self.view.domain)?;
         self.view.services.get(&service)?;
+
         let backend = BackendRef {
             service: service.name,
             port: PortRef::Number(port),
@@ -73,12 +78,15 @@ impl<'v> Backends<'v> {
 
     /// All endpoints of the backends.
     pub(crate) fn addresses(&self) -> HashSet<SocketAddr> {
-        let endpoints = self.known.values().map(|backend| &backend.endpoints);
-        let addresses = endpoints.filter_map(|endpoints| match endpoints {
-            Ok(Endpoints::Addresses(addresses)) => Some(addresses),
-            Ok(Endpoints::Name { .. }) | Err(_) => None,
-        });
-        addresses.flatten().copied().collect()
+        self.known
+            .values()
+            .filter_map(|backend| match &backend.endpoints {
+                Ok(Endpoints::Addresses(addresses)) => Some(addresses),
+                Ok(Endpoints::Name { .. }) | Err(_) => None,
+            })
+            .flatten()
+            .copied()
+            .collect()
     }
 
     fn endpoints(&self, key: &ObjectKey, port: &PortRef) -> Result<Endpoints, Unavailable> {
@@ -86,36 +94,36 @@ impl<'v> Backends<'v> {
         if let Some(name) = &service.external_name {
             return external(name, service, port);
         }
+
         let port = service.port(port).ok_or(Unavailable::NoPort)?;
-        let addresses = |ready: bool| -> Vec<SocketAddr> {
-            let slices = self
-                .slices
-                .get(key)
-                .into_iter()
-                .flatten()
-                .filter(|slice| slice.v6 == service.v6);
-            let mut found: Vec<SocketAddr> = slices
-                .filter_map(|slice| Some((slice, *slice.ports.get(&port.name)?)))
-                .flat_map(|(slice, number)| {
-                    let usable = slice
-                        .endpoints
-                        .iter()
-                        .filter(move |e| if ready { e.ready } else { e.fallback });
-                    usable.map(move |endpoint| SocketAddr::new(endpoint.address, number))
-                })
-                .collect();
-            found.compact_sort();
-            found.dedup();
-            found
-        };
-        // Terminating endpoints serve only while no endpoint is ready.
-        let ready = addresses(true);
-        let usable = if ready.is_empty() { addresses(false) } else { ready };
-        if usable.is_empty() {
-            Err(Unavailable::NoEndpoint)
-        } else {
-            Ok(Endpoints::Addresses(usable))
+
+        let mut ready = Vec::new();
+        let mut terminating = Vec::new();
+        for slice in self.slices.get(key).into_iter().flatten() {
+            let number = match slice.ports.get(&port.name) {
+                Some(number) if slice.v6 == service.v6 => *number,
+                _ => continue,
+            };
+
+            for endpoint in &slice.endpoints {
+                let address = SocketAddr::new(endpoint.address, number);
+                if endpoint.ready {
+                    ready.push(address);
+                } else if endpoint.fallback {
+                    terminating.push(address);
+                }
+            }
         }
+
+        // Terminating endpoints serve only while no endpoint is ready.
+        let mut usable = if ready.is_empty() { terminating } else { ready };
+        if usable.is_empty() {
+            return Err(Unavailable::NoEndpoint);
+        }
+
+        usable.compact_sort();
+        usable.dedup();
+        Ok(Endpoints::Addresses(usable))
     }
 }
 
@@ -128,28 +136,31 @@ pub(crate) fn service_of(url: &str, domain: &str) -> Option<(ObjectKey, i32)> {
         Some((host, port)) => (host, port.parse().ok()?),
         None => (authority, if scheme == "https" { 443 } else { 80 }),
     };
+
     let host = host.to_ascii_lowercase();
     let host = host.trim_end_matches('.');
     let host = host
         .strip_suffix(domain)
         .map_or(host, |host| host.trim_end_matches('.'));
+
     let mut labels = host.split('.');
-    let (name, namespace) = (labels.next()?, labels.next()?);
-    let is_service = labels.next() == Some("svc") && labels.next().is_none();
-    is_service.then(|| (ObjectKey::new(namespace, name), port))
+    let name = labels.next()?;
+    let namespace = labels.next()?;
+    if labels.next() != Some("svc") || labels.next().is_some() {
+        return None;
+    }
+
+    Some((ObjectKey::new(namespace, name), port))
 }
 
 impl Service {
     /// Finds a port by name or number, or else by the number or name of its target port.
     fn port(&self, wanted: &PortRef) -> Option<&ServicePort> {
-        let named = |port: &&ServicePort| match wanted {
+        let named = self.ports.iter().find(|port| match wanted {
             PortRef::Name(name) => port.name == *name,
             PortRef::Number(number) => port.number == *number,
-        };
-        let ports = || self.ports.iter();
-        ports()
-            .find(named)
-            .or_else(|| ports().find(|port| port.target == *wanted))
+        });
+        named.or_else(|| self.ports.iter().find(|port| port.target == *wanted))
     }
 }
 
@@ -157,6 +168,7 @@ fn external(name: &str, service: &Service, port: &PortRef) -> Result<Endpoints, 
     if let Some(address) = blocked_literal(name) {
         return Err(Unavailable::Forbidden(address));
     }
+
     // An ExternalName needs no ports: the number applies to the external host.
     let number = match (service.port(port), port) {
         (Some(port), _) => match port.target {
@@ -166,6 +178,7 @@ fn external(name: &str, service: &Service, port: &PortRef) -> Result<Endpoints, 
         (None, PortRef::Number(number)) => *number,
         (None, PortRef::Name(_)) => return Err(Unavailable::NoPort),
     };
+
     let port = u16::try_from(number).map_err(|_| Unavailable::NoPort)?;
     Ok(Endpoints::Name {
         host: name.trim_end_matches('.').to_string(),

@@ -201,50 +201,50 @@ impl View {
 
     /// The Secrets that routes and certificates need.
     pub fn secrets_needed(&self) -> impl Iterator<Item = ObjectKey> {
-        let ours = self
-            .ingresses
-            .iter()
-            .filter(|(_, ingress)| self.serves(&ingress.class));
-        let named = ours.flat_map(|(key, ingress)| {
-            let names = ingress.secrets();
-            names.map(|name| ObjectKey::new(&key.namespace, name))
-        });
-        named
+        self.served_ingresses()
+            .flat_map(|(key, ingress)| ingress.secrets().map(|name| ObjectKey::new(&key.namespace, name)))
             .chain(self.default_certificate.clone())
             .chain(self.gateway.secrets_needed())
     }
 
     /// The ConfigMaps with headers and CAs.
     pub fn config_maps_needed(&self) -> impl Iterator<Item = ObjectKey> {
-        let ours = self
-            .ingresses
+        self.served_ingresses()
+            .flat_map(|(_, ingress)| {
+                let settings = &ingress.annotations.settings;
+                settings
+                    .response_headers_from
+                    .iter()
+                    .chain(&settings.external_auth.request_headers_from)
+                    .cloned()
+            })
+            .chain(self.gateway.config_maps_needed())
+            .chain(self.defaults.headers.response_from.clone())
+            .chain(self.defaults.headers.request_from.clone())
+    }
+
+    fn served_ingresses(&self) -> impl Iterator<Item = (&ObjectKey, &Ingress)> {
+        self.ingresses
             .iter()
-            .filter(|(_, ingress)| self.serves(&ingress.class));
-        ours.flat_map(|(_, ingress)| {
-            let settings = &ingress.annotations.settings;
-            let named = [
-                &settings.response_headers_from,
-                &settings.external_auth.request_headers_from,
-            ];
-            named.into_iter().flatten().cloned()
-        })
-        .chain(self.gateway.config_maps_needed())
-        .chain(self.defaults.headers.response_from.clone())
-        .chain(self.defaults.headers.request_from.clone())
+            .filter(|(_, ingress)| self.serves(&ingress.class))
     }
 }
 
 impl Ingress {
     /// The Secrets in its namespace that the Ingress refers to.
     pub(crate) fn secrets(&self) -> impl Iterator<Item = &str> {
-        let tls = self.tls.iter().map(|tls| tls.secret.as_str());
         let settings = &self.annotations.settings;
-        let auth = &settings.basic_auth;
-        let names = tls.chain(auth.enabled.then_some(auth.secret.as_str())).chain([
-            settings.backend_secret.as_str(),
-            settings.client_auth.secret.as_str(),
-        ]);
-        names.filter(|name| !name.is_empty() && !name.contains('/'))
+        let passwords = if settings.basic_auth.enabled {
+            settings.basic_auth.secret.as_str()
+        } else {
+            ""
+        };
+
+        self.tls
+            .iter()
+            .map(|tls| tls.secret.as_str())
+            .chain([passwords, &settings.backend_secret, &settings.client_auth.secret])
+            .filter(|name| !name.is_empty() && !name.contains('/'))
     }
 
     pub fn of(object: &networking::Ingress) -> Self {
@@ -260,6 +260,7 @@ impl Ingress {
             (None, Some(class)) => ClassName::Annotation(class.clone()),
             (None, None) => ClassName::Default,
         };
+
         let status = object
             .status
             .as_ref()
@@ -314,28 +315,12 @@ impl Rule {
     /// `too_large` receives the reason for the first path that exceeds the budget of the Ingress.
     fn of(rule: networking::IngressRule, regexes: bool, too_large: &mut Option<String>) -> Self {
         let paths = rule.http.map(|http| http.paths).unwrap_or_default();
-        let path = |path: networking::HTTPIngressPath| {
-            let kind = match path.path_type.as_str() {
-                "Exact" => PathType::Exact,
-                "Prefix" => PathType::Prefix,
-                _ => PathType::ImplementationSpecific,
-            };
-            let backend = BackendRef::of(path.backend)?;
-            let path = path
-                .path
-                .filter(|path| !path.is_empty())
-                .unwrap_or_else(|| "/".to_string());
-            let matcher = matcher(&path, kind, regexes, too_large);
-            Some(Path {
-                path,
-                kind,
-                backend,
-                matcher,
-            })
-        };
         Self {
             host: rule.host.unwrap_or_default().to_ascii_lowercase(),
-            paths: paths.into_iter().filter_map(path).collect(),
+            paths: paths
+                .into_iter()
+                .filter_map(|path| Path::of(path, regexes, too_large))
+                .collect(),
         }
     }
 }
@@ -347,15 +332,15 @@ fn matcher(
     kind: PathType,
     regexes: bool,
     too_large: &mut Option<String>,
-) -> Result<PathMatch, String> {
+) -> anyhow::Result<PathMatch> {
     let special = path.contains(['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '\\', '^', '$']);
     Ok(match kind {
         _ if regexes && (special || kind == PathType::ImplementationSpecific) => {
             match Regex::uncharged(path, true)?.charged() {
                 Ok(regex) => PathMatch::Regex(regex),
                 // Without a route, the requests would fall through to a path that may be less protected.
-                Err(reason) => {
-                    too_large.get_or_insert(reason);
+                Err(error) => {
+                    too_large.get_or_insert(error.to_string());
                     PathMatch::Regex(Regex::covering(path)?)
                 }
             }
@@ -367,6 +352,28 @@ fn matcher(
 }
 
 impl Path {
+    /// Returns `None` if the backend is not a Service.
+    fn of(given: networking::HTTPIngressPath, regexes: bool, too_large: &mut Option<String>) -> Option<Self> {
+        let kind = match given.path_type.as_str() {
+            "Exact" => PathType::Exact,
+            "Prefix" => PathType::Prefix,
+            _ => PathType::ImplementationSpecific,
+        };
+        let backend = BackendRef::of(given.backend)?;
+        let path = given
+            .path
+            .filter(|path| !path.is_empty())
+            .unwrap_or_else(|| "/".to_string());
+
+        let matcher = matcher(&path, kind, regexes, too_large).map_err(|error| error.to_string());
+        Some(Self {
+            path,
+            kind,
+            backend,
+            matcher,
+        })
+    }
+
     /// The path that this rule claims for its host and path type: `/a` and `/a/` are the same Prefix.
     pub fn claimed(&self) -> &str {
         match self.kind {
@@ -413,6 +420,7 @@ impl Class {
             (Owner::BuiltIn, SECOND_CONTROLLER) => CONTROLLER_SVCNET,
             (_, written) => written,
         };
+
         Self {
             controller: controller.to_string(),
             is_default: annotations
@@ -422,9 +430,9 @@ impl Class {
     }
 }
 
-impl Service {
-    pub fn of(object: &core::Service) -> Self {
-        let port = |port: service::ServicePort<'_>| ServicePort {
+impl ServicePort {
+    fn of(port: service::ServicePort<'_>) -> Self {
+        Self {
             name: port.name.to_string(),
             number: port.number.into(),
             protocol: port.protocol,
@@ -433,23 +441,30 @@ impl Service {
                 TargetPort::Number(number) => PortRef::Number(number.into()),
                 TargetPort::Name(name) => PortRef::Name(name.to_string()),
             },
-        };
-        let balancer = service::load_balancer_ingress(object).iter();
-        let assigned = balancer.filter_map(|address| address.ip.clone().or(address.hostname.clone()));
+        }
+    }
+}
+
+impl Service {
+    pub fn of(object: &core::Service) -> Self {
+        let assigned = service::load_balancer_ingress(object)
+            .iter()
+            .filter_map(|address| address.ip.clone().or(address.hostname.clone()));
         let external = service::external_ips(object).map(|ip| ip.to_string());
+
         let name = object.metadata.name.as_deref().unwrap_or_default();
+        let gateway = match &object.metadata.labels {
+            // Other controllers give their Services the same label.
+            Some(labels) if name.starts_with(SERVICE_PREFIX) => labels.get(LABEL_GATEWAY).cloned(),
+            _ => None,
+        };
+
         Self {
             external: assigned.chain(external).collect(),
             is_refused: svcnet_api::metallb::refusal(object).is_some(),
-            gateway: object
-                .metadata
-                .labels
-                .as_ref()
-                .and_then(|labels| labels.get(LABEL_GATEWAY).cloned())
-                // Other controllers give their Services the same label.
-                .filter(|_| name.starts_with(SERVICE_PREFIX)),
+            gateway,
             external_name: service::external_name(object).map(str::to_string),
-            ports: service::ports(object).map(port).collect(),
+            ports: service::ports(object).map(ServicePort::of).collect(),
             v6: service::families(object).first() == Some(&Family::V6),
         }
     }
@@ -464,14 +479,14 @@ impl Slice {
                 fallback: endpoint.is_serving_terminating(),
             })
         });
-        let ports = endpoint_slice::ports(object);
+
         Some(Self {
             service: ObjectKey::new(
                 object.metadata.namespace.as_deref()?,
                 endpoint_slice::service(object)?,
             ),
             v6: endpoint_slice::family(object)? == Family::V6,
-            ports: ports
+            ports: endpoint_slice::ports(object)
                 .map(|(name, _, number)| (name.to_string(), number))
                 .collect(),
             endpoints: endpoints.collect(),

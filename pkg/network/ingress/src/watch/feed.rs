@@ -72,21 +72,37 @@ impl Feed {
             ..Scope::default()
         };
         let may_lack_claims = with_endpoints && !context.cache().is_exhaustive();
+
         Self {
             view: View::default(),
             changes: Changes::all(),
-            named: ReferencedObjects::new(context.client.clone(), with_endpoints.then(|| context.cache())),
+            named: ReferencedObjects::new(
+                context.client.clone(),
+                if with_endpoints {
+                    Some(context.cache())
+                } else {
+                    None
+                },
+            ),
             configs: Index::default(),
             orders: Index::default(),
             awaits_claims: true,
-            claims_deadline: may_lack_claims.then(|| Instant::now() + CLAIMS_TIMEOUT),
-            logged: with_endpoints.then(Vec::new),
+            claims_deadline: if may_lack_claims {
+                Some(Instant::now() + CLAIMS_TIMEOUT)
+            } else {
+                None
+            },
+            logged: if with_endpoints { Some(Vec::new()) } else { None },
             ingresses: ConvertedWatch::new(informers.subscribe(Scope::default()), |object| {
                 Some(view::Ingress::of(object))
             }),
             classes: informers.subscribe(Scope::default()),
             services: informers.subscribe(Scope::default()),
-            slices: with_endpoints.then(|| informers.subscribe(Scope::default())),
+            slices: if with_endpoints {
+                Some(informers.subscribe(Scope::default()))
+            } else {
+                None
+            },
             config_maps: ConvertedWatch::new(informers.subscribe(namespace), Config::of),
             claims: informers.subscribe(ClaimOrder::scope()),
             gateway: gateway::feed::Feed::subscribe(informers, !with_endpoints),
@@ -103,6 +119,7 @@ impl Feed {
                 None => std::future::pending().await,
             }
         };
+
         let changes = tokio::select! {
             Some(change) = self.ingresses.recv() => {
                 Changes::of_ingresses(change.apply_to(&mut view.ingresses))
@@ -124,9 +141,15 @@ impl Feed {
                 let changed = !change.apply_to(&mut self.configs).is_empty();
                 let config = self.configs.get(&ObjectKey::new(NAMESPACE, CONTROLLER));
                 let Config { uid, defaults, .. } = config.cloned().unwrap_or_default();
-                (view.config_uid, view.defaults) = (uid, defaults);
-                let maps = self.configs.iter().filter(|(_, config)| !config.ports.is_empty());
-                view.port_services = maps.map(|(key, config)| (key.name.clone(), config.ports.clone())).collect();
+                view.config_uid = uid;
+                view.defaults = defaults;
+                view.port_services = self
+                    .configs
+                    .iter()
+                    .filter(|(_, config)| !config.ports.is_empty())
+                    .map(|(key, config)| (key.name.clone(), config.ports.clone()))
+                    .collect();
+
                 if let Some(logged) = &mut self.logged {
                     log_refused(&view.defaults.restrictions.refused, logged);
                 }
@@ -156,6 +179,7 @@ impl Feed {
             }
             else => return None,
         };
+
         let matters = !changes.is_empty();
         self.changes.add(changes);
         Some(matters)
@@ -182,15 +206,13 @@ impl Feed {
     /// Whether all initial lists have arrived.
     pub(crate) fn is_listed(&self) -> bool {
         let view = &self.view;
-        let lists = [
-            view.ingresses.is_synced(),
-            view.classes.is_synced(),
-            view.services.is_synced(),
-            view.gateway.is_listed(),
-            !self.awaits_claims || view.gateway.own_gateways().next().is_none(),
-        ];
-        let slices = self.slices.is_none() || view.slices.is_synced();
-        lists.iter().all(|listed| *listed) && slices && self.configs.is_synced()
+        view.ingresses.is_synced()
+            && view.classes.is_synced()
+            && view.services.is_synced()
+            && view.gateway.is_listed()
+            && (!self.awaits_claims || view.gateway.own_gateways().next().is_none())
+            && (self.slices.is_none() || view.slices.is_synced())
+            && self.configs.is_synced()
     }
 }
 
@@ -204,20 +226,28 @@ impl Config {
                 ..Self::default()
             });
         }
+
         if name == Some(acme::CONFIG_MAP) {
-            let challenge = |(key, response): (String, String)| {
-                Some((
-                    key.strip_prefix(acme::CHALLENGE_KEY_PREFIX)?.to_string(),
-                    response,
-                ))
-            };
-            let challenges: BTreeMap<String, String> = data.into_iter().filter_map(challenge).collect();
-            return (!challenges.is_empty()).then(|| Self {
+            let mut challenges = BTreeMap::new();
+            for (key, response) in data {
+                if let Some(token) = key.strip_prefix(acme::CHALLENGE_KEY_PREFIX) {
+                    challenges.insert(token.to_string(), response);
+                }
+            }
+
+            if challenges.is_empty() {
+                return None;
+            }
+            return Some(Self {
                 challenges,
                 ..Self::default()
             });
         }
-        (name == Some(CONTROLLER)).then(|| Self {
+
+        if name != Some(CONTROLLER) {
+            return None;
+        }
+        Some(Self {
             uid: object.metadata.uid.clone().unwrap_or_default(),
             defaults: Defaults::parse(&data),
             ..Self::default()

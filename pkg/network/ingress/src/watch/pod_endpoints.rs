@@ -33,13 +33,15 @@ impl PodEndpoints {
         let Some(change) = self.changes.recv().await else {
             return std::future::pending().await;
         };
-        let services = &self.services;
-        let kept = |slice: &EndpointSlice| {
-            service_of(slice)
-                .filter(|service| services.contains(service))
-                .map(|_| slice.clone())
-        };
-        !self.slices.take(change, kept).is_empty()
+
+        let updates = self.slices.take(change, |slice| {
+            if self.services.contains(&service_of(slice)?) {
+                Some(slice.clone())
+            } else {
+                None
+            }
+        });
+        !updates.is_empty()
     }
 
     /// Keeps the slices of these Services. The slices of a newly added Service are listed once, because their
@@ -56,12 +58,17 @@ impl PodEndpoints {
                 self.slices.set(ObjectKey::of(&slice.metadata), Some(slice));
             }
         }
-        let left = self
+
+        let unneeded: Vec<ObjectKey> = self
             .slices
             .iter()
-            .filter(|(_, slice)| service_of(slice).is_none_or(|service| !services.contains(&service)));
-        let left: Vec<ObjectKey> = left.map(|(key, _)| key.clone()).collect();
-        left.into_iter().for_each(|key| _ = self.slices.set(key, None));
+            .filter(|(_, slice)| service_of(slice).is_none_or(|service| !services.contains(&service)))
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in unneeded {
+            self.slices.set(key, None);
+        }
+
         self.services = services;
         Ok(())
     }

@@ -61,6 +61,7 @@ impl Backend {
         let mut request = Some(outgoing(head, upload)?);
         let mut broken = None;
         self.deadline.set(timeouts.send);
+
         let received =
             poll_fn(|context| self.poll_response(context, &head.method, &mut request, &mut broken, timeouts));
         let ResponseHead {
@@ -68,6 +69,7 @@ impl Backend {
             framing,
             persistent,
         } = received.await?;
+
         let (parts, ()) = response.into_parts();
         let body = self.body(
             &parts.status,
@@ -105,10 +107,12 @@ impl Backend {
                 Err(SendFailure::Body(error)) => return Poll::Ready(Err(SendError::Body(error))),
                 // The backend may have responded before it closed the connection.
                 Err(SendFailure::Connection(error)) => {
-                    (*request, *broken) = (None, Some(error));
+                    *request = None;
+                    *broken = Some(error);
                 }
             }
         }
+
         loop {
             match head::response(&mut connection.received, &mut connection.searched, method) {
                 // Interim responses, such as 100 and 103.
@@ -119,8 +123,10 @@ impl Backend {
                 Ok(None) => match connection.poll_receive(context) {
                     Poll::Ready(Ok(1..)) => {}
                     Poll::Ready(closed) => {
-                        let error = closed.err().or(broken.take());
-                        let error = error.unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
+                        let error = closed
+                            .err()
+                            .or(broken.take())
+                            .unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
                         return Poll::Ready(Err(SendError::Connection(error)));
                     }
                     Poll::Pending => break,
@@ -128,9 +134,11 @@ impl Backend {
                 Err(invalid) => return Poll::Ready(Err(SendError::Response(io::Error::other(invalid)))),
             }
         }
+
         if !waits_for_client && deadline.poll(context).is_ready() {
             return Poll::Ready(Err(SendError::TimedOut));
         }
+
         Poll::Pending
     }
 
@@ -145,6 +153,7 @@ impl Backend {
         if *status == StatusCode::SWITCHING_PROTOCOLS {
             return Source::Switched(Box::new(self.connection));
         }
+
         let persistent = persistent && framing != Framing::UntilClose;
         // Most responses have already arrived completely.
         if request.is_none() && framing == Framing::Length(self.connection.received.len() as u64) {
@@ -154,6 +163,7 @@ impl Backend {
             }
             return Source::Full(body);
         }
+
         self.connection.decoder = Decoder::new(framing);
         Source::Backend(Box::new(Download {
             backend: Some(self),
@@ -176,6 +186,7 @@ pub(super) fn outgoing(head: &Head, upload: Upload) -> Result<Outgoing<Upload>, 
         let invalid = io::Error::new(io::ErrorKind::InvalidInput, format!("{uri:?} is not a URI"));
         return Err(SendError::Request(invalid));
     }
+
     let mut text = BytesMut::with_capacity(HEAD_CAPACITY);
     for part in [method.as_str(), " ", uri, " HTTP/1.1\r\n"] {
         text.extend_from_slice(part.as_bytes());
@@ -185,18 +196,19 @@ pub(super) fn outgoing(head: &Head, upload: Upload) -> Result<Outgoing<Upload>, 
     } else {
         write_fields(&mut text, headers);
     }
+
     let framing = upload
         .size_hint()
         .exact()
         .map_or(Framing::Chunked, Framing::Length);
     let announced = headers.contains_key(header::CONTENT_LENGTH)
         || [Method::POST, Method::PUT, Method::PATCH].contains(method);
-    Ok(if framing == Framing::Length(0) && !announced {
+    if framing == Framing::Length(0) && !announced {
         text.extend_from_slice(b"\r\n");
-        Outgoing::complete(text, framing, upload)
-    } else {
-        Outgoing::new(text, framing, upload)
-    })
+        return Ok(Outgoing::complete(text, framing, upload));
+    }
+
+    Ok(Outgoing::new(text, framing, upload))
 }
 
 /// HTTP/2 may split cookies over several fields, HTTP/1 may not (RFC 9113, section 8.2.3).
@@ -204,25 +216,34 @@ fn write_joining_cookies(text: &mut BytesMut, headers: &HeaderMap) {
     let mut others = headers.clone();
     others.remove(header::COOKIE);
     write_fields(text, &others);
-    let cookies = headers
+
+    let cookies: Vec<&[u8]> = headers
         .get_all(header::COOKIE)
         .iter()
-        .map(|cookie| cookie.as_bytes());
-    write_field(text, "cookie", &cookies.collect::<Vec<_>>().join(&b"; "[..]));
+        .map(|cookie| cookie.as_bytes())
+        .collect();
+    write_field(text, "cookie", &cookies.join(&b"; "[..]));
 }
 
 impl Download {
     /// Continues sending the request. A failure does not affect the response, but the connection cannot be
     /// reused.
     fn send(&mut self, context: &mut Context<'_>) {
-        let (Some(request), Some(backend)) = (&mut self.request, &mut self.backend) else {
+        let Some(request) = &mut self.request else {
             return;
         };
+        let Some(backend) = &mut self.backend else {
+            return;
+        };
+
         let connection = &mut backend.connection;
         match request.poll(context, |context, output| output.poll_write(context, connection)) {
             Ok(Some(_)) => {}
             Ok(None) => self.request = None,
-            Err(_) => (self.request, self.persistent) = (None, false),
+            Err(_) => {
+                self.request = None;
+                self.persistent = false;
+            }
         }
     }
 }
@@ -239,6 +260,7 @@ impl HttpBody for Download {
         let Some(backend) = &mut self.backend else {
             return Poll::Ready(None);
         };
+
         let part = ready!(backend.connection.poll_body(context));
         let is_done = backend.connection.decoder.is_done();
         if (is_done || !matches!(part, Some(Ok(_))))
@@ -249,6 +271,7 @@ impl HttpBody for Download {
         {
             self.pool_return.put(backend);
         }
+
         Poll::Ready(part.map(|part| part.map(Frame::data)))
     }
 

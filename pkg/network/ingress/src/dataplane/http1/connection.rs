@@ -74,6 +74,7 @@ impl Connection {
             // Allocates no buffer while there is nothing to read.
             ready!(stream.poll_read_ready(context))?;
         }
+
         let wanted = if self.decoder.is_done() {
             HEAD_READ
         } else {
@@ -82,6 +83,7 @@ impl Connection {
         if self.received.capacity() - self.received.len() < wanted / 4 {
             self.received.reserve(wanted);
         }
+
         pin!(self.stream.read_buf(&mut self.received)).poll(context)
     }
 
@@ -96,11 +98,13 @@ impl Connection {
                     return Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::InvalidData, invalid))));
                 }
             }
+
             while !self.interim.is_empty() {
                 let slices = [IoSlice::new(self.interim)];
                 let written = ready!(self.poll_write(context, &slices))?;
                 self.interim = &self.interim[written..];
             }
+
             if ready!(self.poll_receive(context))? == 0 && !self.decoder.close() {
                 return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into())));
             }
@@ -119,6 +123,7 @@ impl Connection {
             [slice] => stream.poll_write(context, slice),
             _ => stream.poll_write_vectored(context, slices),
         };
+
         match ready!(written)? {
             0 => Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
             written => Poll::Ready(Ok(written)),
@@ -137,15 +142,15 @@ impl Connection {
         if !self.received.is_empty() || self.poll_receive(&mut context).is_ready() {
             return false;
         }
+
         let socket = match &self.stream {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
         };
-        let nothing = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
         !check_socket
             || SockRef::from(socket)
                 .peek(&mut [MaybeUninit::uninit()])
-                .is_err_and(nothing)
+                .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// Frees the buffer if it is empty.
@@ -166,6 +171,7 @@ impl AsyncRead for Connection {
         if self.received.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, buffer);
         }
+
         let length = self.received.len().min(buffer.remaining());
         buffer.put_slice(&self.received[..length]);
         self.received.advance(length);

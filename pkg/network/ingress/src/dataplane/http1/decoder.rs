@@ -147,13 +147,20 @@ fn line(received: &mut BytesMut, max: usize) -> Result<Option<BytesMut>, Invalid
             Err(Invalid)
         };
     };
+
     let mut line = received.split_to(end + 1);
-    let is_text = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
-    if end == 0 || line[end - 1] != b'\r' || !line[..end - 1].iter().all(is_text) {
+    if end == 0 || line[end - 1] != b'\r' || !is_text(&line[..end - 1]) {
         return Err(Invalid);
     }
+
     line.truncate(end - 1);
     Ok(Some(line))
+}
+
+fn is_text(bytes: &[u8]) -> bool {
+    bytes
+        .iter()
+        .all(|byte| *byte == b'\t' || !byte.is_ascii_control())
 }
 
 /// Some servers pad the size with spaces. Extensions are dropped.
@@ -164,6 +171,7 @@ fn chunk_size(line: &[u8]) -> Result<u64, Invalid> {
     if digits == 0 || !rest.is_empty() && !rest.starts_with(b";") {
         return Err(Invalid);
     }
+
     let size = std::str::from_utf8(size).map_err(|_| Invalid)?;
     u64::from_str_radix(size, 16).map_err(|_| Invalid)
 }

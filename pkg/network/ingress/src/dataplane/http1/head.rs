@@ -50,10 +50,12 @@ pub(super) fn request(
 ) -> Result<Option<RequestHead>, StatusCode> {
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
-    let (target, fields) = (&mut parsed, &mut fields);
+    let target = &mut parsed;
+    let fields = &mut fields;
     let complete = complete(received, searched, move |bytes| {
         target.parse_with_uninit_headers(bytes, fields)
     });
+
     let length = match complete {
         Ok(Some(length)) => length,
         Ok(None) if received.len() > LINE_MAX && !received[..LINE_MAX].contains(&b'\n') => {
@@ -63,6 +65,7 @@ pub(super) fn request(
         Err(Invalid::TooLarge) => return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE),
         Err(_) => return Err(StatusCode::BAD_REQUEST),
     };
+
     let start = received.as_ptr() as usize;
     let method = Method::from_bytes(parsed.method.unwrap_or_default().as_bytes());
     let uri = span(start, parsed.path.unwrap_or_default().as_bytes());
@@ -76,6 +79,7 @@ pub(super) fn request(
     parts.uri = Uri::from_maybe_shared(head.slice(uri)).map_err(|_| StatusCode::BAD_REQUEST)?;
     parts.version = version;
     parts.headers = headers(&head, &spans).map_err(|_| StatusCode::BAD_REQUEST)?;
+
     let expects_continue = parts
         .headers
         .get(header::EXPECT)
@@ -97,21 +101,25 @@ pub(super) fn response(
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
     let config = httparse::ParserConfig::default();
-    let (target, fields) = (&mut parsed, &mut fields);
+    let target = &mut parsed;
+    let fields = &mut fields;
     let complete = complete(received, searched, move |bytes| {
         config.parse_response_with_uninit_headers(target, bytes, fields)
     });
     let Some(length) = complete? else {
         return Ok(None);
     };
+
     let start = received.as_ptr() as usize;
-    let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok());
-    let status = status.ok_or(Invalid::Head)?;
+    let status = parsed
+        .code
+        .and_then(|code| StatusCode::from_u16(code).ok())
+        .ok_or(Invalid::Head)?;
     let version = version(parsed.version);
     let reason = parsed
         .reason
-        .filter(|reason| !reason.is_empty() && Some(*reason) != status.canonical_reason());
-    let reason = reason.and_then(|reason| ReasonPhrase::try_from(reason.as_bytes()).ok());
+        .filter(|reason| !reason.is_empty() && Some(*reason) != status.canonical_reason())
+        .and_then(|reason| ReasonPhrase::try_from(reason.as_bytes()).ok());
     let spans = spans(start, parsed.headers);
     let head = received.split_to(length).freeze();
     *searched = 0;
@@ -122,6 +130,7 @@ pub(super) fn response(
     if let Some(reason) = reason {
         response.extensions_mut().insert(reason);
     }
+
     let coded = response.headers().contains_key(header::TRANSFER_ENCODING);
     let has_both = coded && response.headers_mut().remove(header::CONTENT_LENGTH).is_some();
     let head = ResponseHead {
@@ -148,6 +157,7 @@ fn complete<'b>(
     } else {
         Ok(Status::Partial)
     };
+
     match parsed {
         Ok(Status::Complete(length)) if length <= HEAD_MAX => Ok(Some(length)),
         Ok(Status::Partial) if received.len() < HEAD_MAX => {
@@ -176,8 +186,10 @@ fn span(start: usize, text: &[u8]) -> Range<usize> {
 type Spans = Vec<(Range<usize>, Range<usize>)>;
 
 fn spans(start: usize, fields: &[Header<'_>]) -> Spans {
-    let field = |field: &Header<'_>| (span(start, field.name.as_bytes()), span(start, field.value));
-    fields.iter().map(field).collect()
+    fields
+        .iter()
+        .map(|field| (span(start, field.name.as_bytes()), span(start, field.value)))
+        .collect()
 }
 
 /// Builds the header map without copying: names and values share the head's buffer.
@@ -196,10 +208,9 @@ fn request_framing(headers: &HeaderMap, version: Version) -> Result<Framing, Sta
     let mut lengths = headers.get_all(header::CONTENT_LENGTH).iter();
     match (codings.next(), codings.next(), lengths.next(), lengths.next()) {
         (None, _, None, _) => Ok(Framing::Length(0)),
-        (None, _, Some(length), None) => {
-            let length = length_of(length.as_bytes());
-            length.map(Framing::Length).ok_or(StatusCode::BAD_REQUEST)
-        }
+        (None, _, Some(length), None) => length_of(length.as_bytes())
+            .map(Framing::Length)
+            .ok_or(StatusCode::BAD_REQUEST),
         (Some(coding), None, None, _) if version == Version::HTTP_11 => {
             if coding.as_bytes().eq_ignore_ascii_case(b"chunked") {
                 Ok(Framing::Chunked)
@@ -221,6 +232,7 @@ fn response_framing(
     if *method == Method::HEAD || status.is_informational() || bodiless.contains(&status) {
         return Ok(Framing::Length(0));
     }
+
     let mut codings = headers.get_all(header::TRANSFER_ENCODING).iter();
     match (codings.next(), codings.next()) {
         (None, _) => {}
@@ -231,24 +243,29 @@ fn response_framing(
         }
         _ => return Err(Invalid::Framing),
     }
+
     // Some servers repeat the same length.
-    let lengths = headers.get_all(header::CONTENT_LENGTH).iter();
-    let mut lengths = lengths.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let mut lengths = headers
+        .get_all(header::CONTENT_LENGTH)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let Some(first) = lengths.next() else {
         return Ok(Framing::UntilClose);
     };
-    let length = length_of(first.trim_ascii());
-    let same = lengths.all(|other| length_of(other.trim_ascii()) == length);
-    length
-        .filter(|_| same)
-        .map(Framing::Length)
-        .ok_or(Invalid::Framing)
+    let length = length_of(first.trim_ascii()).ok_or(Invalid::Framing)?;
+    if lengths.any(|other| length_of(other.trim_ascii()) != Some(length)) {
+        return Err(Invalid::Framing);
+    }
+
+    Ok(Framing::Length(length))
 }
 
 /// Digits only: `parse` would accept a sign.
 fn length_of(text: &[u8]) -> Option<u64> {
-    let digits = text.iter().all(u8::is_ascii_digit);
-    std::str::from_utf8(text).ok().filter(|_| digits)?.parse().ok()
+    if !text.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 fn is_persistent(headers: &HeaderMap, version: Version) -> bool {
@@ -261,9 +278,11 @@ fn is_persistent(headers: &HeaderMap, version: Version) -> bool {
 
 /// Whether `Connection` contains this option.
 pub(super) fn has_option(headers: &HeaderMap, option: &str) -> bool {
-    let values = headers.get_all(header::CONNECTION).iter();
-    let mut options = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    options.any(|given| given.trim_ascii().eq_ignore_ascii_case(option.as_bytes()))
+    headers
+        .get_all(header::CONNECTION)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+        .any(|given| given.trim_ascii().eq_ignore_ascii_case(option.as_bytes()))
 }
 
 #[cfg(test)]

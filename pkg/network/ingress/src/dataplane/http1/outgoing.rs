@@ -67,7 +67,8 @@ impl Output {
             self.copied.extend_from_slice(&data);
             self.copied.extend_from_slice(end);
         } else {
-            (self.data, self.end) = (data, end);
+            self.data = data;
+            self.end = end;
         }
     }
 
@@ -109,6 +110,7 @@ impl Output {
             };
             self.advance(ready!(written)?);
         }
+
         ready!(connection.poll_flush(context))?;
         self.unflushed = false;
         Poll::Ready(Ok(()))
@@ -125,6 +127,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
             Framing::Chunked => write_field(&mut head, "transfer-encoding", b"chunked"),
             Framing::UntilClose => {}
         }
+
         head.extend_from_slice(b"\r\n");
         Self::complete(head, framing, body)
     }
@@ -161,6 +164,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
                     Poll::Pending => return Ok(Some(Waiting::ForConnection)),
                 }
             }
+
             if self.is_complete {
                 self.body = None;
                 return Ok(None);
@@ -188,6 +192,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
                 Poll::Ready(None) => self.finish()?,
             }
         }
+
         Ok(false)
     }
 
@@ -195,9 +200,9 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
         let length = data.len() as u64;
         match &mut self.framing {
             Framing::Length(left) => {
-                let excess =
-                    || io::Error::new(io::ErrorKind::InvalidData, "the body exceeds its declared length");
-                *left = left.checked_sub(length).ok_or_else(excess)?;
+                *left = left.checked_sub(length).ok_or_else(|| {
+                    io::Error::new(io::ErrorKind::InvalidData, "the body exceeds its declared length")
+                })?;
                 self.output.push(data, b"");
             }
             Framing::UntilClose => self.output.push(data, b""),
@@ -206,6 +211,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
                 self.output.push(data, b"\r\n");
             }
         }
+
         Ok(())
     }
 
@@ -215,6 +221,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
             Framing::Chunked => self.output.copied.extend_from_slice(b"0\r\n\r\n"),
             Framing::Length(0) | Framing::UntilClose => {}
         }
+
         self.is_complete = true;
         Ok(())
     }

@@ -83,6 +83,7 @@ impl Worker {
         let idle_timeout = self.shared.table.load().defaults.client_timeouts.idle;
         let mut shutdown = pin!(self.shared.close_idle.cancelled());
         let mut is_first = true;
+
         loop {
             let received =
                 poll_fn(|context| client.poll_head(context, &mut deadline, shutdown.as_mut(), true)).await?;
@@ -93,6 +94,7 @@ impl Worker {
                 let shutdown = shutdown.as_mut();
                 Box::pin(self.serve_until_idle(&client, &mut deadline, shutdown, received, &origin)).await?
             };
+
             match next {
                 AfterResponse::Request => deadline.set(idle_timeout),
                 AfterResponse::Close => return Ok(()),
@@ -102,6 +104,7 @@ impl Worker {
                     let Some(Ok(connection)) = connection else {
                         return Ok(());
                     };
+
                     let UpgradedBackend {
                         backend,
                         endpoint,
@@ -132,6 +135,7 @@ impl Worker {
                 AfterResponse::Request => deadline.set(HEAD_TIMEOUT),
                 next => return Ok(next),
             }
+
             received =
                 poll_fn(|context| client.poll_head(context, deadline, shutdown.as_mut(), false)).await?;
             if matches!(received, ClientInput::TimedOut) && client.lock().received.is_empty() {
@@ -152,15 +156,18 @@ impl Worker {
                 return self.exchange(client, deadline, *head, origin.clone()).await;
             }
             ClientInput::Invalid(status) => {
-                let asked = ResponseContext {
+                let response_context = ResponseContext {
                     is_head: false,
                     version: Version::HTTP_11,
                     persistent: false,
                 };
-                client.respond(invalid(status), &asked, deadline).await?;
+                client
+                    .respond(invalid(status), &response_context, deadline)
+                    .await?;
             }
             ClientInput::Nothing | ClientInput::TimedOut => {}
         }
+
         client.close().await;
         Ok(AfterResponse::Close)
     }
@@ -174,25 +181,30 @@ impl Worker {
     ) -> io::Result<AfterResponse> {
         let RequestHead { parts, framing, .. } = head;
         let upgrade = Upgrade::requested(&parts, framing != Framing::Length(0));
-        let mut asked = ResponseContext {
+        let mut response_context = ResponseContext {
             is_head: parts.method == Method::HEAD,
             version: parts.version,
             persistent: head.persistent,
         };
+
         let body = client.body(framing, head.expects_continue);
         let request = Request::from_parts(parts, body);
         let mut response = {
             let responding = pin!(self.respond(origin, request, upgrade));
             client.while_open(responding).await?
         };
-        asked.persistent &= !self.shared.shutdown.is_cancelled() && !response.body().ends_connection;
+        response_context.persistent &=
+            !self.shared.shutdown.is_cancelled() && !response.body().ends_connection;
+
         if let Some(switched) = response.body_mut().switched() {
-            client.respond(response, &asked, deadline).await?;
+            client.respond(response, &response_context, deadline).await?;
             return Ok(AfterResponse::Relay(switched));
         }
-        if client.respond(response, &asked, deadline).await? && client.drain_body().await {
+
+        if client.respond(response, &response_context, deadline).await? && client.drain_body().await {
             return Ok(AfterResponse::Request);
         }
+
         client.close().await;
         Ok(AfterResponse::Close)
     }
@@ -225,6 +237,7 @@ impl Client {
                     Err(status) => return Poll::Ready(Ok(ClientInput::Invalid(status))),
                 }
             }
+
             match connection.poll_receive(context)? {
                 Poll::Ready(0) => return Poll::Ready(Ok(ClientInput::Nothing)),
                 Poll::Ready(_) if std::mem::take(&mut is_first) => deadline.set(connection.head_timeout),
@@ -232,6 +245,7 @@ impl Client {
                 Poll::Pending => break,
             }
         }
+
         if connection.received.is_empty() {
             if release_buffers {
                 connection.release();
@@ -240,6 +254,7 @@ impl Client {
                 return Poll::Ready(Ok(ClientInput::Nothing));
             }
         }
+
         deadline.poll(context).map(|()| Ok(ClientInput::TimedOut))
     }
 
@@ -250,6 +265,7 @@ impl Client {
         if decoder.is_done() {
             return Source::default();
         }
+
         if expects_continue && connection.received.is_empty() {
             connection.interim = b"HTTP/1.1 100 Continue\r\n\r\n";
         }
@@ -282,34 +298,37 @@ impl Client {
     async fn respond(
         &self,
         response: Response<Body>,
-        asked: &ResponseContext,
+        request: &ResponseContext,
         deadline: &mut Deadline,
     ) -> io::Result<bool> {
         let (mut parts, mut body) = response.into_parts();
         let status = parts.status;
-        let is_bodiless = asked.is_head
+        let is_bodiless = request.is_head
             || status.is_informational()
             || [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
         let framing = match body.size_hint().exact() {
             _ if is_bodiless => Framing::Length(0),
             Some(length) => Framing::Length(length),
-            None if asked.version == Version::HTTP_11 => Framing::Chunked,
+            None if request.version == Version::HTTP_11 => Framing::Chunked,
             None => Framing::UntilClose,
         };
-        let persistent = asked.persistent
+
+        let persistent = request.persistent
             && framing != Framing::UntilClose
             && !has_option(&parts.headers, "close")
             && (!body.is_generated() || self.has_read_body());
+
         if status != StatusCode::SWITCHING_PROTOCOLS {
             parts.headers.remove(header::CONNECTION);
         }
         let mut head = write_head(status, parts.extensions.get(), &parts.headers);
-        match (persistent, asked.version) {
+        match (persistent, request.version) {
             _ if status == StatusCode::SWITCHING_PROTOCOLS => {}
             (false, _) => write_field(&mut head, "connection", b"close"),
             (true, Version::HTTP_10) => write_field(&mut head, "connection", b"keep-alive"),
             (true, _) => {}
         }
+
         let mut outgoing = if is_bodiless {
             write_length(&mut head, status, &parts.headers, &body);
             head.extend_from_slice(b"\r\n");
@@ -318,12 +337,12 @@ impl Client {
         } else {
             Outgoing::new(head, framing, body)
         };
+
         let mut sending = None;
         poll_fn(|context| {
-            let write = |context: &mut Context<'_>, output: &mut super::outgoing::Output| {
+            match outgoing.poll(context, |context, output| {
                 output.poll_write(context, &mut self.lock())
-            };
-            match outgoing.poll(context, write) {
+            }) {
                 Ok(None) => return Poll::Ready(Ok(())),
                 Ok(Some(Waiting::ForBody)) => sending = None,
                 Ok(Some(Waiting::ForConnection)) => {
@@ -339,9 +358,11 @@ impl Client {
                     return Poll::Ready(Err(error));
                 }
             }
+
             self.poll_closed(context).map(Err)
         })
         .await?;
+
         Ok(persistent)
     }
 
@@ -363,6 +384,7 @@ impl Client {
         if !self.lock().interim.is_empty() {
             return false;
         }
+
         let mut left = DRAIN_BYTES_MAX;
         let skipped = poll_fn(|context| {
             let mut connection = self.lock();
@@ -374,6 +396,7 @@ impl Client {
                 }
             }
         });
+
         timeout(DRAIN_TIMEOUT, skipped).await.unwrap_or(false)
     }
 
@@ -386,14 +409,17 @@ impl Client {
             if shut.await.is_err() || is_read {
                 return;
             }
+
             poll_fn(|context| {
                 let mut connection = self.lock();
-                (connection.decoder, connection.interim) = (Decoder::UntilClose, b"");
+                connection.decoder = Decoder::UntilClose;
+                connection.interim = b"";
                 while let Some(Ok(_)) = ready!(connection.poll_body(context)) {}
                 Poll::Ready(())
             })
             .await;
         };
+
         // The client could keep sending indefinitely.
         _ = timeout(DRAIN_TIMEOUT, closed).await;
     }
@@ -407,17 +433,19 @@ fn write_head(status: StatusCode, reason: Option<&ReasonPhrase>, headers: &Heade
     for part in [b"HTTP/1.1 ", status.as_str().as_bytes(), b" ", reason, b"\r\n"] {
         head.extend_from_slice(part);
     }
+
     write_fields(&mut head, headers);
     if !headers.contains_key(header::DATE) {
         write_date(&mut head);
     }
+
     head
 }
 
 /// Writes the length of the body. The field is optional in responses without a body.
 fn write_length(head: &mut BytesMut, status: StatusCode, headers: &HeaderMap, body: &Body) {
     let may_have_length = status != StatusCode::NO_CONTENT && !status.is_informational();
-    if let Some(length) = headers.get(header::CONTENT_LENGTH).filter(|_| may_have_length) {
+    if may_have_length && let Some(length) = headers.get(header::CONTENT_LENGTH) {
         write_field(head, "content-length", length.as_bytes());
     } else if let Some(length @ 1..) = body.size_hint().exact() {
         // Writing to memory cannot fail.
@@ -430,6 +458,7 @@ fn write_date(head: &mut BytesMut) {
     thread_local! {
         static DATE: RefCell<(u64, String)> = const { RefCell::new((0, String::new())) };
     }
+
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()

@@ -42,20 +42,20 @@ impl Condition {
 /// the status.
 pub(super) fn conditions<T>(object: &Object<T>, old: &Value, own: &[Condition], now: &str) -> Value {
     let old = old.list("conditions");
-    let is_own = |condition: &Value| {
-        let type_ = condition.text("type");
-        TEMPORARY.contains(&type_) || own.iter().any(|own| own.type_ == type_)
-    };
     let mut all: Vec<Value> = old
         .iter()
-        .filter(|condition| !is_own(condition))
+        .filter(|condition| {
+            let type_ = condition.text("type");
+            !TEMPORARY.contains(&type_) && own.iter().all(|own| own.type_ != type_)
+        })
         .cloned()
         .collect();
+
     for condition in own {
         let status = if condition.holds { "True" } else { "False" };
-        let mut known = old.iter();
-        let known =
-            known.find(|known| known.text("type") == condition.type_ && known.text("status") == status);
+        let known = old
+            .iter()
+            .find(|known| known.text("type") == condition.type_ && known.text("status") == status);
         all.push(json!({
             "type": condition.type_,
             "status": status,
@@ -65,6 +65,7 @@ pub(super) fn conditions<T>(object: &Object<T>, old: &Value, own: &[Condition], 
             "lastTransitionTime": known.map_or(now, |known| known.text("lastTransitionTime")),
         }));
     }
+
     all.into()
 }
 

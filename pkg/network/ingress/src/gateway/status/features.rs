@@ -1,6 +1,7 @@
 //! `status.supportedFeatures` of the GatewayClass.
 
 use serde_json::{Value, json};
+use svcnet_api::Fields as _;
 
 /// The prefix of the features that need the experimental field `retry` of HTTPRoutes.
 const RETRY: &str = "HTTPRouteRetry";
@@ -60,11 +61,12 @@ const FEATURES: [&str; 48] = [
 
 /// The features that work with this API server. While support for `retry` is unknown, `current` decides.
 pub(super) fn supported(has_retry: Option<bool>, current: &[Value]) -> Vec<Value> {
-    let has_retry = has_retry.unwrap_or_else(|| current.iter().any(|feature| feature["name"] == RETRY));
-    let names = FEATURES
+    let has_retry = has_retry.unwrap_or_else(|| current.iter().any(|feature| feature.text("name") == RETRY));
+    FEATURES
         .iter()
-        .filter(|name| has_retry || !name.starts_with(RETRY));
-    names.map(|name| json!({"name": name})).collect()
+        .filter(|name| has_retry || !name.starts_with(RETRY))
+        .map(|name| json!({"name": name}))
+        .collect()
 }
 
 #[cfg(test)]

@@ -9,11 +9,11 @@ use svcnet_api::gateway::GROUP;
 use svcnet_api::types::ObjectKey;
 
 use super::condition::{Condition, conditions, set};
-use super::{Addresses, Write, changed};
+use super::{Addresses, Write, push_if_changed};
 use crate::gateway::addresses::Placement;
 use crate::gateway::attach::{Attachments, GatewayListener, Unaccepted};
 use crate::gateway::mutual_tls::backend_certificate;
-use crate::gateway::ports::{GatewayPorts, service_name};
+use crate::gateway::ports::{GatewayPorts, service_key};
 use crate::gateway::services::Reach;
 use crate::view::View;
 use crate::view::gateway::listener_set::ListenerSet;
@@ -35,24 +35,24 @@ pub(super) fn plan(
         nodes: addresses.nodes,
     };
     let mut writes = Vec::new();
+
     for (key, gateway) in view.gateway.own_gateways() {
         let all: Vec<_> = attached.of(key).collect();
-        let of =
-            |set: Option<&ObjectKey>| Vec::from_iter(all.iter().copied().filter(|bound| bound.set == set));
         let mut reach = placement.reach(key, gateway);
-        if let Some(reason) = addresses
-            .refused
-            .get(&ObjectKey::new(&key.namespace, service_name(&key.name)))
-        {
+        if let Some(reason) = addresses.refused.get(&service_key(key)) {
             reach.obstacle = Some(format!("the API server rejected the Gateway's Service: {reason}"));
         }
-        let own = of(None);
+
+        let own = listeners_of(&all, None);
         let mut found = vec![
             accepted(&gateway.spec, &own),
             programmed(&gateway.spec, &all, &reach),
             resolved(view, key, &own),
         ];
-        found.extend(insecure(&gateway.spec));
+        if let Some(condition) = insecure(&gateway.spec) {
+            found.push(condition);
+        }
+
         let mut status = with_listeners(gateway, &own, &found, now);
         set(
             &mut status,
@@ -60,27 +60,39 @@ pub(super) fn plan(
             reach.addresses.iter().map(|value| address(value)).collect(),
         );
         if gateway.spec.allowed_listeners.is_some() || gateway.status.has("attachedListenerSets") {
-            let served = all.iter().filter(|bound| bound.is_programmed());
-            let sets: BTreeSet<_> = served.filter_map(|bound| bound.set).collect();
+            let sets: BTreeSet<_> = all
+                .iter()
+                .filter(|bound| bound.is_programmed())
+                .filter_map(|bound| bound.set)
+                .collect();
             set(&mut status, "attachedListenerSets", sets.len().into());
         }
-        writes.extend(changed(GATEWAYS, key, gateway, status));
-        let sets = view.gateway.listener_sets.iter();
-        for (name, object) in sets.filter(|(_, object)| object.spec.gateway.as_ref() == Some(key)) {
-            let is_allowed = view.gateway.allows_set((key, &gateway.spec), name);
-            let listeners = of(Some(name));
+
+        push_if_changed(&mut writes, GATEWAYS, key, gateway, status);
+
+        for (name, object) in view.gateway.listener_sets.iter() {
+            if object.spec.gateway.as_ref() != Some(key) {
+                continue;
+            }
+
+            let parent = if view.gateway.allows_set((key, &gateway.spec), name) {
+                Some(&gateway.spec)
+            } else {
+                None
+            };
+            let listeners = listeners_of(&all, Some(name));
             let obstacle = placement.obstacle(&listeners, &reach.addresses);
-            let status = of_set(
-                object,
-                is_allowed.then_some(&gateway.spec),
-                &listeners,
-                obstacle,
-                now,
-            );
-            writes.extend(changed(LISTENER_SETS, name, object, status));
+            let status = of_set(object, parent, &listeners, obstacle, now);
+            push_if_changed(&mut writes, LISTENER_SETS, name, object, status);
         }
     }
+
     writes
+}
+
+/// The listeners of a ListenerSet, or with `None` those of the Gateway itself.
+fn listeners_of<'a>(all: &Listeners<'a>, set: Option<&ObjectKey>) -> Vec<&'a GatewayListener<'a>> {
+    all.iter().copied().filter(|bound| bound.set == set).collect()
 }
 
 fn address(value: &str) -> Value {
@@ -103,6 +115,7 @@ fn accepted(gateway: &Gateway, own: &Listeners<'_>) -> Condition {
     } else {
         (Ok("Accepted"), "all listeners can be served")
     };
+
     Condition::new("Accepted", reason, text)
 }
 
@@ -128,6 +141,7 @@ fn programmed(gateway: &Gateway, all: &Listeners<'_>, reach: &Reach) -> Conditio
     } else {
         (Ok("Programmed"), "the listeners are programmed")
     };
+
     Condition::new("Programmed", reason, text)
 }
 
@@ -179,34 +193,44 @@ fn of_set(
         }
         Some(_) => None,
     };
-    let found = [
-        ("Accepted", "the listeners are attached to the Gateway"),
-        ("Programmed", "the listeners are programmed"),
-    ];
-    let mut found = found.map(|(type_, text)| match refusal {
-        Some((reason, text)) => Condition::new(type_, Err(reason), text),
-        None => Condition::new(type_, Ok(type_), text),
-    });
-    if refusal.is_none()
-        && let Some(obstacle) = obstacle
-    {
-        let [_, programmed] = &mut found;
-        *programmed = Condition::new("Programmed", Err("PortUnavailable"), obstacle);
-    }
+
+    let found = match refusal {
+        Some((reason, text)) => [
+            Condition::new("Accepted", Err(reason), text),
+            Condition::new("Programmed", Err(reason), text),
+        ],
+        None => [
+            Condition::new(
+                "Accepted",
+                Ok("Accepted"),
+                "the listeners are attached to the Gateway",
+            ),
+            match obstacle {
+                Some(obstacle) => Condition::new("Programmed", Err("PortUnavailable"), obstacle),
+                None => Condition::new("Programmed", Ok("Programmed"), "the listeners are programmed"),
+            },
+        ],
+    };
+
     with_listeners(object, own, &found, now)
 }
 
 fn with_listeners<T>(object: &Object<T>, own: &Listeners<'_>, found: &[Condition], now: &str) -> Value {
     let listeners = own.iter().map(|bound| {
-        let mut old = object.status.list("listeners").iter();
-        let old = old.find(|old| old.text("name") == bound.listener.name);
+        let old = object
+            .status
+            .list("listeners")
+            .iter()
+            .find(|old| old.text("name") == bound.listener.name);
         of_listener(object, bound, old.unwrap_or(&Value::Null), now)
     });
+
     let mut status = object.status.clone();
     // Some API servers drop an empty list, which would then differ every time.
     if !own.is_empty() || !object.status.list("listeners").is_empty() {
         set(&mut status, "listeners", listeners.collect());
     }
+
     set(
         &mut status,
         "conditions",
@@ -216,10 +240,13 @@ fn with_listeners<T>(object: &Object<T>, own: &Listeners<'_>, found: &[Condition
 }
 
 fn of_listener<T>(object: &Object<T>, bound: &GatewayListener<'_>, old: &Value, now: &str) -> Value {
-    let kinds = bound.listener.route_kinds().into_iter();
-    let kinds: Vec<Value> = kinds
+    let kinds: Vec<Value> = bound
+        .listener
+        .route_kinds()
+        .into_iter()
         .map(|kind| json!({"group": GROUP, "kind": kind.name()}))
         .collect();
+
     let accepted = match &bound.accepted {
         Ok(()) => Condition::new("Accepted", Ok("Accepted"), "the listener can be served"),
         Err(why) => Condition::new("Accepted", Err(why.reason()), why),
@@ -238,6 +265,7 @@ fn of_listener<T>(object: &Object<T>, bound: &GatewayListener<'_>, old: &Value, 
         None => Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
         Some(why) => Condition::new("ResolvedRefs", Err(why.reason()), why),
     };
+
     let programmed = if bound.is_programmed() {
         Condition::new("Programmed", Ok("Programmed"), "the listener is programmed")
     } else if let Err(why @ (Unaccepted::HostnameConflict | Unaccepted::ProtocolConflict)) = bound.accepted {
@@ -249,6 +277,7 @@ fn of_listener<T>(object: &Object<T>, bound: &GatewayListener<'_>, old: &Value, 
             "the listener is not accepted, or a reference is invalid",
         )
     };
+
     let own = [accepted, programmed, resolved, conflicted];
     json!({
         "name": bound.listener.name,

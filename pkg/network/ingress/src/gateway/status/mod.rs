@@ -25,6 +25,7 @@ use super::tls_policies;
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::gateway::backend_ref::BackendRef;
 use crate::view::View;
+use crate::view::gateway::tls_policy::TlsPolicy;
 use crate::view::gateway::{CLASSES, Object, TLS_POLICIES};
 
 /// The addresses at which the ingress and the nodes are reachable.
@@ -77,6 +78,7 @@ pub(crate) fn plan_for_api(
     let holders = addresses.nodes.iter().flat_map(|node| &node.forwarded);
     let gateway_ports = held_gateway_ports(view, &attached, holders);
     let mut writes = Vec::new();
+
     let own_classes = view
         .gateway
         .classes
@@ -89,6 +91,7 @@ pub(crate) fn plan_for_api(
             "svcnet serves the Gateways of this class",
         );
         let features = features::supported(has_retry, class.status.list("supportedFeatures"));
+
         let mut status = class.status.clone();
         set(
             &mut status,
@@ -96,21 +99,51 @@ pub(crate) fn plan_for_api(
             conditions(class, &class.status, &[accepted], now),
         );
         set(&mut status, "supportedFeatures", features.into());
-        writes.extend(changed(CLASSES, key, class, status));
+        push_if_changed(&mut writes, CLASSES, key, class, status);
     }
+
     writes.extend(gateways::plan(view, (&attached, &gateway_ports), addresses, now));
     writes.extend(of_routes(view, &attached, &gateway_ports, order, now));
     writes.extend(of_tls_policies(view, &attached, now));
     writes
 }
 
-fn changed<T>(resource: ResourceName, key: &ObjectKey, object: &Object<T>, status: Value) -> Option<Write> {
-    (status != object.status).then(|| Write {
-        resource,
-        key: key.clone(),
-        version: object.version.clone(),
-        status,
-    })
+fn push_if_changed<T>(
+    writes: &mut Vec<Write>,
+    resource: ResourceName,
+    key: &ObjectKey,
+    object: &Object<T>,
+    status: Value,
+) {
+    if status != object.status {
+        writes.push(Write {
+            resource,
+            key: key.clone(),
+            version: object.version.clone(),
+            status,
+        });
+    }
+}
+
+/// Whether svcnet wrote this entry of `parents` or `ancestors`.
+fn is_own_entry(entry: &Value) -> bool {
+    entry.text("controllerName") == CONTROLLER
+}
+
+fn foreign_entries(entries: &[Value]) -> Vec<Value> {
+    entries
+        .iter()
+        .filter(|entry| !is_own_entry(entry))
+        .cloned()
+        .collect()
+}
+
+/// The entry of svcnet whose `field` has this reference, or null.
+fn own_entry<'a>(entries: &'a [Value], field: &str, reference: &Value) -> &'a Value {
+    entries
+        .iter()
+        .find(|entry| is_own_entry(entry) && entry[field] == *reference)
+        .unwrap_or(&Value::Null)
 }
 
 fn of_routes(
@@ -129,39 +162,40 @@ fn of_routes(
             .or_default()
             .push(attempt);
     }
+
     for (kind, key, route) in view.gateway.routes() {
         let old = route.status.list("parents");
-        let foreign = old
-            .iter()
-            .filter(|parent| parent["controllerName"] != CONTROLLER)
-            .cloned();
-        let mut parents: Vec<Value> = foreign.collect();
+        let mut parents = foreign_entries(old);
+
         let own = attempts.remove(&(kind, key)).unwrap_or_default();
         for attempt in own {
             let reference = &attempt.parent.reference;
-            let mut known = old.iter();
-            let known =
-                known.find(|old| old["controllerName"] == CONTROLLER && old["parentRef"] == *reference);
+            let known = own_entry(old, "parentRef", reference);
+
             // Ingresses are not served at a Gateway's dedicated address.
-            let mut bindings = attempt.outcome.iter().flatten();
-            let shares = bindings.any(|binding| {
+            let shares_address = attempt.outcome.iter().flatten().any(|binding| {
                 let bound = &attached.listeners[binding.listener];
-                let reached = gateway_ports.of(bound.gateway, bound.listener.port);
-                reached.contains(&EntryPoint::Ingress)
+                gateway_ports
+                    .of(bound.gateway, bound.listener.port)
+                    .contains(&EntryPoint::Ingress)
             });
-            let own = of_parent(view, attached, shares.then_some(&claims), attempt);
+            let claims = if shares_address { Some(&claims) } else { None };
+
+            let own = of_parent(view, attached, claims, attempt);
             parents.push(json!({
                 "parentRef": reference,
                 "controllerName": CONTROLLER,
-                "conditions": conditions(route, known.unwrap_or(&Value::Null), &own, now),
+                "conditions": conditions(route, known, &own, now),
             }));
         }
+
         if parents != old {
             let mut status = route.status.clone();
             set(&mut status, "parents", parents.into());
-            writes.extend(changed(kind.resource(), key, route, status));
+            push_if_changed(&mut writes, kind.resource(), key, route, status);
         }
     }
+
     writes
 }
 
@@ -173,13 +207,10 @@ fn of_parent(
     attempt: &Attempt<'_>,
 ) -> Vec<Condition> {
     let rules = &attempt.route.spec.rules;
-    let mut unsupported = rules
+    let invalid = rules
         .iter()
         .enumerate()
-        .filter_map(|(at, rule)| Some((at, rule.unsupported.as_ref()?)));
-    let invalid = unsupported
-        .next()
-        .map(|(at, reason)| format!("spec.rules[{at}]: {reason}"));
+        .find_map(|(at, rule)| Some(format!("spec.rules[{at}]: {}", rule.unsupported.as_ref()?)));
     let all_invalid = rules.iter().all(|rule| rule.unsupported.is_some());
 
     let mut taken = None;
@@ -207,11 +238,12 @@ fn of_parent(
             None => Condition::new("Accepted", Ok("Accepted"), "the Gateway serves the route"),
         },
     }];
-    if let Some(reason) = invalid.filter(|_| !all_invalid) {
+    if !all_invalid && let Some(reason) = invalid {
         let text = format!("requests that match this rule fail: {reason}");
         found.push(Condition::new("PartiallyInvalid", Ok("UnsupportedValue"), text));
     }
-    let backends = rules.iter().flat_map(|rule| {
+
+    let mut backends = rules.iter().flat_map(|rule| {
         let of_backends = rule.backends.iter().flat_map(BackendRef::mirrors);
         let mirrors = rule
             .mirrors
@@ -220,11 +252,12 @@ fn of_parent(
             .map(|mirror| &mirror.backend);
         rule.backends.iter().chain(mirrors)
     });
-    let mut checked = backends.map(|backend| check(view, attempt.kind, attempt.key, backend));
-    found.push(match checked.find_map(Result::err) {
+    let unusable = backends.find_map(|backend| check(view, attempt.kind, attempt.key, backend).err());
+    found.push(match unusable {
         None => Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
         Some(why) => Condition::new("ResolvedRefs", Err(why.reason()), why),
     });
+
     found
 }
 
@@ -232,23 +265,15 @@ fn of_parent(
 fn of_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Write> {
     let mut writes = Vec::new();
     for (key, policy) in view.gateway.tls_policies.iter() {
-        let is_target = |backend: &BackendRef| {
-            let mut targets = policy.spec.targets.iter();
-            let service = backend.service.as_ref();
-            service.is_ok_and(|service| {
-                service.namespace == key.namespace && targets.any(|(name, _)| *name == service.name)
-            })
-        };
-        let routes = attached.parents.iter().filter(|attempt| {
-            let mut backends = attempt.route.spec.rules.iter().flat_map(|rule| &rule.backends);
-            attempt.outcome.is_ok() && backends.any(is_target)
-        });
-        let gateways: BTreeSet<&ObjectKey> = routes.map(|attempt| attempt.gateway).collect();
-        let old = policy.status.list("ancestors");
-        let foreign = old
+        let gateways: BTreeSet<&ObjectKey> = attached
+            .parents
             .iter()
-            .filter(|ancestor| ancestor["controllerName"] != CONTROLLER);
-        let mut ancestors: Vec<Value> = foreign.cloned().collect();
+            .filter(|attempt| attempt.outcome.is_ok() && routes_to_target(attempt, key, &policy.spec))
+            .map(|attempt| attempt.gateway)
+            .collect();
+        let old = policy.status.list("ancestors");
+        let mut ancestors = foreign_entries(old);
+
         let checked = tls_policies::check(view, key, policy);
         for gateway in gateways {
             let reference = json!({
@@ -271,30 +296,43 @@ fn of_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Wr
                     ]
                 }
             };
-            let mut known = old.iter();
-            let known = known
-                .find(|old| old["controllerName"] == CONTROLLER && old["ancestorRef"] == reference)
-                .unwrap_or(&Value::Null);
+
+            let known = own_entry(old, "ancestorRef", &reference);
             ancestors.push(json!({
                 "ancestorRef": reference,
                 "controllerName": CONTROLLER,
                 "conditions": conditions(policy, known, &own, now),
             }));
         }
+
         if ancestors != old {
             let mut status = policy.status.clone();
             set(&mut status, "ancestors", ancestors.into());
-            writes.extend(changed(TLS_POLICIES, key, policy, status));
+            push_if_changed(&mut writes, TLS_POLICIES, key, policy, status);
         }
     }
+
     writes
+}
+
+/// Whether a route has a backend that the policy applies to.
+fn routes_to_target(attempt: &Attempt<'_>, key: &ObjectKey, policy: &TlsPolicy) -> bool {
+    attempt
+        .route
+        .spec
+        .rules
+        .iter()
+        .flat_map(|rule| &rule.backends)
+        .filter_map(|backend| backend.service.as_ref().ok())
+        .filter(|service| service.namespace == key.namespace)
+        .any(|service| policy.targets.iter().any(|(name, _)| *name == service.name))
 }
 
 /// The problems of a Gateway's listeners, one sentence each.
 pub(crate) fn problems(view: &View, gateway: &ObjectKey) -> Vec<String> {
-    let attached = attach(view);
-    let own = attached.of(gateway);
-    own.filter_map(|bound| Some(format!("listener {}: {}", bound.listener.name, bound.problem()?)))
+    attach(view)
+        .of(gateway)
+        .filter_map(|bound| Some(format!("listener {}: {}", bound.listener.name, bound.problem()?)))
         .collect()
 }
 

@@ -55,6 +55,7 @@ impl Objects {
         if self.forbidden_secrets.is_empty() {
             return Ok(without);
         }
+
         let view = assume_valid(&self.view, &self.forbidden_secrets)?;
         let mut resolution = resolve(&view, &self.order, url, client, denied)?;
         if resolution.explanation != without.explanation {
@@ -63,6 +64,7 @@ impl Objects {
             resolution.explanation.steps.push(unchecked.to_string());
             resolution.assumes_secrets = true;
         }
+
         Ok(resolution)
     }
 }
@@ -85,9 +87,9 @@ fn resolve(
     client: Option<IpAddr>,
     denied: &dyn Fn(SocketAddr) -> Option<String>,
 ) -> Result<Resolution, InvalidUrl> {
-    let invalid = || InvalidUrl(url.to_string());
-    let uri: Uri = url.parse().map_err(|_| invalid())?;
-    let scheme = uri.scheme_str().ok_or_else(invalid)?;
+    let uri: Uri = url.parse().map_err(|_| InvalidUrl(url.to_string()))?;
+    let scheme = uri.scheme_str().ok_or_else(|| InvalidUrl(url.to_string()))?;
+    let authority = uri.authority().ok_or_else(|| InvalidUrl(url.to_string()))?;
     let request = Request {
         scheme: if scheme == "https" {
             Scheme::Https
@@ -95,7 +97,7 @@ fn resolve(
             Scheme::Http
         },
         method: &Method::GET,
-        host: uri.authority().ok_or_else(invalid)?.as_str(),
+        host: authority.as_str(),
         uri: uri.path_and_query().map_or("/", |uri| uri.as_str()),
         headers: &HeaderMap::new(),
         client: client.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
@@ -104,11 +106,13 @@ fn resolve(
         id: "",
         entrance: EntryPoint::Ingress,
     };
+
     let desired = desired_with_claims(view, order.clone());
     let request = Request {
         entrance: entry_point(&desired.table, &request, uri.port_u16()),
         ..request
     };
+
     let mut steps = Vec::new();
     let outcome = follow(view, &desired, &request, client.is_some(), &mut steps)
         .and_then(|backend| admitted(backend, denied, &mut steps).map(|()| backend));
@@ -119,13 +123,18 @@ fn resolve(
             .map_or_else(String::new, |location| format!(" to {location}"));
         steps.push(format!("responds {}{location}: {}", answer.status, answer.reason));
     }
+
     let host = request.host_name();
-    let ends_tls = request.scheme == Scheme::Https && desired.table.pass_through(&host, 1.0).is_none();
-    let certificate = desired.table.certificate(&host).filter(|_| ends_tls);
-    let expired = certificate
-        .and_then(|certificate| crate::routing::expiry::expired(certificate, jiff::Timestamp::now()));
-    let arrives = outcome.is_ok() && expired.is_none();
-    steps.extend(expired);
+    let terminates_tls = request.scheme == Scheme::Https && desired.table.pass_through(&host, 1.0).is_none();
+    let mut arrives = outcome.is_ok();
+    if terminates_tls
+        && let Some(certificate) = desired.table.certificate(&host)
+        && let Some(expired) = crate::routing::expiry::expired(certificate, jiff::Timestamp::now())
+    {
+        steps.push(expired);
+        arrives = false;
+    }
+
     let explanation = Explanation { steps, arrives };
     Ok(Resolution::new(
         view,
@@ -140,24 +149,32 @@ fn resolve(
 /// the URL; otherwise, a Gateway with a matching route.
 fn entry_point(table: &Table, request: &Request<'_>, port: Option<u16>) -> EntryPoint {
     let number = port.unwrap_or(request.scheme.port());
-    let gateway_ports = table
+    if number == request.scheme.port() && serves(table, request, EntryPoint::Ingress) {
+        return EntryPoint::Ingress;
+    }
+
+    table
         .ports
         .iter()
-        .filter(|(_, port)| (port.number, port.scheme()) == (number, request.scheme))
-        .map(|(entrance, _)| EntryPoint::Gateway(*entrance));
-    let serves = |entrance: &EntryPoint| {
-        let request = Request {
-            entrance: *entrance,
-            ..*request
-        };
-        let (host, is_tls) = (request.host_name(), request.scheme == Scheme::Https);
-        let is_passed = matches!(entrance, EntryPoint::Gateway(port) if table.ports[port].pass_through(&host, 1.0).is_some());
-        table.find(&request).is_ok() || is_tls && (is_passed || table.terminated(*entrance, &host).is_some())
+        .filter(|(_, port)| port.number == number && port.scheme() == request.scheme)
+        .map(|(entrance, _)| EntryPoint::Gateway(*entrance))
+        .find(|entrance| serves(table, request, *entrance))
+        .unwrap_or_default()
+}
+
+/// Whether an entry point has a route for the request.
+fn serves(table: &Table, request: &Request<'_>, entrance: EntryPoint) -> bool {
+    let request = Request { entrance, ..*request };
+    if table.find(&request).is_ok() {
+        return true;
+    }
+
+    let host = request.host_name();
+    let is_passed = match entrance {
+        EntryPoint::Ingress => false,
+        EntryPoint::Gateway(port) => table.ports[&port].pass_through(&host, 1.0).is_some(),
     };
-    let shared = (number == request.scheme.port())
-        .then_some(EntryPoint::Ingress)
-        .into_iter();
-    shared.chain(gateway_ports).find(serves).unwrap_or_default()
+    request.scheme == Scheme::Https && (is_passed || table.terminated(entrance, &host).is_some())
 }
 
 /// Follows the request to its backend.
@@ -169,8 +186,10 @@ fn follow<'t>(
     steps: &mut Vec<String>,
 ) -> Result<&'t Backend, Answer> {
     let host = request.host_name();
+    let table = &desired.table;
+    let is_tls = request.scheme == Scheme::Https;
+
     // A random value of 1 selects the last of several backends.
-    let (table, is_tls) = (&desired.table, request.scheme == Scheme::Https);
     let passed = match request.entrance {
         EntryPoint::Ingress => table.pass_through(&host, 1.0),
         EntryPoint::Gateway(port) => table
@@ -178,14 +197,17 @@ fn follow<'t>(
             .get(&port)
             .and_then(|port| port.pass_through(&host, 1.0)),
     };
-    let terminated =
-        || Some(pick(table.terminated(request.entrance, &host)?, 1.0).map(|(backend, _)| backend));
-    let relayed = passed.map(|backend| (backend, "passed through"));
-    let relayed = relayed.or_else(|| Some((terminated()?, "terminated, and the stream is forwarded")));
-    if let Some((backend, how)) = relayed.filter(|_| is_tls) {
-        let closed =
-            |why: &str| Answer::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Closed(why.to_string()));
-        let backend = backend.map_err(closed)?;
+    let relayed = match passed {
+        Some(backend) => Some((backend, "passed through")),
+        None => table.terminated(request.entrance, &host).map(|backends| {
+            let backend = pick(backends, 1.0).map(|(backend, _)| backend);
+            (backend, "terminated, and the stream is forwarded")
+        }),
+    };
+
+    if is_tls && let Some((backend, how)) = relayed {
+        let backend = backend
+            .map_err(|why| Answer::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Closed(why.to_string())))?;
         steps.push(format!("TLS is {how} to Service {backend}"));
         return match &backend.endpoints {
             Ok(_) => Ok(backend),
@@ -195,28 +217,23 @@ fn follow<'t>(
             )),
         };
     }
+
     if is_tls {
-        steps.push(
-            match table
-                .tls(request.entrance, Some(&host))
-                .map(|choice| choice.certificate)
-            {
-                Some(Some(certificate)) => format!("certificate for {}", certificate.names.join(", ")),
-                Some(None) => {
-                    "the default certificate: no tls entry has a certificate for this host".to_string()
-                }
-                None => "the TLS handshake is rejected: no listener serves this server name".to_string(),
-            },
-        );
+        let choice = table.tls(request.entrance, Some(&host));
+        steps.push(match choice.map(|choice| choice.certificate) {
+            Some(Some(certificate)) => format!("certificate for {}", certificate.names.join(", ")),
+            Some(None) => "the default certificate: no tls entry has a certificate for this host".to_string(),
+            None => "the TLS handshake is rejected: no listener serves this server name".to_string(),
+        });
     }
+
     match desired.table.find(request) {
         Ok(found) => {
-            let gateway = found.route.gateway.as_ref().map(|entry| &entry.gateway);
-            let problems = gateway.map(|gateway| gateway::status::problems(view, gateway));
-            let problems = problems
-                .into_iter()
-                .flatten()
-                .map(|problem| format!("  {problem}"));
+            let problems = match &found.route.gateway {
+                Some(entry) => gateway::status::problems(view, &entry.gateway),
+                None => Vec::new(),
+            };
+            let problems = problems.iter().map(|problem| format!("  {problem}"));
             route(desired, &found, problems, request, has_client, steps)
         }
         Err(answer) => {
@@ -234,7 +251,9 @@ fn route<'t>(
     has_client: bool,
     steps: &mut Vec<String>,
 ) -> Result<&'t Backend, Answer> {
-    let (route, settings) = (found.route, &found.route.settings);
+    let route = found.route;
+    let settings = &route.settings;
+
     let path = if route.path.is_empty() {
         " (default backend)"
     } else {
@@ -245,13 +264,17 @@ fn route<'t>(
         None => "Ingress".to_string(),
     };
     steps.push(format!("{kind} {}: {}", route.ingress, shown(&route.host, path)));
+
     let problems = desired.problems.get(&route.ingress).into_iter().flatten();
     steps.extend(problems.map(|problem| format!("  {problem}")));
     steps.extend(gateway_problems);
+
     // The URL does not show whether the client has a certificate.
-    let needs_certificate = |answer: &Answer| matches!(answer.reason, Reason::ClientCertificate(_));
     match found.answer(&desired.table, request) {
-        Some(answer) if request.scheme == Scheme::Https && needs_certificate(&answer) => {
+        Some(Answer {
+            reason: Reason::ClientCertificate(_),
+            ..
+        }) if request.scheme == Scheme::Https => {
             let place = match route.gateway {
                 Some(_) => "spec.tls.frontend of the Gateway".to_string(),
                 None => format!("Secret {}", settings.client_auth.secret),
@@ -263,13 +286,16 @@ fn route<'t>(
         Some(answer) => return Err(answer),
         None => {}
     }
+
     checks(found, request, has_client, steps)?;
     let shares = route.gateway.as_ref().map_or(&[][..], |entry| entry.backends());
-    for share in shares.iter().filter(|_| shares.len() > 1) {
-        steps.push(match &share.backend {
-            Ok(backend) => format!("weight {}: {backend}", share.weight),
-            Err(reason) => format!("weight {}: responds 500: {reason}", share.weight),
-        });
+    if shares.len() > 1 {
+        for share in shares {
+            steps.push(match &share.backend {
+                Ok(backend) => format!("weight {}: {backend}", share.weight),
+                Err(reason) => format!("weight {}: responds 500: {reason}", share.weight),
+            });
+        }
     }
     for canary in &route.canaries {
         steps.push(format!("canary {}: {}", canary.ingress, canary.backend));
@@ -277,11 +303,13 @@ fn route<'t>(
     for mirror in &route.mirrors {
         steps.push(format!("mirrored to {}", mirror.destination));
     }
+
     // A random value of 1 exceeds every canary weight, so it selects the main backend.
     let chosen = found.backend(request, 1.0)?;
     for mirror in chosen.share.iter().flat_map(|share| &share.mirrors) {
         steps.push(format!("mirrored to {}", mirror.destination));
     }
+
     let endpoints = match &chosen.backend.endpoints {
         Ok(Endpoints::Addresses(addresses)) => addresses
             .iter()
@@ -292,6 +320,7 @@ fn route<'t>(
         Err(why) => why.to_string(),
     };
     steps.push(format!("Service {}: {endpoints}", chosen.backend));
+
     let forwarded = found.uri(request);
     if forwarded != request.uri {
         steps.push(format!("forwarded as {forwarded}"));
@@ -306,13 +335,18 @@ fn checks(
     has_client: bool,
     steps: &mut Vec<String>,
 ) -> Result<(), Answer> {
-    let (route, settings) = (found.route, &found.route.settings);
+    let route = found.route;
+    let settings = &route.settings;
     let mut checks = usize::from(!route.access.is_empty());
+
     if has_client && !settings.satisfy_any {
-        found.refuse_source(request.client).map_or(Ok(()), Err)?;
+        if let Some(answer) = found.refuse_source(request.client) {
+            return Err(answer);
+        }
     } else if !route.access.is_empty() {
         steps.push(route.access.to_string());
     }
+
     if route.users.is_some() {
         checks += 1;
         steps.push(format!(
@@ -320,13 +354,16 @@ fn checks(
             settings.basic_auth.secret
         ));
     }
+
     if let Some(service) = &route.auth_service {
         checks += 1;
         steps.push(format!("authorizes the client with {}", service.url));
     }
+
     if settings.satisfy_any && checks > 1 {
         steps.push("any one of these checks is sufficient".to_string());
     }
+
     Ok(())
 }
 
@@ -339,12 +376,14 @@ fn admitted(
     let Ok(Endpoints::Addresses(addresses)) = &backend.endpoints else {
         return Ok(());
     };
+
     let reasons: Vec<String> = addresses
         .iter()
         .filter_map(|address| Some(format!("{address}: {}", denied(*address)?)))
         .collect();
     let all = reasons.len() == addresses.len();
     steps.extend(reasons);
+
     if all {
         let reason = Reason::Unavailable(Unavailable::Denied);
         return Err(Answer::new(StatusCode::SERVICE_UNAVAILABLE, reason));
@@ -380,13 +419,19 @@ fn missing(view: &View, table: &Table, request: &Request<'_>, answer: &Answer) -
                     unserved_class(view, &ingress.class)
                 );
             }
+
             if let Some(reason) = gateway::status::unattached(view, &host) {
                 return reason;
             }
-            let names = table.names.iter().map(|(name, _)| name);
-            let names = names.chain(table.gateway.hostnames().map(String::as_str));
-            let names = names.filter(|name| !name.is_empty());
-            let nearest = names.map(|name| (strsim::levenshtein(name, &host), name)).min();
+
+            let nearest = table
+                .names
+                .iter()
+                .map(|(name, _)| name)
+                .chain(table.gateway.hostnames().map(String::as_str))
+                .filter(|name| !name.is_empty())
+                .map(|name| (strsim::levenshtein(name, &host), name))
+                .min();
             match nearest.filter(|(distance, _)| *distance <= 1 + host.len() / 4) {
                 Some((_, name)) => format!("no Ingress matches the host {host}; similar: {name}"),
                 None => format!("no Ingress matches the host {host}"),

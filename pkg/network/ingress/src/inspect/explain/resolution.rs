@@ -83,12 +83,15 @@ impl Resolution {
             _ => Vec::new(),
         };
 
-        let mut ingresses = view.ingresses.iter();
-        let is_listed = ingresses.any(|(_, ingress)| ingress.rules.iter().any(|rule| rule.host == host));
+        let is_listed = view
+            .ingresses
+            .iter()
+            .any(|(_, ingress)| ingress.rules.iter().any(|rule| rule.host == host));
         let is_unknown = matches!(&outcome, Err(answer) if answer.reason == Reason::UnknownHost);
         let is_catch_all = route.is_some_and(|route| route.host.is_empty());
-        let ingress = route.filter(|route| route.gateway.is_none());
-        let ingress = ingress.and_then(|route| view.ingresses.get(&route.ingress));
+        let ingress = route
+            .filter(|route| route.gateway.is_none())
+            .and_then(|route| view.ingresses.get(&route.ingress));
         let addresses = ingress.iter().flat_map(|ingress| &ingress.addresses);
 
         Self {
@@ -172,25 +175,21 @@ fn served_certificate(table: &Table, request: &Request<'_>) -> Option<ServedCert
 }
 
 fn entry_service(view: &View, request: &Request<'_>, gateway: Option<&ObjectKey>) -> ObjectKey {
-    let own = gateway.filter(|gateway| ports::service(view, gateway).is_some());
-    let own = own.map(|gateway| ObjectKey::new(&gateway.namespace, ports::service_name(&gateway.name)));
+    if let Some(gateway) = gateway
+        && ports::service(view, gateway).is_some()
+    {
+        return ports::service_key(gateway);
+    }
+
     // TLS routes have no HTTP route, but the Service of their Gateway routes to the same port.
-    let by_port = || {
-        let EntryPoint::Gateway(port) = request.entrance else {
-            return None;
-        };
-        let mut services = view
-            .services
-            .iter()
-            .filter(|(_, service)| service.gateway.is_some());
-        let found = services.find(|(_, service)| {
-            service
-                .ports
-                .iter()
-                .any(|one| one.target == PortRef::Number(port.into()))
-        });
-        found.map(|(key, _)| key.clone())
-    };
-    own.or_else(by_port)
-        .unwrap_or_else(|| ObjectKey::new(NAMESPACE, CONTROLLER))
+    if let EntryPoint::Gateway(port) = request.entrance {
+        let target = PortRef::Number(port.into());
+        for (key, service) in view.services.iter() {
+            if service.gateway.is_some() && service.ports.iter().any(|port| port.target == target) {
+                return key.clone();
+            }
+        }
+    }
+
+    ObjectKey::new(NAMESPACE, CONTROLLER)
 }

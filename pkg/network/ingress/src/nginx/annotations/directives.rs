@@ -1,6 +1,8 @@
 //! Parses the subset of nginx's configuration syntax that snippets use. The parser does not interpret
 //! directives.
 
+use anyhow::{Context as _, Result, anyhow, bail};
+
 /// The maximum nesting of blocks. nginx itself accepts few levels, and a snippet must not exhaust the stack.
 const DEPTH_MAX: usize = 8;
 
@@ -35,7 +37,7 @@ impl Directive {
 
 /// Splits text into directives as nginx does: quoted or unquoted words, terminated by a semicolon or a block,
 /// with comments.
-pub(super) fn parse(text: &str) -> Result<Vec<Directive>, String> {
+pub(super) fn parse(text: &str) -> Result<Vec<Directive>> {
     Reader { rest: text }.directives(0)
 }
 
@@ -45,25 +47,28 @@ struct Reader<'t> {
 
 impl Reader<'_> {
     /// Parses up to the end of the block, or of the text.
-    fn directives(&mut self, depth: usize) -> Result<Vec<Directive>, String> {
+    fn directives(&mut self, depth: usize) -> Result<Vec<Directive>> {
+        if depth > DEPTH_MAX {
+            bail!("blocks are nested too deeply");
+        }
+
         let mut directives = Vec::new();
         let mut words: Vec<String> = Vec::new();
-        if depth > DEPTH_MAX {
-            return Err("blocks are nested too deeply".to_string());
-        }
+
         loop {
             self.rest = self.rest.trim_start();
             let Some(first) = self.rest.chars().next() else {
                 return match (words.is_empty(), depth) {
-                    (false, _) => Err(format!("missing semicolon after `{}`", words.join(" "))),
+                    (false, _) => Err(anyhow!("missing semicolon after `{}`", words.join(" "))),
                     (true, 0) => Ok(directives),
-                    (true, _) => Err("a block is not closed".to_string()),
+                    (true, _) => Err(anyhow!("a block is not closed")),
                 };
             };
+
             let after = &self.rest[first.len_utf8()..];
             match first {
                 '#' => self.rest = after.split_once('\n').map_or("", |(_, next)| next),
-                ';' | '{' if words.is_empty() => return Err(format!("`{first}` without a directive")),
+                ';' | '{' if words.is_empty() => bail!("`{first}` without a directive"),
                 ';' => {
                     self.rest = after;
                     directives.push(Directive {
@@ -87,7 +92,7 @@ impl Reader<'_> {
                     self.rest = after;
                     return Ok(directives);
                 }
-                '}' => return Err("unexpected closing brace".to_string()),
+                '}' => bail!("unexpected closing brace"),
                 '(' if words == ["if"] => {
                     self.rest = after;
                     words.extend(self.condition()?);
@@ -104,7 +109,8 @@ impl Reader<'_> {
 
     fn word(&mut self) -> String {
         // A brace is part of a word only in `${name}`.
-        let (mut before, mut in_variable) = (' ', false);
+        let mut before = ' ';
+        let mut in_variable = false;
         let end = self.rest.find(|c: char| {
             in_variable |= before == '$' && c == '{';
             let ends = !in_variable && before != '\\' && (c.is_whitespace() || matches!(c, ';' | '{' | '}'));
@@ -112,6 +118,7 @@ impl Reader<'_> {
             before = c;
             ends
         });
+
         let (word, behind) = self.rest.split_at(end.unwrap_or(self.rest.len()));
         self.rest = behind;
         word.to_string()
@@ -119,8 +126,9 @@ impl Reader<'_> {
 
     /// The words in the parentheses of an `if`. The last one may be a regular expression that contains
     /// parentheses.
-    fn condition(&mut self) -> Result<Vec<String>, String> {
-        let (mut quote, mut before) = (None, ' ');
+    fn condition(&mut self) -> Result<Vec<String>> {
+        let mut quote = None;
+        let mut before = ' ';
         let end = self.rest.find(|c: char| {
             match quote {
                 Some(open) if c == open && before != '\\' => quote = None,
@@ -131,10 +139,15 @@ impl Reader<'_> {
             before = c;
             ends
         });
-        let (condition, behind) = self.rest.split_at(end.ok_or("`if` without a block")?);
-        let condition = condition.trim_end().strip_suffix(')');
+
+        let (condition, behind) = self.rest.split_at(end.context("`if` without a block")?);
         self.rest = behind;
-        let mut rest = condition.ok_or("unclosed parenthesis in `if`")?.trim();
+
+        let mut rest = condition
+            .trim_end()
+            .strip_suffix(')')
+            .context("unclosed parenthesis in `if`")?
+            .trim();
         let mut words = Vec::new();
         while !rest.is_empty() {
             let word = match rest.chars().next() {
@@ -145,7 +158,11 @@ impl Reader<'_> {
                 }
                 // The third word is the rest of the condition.
                 _ => {
-                    let end = rest.find(char::is_whitespace).filter(|_| words.len() < 2);
+                    let end = if words.len() < 2 {
+                        rest.find(char::is_whitespace)
+                    } else {
+                        None
+                    };
                     let (word, behind) = rest.split_at(end.unwrap_or(rest.len()));
                     rest = behind;
                     word.to_string()
@@ -154,11 +171,12 @@ impl Reader<'_> {
             words.push(word);
             rest = rest.trim_start();
         }
+
         Ok(words)
     }
 
     /// Code up to the brace that closes its block.
-    fn code(&mut self) -> Result<String, String> {
+    fn code(&mut self) -> Result<String> {
         let mut open = 1;
         let end = self.rest.find(|c: char| {
             match c {
@@ -168,13 +186,14 @@ impl Reader<'_> {
             }
             open == 0
         });
-        let (code, behind) = self.rest.split_at(end.ok_or("a block is not closed")?);
+
+        let (code, behind) = self.rest.split_at(end.context("a block is not closed")?);
         self.rest = &behind[1..];
         Ok(code.to_string())
     }
 }
 
-fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
+fn quoted(text: &str, quote: char) -> Result<(String, &str)> {
     let mut word = String::new();
     let mut characters = text.char_indices();
     while let Some((at, character)) = characters.next() {
@@ -188,7 +207,8 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
             _ => word.push(character),
         }
     }
-    Err("a quote is not closed".to_string())
+
+    Err(anyhow!("a quote is not closed"))
 }
 
 #[cfg(test)]

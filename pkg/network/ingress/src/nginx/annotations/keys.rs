@@ -1,5 +1,7 @@
 //! The annotations of ingress-nginx 1.15, and how svcnet treats each of them.
 
+use anyhow::{Result, anyhow, bail};
+
 use super::snippet::restriction::blocks_attacks;
 use super::snippet::{self, Snippet, SnippetContext};
 use super::values::*;
@@ -19,7 +21,7 @@ pub(super) struct Key {
 #[derive(Clone, Copy)]
 pub(super) enum Support {
     /// Parses the value into the settings, or rejects it with the reason.
-    Served(fn(&mut Settings, &str) -> Result<(), String>),
+    Served(fn(&mut Settings, &str) -> Result<()>),
     /// The value determines whether the annotation restricts access.
     Conditional(fn(&mut Settings, &str) -> Effect),
     /// The reason why the annotation is not needed.
@@ -199,7 +201,7 @@ pub(super) static KEYS: &[Key] = &[
     guard("auth-tls-verify-client", set!(client_auth.mode, certificates)),
     guard(
         "auth-tls-match-cn",
-        set!(client_auth.match_subject, |value| Regex::new(value, false)
+        set!(client_auth.match_subject, |value| Regex::parse(value, false)
             .map(Some)),
     ),
     key(
@@ -227,7 +229,7 @@ pub(super) static KEYS: &[Key] = &[
     key(
         "canary-by-header-pattern",
         Served(|settings, value| {
-            let pattern = Regex::new(value, false);
+            let pattern = Regex::parse(value, false);
             settings.canary.pattern_is_invalid = pattern.is_err();
             settings.canary.pattern = Some(pattern?);
             Ok(())
@@ -240,7 +242,7 @@ pub(super) static KEYS: &[Key] = &[
         "affinity",
         set!(affinity.enabled, |value| match value {
             "cookie" => Ok(true),
-            _ => Err(format!("{value:?} is not cookie")),
+            _ => Err(anyhow!("{value:?} is not cookie")),
         }),
     ),
     key(
@@ -252,7 +254,7 @@ pub(super) static KEYS: &[Key] = &[
         set!(affinity.ignores_canary, |value| match value {
             "sticky" => Ok(false),
             "legacy" => Ok(true),
-            _ => Err(format!("{value:?} is not sticky or legacy")),
+            _ => Err(anyhow!("{value:?} is not sticky or legacy")),
         }),
     ),
     key("session-cookie-name", set!(affinity.cookie, cookie)),
@@ -286,7 +288,7 @@ pub(super) static KEYS: &[Key] = &[
         "load-balance",
         Served(|_, value| match value {
             "round_robin" => Ok(()),
-            _ => Err(format!("load balancing is always round-robin, not {value}")),
+            _ => Err(anyhow!("load balancing is always round-robin, not {value}")),
         }),
     ),
     key(
@@ -353,12 +355,7 @@ pub(super) static KEYS: &[Key] = &[
         set!(timeouts.read, |value| seconds(value).map(Some)),
     ),
     key("proxy-next-upstream", set!(retries.on, retry_on)),
-    key(
-        "proxy-next-upstream-timeout",
-        set!(retries.timeout, |value| {
-            seconds(value).map(|timeout| (!timeout.is_zero()).then_some(timeout))
-        }),
-    ),
+    key("proxy-next-upstream-timeout", set!(retries.timeout, timeout)),
     key(
         "proxy-next-upstream-tries",
         set!(retries.tries, |value| number(value).map(Some)),
@@ -425,36 +422,32 @@ pub(super) static KEYS: &[Key] = &[
     key("modsecurity-transaction-id", Refused(NO_WAF)),
 ];
 
-fn app_root(value: &str) -> Parsed<Option<crate::routing::template::Template>> {
+fn app_root(value: &str) -> Result<Option<Template>> {
     if value.starts_with('/') && !value.starts_with("//") {
         template(value)
     } else {
-        Err(format!("{value:?} is not an absolute path"))
+        Err(anyhow!("{value:?} is not an absolute path"))
     }
 }
 
 /// Parses the CORS origins. Invalid ones are skipped, so that they cannot allow other origins.
-fn origins(settings: &mut Settings, value: &str) -> Result<(), String> {
-    let given = || {
-        value
-            .split(',')
-            .map(str::trim)
-            .filter(|origin| !origin.is_empty())
-    };
+fn origins(settings: &mut Settings, value: &str) -> Result<()> {
     settings.cors.origins = None;
-    if given().any(|origin| origin == "*") {
+    if parts(value).any(|origin| origin == "*") {
         return Ok(());
     }
-    let (valid, invalid): (Vec<_>, Vec<_>) = given().map(origin).partition(Result::is_ok);
+
+    let (valid, invalid): (Vec<_>, Vec<_>) = parts(value).map(origin).partition(Result::is_ok);
     settings.cors.origins = Some(valid.into_iter().flatten().collect());
+
     match invalid.into_iter().find_map(Result::err) {
-        Some(reason) => Err(format!("{reason}; this origin is not allowed")),
+        Some(reason) => Err(anyhow!("{reason}; this origin is not allowed")),
         None => Ok(()),
     }
 }
 
 /// As in ingress-nginx, the newer name takes precedence. Annotations are read in alphabetical order.
-fn whitelist(settings: &mut Settings, value: &str) -> Result<(), String> {
+fn whitelist(settings: &mut Settings, value: &str) -> Result<()> {
     let networks = non_empty_networks(value)?;
     if settings.allowed.is_empty() {
         settings.allowed = networks;
@@ -462,61 +455,61 @@ fn whitelist(settings: &mut Settings, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn satisfy(value: &str) -> Parsed<bool> {
+fn satisfy(value: &str) -> Result<bool> {
     match value {
         "all" => Ok(false),
         "any" => Ok(true),
-        _ => Err(format!("{value:?} is not all or any")),
+        _ => Err(anyhow!("{value:?} is not all or any")),
     }
 }
 
-fn certificates(value: &str) -> Parsed<ClientCertificates> {
+fn certificates(value: &str) -> Result<ClientCertificates> {
     match value {
         "on" => Ok(ClientCertificates::Required),
         "off" => Ok(ClientCertificates::Off),
         "optional" => Ok(ClientCertificates::Optional),
         "optional_no_ca" => Ok(ClientCertificates::Unverified),
-        _ => Err(format!("{value:?} is not on, off, optional or optional_no_ca")),
+        _ => Err(anyhow!("{value:?} is not on, off, optional or optional_no_ca")),
     }
 }
 
 /// A URL without variables.
-fn url(value: &str) -> Parsed<String> {
+fn url(value: &str) -> Result<String> {
     match template(value)?.filter(Template::is_url) {
         Some(_) if !value.contains('$') => Ok(value.to_string()),
-        _ => Err(format!("{value:?} is not a URL")),
+        _ => Err(anyhow!("{value:?} is not a URL")),
     }
 }
 
-fn auth_type(settings: &mut Settings, value: &str) -> Result<(), String> {
+fn auth_type(settings: &mut Settings, value: &str) -> Result<()> {
     match value {
         "basic" => settings.basic_auth.enabled = true,
-        "digest" => return Err("digest authentication is not supported".to_string()),
-        _ => return Err(format!("{value:?} is not basic")),
+        "digest" => bail!("digest authentication is not supported"),
+        _ => bail!("{value:?} is not basic"),
     }
     Ok(())
 }
 
-fn auth_format(value: &str) -> Parsed<AuthFormat> {
+fn auth_format(value: &str) -> Result<AuthFormat> {
     match value {
         "auth-file" => Ok(AuthFormat::File),
         "auth-map" => Ok(AuthFormat::Map),
-        _ => Err(format!("{value:?} is not auth-file or auth-map")),
+        _ => Err(anyhow!("{value:?} is not auth-file or auth-map")),
     }
 }
 
 /// Changes to the headers of requests to the authentication service.
-pub(crate) fn auth_snippet(value: &str) -> Parsed<Vec<HeaderChange>> {
+pub(crate) fn auth_snippet(value: &str) -> Result<Vec<HeaderChange>> {
     let snippet = snippet::headers(value)?;
     if snippet.response.is_empty() {
         Ok(snippet.request)
     } else {
-        Err("only changes to request headers are supported".to_string())
+        Err(anyhow!("only changes to request headers are supported"))
     }
 }
 
 /// If the value is invalid, responses are not cached.
-pub(crate) fn set_cache_durations(auth: &mut ExternalAuth, value: &str) -> Result<(), String> {
+pub(crate) fn set_cache_durations(auth: &mut ExternalAuth, value: &str) -> Result<()> {
     auth.cache_durations = Some(Vec::new());
     auth.cache_durations = Some(cache_durations(value)?);
     Ok(())
@@ -535,6 +528,7 @@ fn configuration_snippet(settings: &mut Settings, value: &str) -> Effect {
         copied_headers,
         ..
     } = snippet;
+
     // Annotations are read in alphabetical order, so the dedicated annotations come later and take
     // precedence.
     for (setting, given) in [
@@ -544,12 +538,14 @@ fn configuration_snippet(settings: &mut Settings, value: &str) -> Effect {
     ] {
         *setting = given.or(*setting);
     }
+
     settings.body_max = body_max.or(settings.body_max);
     settings.external_auth.copied_headers = copied_headers;
     settings.request_headers.extend(request);
     settings.response_headers.extend(response);
     settings.path_rules = rules.into();
     settings.satisfy_any |= satisfy_any.unwrap_or_default();
+
     effect
 }
 
@@ -566,7 +562,7 @@ fn modsecurity_snippet(settings: &mut Settings, value: &str) -> Effect {
     Effect::refused(NO_WAF, settings.waf && blocks_attacks(value))
 }
 
-fn forwarded_prefix(settings: &mut Settings, value: &str) -> Result<(), String> {
+fn forwarded_prefix(settings: &mut Settings, value: &str) -> Result<()> {
     let header = format!("proxy_set_header X-Forwarded-Prefix {value:?};");
     settings
         .request_headers
@@ -575,9 +571,9 @@ fn forwarded_prefix(settings: &mut Settings, value: &str) -> Result<(), String> 
 }
 
 /// Parses a switch for a feature that svcnet lacks. Only the off value is accepted.
-fn only_off(value: &str, reason: &str) -> Result<(), String> {
-    match boolean(value)? {
-        false => Ok(()),
-        true => Err(reason.to_string()),
+fn only_off(value: &str, reason: &str) -> Result<()> {
+    if boolean(value)? {
+        bail!("{reason}");
     }
+    Ok(())
 }

@@ -8,6 +8,8 @@ pub(crate) mod values;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use anyhow::{Result, anyhow, bail};
+
 use crate::routing::blocked_addresses::blocked_literal;
 use crate::routing::settings::Settings;
 use crate::routing::template::Template;
@@ -31,11 +33,12 @@ pub struct Annotations {
 
 impl Annotations {
     pub fn parse(annotations: &BTreeMap<String, String>, namespace: &str) -> Self {
-        let mut settings = Settings::default();
-        let ours = annotations
+        let ours: BTreeMap<&str, &str> = annotations
             .iter()
-            .filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value.trim())));
-        let ours: BTreeMap<&str, &str> = ours.collect();
+            .filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value.trim())))
+            .collect();
+
+        let mut settings = Settings::default();
         let mut findings: Vec<Finding> = ours
             .iter()
             .map(|(name, value)| Finding {
@@ -46,6 +49,7 @@ impl Annotations {
                 },
             })
             .collect();
+
         for (name, effect) in settings.conflicts(namespace) {
             match findings.iter_mut().find(|finding| finding.name == name) {
                 Some(finding) => finding.effect = effect,
@@ -55,12 +59,14 @@ impl Annotations {
                 }),
             }
         }
-        let has_snippets = ours.keys().any(|name| is_snippet(name));
-        let without_snippets = has_snippets.then(|| {
-            let others = annotations.iter().filter(|(name, _)| !is_snippet(name));
-            let others = others.map(|(name, value)| (name.clone(), value.clone()));
-            Self::parse(&others.collect(), namespace).settings
-        });
+
+        let mut without_snippets = None;
+        if ours.keys().any(|name| is_snippet(name)) {
+            let mut others = annotations.clone();
+            others.retain(|name, _| !is_snippet(name));
+            without_snippets = Some(Self::parse(&others, namespace).settings);
+        }
+
         Self {
             settings: Arc::new(settings),
             without_snippets,
@@ -74,19 +80,19 @@ impl Annotations {
 
     /// The settings that apply, with or without snippets.
     pub fn effective(&self, snippets: bool) -> &Arc<Settings> {
-        let without = self.without_snippets.as_ref().filter(|_| !snippets);
-        without.unwrap_or(&self.settings)
+        match &self.without_snippets {
+            Some(without) if !snippets => without,
+            _ => &self.settings,
+        }
     }
 
     /// The refused annotation that closes the paths of the Ingress. As in ingress-nginx, snippets have no
     /// effect where they are not allowed.
     pub fn closed_by(&self, snippets: bool) -> Option<&Finding> {
-        let closes = |finding: &&Finding| matches!(finding.effect, Effect::Refused { closes: true, .. });
-        let mut applying = self
-            .findings
+        self.findings
             .iter()
-            .filter(|finding| snippets || !is_snippet(&finding.name));
-        applying.find(closes)
+            .filter(|finding| snippets || !is_snippet(&finding.name))
+            .find(|finding| matches!(finding.effect, Effect::Refused { closes: true, .. }))
     }
 }
 
@@ -101,10 +107,11 @@ impl Key {
         if value.is_empty() && !self.name.ends_with("-source-range") {
             return Effect::WithoutEffect("it is empty".to_string());
         }
+
         match self.support {
             Support::Served(parse) => match parse(settings, value) {
                 Ok(()) => Effect::Served,
-                Err(reason) => Effect::refused(reason, self.protects),
+                Err(error) => Effect::refused(error.to_string(), self.protects),
             },
             Support::Conditional(read) => read(settings, value),
             Support::WithoutEffect(reason) => Effect::WithoutEffect(reason.to_string()),
@@ -127,14 +134,8 @@ impl Settings {
         let mut found = Vec::new();
         let auth = &mut self.basic_auth;
         if auth.enabled {
-            // `NAMESPACE/NAME` is allowed for the Ingress's own namespace.
-            if let Some((other, name)) = auth.secret.split_once('/') {
-                if other == namespace {
-                    auth.secret = name.to_string();
-                } else {
-                    let reason = format!("the Secret must be in the namespace {namespace}");
-                    found.push(("auth-secret", Effect::refused(reason, true)));
-                }
+            if let Err(error) = strip_own_namespace(&mut auth.secret, namespace) {
+                found.push(("auth-secret", Effect::refused(error.to_string(), true)));
             }
             if auth.secret.is_empty() {
                 found.push((
@@ -146,6 +147,7 @@ impl Settings {
             let reason = "auth-type is not set".to_string();
             found.push(("auth-secret", Effect::WithoutEffect(reason)));
         }
+
         // Without a CA certificate, the backend cannot be verified.
         if self.verify_backend && self.backend_secret.is_empty() {
             let reason = "proxy-ssl-secret must name a Secret with a CA certificate, ca.crt";
@@ -155,28 +157,27 @@ impl Settings {
             let reason = "proxy-ssl-name must be the host name in the certificate";
             found.push(("proxy-ssl-verify", Effect::refused(reason, true)));
         }
+
         for (annotation, secret) in [
             ("proxy-ssl-secret", &mut self.backend_secret),
             ("auth-tls-secret", &mut self.client_auth.secret),
         ] {
-            if let Some((other, name)) = secret.split_once('/') {
-                if other == namespace {
-                    *secret = name.to_string();
-                } else {
-                    let reason = format!("the Secret must be in the namespace {namespace}");
-                    found.push((annotation, Effect::refused(reason, true)));
-                }
+            if let Err(error) = strip_own_namespace(secret, namespace) {
+                found.push((annotation, Effect::refused(error.to_string(), true)));
             }
         }
-        let headers = [
+
+        for config_map in [
             &mut self.response_headers_from,
             &mut self.external_auth.request_headers_from,
-        ];
-        for key in headers.into_iter().flatten() {
-            if key.namespace.is_empty() {
+        ] {
+            if let Some(key) = config_map
+                && key.namespace.is_empty()
+            {
                 key.namespace = namespace.to_string();
             }
         }
+
         if let Some(key) = self
             .external_auth
             .request_headers_from
@@ -185,30 +186,45 @@ impl Settings {
             let reason = format!("the ConfigMap {} must be in the namespace {namespace}", key.name);
             found.push(("auth-proxy-set-headers", Effect::refused(reason, true)));
         }
-        let auth_url = self.external_auth.url.as_ref().map(service_url);
-        if let Some(Err(reason)) = auth_url {
-            found.push(("auth-url", Effect::refused(reason, true)));
+
+        if let Some(url) = &self.external_auth.url
+            && let Err(error) = service_url(url)
+        {
+            found.push(("auth-url", Effect::refused(error.to_string(), true)));
         }
-        let mirror = self.mirror.target.as_ref().map(service_url);
-        if let Some(Err(reason)) = mirror {
+        if let Some(url) = &self.mirror.target
+            && let Err(error) = service_url(url)
+        {
             self.mirror.target = None;
-            found.push(("mirror-target", Effect::refused(reason, false)));
+            found.push(("mirror-target", Effect::refused(error.to_string(), false)));
         }
+
         found
     }
 }
 
+/// Reduces `NAMESPACE/NAME` to the name. Only the Ingress's own namespace is allowed.
+fn strip_own_namespace(secret: &mut String, namespace: &str) -> Result<()> {
+    let Some((given, name)) = secret.split_once('/') else {
+        return Ok(());
+    };
+    if given != namespace {
+        bail!("the Secret must be in the namespace {namespace}");
+    }
+
+    *secret = name.to_string();
+    Ok(())
+}
+
 /// Whether svcnet may send its own requests to a URL.
-pub(crate) fn service_url(url: &Template) -> Result<(), String> {
+pub(crate) fn service_url(url: &Template) -> Result<()> {
     let is_constant = *url == Template::literal(url.prefix());
     let url = url.prefix();
     if !url.starts_with("http://") && !url.starts_with("https://") {
-        return Err("it must start with http:// or https://".to_string());
+        bail!("it must start with http:// or https://");
     }
     if let Some(address) = blocked_literal(url) {
-        return Err(format!(
-            "{address} belongs to the node or its network, not to the cluster"
-        ));
+        bail!("{address} belongs to the node or its network, not to the cluster");
     }
 
     // A variable may complete the host.
@@ -221,7 +237,7 @@ pub(crate) fn service_url(url: &Template) -> Result<(), String> {
 }
 
 /// ingress-nginx also refuses an empty host, and one with consecutive dots.
-fn check_authority(text: &str) -> Result<(), String> {
+fn check_authority(text: &str) -> Result<()> {
     let is_valid = text.parse::<http::uri::Authority>().is_ok_and(|authority| {
         let host = authority.host();
         let has_port = !text.trim_end_matches(':').ends_with(host);
@@ -230,19 +246,27 @@ fn check_authority(text: &str) -> Result<(), String> {
     if is_valid {
         Ok(())
     } else {
-        Err(format!("{text:?} is not a valid host with an optional port"))
+        Err(anyhow!("{text:?} is not a valid host with an optional port"))
     }
 }
 
 /// Suggests the nearest known annotation, because a typo may have removed a restriction.
 fn unknown(name: &str) -> String {
-    let near = KEYS
-        .iter()
-        .map(|key| (strsim::levenshtein(name, key.name), key.name))
-        .min();
-    match near.filter(|(distance, _)| *distance <= 1 + name.len() / 8) {
-        Some((_, near)) => format!("unknown annotation: did you mean {near}?"),
+    match nearest(name, KEYS.iter().map(|key| key.name)) {
+        Some(near) => format!("unknown annotation: did you mean {near}?"),
         None => "unknown annotation".to_string(),
+    }
+}
+
+/// The known name that `name` is probably a misspelling of.
+pub(super) fn nearest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+    let (distance, near) = known
+        .map(|known| (strsim::levenshtein(name, known), known))
+        .min()?;
+    if distance <= 1 + name.len() / 8 {
+        Some(near)
+    } else {
+        None
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod restriction;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use http::HeaderName;
 
 use super::directives::{self, Directive};
@@ -76,16 +77,17 @@ const IGNORED: [&str; 29] = [
 ];
 
 /// Parses changes to headers. Rejects the whole snippet if it contains anything else.
-pub(super) fn headers(text: &str) -> Result<Snippet, String> {
+pub(super) fn headers(text: &str) -> Result<Snippet> {
     let snippet = read(text, SnippetContext::Path);
     let is_more = !snippet.rules.is_empty()
         || snippet.satisfy_any.is_some()
         || snippet.timeouts != Timeouts::default()
         || snippet.body_max.is_some()
         || !snippet.auth_variables.is_empty();
+
     match snippet.rules.closed.clone().or(snippet.refused.clone()) {
-        Some(reason) => Err(reason),
-        None if is_more => Err("only changes to headers are supported".to_string()),
+        Some(reason) => Err(anyhow!(reason)),
+        None if is_more => Err(anyhow!("only changes to headers are supported")),
         None => Ok(snippet),
     }
 }
@@ -95,36 +97,42 @@ pub(crate) fn read(text: &str, place: SnippetContext) -> Snippet {
     let mut snippet = Snippet::default();
     match directives::parse(text) {
         Ok(directives) => directives.iter().for_each(|one| snippet.add(one, place)),
-        Err(reason) if restriction::may_restrict(text) => snippet.rules.closed = Some(reason),
-        Err(reason) => snippet.refused = Some(reason),
+        Err(error) if restriction::may_restrict(text) => snippet.rules.closed = Some(error.to_string()),
+        Err(error) => snippet.refused = Some(error.to_string()),
     }
+
     if snippet.refused.is_some() {
         snippet.request.clear();
         snippet.response.clear();
         snippet.copied_headers.clear();
     }
+
     snippet
 }
 
 impl Snippet {
     fn add(&mut self, directive: &Directive, place: SnippetContext) {
-        if let Err(reason) = self.try_add(directive, place) {
+        if let Err(error) = self.try_add(directive, place) {
             // Servers and maps of the http block do not apply to Ingresses.
             let is_apart = place == SnippetContext::Http && !directive.inner().is_empty();
-            let place = if restricts(directive) && !is_apart {
+            let reason = if restricts(directive) && !is_apart {
                 &mut self.rules.closed
             } else {
                 &mut self.refused
             };
-            place.get_or_insert(reason);
+            reason.get_or_insert(error.to_string());
         }
     }
 
-    fn try_add(&mut self, directive: &Directive, place: SnippetContext) -> Result<(), String> {
+    fn try_add(&mut self, directive: &Directive, place: SnippetContext) -> Result<()> {
         let words: Vec<&str> = directive.words.iter().map(String::as_str).collect();
         match words.as_slice() {
             [name, ..] if IGNORED.contains(name) => {}
-            ["allow" | "deny", who] => self.rules.access.extend(rule(words[0] == "allow", who)?),
+            ["allow" | "deny", who] => {
+                if let Some(rule) = rule(words[0] == "allow", who)? {
+                    self.rules.access.push(rule);
+                }
+            }
             ["return" | "if", ..] if place != SnippetContext::Http => {
                 self.rules.replies.push(reply_if(directive)?)
             }
@@ -135,8 +143,11 @@ impl Snippet {
                 let inner = read_location(directive)?;
                 let matcher = location(matcher)?;
                 // The rest of the host is unaffected.
-                let closed = inner.rules.closed.as_ref();
-                let closed = closed.map(|reason| format!("requests to {matcher} get 503: {reason}"));
+                let closed = inner
+                    .rules
+                    .closed
+                    .as_ref()
+                    .map(|reason| format!("requests to {matcher} get 503: {reason}"));
                 self.refused = self.refused.take().or(closed).or(inner.refused);
                 self.rules.locations.push(Location {
                     matcher,
@@ -157,11 +168,12 @@ impl Snippet {
             }
             ["auth_request_set", variable, value] if place == SnippetContext::Path => {
                 let name = variable.strip_prefix('$');
-                let header = value.strip_prefix("$upstream_http_");
-                let header = header.and_then(|header| header.replace('_', "-").parse().ok());
-                let (name, header) = name
-                    .zip(header)
-                    .ok_or_else(|| format!("`auth_request_set` only reads headers, not {value}"))?;
+                let header = value
+                    .strip_prefix("$upstream_http_")
+                    .and_then(|header| header.replace('_', "-").parse().ok());
+                let Some((name, header)) = name.zip(header) else {
+                    bail!("`auth_request_set` only reads headers, not {value}");
+                };
                 self.auth_variables.insert(name.to_string(), header);
             }
             words if place == SnippetContext::Path => self.change_headers(words)?,
@@ -175,10 +187,11 @@ impl Snippet {
             }
             _ => return Err(unsupported(directive)),
         }
+
         Ok(())
     }
 
-    fn change_headers(&mut self, words: &[&str]) -> Result<(), String> {
+    fn change_headers(&mut self, words: &[&str]) -> Result<()> {
         match words {
             ["more_set_headers", headers @ ..] if plain(headers) => {
                 for header in headers {
@@ -226,18 +239,17 @@ impl Snippet {
             ["proxy_hide_header", name] => self.response.push(change(name, HeaderAction::Remove)?),
             words => {
                 let directive = words.first().unwrap_or(&"");
-                return Err(format!(
-                    "only header changes and access restrictions are supported, not `{directive}`"
-                ));
+                bail!("only header changes and access restrictions are supported, not `{directive}`");
             }
         }
+
         Ok(())
     }
 }
 
 /// Parses a location that restricts access or sends its own response. Other locations are rejected, and their
 /// paths keep the Ingress's backend.
-fn read_location(directive: &Directive) -> Result<Snippet, String> {
+fn read_location(directive: &Directive) -> Result<Snippet> {
     let mut inner = Snippet::default();
     for one in directive.inner() {
         match one.name() {
@@ -249,6 +261,7 @@ fn read_location(directive: &Directive) -> Result<Snippet, String> {
             _ => inner.add(one, SnippetContext::Server),
         }
     }
+
     if !inner.response.is_empty() {
         let reason = "changes to headers are not supported in a location";
         inner.refused.get_or_insert(reason.to_string());
@@ -256,18 +269,19 @@ fn read_location(directive: &Directive) -> Result<Snippet, String> {
     if inner.rules.is_empty() {
         return Err(unsupported(directive));
     }
+
     let always_replies = inner.rules.replies.iter().any(|reply| reply.condition.is_none());
     let denies_all = inner.rules.access.first() == Some(&AccessRule::DENY_ALL);
     if !always_replies && !denies_all {
         // Other clients would get another backend, or a file.
         inner.rules.closed = inner.rules.closed.or(inner.refused.take());
     }
+
     Ok(inner)
 }
 
-fn unsupported(directive: &Directive) -> String {
-    let name = directive.name();
-    format!("`{name}` is not supported here")
+fn unsupported(directive: &Directive) -> anyhow::Error {
+    anyhow!("`{}` is not supported here", directive.name())
 }
 
 /// Whether the arguments are only headers, without options such as `-s 404`.
@@ -276,7 +290,7 @@ fn plain(arguments: &[&str]) -> bool {
 }
 
 /// `Name: value`; without a value, the header is removed.
-fn set_or_remove(header: &str) -> Result<HeaderChange, String> {
+fn set_or_remove(header: &str) -> Result<HeaderChange> {
     let (name, value) = header.split_once(':').unwrap_or((header, ""));
     match value.trim() {
         "" => change(name, HeaderAction::Remove),
@@ -284,24 +298,24 @@ fn set_or_remove(header: &str) -> Result<HeaderChange, String> {
     }
 }
 
-fn change(name: &str, action: HeaderAction) -> Result<HeaderChange, String> {
+fn change(name: &str, action: HeaderAction) -> Result<HeaderChange> {
     let name: HeaderName = name
         .trim()
         .parse()
-        .map_err(|_| format!("{name:?} is not a header name"))?;
+        .map_err(|_| anyhow!("{name:?} is not a header name"))?;
     Ok(HeaderChange { name, action })
 }
 
 /// A time with nginx's units, by default seconds.
-fn duration(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().ok().map(Duration::from_secs);
-    seconds
-        .or_else(|| time(text))
-        .ok_or_else(|| format!("{text:?} is not a time"))
+fn duration(text: &str) -> Result<Duration> {
+    match text.parse() {
+        Ok(seconds) => Ok(Duration::from_secs(seconds)),
+        Err(_) => time(text).ok_or_else(|| anyhow!("{text:?} is not a time")),
+    }
 }
 
-fn template(value: &str) -> Result<Template, String> {
-    Template::parse(value).map_err(|error| error.to_string())
+fn template(value: &str) -> Result<Template> {
+    Ok(Template::parse(value)?)
 }
 
 #[cfg(test)]
@@ -309,7 +323,7 @@ mod tests {
     use super::*;
 
     fn shown(text: &str) -> Result<String, String> {
-        let snippet = headers(text)?;
+        let snippet = headers(text).map_err(|error| error.to_string())?;
         let action = |change: &HeaderChange| match &change.action {
             HeaderAction::Set(value) => format!("{}={value}", change.name),
             HeaderAction::Add(value) => format!("{}+={value}", change.name),

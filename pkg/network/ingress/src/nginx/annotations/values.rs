@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use ipnet::IpNet;
 use svcnet_api::types::ObjectKey;
@@ -11,16 +12,14 @@ use svcnet_api::types::ObjectKey;
 use crate::routing::settings::{BackendProtocol, RetryOn};
 use crate::routing::template::Template;
 
-pub(crate) type Parsed<T> = Result<T, String>;
-
 pub(super) const NO_FASTCGI: &str = "FastCGI is not supported";
 
-fn invalid_value<T>(text: &str, wanted: &str) -> Parsed<T> {
-    Err(format!("{text:?} is not {wanted}"))
+fn invalid_value<T>(text: &str, wanted: &str) -> Result<T> {
+    Err(anyhow!("{text:?} is not {wanted}"))
 }
 
 /// Parses a boolean like Go's `strconv.ParseBool`.
-pub(crate) fn boolean(text: &str) -> Parsed<bool> {
+pub(crate) fn boolean(text: &str) -> Result<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -28,12 +27,12 @@ pub(crate) fn boolean(text: &str) -> Parsed<bool> {
     }
 }
 
-pub(crate) fn owned(text: &str) -> Parsed<String> {
+pub(crate) fn owned(text: &str) -> Result<String> {
     Ok(text.to_string())
 }
 
 /// Parses nginx's `on` and `off`.
-pub(crate) fn switch(text: &str) -> Parsed<bool> {
+pub(crate) fn switch(text: &str) -> Result<bool> {
     match text {
         "on" => Ok(true),
         "off" => Ok(false),
@@ -41,26 +40,33 @@ pub(crate) fn switch(text: &str) -> Parsed<bool> {
     }
 }
 
-pub(crate) fn number<T: FromStr>(text: &str) -> Parsed<T> {
+pub(crate) fn number<T: FromStr>(text: &str) -> Result<T> {
     text.parse().or_else(|_| invalid_value(text, "a number in range"))
 }
 
 /// Parses a limit; 0 means unlimited.
-pub(crate) fn limit(text: &str) -> Parsed<Option<u32>> {
-    number(text).map(|limit: u32| (limit > 0).then_some(limit))
+pub(crate) fn limit(text: &str) -> Result<Option<u32>> {
+    let limit: u32 = number(text)?;
+    Ok(if limit > 0 { Some(limit) } else { None })
 }
 
-pub(crate) fn seconds(text: &str) -> Parsed<Duration> {
+pub(crate) fn seconds(text: &str) -> Result<Duration> {
     match text.parse() {
         Ok(seconds) => Ok(Duration::from_secs(seconds)),
         Err(_) => invalid_value(text, "a number of seconds"),
     }
 }
 
+/// Parses a timeout in seconds; 0 means none.
+pub(crate) fn timeout(text: &str) -> Result<Option<Duration>> {
+    let timeout = seconds(text)?;
+    Ok(if timeout.is_zero() { None } else { Some(timeout) })
+}
+
 /// `200 202 10m, 401 30s`: statuses, or `any`, and how long to cache their responses.
-pub(crate) fn cache_durations(text: &str) -> Parsed<Vec<(Option<StatusCode>, Duration)>> {
+pub(crate) fn cache_durations(text: &str) -> Result<Vec<(Option<StatusCode>, Duration)>> {
     let mut durations = Vec::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+    for part in parts(text) {
         let (statuses, times): (Vec<&str>, Vec<&str>) = part
             .split_whitespace()
             .partition(|word| *word == "any" || word.len() == 3 && word.parse::<StatusCode>().is_ok());
@@ -68,15 +74,18 @@ pub(crate) fn cache_durations(text: &str) -> Parsed<Vec<(Option<StatusCode>, Dur
         let Some(times) = times.filter(|times| !times.is_empty()) else {
             return invalid_value(part, "a list of status codes and a duration, such as 200 202 10m");
         };
+
         // nginx's default also contains 301 and 302, which have no meaning here.
         let statuses = if statuses.is_empty() {
             vec!["200"]
         } else {
             statuses
         };
-        let statuses = statuses.into_iter().map(|status| status.parse().ok());
-        durations.extend(statuses.map(|status| (status, times.iter().sum())));
+        for status in statuses {
+            durations.push((status.parse().ok(), times.iter().sum()));
+        }
     }
+
     Ok(durations)
 }
 
@@ -94,18 +103,20 @@ pub(super) fn time(text: &str) -> Option<Duration> {
         "y" => 365 * 86_400_000,
         _ => return None,
     };
+
     let number: u32 = number.parse().ok()?;
     Some(Duration::from_millis(milliseconds * u64::from(number)))
 }
 
 /// Parses a size in nginx's notation: `8m`, `512k`, `1g` or a number of bytes.
-pub(crate) fn size(text: &str) -> Parsed<u64> {
+pub(crate) fn size(text: &str) -> Result<u64> {
     let shift = match text.chars().last().map(|unit| unit.to_ascii_lowercase()) {
         Some('k') => 10,
         Some('m') => 20,
         Some('g') => 30,
         _ => 0,
     };
+
     let digits = if shift > 0 { &text[..text.len() - 1] } else { text };
     let size = digits
         .parse::<u64>()
@@ -114,20 +125,20 @@ pub(crate) fn size(text: &str) -> Parsed<u64> {
     size.map_or_else(|| invalid_value(text, "a size like 8m"), Ok)
 }
 
-pub(crate) fn template(text: &str) -> Parsed<Option<Template>> {
-    Template::parse(text).map(Some).map_err(|error| error.to_string())
+pub(crate) fn template(text: &str) -> Result<Option<Template>> {
+    Ok(Some(Template::parse(text)?))
 }
 
 /// One side of a replacement.
-pub(crate) fn replaced(text: &str) -> Parsed<Template> {
+pub(crate) fn replaced(text: &str) -> Result<Template> {
     if text.starts_with('~') {
-        return Err("regular expressions are not supported here: use literal text".to_string());
+        bail!("regular expressions are not supported here: use literal text");
     }
-    Template::parse(text).map_err(|error| error.to_string())
+    Ok(Template::parse(text)?)
 }
 
 /// `FROM TO`
-pub(crate) fn replacement(text: &str) -> Parsed<(Template, Template)> {
+pub(crate) fn replacement(text: &str) -> Result<(Template, Template)> {
     match text.split_whitespace().collect::<Vec<_>>()[..] {
         [from, to] => Ok((replaced(from)?, replaced(to)?)),
         _ => invalid_value(text, "two words, the old value and the new one"),
@@ -135,83 +146,85 @@ pub(crate) fn replacement(text: &str) -> Parsed<(Template, Template)> {
 }
 
 /// Parses a redirect target.
-pub(crate) fn target(text: &str) -> Parsed<Option<Template>> {
-    template(text)?
-        .filter(|_| !text.is_empty())
-        .map_or_else(|| invalid_value(text, "a URL"), |url| Ok(Some(url)))
+pub(crate) fn target(text: &str) -> Result<Option<Template>> {
+    if text.is_empty() {
+        return invalid_value(text, "a URL");
+    }
+    template(text)
 }
 
-pub(crate) fn redirect_code(text: &str) -> Parsed<Option<StatusCode>> {
-    let code = text.parse().ok().filter(StatusCode::is_redirection);
-    code.map_or_else(
-        || invalid_value(text, "a status between 300 and 399"),
-        |code| Ok(Some(code)),
-    )
+pub(crate) fn redirect_code(text: &str) -> Result<Option<StatusCode>> {
+    match text.parse::<StatusCode>() {
+        Ok(code) if code.is_redirection() => Ok(Some(code)),
+        _ => invalid_value(text, "a status between 300 and 399"),
+    }
 }
 
 /// Parses a list of error status codes.
-pub(crate) fn errors(text: &str) -> Parsed<Vec<StatusCode>> {
-    list(text, |part| {
-        let status = part
-            .parse()
-            .ok()
-            .filter(|status: &StatusCode| status.as_u16() >= 400);
-        status.map_or_else(|| invalid_value(part, "a status between 400 and 599"), Ok)
+pub(crate) fn errors(text: &str) -> Result<Vec<StatusCode>> {
+    list(text, |part| match part.parse::<StatusCode>() {
+        Ok(status) if status.as_u16() >= 400 => Ok(status),
+        _ => invalid_value(part, "a status between 400 and 599"),
     })
 }
 
-pub(crate) fn header_value(text: &str) -> Parsed<HeaderValue> {
+pub(crate) fn header_value(text: &str) -> Result<HeaderValue> {
     text.parse().or_else(|_| invalid_value(text, "a header value"))
 }
 
-pub(crate) fn method(text: &str) -> Parsed<Method> {
+pub(crate) fn method(text: &str) -> Result<Method> {
     text.parse().or_else(|_| invalid_value(text, "an HTTP method"))
 }
 
-pub(crate) fn header_name(text: &str) -> Parsed<HeaderName> {
+pub(crate) fn header_name(text: &str) -> Result<HeaderName> {
     text.parse().or_else(|_| invalid_value(text, "a header name"))
 }
 
 /// The parts of a comma-separated list.
-pub(crate) fn list<T>(text: &str, parse: impl Fn(&str) -> Parsed<T>) -> Parsed<Vec<T>> {
-    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    parts.map(parse).collect()
+pub(super) fn parts(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|part| !part.is_empty())
+}
+
+pub(crate) fn list<T>(text: &str, parse: impl Fn(&str) -> Result<T>) -> Result<Vec<T>> {
+    parts(text).map(parse).collect()
 }
 
 /// Networks; a single address is a network of one.
-pub(crate) fn networks(text: &str) -> Parsed<Vec<IpNet>> {
+pub(crate) fn networks(text: &str) -> Result<Vec<IpNet>> {
     list(text, |part| {
-        let address = part.parse::<IpAddr>().map(IpNet::from).ok();
-        let network = part.parse().ok().or(address);
-        network.map_or_else(
-            || invalid_value(part, "a network like 10.0.0.0/8"),
-            |net: IpNet| Ok(net.trunc()),
-        )
+        let network = part
+            .parse::<IpNet>()
+            .ok()
+            .or_else(|| part.parse::<IpAddr>().map(IpNet::from).ok());
+        match network {
+            Some(network) => Ok(network.trunc()),
+            None => invalid_value(part, "a network like 10.0.0.0/8"),
+        }
     })
 }
 
 /// Parses a non-empty list of networks. An empty list would restrict no client.
-pub(crate) fn non_empty_networks(text: &str) -> Parsed<Vec<IpNet>> {
+pub(crate) fn non_empty_networks(text: &str) -> Result<Vec<IpNet>> {
     match networks(text)? {
-        networks if networks.is_empty() => Err("no network is specified".to_string()),
+        networks if networks.is_empty() => Err(anyhow!("no network is specified")),
         networks => Ok(networks),
     }
 }
 
-pub(crate) fn protocol(text: &str) -> Parsed<BackendProtocol> {
+pub(crate) fn protocol(text: &str) -> Result<BackendProtocol> {
     match text.to_ascii_uppercase().as_str() {
         "HTTP" => Ok(BackendProtocol::Http),
         "HTTPS" => Ok(BackendProtocol::Https),
         "GRPC" => Ok(BackendProtocol::Grpc),
         "GRPCS" => Ok(BackendProtocol::Grpcs),
         "AUTO_HTTP" => Ok(BackendProtocol::Auto),
-        "FCGI" => Err(NO_FASTCGI.to_string()),
+        "FCGI" => Err(anyhow!(NO_FASTCGI)),
         _ => invalid_value(text, "HTTP, HTTPS, AUTO_HTTP, GRPC or GRPCS"),
     }
 }
 
 /// Parses the conditions of nginx's `proxy_next_upstream`.
-pub(crate) fn retry_on(text: &str) -> Parsed<Option<RetryOn>> {
+pub(crate) fn retry_on(text: &str) -> Result<Option<RetryOn>> {
     let mut on = RetryOn::default();
     for word in text.split_whitespace() {
         match word {
@@ -221,19 +234,18 @@ pub(crate) fn retry_on(text: &str) -> Parsed<Option<RetryOn>> {
             // Here, a response that cannot be parsed counts as a connection error.
             "invalid_header" => on.error = true,
             "non_idempotent" => on.non_idempotent = true,
-            _ => {
-                let status = word.strip_prefix("http_").and_then(|code| code.parse().ok());
-                on.statuses.push(
-                    status.map_or_else(|| invalid_value(word, "a retry condition, such as http_502"), Ok)?,
-                );
-            }
+            _ => match word.strip_prefix("http_").and_then(|code| code.parse().ok()) {
+                Some(status) => on.statuses.push(status),
+                None => return invalid_value(word, "a retry condition, such as http_502"),
+            },
         }
     }
+
     Ok(Some(on))
 }
 
 /// A host name in lower case, with an optional `*.` in front.
-pub(crate) fn host(text: &str) -> Parsed<String> {
+pub(crate) fn host(text: &str) -> Result<String> {
     let name = text.strip_prefix("*.").unwrap_or(text);
     let valid = !name.is_empty()
         && name
@@ -247,12 +259,8 @@ pub(crate) fn host(text: &str) -> Parsed<String> {
 }
 
 /// `NAMESPACE/NAME`, or a name in the namespace of the Ingress.
-pub(crate) fn object(text: &str) -> Parsed<ObjectKey> {
+pub(crate) fn object(text: &str) -> Result<ObjectKey> {
     let (namespace, name) = text.split_once('/').unwrap_or(("", text));
-    let is_name = |text: &str| {
-        text.bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
-    };
     if !name.is_empty() && is_name(name) && is_name(namespace) {
         Ok(ObjectKey::new(namespace, name))
     } else {
@@ -260,8 +268,13 @@ pub(crate) fn object(text: &str) -> Parsed<ObjectKey> {
     }
 }
 
+fn is_name(text: &str) -> bool {
+    text.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+}
+
 /// A value that becomes part of a cookie's attributes.
-pub(crate) fn attribute(text: &str) -> Parsed<Option<String>> {
+pub(crate) fn attribute(text: &str) -> Result<Option<String>> {
     let valid = !text.is_empty()
         && text
             .bytes()
@@ -274,7 +287,7 @@ pub(crate) fn attribute(text: &str) -> Parsed<Option<String>> {
 }
 
 /// The name of a cookie.
-pub(crate) fn cookie(text: &str) -> Parsed<Option<String>> {
+pub(crate) fn cookie(text: &str) -> Result<Option<String>> {
     // Cookie names and header names have the same token syntax.
     match text.parse::<HeaderName>() {
         Ok(_) => Ok(Some(text.to_string())),
@@ -283,13 +296,12 @@ pub(crate) fn cookie(text: &str) -> Parsed<Option<String>> {
 }
 
 /// An origin as browsers send it, or with one wildcard label: `https://*.a.b`.
-pub(crate) fn origin(text: &str) -> Parsed<String> {
-    let host = text.split_once("://").map(|(_, host)| host);
-    let is_host = |host: &str| !host.is_empty() && !host.contains('/') && host != "*" && host != "*.";
-    if host.is_some_and(is_host) {
-        Ok(text.to_ascii_lowercase())
-    } else {
-        invalid_value(text, "an origin like https://example.com")
+pub(crate) fn origin(text: &str) -> Result<String> {
+    match text.split_once("://") {
+        Some((_, host)) if !matches!(host, "" | "*" | "*.") && !host.contains('/') => {
+            Ok(text.to_ascii_lowercase())
+        }
+        _ => invalid_value(text, "an origin like https://example.com"),
     }
 }
 
@@ -299,16 +311,19 @@ mod tests {
 
     #[test]
     fn sizes_have_units() {
-        assert_eq!(size("8m"), Ok(8 << 20));
-        assert_eq!((size("0"), size("1K")), (Ok(0), Ok(1024)));
-        assert_eq!(size("8mb").unwrap_err(), "\"8mb\" is not a size like 8m");
+        assert_eq!(size("8m").unwrap(), 8 << 20);
+        assert_eq!((size("0").unwrap(), size("1K").unwrap()), (0, 1024));
+        assert_eq!(
+            size("8mb").unwrap_err().to_string(),
+            "\"8mb\" is not a size like 8m"
+        );
         assert!(size("").is_err() && size("m").is_err() && size("99999999999g").is_err());
     }
 
     #[test]
     fn durations_belong_to_statuses() {
         let shown = |text: &str| {
-            let durations = cache_durations(text)?;
+            let durations = cache_durations(text).map_err(|error| error.to_string())?;
             let durations = durations.iter().map(|(status, time)| {
                 let status = status.map_or("any".to_string(), |status| status.as_u16().to_string());
                 format!("{status}={}", time.as_secs())
@@ -330,6 +345,11 @@ mod tests {
         let all = networks("10.1.2.3/8, 192.0.2.1,fd00::/64,").unwrap();
         let all: Vec<String> = all.iter().map(ToString::to_string).collect();
         assert_eq!(all, ["10.0.0.0/8", "192.0.2.1/32", "fd00::/64"]);
-        assert!(networks("10.0.0.0/8,x").unwrap_err().contains("\"x\""));
+        assert!(
+            networks("10.0.0.0/8,x")
+                .unwrap_err()
+                .to_string()
+                .contains("\"x\"")
+        );
     }
 }

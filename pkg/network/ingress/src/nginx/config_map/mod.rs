@@ -6,13 +6,14 @@ mod restrictions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use anyhow::{Result, anyhow, bail};
 use http::StatusCode;
 use svcnet_api::types::ObjectKey;
 
 use crate::nginx::annotations::keys::{auth_snippet, set_cache_durations};
 use crate::nginx::annotations::values::{
     boolean, cookie, errors, header_name, limit, list, method, networks, number, object, owned,
-    redirect_code, retry_on, seconds, size, target, template,
+    redirect_code, retry_on, seconds, size, target, template, timeout,
 };
 use crate::nginx::annotations::{Effect, Finding, service_url};
 use crate::routing::defaults::{Defaults, Pattern, words};
@@ -32,31 +33,40 @@ impl Defaults {
                     None => defaults.set(key, value, data),
                 },
             };
-            let effect = set.unwrap_or_else(|reason| {
-                // Without a cache, each request is authorized by the service.
-                if key.starts_with("global-auth-") && !key.starts_with("global-auth-cache-") {
-                    defaults.global_auth_error = Some(format!("{key}: {reason}"));
-                    defaults.refuse(key, format!("{reason}; paths that need it get 503"));
-                }
-                if key == "proxy-real-ip-cidr" {
-                    defaults.refuse(key, format!("{reason}; no proxy is trusted"));
-                }
-                let restriction = defaults
-                    .restrictions
-                    .refused
-                    .iter()
-                    .find(|finding| finding.name == *key);
-                restriction.map_or_else(
-                    || Effect::refused(reason, false),
-                    |finding| finding.effect.clone(),
-                )
-            });
+            let effect = match set {
+                Ok(effect) => effect,
+                Err(error) => defaults.reject(key, error.to_string()),
+            };
+
             if effect != Effect::Served {
                 let name = key.clone();
                 defaults.findings.push(Finding { name, effect });
             }
         }
+
         defaults
+    }
+
+    /// Handles an invalid option, and returns its effect.
+    fn reject(&mut self, key: &str, reason: String) -> Effect {
+        // Without a cache, each request is authorized by the service.
+        if key.starts_with("global-auth-") && !key.starts_with("global-auth-cache-") {
+            self.global_auth_error = Some(format!("{key}: {reason}"));
+            self.refuse(key, format!("{reason}; paths that need it get 503"));
+        }
+        if key == "proxy-real-ip-cidr" {
+            self.refuse(key, format!("{reason}; no proxy is trusted"));
+        }
+
+        match self
+            .restrictions
+            .refused
+            .iter()
+            .find(|finding| finding.name == key)
+        {
+            Some(restriction) => restriction.effect.clone(),
+            None => Effect::refused(reason, false),
+        }
     }
 
     /// Reports an unsupported option whose absence may give clients more access than intended.
@@ -68,15 +78,18 @@ impl Defaults {
     }
 
     /// Sets a `global-auth-` option. These have the same names as the `auth-` annotations.
-    fn set_global_auth(&mut self, name: &str, value: &str) -> Result<(), String> {
+    fn set_global_auth(&mut self, name: &str, value: &str) -> Result<()> {
         let auth = &mut self.global_auth;
         if value.is_empty() {
             return Ok(());
         }
+
         match name {
             "url" => {
                 auth.url = target(value)?;
-                auth.url.as_ref().map_or(Ok(()), service_url)?;
+                if let Some(url) = &auth.url {
+                    service_url(url)?;
+                }
             }
             "method" => auth.method = Some(method(value)?),
             "signin" => auth.signin = target(value)?,
@@ -87,13 +100,14 @@ impl Defaults {
             "always-set-cookie" => auth.always_set_cookie = boolean(value)?,
             "cache-key" => auth.cache_key = template(value)?,
             "cache-duration" => set_cache_durations(auth, value)?,
-            _ => return Err("not supported".to_string()),
+            _ => bail!("not supported"),
         }
+
         Ok(())
     }
 
     /// Sets one option. `data` holds all options, because some depend on each other.
-    fn set(&mut self, key: &str, value: &str, data: &BTreeMap<String, String>) -> Result<Effect, String> {
+    fn set(&mut self, key: &str, value: &str, data: &BTreeMap<String, String>) -> Result<Effect> {
         match key {
             "use-forwarded-headers" => self.use_forwarded_headers = boolean(value)?,
             "enable-real-ip" => self.enable_real_ip = boolean(value)?,
@@ -101,7 +115,8 @@ impl Defaults {
             "proxy-real-ip-cidr" => {
                 // An invalid value must not let clients impersonate proxies.
                 self.trusted = Some(Vec::new());
-                self.trusted = Some(networks(value)?).filter(|networks| !networks.is_empty());
+                let trusted = networks(value)?;
+                self.trusted = if trusted.is_empty() { None } else { Some(trusted) };
             }
             "use-proxy-protocol" => self.use_proxy_protocol = boolean(value)?,
             "enable-underscores-in-headers" => self.underscores = boolean(value)?,
@@ -133,16 +148,12 @@ impl Defaults {
             "limit-conn-status-code" => self.limit_connections_status = error(value)?,
             _ => return self.set_transfer(key, value, data),
         }
+
         Ok(Effect::Served)
     }
 
     /// Options about headers, retries, compression, TLS and the access log.
-    fn set_transfer(
-        &mut self,
-        key: &str,
-        value: &str,
-        data: &BTreeMap<String, String>,
-    ) -> Result<Effect, String> {
+    fn set_transfer(&mut self, key: &str, value: &str, data: &BTreeMap<String, String>) -> Result<Effect> {
         match key {
             "add-headers" => self.headers.response_from = config_map(value)?,
             "proxy-set-headers" => self.headers.request_from = config_map(value)?,
@@ -154,14 +165,11 @@ impl Defaults {
             "proxy-next-upstream" => {
                 let repeats = self.retries.on.as_ref().is_some_and(|on| on.non_idempotent);
                 self.retries.on = retry_on(value)?;
-                self.retries
-                    .on
-                    .iter_mut()
-                    .for_each(|on| on.non_idempotent |= repeats);
+                if let Some(on) = &mut self.retries.on {
+                    on.non_idempotent |= repeats;
+                }
             }
-            "proxy-next-upstream-timeout" => {
-                self.retries.timeout = Some(seconds(value)?).filter(|timeout| !timeout.is_zero());
-            }
+            "proxy-next-upstream-timeout" => self.retries.timeout = timeout(value)?,
             "proxy-next-upstream-tries" => self.retries.tries = Some(number(value)?),
             "retry-non-idempotent" => {
                 let on = self.retries.on.get_or_insert_with(RetryOn::usual);
@@ -183,73 +191,81 @@ impl Defaults {
             "skip-access-log-urls" => self.access_log.skipped = list(value, Pattern::parse)?,
             "log-format-escape-json" | "log-format-escape-none" => _ = boolean(value)?,
             "log-format-upstream" => {
-                let is_set = |key: &str| {
-                    data.get(key)
-                        .is_some_and(|value| boolean(value.trim()) == Ok(true))
-                };
-                let escaping = if is_set("log-format-escape-none") {
+                let escaping = if is_enabled(data, "log-format-escape-none") {
                     Escaping::None
-                } else if is_set("log-format-escape-json") {
+                } else if is_enabled(data, "log-format-escape-json") {
                     Escaping::Json
                 } else {
                     Escaping::Default
                 };
-                let format = LogFormat::parse(value, escaping)?;
-                self.access_log.format = (!value.is_empty()).then(|| Arc::new(format));
+                let format = LogFormat::parse(value, escaping).map_err(|reason| anyhow!(reason))?;
+                self.access_log.format = if value.is_empty() {
+                    None
+                } else {
+                    Some(Arc::new(format))
+                };
             }
             "bind-address" if !value.is_empty() => {
                 let reason = "nodes listen on all of their addresses";
                 self.refuse(key, reason.to_string());
-                return Err(reason.to_string());
+                bail!(reason);
             }
             _ => return Ok(options::other(key, value)),
         }
+
         Ok(Effect::Served)
     }
 
-    fn set_protocols(&mut self, value: &str) -> Result<Effect, String> {
+    fn set_protocols(&mut self, value: &str) -> Result<Effect> {
         let names = words(value);
-        let has = |name: &str| names.iter().any(|given| given == name);
-        if !has("TLSv1.2") && !has("TLSv1.3") {
-            return Err("only TLS 1.2 and 1.3 are supported".to_string());
+        let has_tls12 = names.iter().any(|name| name == "TLSv1.2");
+        let has_tls13 = names.iter().any(|name| name == "TLSv1.3");
+        if !has_tls12 && !has_tls13 {
+            bail!("only TLS 1.2 and 1.3 are supported");
         }
-        self.tls.only_latest = !has("TLSv1.2");
+
+        self.tls.only_latest = !has_tls12;
         match names
             .iter()
             .find(|name| !["TLSv1.2", "TLSv1.3"].contains(&name.as_str()))
         {
-            Some(old) => Err(format!("{old} is insecure: only TLS 1.2 and 1.3 are supported")),
-            None if !has("TLSv1.3") => Ok(Effect::WithoutEffect("TLS 1.3 is always enabled".to_string())),
+            Some(old) => Err(anyhow!("{old} is insecure: only TLS 1.2 and 1.3 are supported")),
+            None if !has_tls13 => Ok(Effect::WithoutEffect("TLS 1.3 is always enabled".to_string())),
             None => Ok(Effect::Served),
         }
     }
 }
 
-fn error(value: &str) -> Result<StatusCode, String> {
-    let status = value
-        .parse()
-        .ok()
-        .filter(|status: &StatusCode| status.as_u16() >= 400);
-    status.ok_or_else(|| format!("{value:?} is not an error status code"))
+fn is_enabled(data: &BTreeMap<String, String>, key: &str) -> bool {
+    data.get(key)
+        .is_some_and(|value| matches!(boolean(value.trim()), Ok(true)))
+}
+
+fn error(value: &str) -> Result<StatusCode> {
+    match value.parse::<StatusCode>() {
+        Ok(status) if status.as_u16() >= 400 => Ok(status),
+        _ => bail!("{value:?} is not an error status code"),
+    }
 }
 
 /// `NAMESPACE/NAME`
-fn config_map(value: &str) -> Result<Option<ObjectKey>, String> {
+fn config_map(value: &str) -> Result<Option<ObjectKey>> {
     if value.is_empty() {
         return Ok(None);
     }
+
     let key = object(value)?;
     if key.namespace.is_empty() {
-        return Err(format!("{value:?} is not a name like NAMESPACE/NAME"));
+        bail!("{value:?} is not a name like NAMESPACE/NAME");
     }
     Ok(Some(key))
 }
 
-fn path_start(value: &str) -> Result<String, String> {
+fn path_start(value: &str) -> Result<String> {
     if value.starts_with('/') {
         owned(value.trim_end_matches('/'))
     } else {
-        Err(format!("{value:?} is not an absolute path"))
+        Err(anyhow!("{value:?} is not an absolute path"))
     }
 }
 

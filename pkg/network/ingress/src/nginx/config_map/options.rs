@@ -1,8 +1,8 @@
 //! Options of ingress-nginx that svcnet does not need, by group, and those that it does not support.
 
 use super::restrictions::NO_WAF;
-use crate::nginx::annotations::Effect;
 use crate::nginx::annotations::values::boolean;
+use crate::nginx::annotations::{Effect, nearest};
 
 /// Options that do not apply to svcnet, grouped by reason. A name that ends with `*` matches by prefix.
 static IGNORED: &[(&str, &[&str])] = &[
@@ -188,17 +188,17 @@ static DEFAULT_ONLY: &[(&str, &[&str], &str)] = &[
 
 /// How svcnet treats an option that [`Defaults`](super::Defaults) does not have.
 pub(super) fn other(key: &str, value: &str) -> Effect {
-    let is = |name: &&str| match name.strip_suffix('*') {
-        Some(start) => key.starts_with(start),
-        None => key == *name,
-    };
-    if let Some((reason, _)) = IGNORED.iter().find(|(_, names)| names.iter().any(is)) {
+    let ignored = IGNORED
+        .iter()
+        .find(|(_, names)| names.iter().any(|name| matches_option(name, key)));
+    if let Some((reason, _)) = ignored {
         return Effect::WithoutEffect((*reason).to_string());
     }
+
     let known = DEFAULT_ONLY.iter().find(|(name, ..)| *name == key);
     match known {
         Some((_, served, reason)) => {
-            let is_off = served == &["false"] && boolean(value) == Ok(false);
+            let is_off = served == &["false"] && matches!(boolean(value), Ok(false));
             if is_off || value.is_empty() || served.contains(&value) {
                 Effect::Served
             } else {
@@ -209,14 +209,17 @@ pub(super) fn other(key: &str, value: &str) -> Effect {
     }
 }
 
+fn matches_option(pattern: &str, key: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(prefix) => key.starts_with(prefix),
+        None => key == pattern,
+    }
+}
+
 /// Suggests the nearest served option, because a typo may have removed a restriction.
 fn unknown(key: &str) -> String {
-    let near = SERVED
-        .iter()
-        .map(|name| (strsim::levenshtein(key, name), name))
-        .min();
-    match near.filter(|(distance, _)| *distance <= 1 + key.len() / 8) {
-        Some((_, near)) => format!("unknown option: did you mean {near}?"),
+    match nearest(key, SERVED.iter().copied()) {
+        Some(near) => format!("unknown option: did you mean {near}?"),
         None => "unknown option".to_string(),
     }
 }

@@ -1,5 +1,7 @@
 //! Options of the ConfigMap that restrict access to all Ingresses.
 
+use anyhow::{Result, anyhow};
+
 use crate::nginx::annotations::snippet::restriction::blocks_attacks;
 use crate::nginx::annotations::snippet::{self, SnippetContext};
 use crate::nginx::annotations::values::{boolean, list, networks, owned};
@@ -9,7 +11,7 @@ use crate::routing::settings::Timeouts;
 
 impl Restrictions {
     /// `None` if the option restricts no access.
-    pub(super) fn set(&mut self, key: &str, value: &str) -> Option<Result<(), String>> {
+    pub(super) fn set(&mut self, key: &str, value: &str) -> Option<Result<()>> {
         let effect = match key {
             "whitelist-source-range" => read(&mut self.allowed, networks(value)),
             "denylist-source-range" => read(&mut self.denied, networks(value)),
@@ -22,30 +24,33 @@ impl Restrictions {
             }
             // Without blocking rules, it only logs.
             "modsecurity-snippet" if blocks_attacks(value) => Effect::refused(NO_WAF, false),
-            "enable-modsecurity" if boolean(value) == Ok(true) => Effect::refused(NO_WAF, false),
+            "enable-modsecurity" if matches!(boolean(value), Ok(true)) => Effect::refused(NO_WAF, false),
             _ => return None,
         };
+
         Some(self.report(key, effect, true))
     }
 
-    fn report(&mut self, key: &str, effect: Effect, restricts: bool) -> Result<(), String> {
+    fn report(&mut self, key: &str, effect: Effect, restricts: bool) -> Result<()> {
         let Effect::Refused { reason, .. } = &effect else {
             return Ok(());
         };
+
         let reason = reason.clone();
         if restricts {
             let name = key.to_string();
             self.refused.push(Finding { name, effect });
         }
-        Err(reason)
+        Err(anyhow!(reason))
     }
 
-    fn add_snippet(&mut self, key: &str, value: &str) -> Result<(), String> {
+    fn add_snippet(&mut self, key: &str, value: &str) -> Result<()> {
         let place = match key {
             "http-snippet" => SnippetContext::Http,
             "server-snippet" => SnippetContext::Server,
             _ => SnippetContext::Path,
         };
+
         let mut snippet = snippet::read(value, place);
         let changes_requests = !snippet.request.is_empty() || !snippet.copied_headers.is_empty();
         if changes_requests || snippet.timeouts != Timeouts::default() || snippet.body_max.is_some() {
@@ -53,10 +58,12 @@ impl Restrictions {
             snippet.refused.get_or_insert(reason.to_string());
             snippet.response.clear();
         }
+
         if snippet.satisfy_any.is_some() {
             let reason = "`satisfy` is only supported in annotations";
             snippet.rules.closed.get_or_insert(reason.to_string());
         }
+
         let effect = snippet_effect(&snippet);
         let closes_some = snippet
             .rules
@@ -64,27 +71,31 @@ impl Restrictions {
             .iter()
             .any(|location| location.rules.closed.is_some());
         let restricts = snippet.rules.closed.is_some() || closes_some;
+
         match place {
             SnippetContext::Http => self.http_rules = snippet.rules.access,
             SnippetContext::Server => {
-                (self.server_rules, self.server_headers) = (snippet.rules.into(), snippet.response)
+                self.server_rules = snippet.rules.into();
+                self.server_headers = snippet.response;
             }
             SnippetContext::Path => {
-                (self.path_rules, self.path_headers) = (snippet.rules.into(), snippet.response)
+                self.path_rules = snippet.rules.into();
+                self.path_headers = snippet.response;
             }
         }
+
         self.report(key, effect, restricts)
     }
 }
 
 pub(super) const NO_WAF: &str = "svcnet has no web application firewall";
 
-fn read<T>(list: &mut Vec<T>, parsed: Result<Vec<T>, String>) -> Effect {
+fn read<T>(list: &mut Vec<T>, parsed: Result<Vec<T>>) -> Effect {
     match parsed {
         Ok(parsed) => {
             *list = parsed;
             Effect::Served
         }
-        Err(reason) => Effect::refused(reason, true),
+        Err(error) => Effect::refused(error.to_string(), true),
     }
 }

@@ -5,8 +5,10 @@ mod verifier;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::default_provider;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
@@ -34,6 +36,7 @@ impl BackendTls {
     pub(crate) fn verified(verifier: PolicyVerifier, host: &str, own: Option<&Certificate>) -> Option<Self> {
         let mut hasher = DefaultHasher::new();
         (host, &verifier, own.map(|own| &own.key.cert)).hash(&mut hasher);
+
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
             .ok()?
@@ -43,15 +46,11 @@ impl BackendTls {
             Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own.key.clone()))),
             None => builder.with_no_client_auth(),
         };
-        let speaking = |protocol: &[u8]| {
-            let mut config = config.clone();
-            config.alpn_protocols = vec![protocol.to_vec()];
-            Arc::new(config)
-        };
+
         Some(Self {
             id: hasher.finish(),
-            http1: speaking(b"http/1.1"),
-            http2: speaking(b"h2"),
+            http1: with_alpn(config.clone(), b"http/1.1"),
+            http2: with_alpn(config, b"h2"),
             server_name: Some(ServerName::try_from(host.to_string()).ok()?),
         })
     }
@@ -64,38 +63,24 @@ impl BackendTls {
     }
 
     /// Fails with the reason why the Secret cannot be used.
-    pub(crate) fn new(name: &str, secret: &Secret, verify: bool) -> Result<Self, String> {
+    pub(crate) fn new(name: &str, secret: &Secret, verify: bool) -> anyhow::Result<Self> {
         let provider = Arc::new(default_provider());
         let verifier: Arc<dyn ServerCertVerifier> = if verify {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(secret.authorities.iter().cloned());
             WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone())
                 .build()
-                .map_err(|_| "ca.crt contains no CA certificate".to_string())?
+                .map_err(|_| anyhow!("ca.crt contains no CA certificate"))?
         } else {
             Arc::new(AnyCertificate::new(provider.clone()))
         };
-        let config = |protocol: &[u8]| {
-            let builder = ClientConfig::builder_with_provider(provider.clone())
-                .with_safe_default_protocol_versions()
-                .map_err(|error| error.to_string())?
-                .dangerous()
-                .with_custom_certificate_verifier(verifier.clone());
-            // A Secret may contain only the CA certificate.
-            let mut config = match &secret.certificate {
-                Ok(certificate) => builder
-                    .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certificate.key.clone()))),
-                Err(_) => builder.with_no_client_auth(),
-            };
-            config.alpn_protocols = vec![protocol.to_vec()];
-            Ok::<_, String>(Arc::new(config))
-        };
+
         let mut hasher = DefaultHasher::new();
         (name, &secret.version, verify).hash(&mut hasher);
         Ok(Self {
             id: hasher.finish(),
-            http1: config(b"http/1.1")?,
-            http2: config(b"h2")?,
+            http1: with_alpn(client_config(secret, &provider, &verifier)?, b"http/1.1"),
+            http2: with_alpn(client_config(secret, &provider, &verifier)?, b"h2"),
             server_name: None,
         })
     }
@@ -103,6 +88,30 @@ impl BackendTls {
     pub(crate) fn config(&self, http2: bool) -> &Arc<ClientConfig> {
         if http2 { &self.http2 } else { &self.http1 }
     }
+}
+
+fn client_config(
+    secret: &Secret,
+    provider: &Arc<CryptoProvider>,
+    verifier: &Arc<dyn ServerCertVerifier>,
+) -> Result<ClientConfig, rustls::Error> {
+    let builder = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier.clone());
+
+    // A Secret may contain only the CA certificate.
+    Ok(match &secret.certificate {
+        Ok(certificate) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certificate.key.clone())))
+        }
+        Err(_) => builder.with_no_client_auth(),
+    })
+}
+
+fn with_alpn(mut config: ClientConfig, protocol: &[u8]) -> Arc<ClientConfig> {
+    config.alpn_protocols = vec![protocol.to_vec()];
+    Arc::new(config)
 }
 
 impl PartialEq for BackendTls {

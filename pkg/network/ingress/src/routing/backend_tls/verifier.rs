@@ -45,34 +45,39 @@ impl PolicyVerifier {
             roots.add_parsable_certificates(authorities);
             roots
         });
-        roots
-            .as_ref()
-            .is_none_or(|roots| !roots.is_empty())
-            .then(|| Self {
-                roots,
-                names: names.to_vec(),
-                algorithms: default_provider().signature_verification_algorithms,
-            })
+        if roots.as_ref().is_some_and(RootCertStore::is_empty) {
+            return None;
+        }
+
+        Some(Self {
+            roots,
+            names: names.to_vec(),
+            algorithms: default_provider().signature_verification_algorithms,
+        })
     }
 
     fn has_name(&self, certificate: &CertificateDer<'_>) -> Option<bool> {
         let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
         let given = &certificate.subject_alternative_name().ok()??.value.general_names;
-        let matches = |given: &GeneralName<'_>, wanted: &AltName| match (given, wanted) {
-            (GeneralName::URI(given), AltName::Uri(wanted)) => given == wanted,
-            (GeneralName::DNSName(given), AltName::Hostname(wanted)) => {
-                let given = given.to_ascii_lowercase();
-                given == *wanted
-                    || wildcard(wanted).as_ref() == Some(&given)
-                    || wildcard(&given).as_ref() == Some(wanted)
-            }
-            _ => false,
-        };
+
         Some(
             given
                 .iter()
-                .any(|given| self.names.iter().any(|wanted| matches(given, wanted))),
+                .any(|given| self.names.iter().any(|wanted| name_matches(given, wanted))),
         )
+    }
+}
+
+fn name_matches(given: &GeneralName<'_>, wanted: &AltName) -> bool {
+    match (given, wanted) {
+        (GeneralName::URI(given), AltName::Uri(wanted)) => given == wanted,
+        (GeneralName::DNSName(given), AltName::Hostname(wanted)) => {
+            let given = given.to_ascii_lowercase();
+            given == *wanted
+                || wildcard(wanted).as_ref() == Some(&given)
+                || wildcard(&given).as_ref() == Some(wanted)
+        }
+        _ => false,
     }
 }
 
@@ -94,11 +99,13 @@ impl ServerCertVerifier for PolicyVerifier {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let roots = self.roots.as_ref().unwrap_or_else(|| &SYSTEM);
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
+
         if self.names.is_empty() {
             verify_server_name(&parsed, server_name)?;
         } else if self.has_name(certificate) != Some(true) {
             return Err(CertificateError::NotValidForName.into());
         }
+
         Ok(ServerCertVerified::assertion())
     }
 

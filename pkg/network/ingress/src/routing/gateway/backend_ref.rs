@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use anyhow::{Result, anyhow, bail};
 use http::{HeaderName, header};
 use serde_json::Value;
 use svcnet_api::Fields;
 use svcnet_api::types::ObjectKey;
 
 use super::cors::Cors;
+use super::fields::OptionalFields as _;
 use super::redirect::{PathChange, Redirect};
 use crate::routing::settings::{HeaderAction, HeaderChange};
 use crate::routing::template::Template;
@@ -45,11 +47,10 @@ pub struct MirrorRef {
 
 impl BackendRef {
     pub(crate) fn of(backend: &Value, own_namespace: &str) -> Self {
-        let (group, kind) = (
-            backend.text("group"),
-            backend["kind"].as_str().unwrap_or("Service"),
-        );
-        let namespace = backend["namespace"].as_str().unwrap_or(own_namespace);
+        let group = backend.text("group");
+        let kind = backend.optional_text("kind").unwrap_or("Service");
+        let namespace = backend.optional_text("namespace").unwrap_or(own_namespace);
+
         Self {
             service: if group.is_empty() && kind == "Service" {
                 Ok(ObjectKey::new(namespace, backend.text("name")))
@@ -57,8 +58,8 @@ impl BackendRef {
                 Err(format!("{kind}.{group}"))
             },
             port: i32::try_from(backend.number("port")).unwrap_or_default(),
-            weight: backend["weight"]
-                .as_u64()
+            weight: backend
+                .optional_u64("weight")
                 .map_or(1, |weight| u32::try_from(weight).unwrap_or(u32::MAX)),
             changes: None,
         }
@@ -70,52 +71,55 @@ impl BackendRef {
 
     /// Parses the filters of this backend. `prefix` is the rule's matched prefix, and `namespace` is the
     /// route's namespace.
-    pub(crate) fn read_filters(
-        &mut self,
-        backend: &Value,
-        prefix: &str,
-        namespace: &str,
-    ) -> Result<(), String> {
+    pub(crate) fn read_filters(&mut self, backend: &Value, prefix: &str, namespace: &str) -> Result<()> {
         let mut changes = HeaderChanges::default();
         for filter in backend.list("filters") {
             if changes.read(filter)? {
                 continue;
             }
+
             match filter.text("type") {
                 "RequestRedirect" => {
-                    changes.redirect = Some(Redirect::of(&filter["requestRedirect"], prefix)?);
+                    changes.redirect = Some(Redirect::of(filter.child("requestRedirect"), prefix)?);
                 }
                 "URLRewrite" => {
-                    let rewrite = &filter["urlRewrite"];
-                    changes.rewrite = PathChange::of(&rewrite["path"], prefix);
-                    let host = rewrite["hostname"].as_str().map(|host| HeaderChange {
-                        name: header::HOST,
-                        action: HeaderAction::Set(Template::literal(host)),
-                    });
-                    changes.request.extend(host);
+                    let rewrite = filter.child("urlRewrite");
+                    changes.rewrite = PathChange::of(rewrite.child("path"), prefix);
+                    if let Some(host) = rewrite.optional_text("hostname") {
+                        changes.request.push(HeaderChange {
+                            name: header::HOST,
+                            action: HeaderAction::Set(Template::literal(host)),
+                        });
+                    }
                 }
                 "RequestMirror" => changes
                     .mirrors
-                    .push(MirrorRef::of(&filter["requestMirror"], namespace)),
-                "CORS" => changes.cors = Some(Cors::of(&filter["cors"])?),
-                other => return Err(format!("the filter {other} is not supported")),
+                    .push(MirrorRef::of(filter.child("requestMirror"), namespace)),
+                "CORS" => changes.cors = Some(Cors::of(filter.child("cors"))?),
+                other => bail!("the filter {other} is not supported"),
             }
         }
-        self.changes = (changes != HeaderChanges::default()).then(|| Arc::new(changes));
+
+        self.changes = if changes == HeaderChanges::default() {
+            None
+        } else {
+            Some(Arc::new(changes))
+        };
         Ok(())
     }
 }
 
 impl MirrorRef {
     pub(crate) fn of(given: &Value, own_namespace: &str) -> Self {
-        let fraction = &given["fraction"];
-        let share = match (given["percent"].as_f64(), fraction["numerator"].as_f64()) {
+        let fraction = given.child("fraction");
+        let share = match (given.optional_f64("percent"), fraction.optional_f64("numerator")) {
             (Some(percent), _) => percent / 100.0,
-            (None, Some(numerator)) => numerator / fraction["denominator"].as_f64().unwrap_or(100.0),
+            (None, Some(numerator)) => numerator / fraction.optional_f64("denominator").unwrap_or(100.0),
             (None, None) => 1.0,
         };
+
         Self {
-            backend: BackendRef::of(&given["backendRef"], own_namespace),
+            backend: BackendRef::of(given.child("backendRef"), own_namespace),
             share,
         }
     }
@@ -123,40 +127,45 @@ impl MirrorRef {
 
 impl HeaderChanges {
     /// Parses a filter if it is a header modifier, and returns whether it is one.
-    pub(crate) fn read(&mut self, filter: &Value) -> Result<bool, String> {
+    pub(crate) fn read(&mut self, filter: &Value) -> Result<bool> {
         match filter.text("type") {
-            "RequestHeaderModifier" => self.request = header_changes(&filter["requestHeaderModifier"])?,
-            "ResponseHeaderModifier" => self.response = header_changes(&filter["responseHeaderModifier"])?,
+            "RequestHeaderModifier" => self.request = header_changes(filter.child("requestHeaderModifier"))?,
+            "ResponseHeaderModifier" => {
+                self.response = header_changes(filter.child("responseHeaderModifier"))?
+            }
             _ => return Ok(false),
         }
         Ok(true)
     }
 }
 
-fn header_changes(modifier: &Value) -> Result<Vec<HeaderChange>, String> {
-    let name = |name: &str| {
-        let parsed = name.parse::<HeaderName>();
-        parsed.map_err(|_| format!("{name:?} is not a valid header name"))
-    };
+fn header_changes(modifier: &Value) -> Result<Vec<HeaderChange>> {
     let mut changes = Vec::new();
-    for (list, adds) in [("set", false), ("add", true)] {
-        for header in modifier.list(list) {
-            let value = Template::literal(header.text("value"));
-            changes.push(HeaderChange {
-                name: name(header.text("name"))?,
-                action: if adds {
-                    HeaderAction::Add(value)
-                } else {
-                    HeaderAction::Set(value)
-                },
-            });
-        }
+    for header in modifier.list("set") {
+        changes.push(HeaderChange {
+            name: header_name(header.text("name"))?,
+            action: HeaderAction::Set(Template::literal(header.text("value"))),
+        });
     }
+
+    for header in modifier.list("add") {
+        changes.push(HeaderChange {
+            name: header_name(header.text("name"))?,
+            action: HeaderAction::Add(Template::literal(header.text("value"))),
+        });
+    }
+
     for header in modifier.list("remove").iter().filter_map(Value::as_str) {
         changes.push(HeaderChange {
-            name: name(header)?,
+            name: header_name(header)?,
             action: HeaderAction::Remove,
         });
     }
+
     Ok(changes)
+}
+
+pub(super) fn header_name(text: &str) -> Result<HeaderName> {
+    text.parse()
+        .map_err(|_| anyhow!("{text:?} is not a valid header name"))
 }

@@ -1,9 +1,11 @@
 //! The CORS filter: which web origins may read the responses of a rule.
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use anyhow::{Result, anyhow};
+use http::{HeaderMap, HeaderValue, Method, header};
 use serde_json::Value;
 use svcnet_api::Fields;
 
+use super::fields::OptionalFields as _;
 use crate::routing::request::Request;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -24,15 +26,15 @@ enum Names {
 }
 
 impl Cors {
-    pub(crate) fn of(given: &Value) -> Result<Self, String> {
+    pub(crate) fn of(given: &Value) -> Result<Self> {
         let origins = given.list("allowOrigins").iter().filter_map(Value::as_str);
         Ok(Self {
             origins: origins.map(without_default_port).collect(),
-            credentials: given["allowCredentials"] == true,
+            credentials: given.flag("allowCredentials"),
             methods: Names::of(given, "allowMethods")?,
             headers: Names::of(given, "allowHeaders")?,
             exposed: Names::of(given, "exposeHeaders")?,
-            max_age: given["maxAge"].as_u64().unwrap_or(5).into(),
+            max_age: given.optional_u64("maxAge").unwrap_or(5).into(),
         })
     }
 
@@ -43,35 +45,52 @@ impl Cors {
         let Some(origin) = request.headers.get(header::ORIGIN) else {
             return;
         };
+
         let allowed = origin.to_str().is_ok_and(|origin| self.allows(origin));
         if !allowed {
             return;
         }
-        let mut set = |name: HeaderName, value: Option<HeaderValue>| {
-            value.map(|value| headers.insert(name, value));
-        };
-        set(header::ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin.clone()));
-        let credentials = self.credentials.then(|| HeaderValue::from_static("true"));
-        set(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, credentials);
-        let any = (!self.credentials).then(|| HeaderValue::from_static("*"));
-        set(
-            header::ACCESS_CONTROL_EXPOSE_HEADERS,
-            Names::value(&self.exposed, any),
-        );
-        if is_preflight(request) {
-            let asked = |name: HeaderName| request.headers.get(name).cloned();
-            let method = asked(header::ACCESS_CONTROL_REQUEST_METHOD);
-            set(
-                header::ACCESS_CONTROL_ALLOW_METHODS,
-                Names::value(&self.methods, method),
+
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        if self.credentials {
+            headers.insert(
+                header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+                HeaderValue::from_static("true"),
             );
-            let names = asked(header::ACCESS_CONTROL_REQUEST_HEADERS);
-            set(
-                header::ACCESS_CONTROL_ALLOW_HEADERS,
-                Names::value(&self.headers, names),
-            );
-            set(header::ACCESS_CONTROL_MAX_AGE, Some(self.max_age.clone()));
         }
+
+        let any = if self.credentials {
+            None
+        } else {
+            Some(HeaderValue::from_static("*"))
+        };
+        if let Some(exposed) = Names::value(&self.exposed, any) {
+            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
+        }
+
+        if is_preflight(request) {
+            self.add_preflight(headers, request);
+        }
+    }
+
+    fn add_preflight(&self, headers: &mut HeaderMap, request: &Request<'_>) {
+        let requested = request
+            .headers
+            .get(header::ACCESS_CONTROL_REQUEST_METHOD)
+            .cloned();
+        if let Some(methods) = Names::value(&self.methods, requested) {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+        }
+
+        let requested = request
+            .headers
+            .get(header::ACCESS_CONTROL_REQUEST_HEADERS)
+            .cloned();
+        if let Some(names) = Names::value(&self.headers, requested) {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
+        }
+
+        headers.insert(header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
     }
 
     fn allows(&self, origin: &str) -> bool {
@@ -89,19 +108,28 @@ impl Cors {
 
 /// Whether it is a CORS preflight request.
 pub(crate) fn is_preflight(request: &Request<'_>) -> bool {
-    let asks = [header::ORIGIN, header::ACCESS_CONTROL_REQUEST_METHOD];
-    request.method == Method::OPTIONS && asks.iter().all(|name| request.headers.contains_key(name))
+    request.method == Method::OPTIONS
+        && request.headers.contains_key(header::ORIGIN)
+        && request
+            .headers
+            .contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
 impl Names {
-    fn of(given: &Value, field: &str) -> Result<Option<Self>, String> {
+    fn of(given: &Value, field: &str) -> Result<Option<Self>> {
         let names: Vec<&str> = given.list(field).iter().filter_map(Value::as_str).collect();
+        if names.is_empty() {
+            return Ok(None);
+        }
         if names.contains(&"*") {
             return Ok(Some(Self::Any));
         }
-        let value = names.join(", ").parse();
-        let value = value.map_err(|_| format!("cors.{field} has an invalid name"))?;
-        Ok((!names.is_empty()).then_some(Self::These(value)))
+
+        let value = names
+            .join(", ")
+            .parse()
+            .map_err(|_| anyhow!("cors.{field} has an invalid name"))?;
+        Ok(Some(Self::These(value)))
     }
 
     /// The header value for a list of names. `any` is the value for the wildcard.

@@ -1,9 +1,11 @@
 //! The RequestRedirect and URLRewrite filters, which change the URL of a request.
 
+use anyhow::{Context as _, Result};
 use http::StatusCode;
 use serde_json::Value;
 use svcnet_api::Fields;
 
+use super::fields::OptionalFields as _;
 use crate::routing::path::escape;
 use crate::routing::request::{Request, Scheme, without_port};
 
@@ -27,21 +29,25 @@ pub enum PathChange {
 }
 
 impl Redirect {
-    pub(crate) fn of(given: &Value, prefix: &str) -> Result<Self, String> {
-        let status = given["statusCode"].as_u64().unwrap_or(302);
+    pub(crate) fn of(given: &Value, prefix: &str) -> Result<Self> {
+        let status = given.optional_u64("statusCode").unwrap_or(302);
         let status = u16::try_from(status)
             .ok()
-            .and_then(|status| StatusCode::from_u16(status).ok());
+            .and_then(|status| StatusCode::from_u16(status).ok())
+            .context("requestRedirect.statusCode is not a valid status code")?;
+
         Ok(Self {
             scheme: match given.text("scheme") {
                 "http" => Some(Scheme::Http),
                 "https" => Some(Scheme::Https),
                 _ => None,
             },
-            host: given["hostname"].as_str().map(str::to_string),
-            port: given["port"].as_u64().and_then(|port| u16::try_from(port).ok()),
-            path: PathChange::of(&given["path"], prefix),
-            status: status.ok_or("requestRedirect.statusCode is not a valid status code")?,
+            host: given.optional_text("hostname").map(str::to_string),
+            port: given
+                .optional_u64("port")
+                .and_then(|port| u16::try_from(port).ok()),
+            path: PathChange::of(given.child("path"), prefix),
+            status,
         })
     }
 
@@ -52,11 +58,19 @@ impl Redirect {
             .host
             .as_deref()
             .unwrap_or_else(|| without_port(request.public_host()));
-        // Use the scheme's default port if only the scheme changes, or if a proxy terminates TLS.
-        let own = Some(port).filter(|port| self.scheme.is_none() && ![80, 443].contains(port));
-        let port = self.port.or(own);
-        let port = port.filter(|port| *port != scheme.port());
-        let port = port.map_or_else(String::new, |port| format!(":{port}"));
+
+        let port = match self.port {
+            Some(port) => port,
+            // Use the scheme's default port if only the scheme changes, or if a proxy terminates TLS.
+            None if self.scheme.is_some() || [80, 443].contains(&port) => scheme.port(),
+            None => port,
+        };
+        let port = if port == scheme.port() {
+            String::new()
+        } else {
+            format!(":{port}")
+        };
+
         let uri = match &self.path {
             Some(change) => change.apply(path, request.query()),
             None => request.uri.to_string(),
@@ -90,6 +104,7 @@ impl PathChange {
                 }
             }
         };
+
         let slash = if changed.starts_with('/') { "" } else { "/" };
         match query {
             Some(query) => format!("{slash}{changed}?{query}"),

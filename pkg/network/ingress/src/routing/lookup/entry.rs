@@ -33,13 +33,12 @@ impl Entry {
         dice: f64,
     ) -> Result<SelectedBackend<'_>, Answer> {
         let (backend, share) = pick(self.backends(), dice).map_err(failed)?;
-        if let Some(answer) = share
-            .changes
-            .as_ref()
-            .and_then(|filters| self.answer_of(filters, request, path))
+        if let Some(filters) = &share.changes
+            && let Some(answer) = self.answer_of(filters, request, path)
         {
             return Err(answer);
         }
+
         match &backend.endpoints {
             Ok(_) => Ok(SelectedBackend {
                 changes: share.changes.as_deref(),
@@ -65,6 +64,7 @@ impl Entry {
                 Reason::Redirect,
             )
         };
+
         if let Some(cors) = &filters.cors {
             let mut headers = HeaderMap::new();
             cors.add(&mut headers, request);
@@ -73,6 +73,7 @@ impl Entry {
                 .map(|(name, value)| (name.clone(), value.clone()))
                 .collect();
         }
+
         Some(answer)
     }
 }

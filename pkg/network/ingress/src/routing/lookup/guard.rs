@@ -14,18 +14,24 @@ impl RouteMatch<'_> {
     /// The response of a snippet, if there is one. As in nginx, it comes before redirects and authentication.
     pub(super) fn guard(&self, request: &Request<'_>) -> Option<Answer> {
         let guards = self.route.guards.as_ref()?;
-        let server = || guards.server.iter();
-        let found = server().find_map(|rules| self.reply_of(rules, request, &"server-snippet"));
+        let found = guards
+            .server
+            .iter()
+            .find_map(|rules| self.reply_of(rules, request, &"server-snippet"));
         if found.is_some() {
             return found;
         }
-        match locate(server(), &self.path).filter(|location| self.is_more_specific(&location.matcher)) {
-            Some(location) => Some(self.at_location(location, request)),
-            None => {
-                let mut path = guards.path.iter();
-                path.find_map(|rules| self.reply_of(rules, request, &"configuration-snippet"))
-            }
+
+        if let Some(location) = locate(guards.server.iter(), &self.path)
+            && self.is_more_specific(&location.matcher)
+        {
+            return Some(self.at_location(location, request));
         }
+
+        guards
+            .path
+            .iter()
+            .find_map(|rules| self.reply_of(rules, request, &"configuration-snippet"))
     }
 
     /// Whether nginx would choose a snippet's location over that of the Ingress. Regular expressions have
@@ -46,6 +52,7 @@ impl RouteMatch<'_> {
         if let Some(answer) = self.reply_of(&location.rules, request, &place) {
             return answer;
         }
+
         let access: Access = location.rules.access.iter().cloned().collect();
         // The location has no other content.
         let status = if access.admits(request.client) {
@@ -61,9 +68,13 @@ impl RouteMatch<'_> {
             let reason = Reason::Closed(format!("{place}: {reason}"));
             return Some(Answer::new(StatusCode::SERVICE_UNAVAILABLE, reason));
         }
-        let holds = |condition: &Condition| self.holds(condition, request);
-        let mut replies = rules.replies.iter();
-        let found = replies.find(|reply| reply.condition.as_ref().is_none_or(holds))?;
+
+        let found = rules.replies.iter().find(|reply| {
+            reply
+                .condition
+                .as_ref()
+                .is_none_or(|condition| self.holds(condition, request))
+        })?;
         Some(self.answer_of(&found.reply, request, place))
     }
 
@@ -72,18 +83,22 @@ impl RouteMatch<'_> {
         // bypass the rule.
         let value = match condition.value.variable() {
             Some(Variable::Uri) => self.path.clone(),
-            Some(Variable::Header(name)) => {
-                let values = request.headers.get_all(name).into_iter();
-                let values = values.map(|value| String::from_utf8_lossy(value.as_bytes()));
-                values.collect::<Vec<_>>().join(", ")
-            }
+            Some(Variable::Header(name)) => request
+                .headers
+                .get_all(name)
+                .into_iter()
+                .map(|value| String::from_utf8_lossy(value.as_bytes()))
+                .collect::<Vec<_>>()
+                .join(", "),
             _ => self.render(&condition.value, request),
         };
+
         let holds = match &condition.test {
             Test::IsSet => !matches!(value.as_str(), "" | "0"),
             Test::Equals(wanted) => value == self.render(wanted, request),
             Test::Matches(regex) => regex.is_match(&value),
         };
+
         holds != condition.negated
     }
 

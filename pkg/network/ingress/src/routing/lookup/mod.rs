@@ -1,6 +1,7 @@
 //! Decides how to handle a request: with a generated response, or by a backend. Limits and authentication
 //! need more than the table, and run between [`RouteMatch::answer`] and [`RouteMatch::backend`].
 
+mod canary;
 mod entry;
 mod guard;
 
@@ -11,13 +12,14 @@ use std::sync::Arc;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use svcnet_api::types::ObjectKey;
 
+use self::canary::choose_canary;
 use crate::routing::client_auth::AuthRejection;
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::gateway::backend_ref::HeaderChanges;
 use crate::routing::path::{BadPath, PathMatch, normalise};
 use crate::routing::regex::Captures;
 use crate::routing::request::{Request, Scheme, without_port};
-use crate::routing::settings::{Canary, Redirect};
+use crate::routing::settings::Redirect;
 use crate::routing::table::routes::Weighted;
 use crate::routing::table::{self, Backend, Host, Name, Route, Table, Unavailable};
 use crate::routing::template::Template;
@@ -124,18 +126,19 @@ impl Table {
         if let EntryPoint::Gateway(port) = request.entrance {
             return self.find_gateway_route(port, request, &host_name, path);
         }
+
         if !self.gateway.is_empty()
             && let Some((hostname, route, captures)) = self.gateway.find(request, &host_name, &path)
             && !self.is_more_specific(&host_name, hostname)
         {
-            let name = request
-                .handshake
-                .and_then(|handshake| handshake.server_name.as_deref());
-            if name.is_some_and(|name| {
-                self.shared.listener(name).is_some() && self.shared.is_misdirected(name, &host_name)
-            }) {
+            if let Some(handshake) = request.handshake
+                && let Some(name) = &handshake.server_name
+                && self.shared.listener(name).is_some()
+                && self.shared.is_misdirected(name, &host_name)
+            {
                 return Err(Answer::new(StatusCode::MISDIRECTED_REQUEST, Reason::Misdirected));
             }
+
             return Ok(RouteMatch {
                 host: None,
                 route,
@@ -143,6 +146,7 @@ impl Table {
                 path,
             });
         }
+
         let host = match self.name(&host_name) {
             Some(Name::Serves(host)) => Some(host),
             Some(Name::RedirectsTo(other)) => {
@@ -163,21 +167,23 @@ impl Table {
             // Aliases are never chained.
             Some(Name::AliasOf(_)) | None => None,
         };
-        let routes = host
+
+        let found = host
             .into_iter()
             .flat_map(|host| &host.routes)
-            .chain(&self.fallback);
-        let mut matching = routes.filter_map(|route| Some((route, route.matcher.matches(&path)?)));
-        let found = matching.next();
+            .chain(&self.fallback)
+            .find_map(|route| Some((route, route.matcher.matches(&path)?)));
+
         if path == HEALTH
             && self.is_unnamed(&host_name)
-            && found.as_ref().is_none_or(|found| found.0.is_root())
+            && found.as_ref().is_none_or(|(route, _)| route.is_root())
         {
             return Err(Answer {
                 text: Some(String::new()),
                 ..Answer::new(StatusCode::OK, Reason::Health)
             });
         }
+
         match found {
             Some((route, captures)) => Ok(RouteMatch {
                 host,
@@ -197,14 +203,15 @@ impl Table {
         host: &str,
         path: String,
     ) -> Result<RouteMatch<'_>, Answer> {
-        let unknown = || Answer::new(StatusCode::NOT_FOUND, Reason::UnknownHost);
-        let port = self.ports.get(&port).ok_or_else(unknown)?;
-        let server_name = request
-            .handshake
-            .map(|handshake| handshake.server_name.as_deref());
-        if server_name.is_some_and(|name| port.is_misdirected(name.unwrap_or_default(), host)) {
+        let Some(port) = self.ports.get(&port) else {
+            return Err(Answer::new(StatusCode::NOT_FOUND, Reason::UnknownHost));
+        };
+        if let Some(handshake) = request.handshake
+            && port.is_misdirected(handshake.server_name.as_deref().unwrap_or_default(), host)
+        {
             return Err(Answer::new(StatusCode::MISDIRECTED_REQUEST, Reason::Misdirected));
         }
+
         match port.routes.find(request, host, &path) {
             Some((_, route, captures)) => Ok(RouteMatch {
                 host: None,
@@ -212,15 +219,16 @@ impl Table {
                 captures,
                 path,
             }),
-            None => Err(unknown()),
+            None => Err(Answer::new(StatusCode::NOT_FOUND, Reason::UnknownHost)),
         }
     }
 }
 
 /// The response to a request that no rule matches.
 fn unserved(host: Option<&Host>, path: &str, request: &Request<'_>) -> Answer {
-    let app_root = host.and_then(|host| host.app_root.as_ref());
-    if let Some(root) = app_root.filter(|_| path == "/") {
+    if path == "/"
+        && let Some(root) = host.and_then(|host| host.app_root.as_ref())
+    {
         let root = root.render(&Matched {
             request,
             captures: &Captures::new(),
@@ -228,6 +236,7 @@ fn unserved(host: Option<&Host>, path: &str, request: &Request<'_>) -> Answer {
         });
         return Answer::redirect(StatusCode::FOUND, request.origin() + &root, Reason::AppRoot);
     }
+
     let reason = if host.is_some() {
         Reason::UnknownPath
     } else {
@@ -241,12 +250,15 @@ impl<'t> RouteMatch<'t> {
     pub fn answer(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
         if let Some(entry) = &self.route.gateway {
             // Check even if the handshake verified the client: a session may be resumed from another port.
-            let auth = self.route.client_auth.as_ref().filter(|auth| auth.is_required());
-            let refusal = auth.and_then(|auth| auth.refuse(request));
-            return refusal
-                .map(Answer::from)
-                .or_else(|| entry.answer(request, &self.path));
+            if let Some(auth) = &self.route.client_auth
+                && auth.is_required()
+                && let Some(rejection) = auth.refuse(request)
+            {
+                return Some(rejection.into());
+            }
+            return entry.answer(request, &self.path);
         }
+
         let settings = &self.route.settings;
         if let Some(option) = table.defaults.restrictions.blocks(request) {
             return Some(Answer::new(StatusCode::FORBIDDEN, Reason::Blocked(option)));
@@ -257,47 +269,75 @@ impl<'t> RouteMatch<'t> {
                 Reason::Closed(reason.clone()),
             ));
         }
+
         if let Some(answer) = self.guard(request) {
             return Some(answer);
         }
-        let refuse = |scheme| {
-            let auth = self
-                .route
-                .client_auth
-                .as_ref()
-                .filter(|_| request.scheme == scheme);
-            auth?.refuse(request).map(Answer::from)
-        };
-        if let Some(answer) = refuse(Scheme::Https) {
+        if request.scheme == Scheme::Https
+            && let Some(answer) = self.refuse_certificate(request)
+        {
             return Some(answer);
         }
-        if let Some(root) = settings.app_root.as_ref().filter(|_| self.path == "/") {
+
+        if let Some(root) = &settings.app_root
+            && self.path == "/"
+        {
             let location = format!("{}{}", request.origin(), self.render(root, request));
             return Some(Answer::redirect(StatusCode::FOUND, location, Reason::AppRoot));
         }
         if request.method == Method::OPTIONS && settings.cors.allowed_origin(request).is_some() {
             return Some(Answer::new(StatusCode::NO_CONTENT, Reason::Preflight));
         }
-        let redirect = |redirect: &Redirect, default| {
-            let mut location = self.render(redirect.target.as_ref()?, request);
-            if location.starts_with('/') && !settings.relative_redirects {
-                location.insert_str(0, &request.origin());
-            }
-            Some(Answer::redirect(
-                redirect.code.unwrap_or(default),
-                location,
-                Reason::Redirect,
-            ))
-        };
-        redirect(&settings.temporal_redirect, StatusCode::FOUND)
-            .or_else(|| redirect(&settings.permanent_redirect, StatusCode::MOVED_PERMANENTLY))
+        if let Some(answer) = self.any_redirect(table, request) {
+            return Some(answer);
+        }
+
+        // Without TLS there is no certificate. CAs fetch their ACME challenges over plain HTTP.
+        if request.scheme == Scheme::Http && !self.route.stays_http {
+            return self.refuse_certificate(request);
+        }
+        None
+    }
+
+    fn refuse_certificate(&self, request: &Request<'_>) -> Option<Answer> {
+        self.route.client_auth.as_ref()?.refuse(request).map(Answer::from)
+    }
+
+    /// The first redirect that applies to the request.
+    fn any_redirect(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
+        let settings = &self.route.settings;
+        let redirect = self
+            .redirect(&settings.temporal_redirect, StatusCode::FOUND, request)
             .or_else(|| {
-                let rewrites = settings.rewrite_target.as_ref().is_some_and(Template::is_url);
-                rewrites.then(|| Answer::redirect(StatusCode::FOUND, self.uri(request), Reason::Redirect))
-            })
-            .or_else(|| self.https_redirect(table, request))
-            // Without TLS there is no certificate. CAs fetch their ACME challenges over plain HTTP.
-            .or_else(|| refuse(Scheme::Http).filter(|_| !self.route.stays_http))
+                self.redirect(
+                    &settings.permanent_redirect,
+                    StatusCode::MOVED_PERMANENTLY,
+                    request,
+                )
+            });
+        if redirect.is_some() {
+            return redirect;
+        }
+
+        if settings.rewrite_target.as_ref().is_some_and(Template::is_url) {
+            return Some(Answer::redirect(
+                StatusCode::FOUND,
+                self.uri(request),
+                Reason::Redirect,
+            ));
+        }
+
+        self.https_redirect(table, request)
+    }
+
+    fn redirect(&self, redirect: &Redirect, default: StatusCode, request: &Request<'_>) -> Option<Answer> {
+        let mut location = self.render(redirect.target.as_ref()?, request);
+        if location.starts_with('/') && !self.route.settings.relative_redirects {
+            location.insert_str(0, &request.origin());
+        }
+
+        let status = redirect.code.unwrap_or(default);
+        Some(Answer::redirect(status, location, Reason::Redirect))
     }
 
     /// Whether an Ingress configures TLS for the host: its own, or one for the wildcard above it.
@@ -307,23 +347,32 @@ impl<'t> RouteMatch<'t> {
     }
 
     fn https_redirect(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
-        let (settings, defaults) = (&self.route.settings, &table.defaults);
+        let settings = &self.route.settings;
+        let defaults = &table.defaults;
         if request.scheme != Scheme::Http || self.route.stays_http {
             return None;
         }
 
         let wanted = settings.force_ssl_redirect.unwrap_or(defaults.force_ssl_redirect)
             || settings.ssl_redirect.unwrap_or(defaults.ssl_redirect) && self.has_tls(table, request);
-        wanted.then(|| {
-            let location = format!("https://{}{}", without_port(request.public_host()), request.uri);
-            Answer::redirect(defaults.redirect_status, location, Reason::HttpsRedirect)
-        })
+        if !wanted {
+            return None;
+        }
+
+        let location = format!("https://{}{}", without_port(request.public_host()), request.uri);
+        Some(Answer::redirect(
+            defaults.redirect_status,
+            location,
+            Reason::HttpsRedirect,
+        ))
     }
 
     /// Returns 403 for clients outside the source ranges.
     pub fn refuse_source(&self, client: IpAddr) -> Option<Answer> {
-        let refused = !self.route.access.admits(client);
-        refused.then(|| Answer::new(StatusCode::FORBIDDEN, Reason::SourceRange(client)))
+        if self.route.access.admits(client) {
+            return None;
+        }
+        Some(Answer::new(StatusCode::FORBIDDEN, Reason::SourceRange(client)))
     }
 
     /// Selects the main backend or a canary. `dice` is a random number in `[0, 1)`.
@@ -331,19 +380,23 @@ impl<'t> RouteMatch<'t> {
         if let Some(entry) = &self.route.gateway {
             return entry.backend(request, &self.path, dice);
         }
+
         let canary = choose_canary(
             &self.route.canaries,
             |canary| &canary.settings.canary,
             request,
             dice,
         );
-        let canary = canary.filter(|canary| canary.backend.endpoints.is_ok());
         let chosen: SelectedBackend<'t> = match canary {
-            Some(canary) => canary.into(),
-            None => (&self.route.backend).into(),
+            Some(canary) if canary.backend.endpoints.is_ok() => canary.into(),
+            _ => (&self.route.backend).into(),
         };
-        let default = self.route.default_backend.as_ref();
-        let default = default.filter(|backend| backend.endpoints.is_ok());
+
+        let default = self
+            .route
+            .default_backend
+            .as_ref()
+            .filter(|backend| backend.endpoints.is_ok());
         match (&chosen.backend.endpoints, default) {
             (Ok(_), _) => Ok(chosen),
             (Err(_), Some(backend)) => Ok(SelectedBackend {
@@ -365,51 +418,53 @@ impl<'t> RouteMatch<'t> {
         } else {
             &settings.custom_errors
         };
-        let applies = replaced.contains(&status) && (own || !settings.keeps_errors);
-        let backend = self
-            .route
+
+        if !replaced.contains(&status) || !own && settings.keeps_errors {
+            return None;
+        }
+
+        self.route
             .default_backend
             .as_ref()
-            .or(table.default_backend.as_ref());
-        backend.filter(|backend| applies && backend.endpoints.is_ok())
+            .or(table.default_backend.as_ref())
+            .filter(|backend| backend.endpoints.is_ok())
     }
 
     /// Path and query for a backend that may have a filter of its own.
     pub fn uri_for(&self, chosen: &SelectedBackend<'_>, request: &Request<'_>) -> String {
-        let own = chosen.changes.and_then(|changes| changes.rewrite.as_ref());
-        own.map_or_else(
-            || self.uri(request),
-            |change| change.apply(&self.path, request.query()),
-        )
+        match chosen.changes.and_then(|changes| changes.rewrite.as_ref()) {
+            Some(change) => change.apply(&self.path, request.query()),
+            None => self.uri(request),
+        }
     }
 
     /// Path and query for the backend, or the URL that `rewrite-target` redirects to.
     pub fn uri(&self, request: &Request<'_>) -> String {
-        if let Some(change) = self
-            .route
-            .gateway
-            .as_ref()
-            .and_then(|entry| entry.rewrite.as_ref())
+        if let Some(entry) = &self.route.gateway
+            && let Some(change) = &entry.rewrite
         {
             return change.apply(&self.path, request.query());
         }
-        let rewrite = self.route.settings.rewrite_target.as_ref();
-        let Some(target) = rewrite.filter(|_| self.route.matcher != PathMatch::Fallback) else {
-            return request.uri.to_string();
+
+        let target = match &self.route.settings.rewrite_target {
+            Some(target) if self.route.matcher != PathMatch::Fallback => target,
+            _ => return request.uri.to_string(),
         };
+
         let is_url = target.is_url();
         let mut target = self.render(target, request);
         if !is_url && !target.starts_with('/') {
             target.insert(0, '/');
         }
+
         // As in nginx, a question mark at the end drops the query.
-        match (
-            target.strip_suffix('?'),
-            request.query().filter(|query| !query.is_empty()),
-        ) {
-            (Some(target), _) => target.to_string(),
-            (None, None) => target,
-            (None, Some(query)) => {
+        if let Some(target) = target.strip_suffix('?') {
+            return target.to_string();
+        }
+
+        match request.query() {
+            None | Some("") => target,
+            Some(query) => {
                 let separator = if target.contains('?') { '&' } else { '?' };
                 format!("{target}{separator}{query}")
             }
@@ -443,59 +498,6 @@ impl Route {
     /// Whether the route matches all paths, so that a longer path takes precedence.
     fn is_root(&self) -> bool {
         self.path.len() <= 1
-    }
-}
-
-/// All headers are evaluated before all cookies, and cookies before weights, which add up.
-fn choose_canary<'c, T>(
-    canaries: &'c [T],
-    rules: impl Fn(&T) -> &Canary,
-    request: &Request<'_>,
-    dice: f64,
-) -> Option<&'c T> {
-    let mut undecided = Vec::new();
-    for canary in canaries {
-        match rules(canary).by_header(request) {
-            Some(true) => return Some(canary),
-            Some(false) => {}
-            None => undecided.push(canary),
-        }
-    }
-    let mut weighted = Vec::new();
-    for canary in undecided {
-        match rules(canary)
-            .cookie
-            .as_ref()
-            .and_then(|cookie| request.cookie(cookie))
-        {
-            Some("always") => return Some(canary),
-            Some("never") => {}
-            _ => weighted.push(canary),
-        }
-    }
-    let mut share = 0.0;
-    weighted.into_iter().find(|canary| {
-        let rules = rules(canary);
-        share += f64::from(rules.weight) / f64::from(rules.weight_total.unwrap_or(100));
-        dice < share
-    })
-}
-
-impl Canary {
-    fn by_header(&self, request: &Request<'_>) -> Option<bool> {
-        let given = request.header(self.header.as_ref()?.as_str())?;
-        if self.pattern_is_invalid && self.value.is_none() {
-            return Some(false);
-        }
-        match (&self.value, &self.pattern) {
-            (Some(value), _) => (given == value).then_some(true),
-            (None, Some(pattern)) => pattern.is_match(given).then_some(true),
-            (None, None) => match given {
-                "always" => Some(true),
-                "never" => Some(false),
-                _ => None,
-            },
-        }
     }
 }
 

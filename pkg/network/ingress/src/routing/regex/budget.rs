@@ -5,6 +5,8 @@
 
 use std::cell::Cell;
 
+use anyhow::{Result, bail};
+
 const OBJECT_MIB_MAX: usize = 2;
 
 thread_local! {
@@ -28,15 +30,15 @@ pub(crate) fn for_object<T>(read: impl FnOnce() -> T) -> T {
 }
 
 /// Patterns outside an object, such as those of the administrator's ConfigMap, are not charged.
-pub(super) fn charge(bytes: usize) -> Result<(), String> {
+pub(super) fn charge(bytes: usize) -> Result<()> {
     let Some(remaining) = REMAINING.get() else {
         return Ok(());
     };
     if bytes > remaining {
-        return Err(format!(
+        bail!(
             "the object's regular expressions compile to more than {OBJECT_MIB_MAX} MiB: \
              replace counts such as {{1,1000}} with + or *, or split the object"
-        ));
+        );
     }
 
     REMAINING.set(Some(remaining - bytes));

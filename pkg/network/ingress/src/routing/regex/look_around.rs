@@ -11,6 +11,7 @@
 
 use std::ops::Range;
 
+use anyhow::{Result, bail};
 use regex_automata::PatternID;
 use regex_automata::nfa::thompson::{Config, NFA, State, WhichCaptures};
 use regex_automata::util::primitives::StateID;
@@ -43,20 +44,25 @@ enum BacktrackFrame {
 
 impl LookAround {
     /// `None` for a pattern without look-around.
-    pub(super) fn new(pattern: &str, case_insensitive: bool) -> Result<Option<Self>, String> {
+    pub(super) fn new(pattern: &str, case_insensitive: bool) -> Result<Option<Self>> {
         let places = places(pattern)?;
         if places.is_empty() {
             return Ok(None);
         }
+
         let case_insensitive = case_insensitive || pattern.starts_with("(?i)");
-        let (mut marked, mut end, mut assertions) = (String::new(), 0, Vec::new());
+        let mut marked = String::new();
+        let mut end = 0;
+        let mut assertions = Vec::new();
         for (number, (opening, place)) in places.into_iter().enumerate() {
             let inner = &pattern[place.start + opening.len()..place.end - 1];
-            let (is_ahead, is_negated) = (!opening.contains('<'), opening.ends_with('!'));
+            let is_ahead = !opening.contains('<');
+            let is_negated = opening.ends_with('!');
             let groups = compile(inner, false, Config::new())?.group_info().all_group_len() - 1;
             if groups > 0 && !is_negated {
-                return Err("a group within (?=…) or (?<=…) must start with (?:".to_string());
+                bail!("a group within (?=…) or (?<=…) must start with (?:");
             }
+
             // The groups inside a negated assertion match nothing, but are still numbered.
             marked += &format!(
                 "{}(?:(?P<__{number}>){})",
@@ -64,29 +70,34 @@ impl LookAround {
                 "()".repeat(groups)
             );
             end = place.end;
+
             let config = Config::new()
                 .reverse(is_ahead)
                 .which_captures(WhichCaptures::None);
             let nfa = compile(inner, case_insensitive, config)?;
             assertions.push(Assertion { nfa, is_negated });
         }
+
         let nfa = compile(&(marked + &pattern[end..]), case_insensitive, Config::new())?;
         let states: usize = assertions
             .iter()
             .map(|assertion| assertion.nfa.states().len())
             .sum();
         if states + nfa.states().len() > STATES_MAX {
-            return Err("it is too long for a pattern with look-around".to_string());
+            bail!("it is too long for a pattern with look-around");
         }
+
         // A marker that is repeated zero times may have no group.
-        let mark = |(number, assertion)| {
-            Some((
-                nfa.group_info()
-                    .to_index(PatternID::ZERO, &format!("__{number}"))?,
-                assertion,
-            ))
-        };
-        let assertions = assertions.into_iter().enumerate().filter_map(mark).collect();
+        let assertions = assertions
+            .into_iter()
+            .enumerate()
+            .filter_map(|(number, assertion)| {
+                let group = nfa
+                    .group_info()
+                    .to_index(PatternID::ZERO, &format!("__{number}"))?;
+                Some((group, assertion))
+            })
+            .collect();
         Ok(Some(Self { nfa, assertions }))
     }
 
@@ -110,6 +121,7 @@ impl LookAround {
         } else {
             nfa.start_unanchored()
         };
+
         let mut steps = vec![BacktrackFrame::Visit(start, 0)];
         while let Some(step) = steps.pop() {
             let (id, at) = match step {
@@ -122,6 +134,7 @@ impl LookAround {
             if !insert(&mut visited, at * nfa.states().len() + id.as_usize()) {
                 continue;
             }
+
             match nfa.state(id) {
                 State::Match { .. } => return Some(self.groups(&slots)),
                 State::Capture {
@@ -134,10 +147,11 @@ impl LookAround {
                         .assertions
                         .iter()
                         .position(|(group, _)| *group == group_index.as_usize());
-                    let holds = |index: usize| {
-                        positions[index].get_or_insert_with(|| self.assertions[index].1.positions(text))[at]
-                    };
-                    if marked.is_none_or(holds) {
+                    let holds = marked.is_none_or(|index| {
+                        let (_, assertion) = &self.assertions[index];
+                        positions[index].get_or_insert_with(|| assertion.positions(text))[at]
+                    });
+                    if holds {
                         let old = slots[slot.as_usize()].replace(at);
                         steps.extend([
                             BacktrackFrame::Restore(slot.as_usize(), old),
@@ -149,18 +163,22 @@ impl LookAround {
                     follow(nfa, state, text, at, |next| {
                         steps.push(BacktrackFrame::Visit(next, at))
                     });
-                    let next = text.get(at).and_then(|byte| consume(state, *byte));
-                    steps.extend(next.map(|next| BacktrackFrame::Visit(next, at + 1)));
+                    if let Some(next) = text.get(at).and_then(|byte| consume(state, *byte)) {
+                        steps.push(BacktrackFrame::Visit(next, at + 1));
+                    }
                 }
             }
         }
+
         None
     }
 
     fn groups(&self, slots: &[Option<usize>]) -> Vec<Range<usize>> {
-        let is_mark = |group: usize| self.assertions.iter().any(|(mark, _)| *mark == group);
-        let own = slots.chunks(2).enumerate().filter(|(group, _)| !is_mark(*group));
-        own.map(|(_, ends)| ends[0].zip(ends[1]).map_or(0..0, |(start, end)| start..end))
+        slots
+            .chunks(2)
+            .enumerate()
+            .filter(|(group, _)| self.assertions.iter().all(|(marker, _)| marker != group))
+            .map(|(_, ends)| ends[0].zip(ends[1]).map_or(0..0, |(start, end)| start..end))
             .collect()
     }
 }
@@ -171,7 +189,9 @@ impl Assertion {
         let nfa = &self.nfa;
         let mut holds = vec![self.is_negated; text.len() + 1];
         let mut seen_at = vec![None; nfa.states().len()];
-        let (mut current, mut following) = (Vec::new(), Vec::new());
+        let mut current = Vec::new();
+        let mut following = Vec::new();
+
         for count in 0..=text.len() {
             let at = if nfa.is_reverse() {
                 text.len() - count
@@ -183,20 +203,25 @@ impl Assertion {
             } else {
                 text.get(at)
             };
+
             current.push(nfa.start_anchored());
             while let Some(id) = current.pop() {
                 if seen_at[id.as_usize()].replace(at) == Some(at) {
                     continue;
                 }
+
                 let state = nfa.state(id);
                 if matches!(state, State::Match { .. }) {
                     holds[at] = !self.is_negated;
                 }
                 follow(nfa, state, text, at, |next| current.push(next));
-                following.extend(byte.and_then(|byte| consume(state, *byte)));
+                if let Some(next) = byte.and_then(|byte| consume(state, *byte)) {
+                    following.push(next);
+                }
             }
             std::mem::swap(&mut current, &mut following);
         }
+
         holds
     }
 }
@@ -219,7 +244,7 @@ fn follow(nfa: &NFA, state: &State, text: &[u8], at: usize, mut push: impl FnMut
 
 fn consume(state: &State, byte: u8) -> Option<StateID> {
     match state {
-        State::ByteRange { trans } => trans.matches_byte(byte).then_some(trans.next),
+        State::ByteRange { trans } if trans.matches_byte(byte) => Some(trans.next),
         State::Sparse(transitions) => transitions.matches_byte(byte),
         State::Dense(transitions) => transitions.matches_byte(byte),
         _ => None,
@@ -228,19 +253,25 @@ fn consume(state: &State, byte: u8) -> Option<StateID> {
 
 /// Sets a bit, and returns whether it is new.
 fn insert(bits: &mut Vec<u64>, index: usize) -> bool {
-    let (word, mask) = (index / 64, 1 << (index % 64));
+    let word = index / 64;
+    let mask = 1 << (index % 64);
     if bits.len() <= word {
         bits.resize(word + 1, 0);
     }
+
     let is_new = bits[word] & mask == 0;
     bits[word] |= mask;
     is_new
 }
 
 /// The outermost look-arounds with their parentheses. The compiler reports nested and unbalanced ones.
-fn places(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>, String> {
-    let (mut found, mut open, mut classes) = (Vec::new(), Vec::new(), 0);
-    let (mut characters, mut has_flags) = (pattern.char_indices().peekable(), false);
+fn places(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>> {
+    let mut found = Vec::new();
+    let mut open = Vec::new();
+    let mut classes = 0;
+    let mut has_flags = false;
+
+    let mut characters = pattern.char_indices().peekable();
     while let Some((at, character)) = characters.next() {
         let rest = &pattern[at..];
         match character {
@@ -263,17 +294,19 @@ fn places(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>, String> {
                     .find(|opening| is_outside && rest.starts_with(opening));
                 open.push(opening.map(|opening| (opening, at)));
             }
-            ')' if classes == 0 => found.extend(
-                open.pop()
-                    .flatten()
-                    .map(|(opening, start)| (opening, start..at + 1)),
-            ),
+            ')' if classes == 0 => {
+                if let Some(Some((opening, start))) = open.pop() {
+                    found.push((opening, start..at + 1));
+                }
+            }
             _ => {}
         }
     }
+
     if has_flags && !found.is_empty() {
-        return Err("with look-around, the only supported flag is (?i) at the start".to_string());
+        bail!("with look-around, the only supported flag is (?i) at the start");
     }
+
     Ok(found)
 }
 

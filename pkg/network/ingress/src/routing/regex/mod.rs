@@ -3,8 +3,10 @@
 pub(crate) mod budget;
 mod look_around;
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use anyhow::{Result, anyhow, bail};
 use regex_automata::nfa::thompson::pikevm::PikeVM;
 use regex_automata::nfa::thompson::{self, NFA};
 use regex_automata::util::syntax;
@@ -50,13 +52,17 @@ pub type Captures = Vec<String>;
 impl Regex {
     /// Backreferences are not supported: they cannot be matched in linear time.
     pub fn new(pattern: &str, case_insensitive: bool) -> Result<Self, String> {
+        Self::parse(pattern, case_insensitive).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn parse(pattern: &str, case_insensitive: bool) -> Result<Self> {
         Self::uncharged(pattern, case_insensitive)?.charged()
     }
 
     /// Compiles a pattern without charging the object's budget.
-    pub(crate) fn uncharged(pattern: &str, case_insensitive: bool) -> Result<Self, String> {
+    pub(crate) fn uncharged(pattern: &str, case_insensitive: bool) -> Result<Self> {
         let engine = Engine::new(pattern, case_insensitive)
-            .map_err(|reason| format!("{pattern:?} is not a supported regular expression: {reason}"))?;
+            .map_err(|reason| anyhow!("{pattern:?} is not a supported regular expression: {reason}"))?;
         Ok(Self {
             pattern: pattern.to_string(),
             engine: Arc::new(engine),
@@ -64,15 +70,15 @@ impl Regex {
     }
 
     /// Fails if the pattern exceeds what is left of the object's budget.
-    pub(crate) fn charged(self) -> Result<Self, String> {
+    pub(crate) fn charged(self) -> Result<Self> {
         let free = FREE_BYTES + FREE_BYTES_PER_SOURCE_BYTE * self.pattern.len();
         budget::charge(self.engine.bytes().saturating_sub(free))
-            .map_err(|reason| format!("{:?} is too large: {reason}", self.pattern))?;
+            .map_err(|reason| anyhow!("{:?} is too large: {reason}", self.pattern))?;
         Ok(self)
     }
 
     /// A small pattern that matches, from the start and in any case, at least all that `pattern` matches.
-    pub(crate) fn covering(pattern: &str) -> Result<Self, String> {
+    pub(crate) fn covering(pattern: &str) -> Result<Self> {
         // An alternative may start with anything.
         if pattern.contains('|') {
             return Self::uncharged("", true);
@@ -104,12 +110,12 @@ impl Regex {
 }
 
 impl Engine {
-    fn new(pattern: &str, case_insensitive: bool) -> Result<Self, String> {
+    fn new(pattern: &str, case_insensitive: bool) -> Result<Self> {
         if pattern.len() > SOURCE_BYTES_MAX {
-            return Err(format!("it is longer than {SOURCE_BYTES_MAX} bytes"));
+            bail!("it is longer than {SOURCE_BYTES_MAX} bytes");
         }
         if enables_unicode(pattern) {
-            return Err("the flag u is not supported".to_string());
+            bail!("the flag u is not supported");
         }
         if let Some(engine) = LookAround::new(pattern, case_insensitive)? {
             return Ok(Self::LookAround(engine));
@@ -117,11 +123,10 @@ impl Engine {
 
         let nfa = compile(pattern, case_insensitive, thompson::Config::new())?;
         if nfa.states().len() * nfa.group_info().slot_len() > SEARCH_CELLS_MAX {
-            return Err("it has too many capturing groups for its size: start groups with (?:".to_string());
+            bail!("it has too many capturing groups for its size: start groups with (?:");
         }
-        PikeVM::new_from_nfa(nfa)
-            .map(Self::Plain)
-            .map_err(|error| error.to_string())
+
+        Ok(Self::Plain(PikeVM::new_from_nfa(nfa)?))
     }
 
     fn bytes(&self) -> usize {
@@ -139,25 +144,29 @@ impl Engine {
     }
 
     fn captures(&self, text: &str) -> Option<Captures> {
-        let group =
-            |range: std::ops::Range<usize>| String::from_utf8_lossy(&text.as_bytes()[range]).into_owned();
         match self {
             Self::Plain(engine) => {
                 let mut found = engine.create_captures();
                 let input = Input::new(text).anchored(Anchored::Yes);
                 engine.captures(&mut engine.create_cache(), input, &mut found);
+                if !found.is_match() {
+                    return None;
+                }
+
                 let ranges = found.iter().map(|span| span.map_or(0..0, |span| span.range()));
-                found.is_match().then(|| ranges.map(group).collect())
+                Some(ranges.map(|range| group(text, range)).collect())
             }
-            Self::LookAround(engine) => Some(
-                engine
-                    .search(text.as_bytes(), true)?
-                    .into_iter()
-                    .map(group)
-                    .collect(),
-            ),
+            Self::LookAround(engine) => {
+                let ranges = engine.search(text.as_bytes(), true)?;
+                Some(ranges.into_iter().map(|range| group(text, range)).collect())
+            }
         }
     }
+}
+
+/// Patterns match bytes, so a group may end within a character.
+fn group(text: &str, range: Range<usize>) -> String {
+    String::from_utf8_lossy(&text.as_bytes()[range]).into_owned()
 }
 
 /// Neither PCRE nor RE2 has this flag of `regex-automata`. With it, a short pattern can take seconds to parse.
@@ -171,12 +180,13 @@ fn enables_unicode(pattern: &str) -> bool {
 
 /// PCRE and RE2 accept more than `regex-automata`, such as `/users/{id}`, `[\w-.]` and `\Q...\E`. Such
 /// patterns are translated from RE2's syntax.
-fn compile(pattern: &str, case_insensitive: bool, config: thompson::Config) -> Result<NFA, String> {
+fn compile(pattern: &str, case_insensitive: bool, config: thompson::Config) -> Result<NFA> {
     compile_natively(pattern, case_insensitive, config.clone()).or_else(|reason| {
         // A translation would lose Unicode classes, and looking them up takes a lock.
         if pattern.contains(r"\p") || pattern.contains(r"\P") {
             return Err(reason);
         }
+
         let flags = if case_insensitive { "(?i)" } else { "" };
         match ByteSyntax::with_groups(&format!("{flags}{pattern}")) {
             Ok(translated) if !translated.is_lossy => compile_natively(&translated.text, false, config),
@@ -185,21 +195,20 @@ fn compile(pattern: &str, case_insensitive: bool, config: thompson::Config) -> R
     })
 }
 
-fn compile_natively(pattern: &str, case_insensitive: bool, config: thompson::Config) -> Result<NFA, String> {
+fn compile_natively(pattern: &str, case_insensitive: bool, config: thompson::Config) -> Result<NFA> {
     let syntax = syntax::Config::new()
         .unicode(false)
         .utf8(false)
         .case_insensitive(case_insensitive);
     let config = config.utf8(false).nfa_size_limit(Some(SIZE_MAX));
     let nfa = NFA::compiler().syntax(syntax).configure(config).build(pattern);
+
     // The message is a multi-line diagram; its source holds the actual reason.
     nfa.map_err(|error| {
         let text = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
         let line = text.lines().rev().find(|line| !line.trim().is_empty());
-        line.unwrap_or_default()
-            .trim()
-            .trim_start_matches("error: ")
-            .to_string()
+        let reason = line.unwrap_or_default().trim().trim_start_matches("error: ");
+        anyhow!("{reason}")
     })
 }
 

@@ -45,11 +45,10 @@ impl GatewayPort {
 
     /// The most specific listener for a host.
     pub(crate) fn listener(&self, host: &str) -> Option<&TlsListener> {
-        let fitting = self
-            .listeners
+        self.listeners
             .iter()
-            .filter(|listener| covers(&listener.hostname, host));
-        fitting.max_by_key(|listener| (listener.hostname == host, listener.hostname.len()))
+            .filter(|listener| covers(&listener.hostname, host))
+            .max_by_key(|listener| (listener.hostname == host, listener.hostname.len()))
     }
 
     pub(super) fn has(&self, name: &str, protocol: Protocol) -> bool {
@@ -59,15 +58,18 @@ impl GatewayPort {
 
     /// As [`Passthrough::find`], unless a more specific listener terminates the connection.
     pub(crate) fn pass_through(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
-        self.passthrough
-            .find(name, dice)
-            .filter(|_| self.has(name, Protocol::Passthrough))
+        if !self.has(name, Protocol::Passthrough) {
+            return None;
+        }
+        self.passthrough.find(name, dice)
     }
 
     /// The backends of the TLSRoute for a server name, if svcnet terminates its connections.
     pub(super) fn terminated(&self, name: &str) -> Option<&[Weighted]> {
-        self.has(name, Protocol::Tls)
-            .then(|| self.terminated.route(name))?
+        if !self.has(name, Protocol::Tls) {
+            return None;
+        }
+        self.terminated.route(name)
     }
 
     /// Selects the TLS settings. `None` rejects the handshake, because no listener or TLSRoute matches the
@@ -78,8 +80,11 @@ impl GatewayPort {
         if !is_http {
             self.terminated(name)?;
         }
-        let mut certificates = listener.certificates.iter();
-        let fitting = certificates.find(|certificate| certificate.covers(name));
+
+        let fitting = listener
+            .certificates
+            .iter()
+            .find(|certificate| certificate.covers(name));
         Some(TlsChoice {
             certificate: Some(fitting.or(listener.certificates.first())?),
             asks_for_certificate: listener.client_auth.is_some(),
@@ -90,7 +95,10 @@ impl GatewayPort {
 
     /// Whether a request belongs to another listener than its connection.
     pub fn is_misdirected(&self, server_name: &str, host: &str) -> bool {
-        let hostname = |name| self.listener(name).map(|listener| &listener.hostname);
-        hostname(host).is_some_and(|wanted| hostname(server_name) != Some(wanted))
+        let Some(wanted) = self.listener(host) else {
+            return false;
+        };
+        self.listener(server_name)
+            .is_none_or(|connected| connected.hostname != wanted.hostname)
     }
 }

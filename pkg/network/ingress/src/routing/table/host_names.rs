@@ -32,8 +32,10 @@ impl HostNames {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Name)> {
-        let entries = self.0.iter().flat_map(|shard| shard.iter());
-        entries.map(|(name, entry)| (name.as_str(), &**entry))
+        self.0
+            .iter()
+            .flat_map(|shard| shard.iter())
+            .map(|(name, entry)| (name.as_str(), &**entry))
     }
 
     /// `None` removes the name.
@@ -56,6 +58,7 @@ impl Extend<(String, Name)> for HostNames {
 
 /// The shard of a name. The hash is cheap, because it runs for each request; digits spread similar names.
 fn shard(name: &str) -> usize {
-    let add = |sum: usize, byte: u8| sum.wrapping_mul(31).wrapping_add(byte.into());
-    name.bytes().fold(0, add) % SHARDS
+    name.bytes().fold(0_usize, |sum, byte| {
+        sum.wrapping_mul(31).wrapping_add(byte.into())
+    }) % SHARDS
 }

@@ -210,9 +210,10 @@ impl Table {
 
     /// The entry with the name under which it is listed.
     fn listed(&self, host: &str) -> Option<(&str, &Name)> {
-        let found = self.names.get_key_value(host);
-        let found = found.or_else(|| self.names.get_key_value(&wildcard(host)?));
-        found.or_else(|| self.names.get_key_value(""))
+        self.names
+            .get_key_value(host)
+            .or_else(|| self.names.get_key_value(&wildcard(host)?))
+            .or_else(|| self.names.get_key_value(""))
     }
 
     /// Whether no Ingress matches the host, not even by a wildcard.
@@ -222,9 +223,8 @@ impl Table {
 
     /// Whether Ingresses match a host more specifically than a route's hostname.
     pub(crate) fn is_more_specific(&self, host: &str, hostname: &str) -> bool {
-        let precision = |name: &str| (name == host, name.len());
         self.listed(host)
-            .is_some_and(|(name, _)| precision(name) > precision(hostname))
+            .is_some_and(|(name, _)| specificity(name, host) > specificity(hostname, host))
     }
 
     /// Selects the certificate for a server name. `None` rejects the handshake.
@@ -236,6 +236,7 @@ impl Table {
         if self.terminated(entrance, given).is_some() {
             return self.shared.tls(given);
         }
+
         let certificate = name.and_then(|name| self.certificate(name));
         let is_unknown = certificate.is_none() && name.is_none_or(|name| self.is_unnamed(name));
         if is_unknown
@@ -244,6 +245,7 @@ impl Table {
         {
             return None;
         }
+
         // Ingresses may share the host, so a client without a certificate is rejected per request, not in the
         // handshake.
         let of_gateway = self.shared.listener(given).is_some_and(|listener| {
@@ -251,6 +253,7 @@ impl Table {
                 !self.is_more_specific(given, &listener.hostname) || self.gateway.0.contains_key(given);
             listener.client_auth.is_some() && has_host
         });
+
         Some(TlsChoice {
             certificate,
             asks_for_certificate: of_gateway || name.is_some_and(|name| self.asks_for_certificates(name)),
@@ -270,9 +273,12 @@ impl Table {
             EntryPoint::Gateway(port) => self.ports.get(&port)?.terminated(name),
             EntryPoint::Ingress => {
                 let listener = self.shared.listener(name)?;
-                self.shared
-                    .terminated(name)
-                    .filter(|_| !self.is_more_specific(name, &listener.hostname))
+                let backends = self.shared.terminated(name)?;
+                if self.is_more_specific(name, &listener.hostname) {
+                    None
+                } else {
+                    Some(backends)
+                }
             }
         }
     }
@@ -294,16 +300,28 @@ impl Table {
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {
-        self.certificates
+        let own = self
+            .certificates
             .get(host)
-            .or_else(|| self.certificates.get(&wildcard(host)?))
-            // Fall back to a Gateway's catch-all listener. Hosts that only Ingresses use keep the default
-            // certificate.
-            .or_else(|| {
-                let any = self.certificates.get("")?;
-                (self.is_unnamed(host) || self.gateway.0.contains_key(host)).then_some(any)
-            })
+            .or_else(|| self.certificates.get(&wildcard(host)?));
+        if own.is_some() {
+            return own;
+        }
+
+        // Fall back to a Gateway's catch-all listener. Hosts that only Ingresses use keep the default
+        // certificate.
+        let any = self.certificates.get("")?;
+        if self.is_unnamed(host) || self.gateway.0.contains_key(host) {
+            Some(any)
+        } else {
+            None
+        }
     }
+}
+
+/// Orders the names that match a host: the host itself is greatest, then longer wildcards.
+fn specificity(name: &str, host: &str) -> (bool, usize) {
+    (name == host, name.len())
 }
 
 impl Route {

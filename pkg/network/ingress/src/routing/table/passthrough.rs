@@ -57,12 +57,14 @@ impl Passthrough {
         if is_foreign {
             self.0.remove(host);
         }
+
         is_foreign
     }
 
     pub(crate) fn add_route(&mut self, hostname: &str, backends: &Arc<[Weighted]>) {
-        let entry = self.0.entry(hostname.to_string());
-        entry.or_insert_with(|| Entry::TlsRoute(backends.clone()));
+        self.0
+            .entry(hostname.to_string())
+            .or_insert_with(|| Entry::TlsRoute(backends.clone()));
     }
 }
 
@@ -70,15 +72,16 @@ impl Table {
     /// The backend for TLS connections with a server name, or why there is none. `None` if the ingress
     /// terminates the connections. See [`pick`] for `dice`.
     pub fn pass_through(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
-        let listed = hostnames(name).filter_map(|hostname| self.passthrough.0.get_key_value(&hostname));
-        let mut applying = listed.filter(|(hostname, entry)| match entry {
-            Entry::Ingress(_) => *hostname == name || wildcard(name).as_ref() == Some(hostname),
-            Entry::TlsRoute(_) => true,
-        });
-        let (hostname, entry) = applying.next()?;
+        let (hostname, entry) = hostnames(name)
+            .filter_map(|hostname| self.passthrough.0.get_key_value(&hostname))
+            .find(|(hostname, entry)| match entry {
+                Entry::Ingress(_) => *hostname == name || wildcard(name).as_ref() == Some(hostname),
+                Entry::TlsRoute(_) => true,
+            })?;
         if self.is_more_specific(name, hostname) {
             return None;
         }
+
         match entry {
             Entry::Ingress(backend)
                 if hostname != name && self.terminates_for_route(name, &backend.service.namespace) =>
@@ -95,8 +98,7 @@ impl Table {
 
     /// Whether a route outside the namespace has exactly this host at a listener that terminates TLS.
     fn terminates_for_route(&self, host: &str, namespace: &str) -> bool {
-        let mut routes = self.gateway.0.get(host).into_iter().flatten();
-        let has_https_route = routes.any(|route| {
+        let has_https_route = self.gateway.0.get(host).into_iter().flatten().any(|route| {
             let is_https = route
                 .gateway
                 .as_ref()

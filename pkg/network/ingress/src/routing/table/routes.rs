@@ -72,23 +72,45 @@ impl Routes {
     /// The route for a request to a host, with the hostname under which it is listed. `path` is the
     /// normalised one.
     pub fn find(&self, request: &Request<'_>, host: &str, path: &str) -> Option<(&str, &Route, Captures)> {
-        let listed = hostnames(host).filter_map(|name| self.0.get_key_value(&name));
-        let mut found = listed.filter_map(|(name, routes)| {
+        for (name, routes) in hostnames(host).filter_map(|name| self.0.get_key_value(&name)) {
+            let mut found = first_match(routes, request.scheme, request, host, path);
+
             // Behind a proxy that terminates TLS, requests for HTTPS may arrive at the listener for HTTP.
-            let first = |same_scheme: bool| {
-                routes.iter().find_map(|route| {
-                    let entry = route.gateway.as_ref()?;
-                    let is_candidate = (entry.scheme == request.scheme) == same_scheme;
-                    let captures = route.matcher.matches(path).filter(|_| is_candidate)?;
-                    entry
-                        .accepts(request, host)
-                        .then_some((name.as_str(), route, captures))
-                })
-            };
-            first(true).or_else(|| first(false).filter(|_| request.trusted))
-        });
-        found.next()
+            if found.is_none() && request.trusted {
+                let other = match request.scheme {
+                    Scheme::Http => Scheme::Https,
+                    Scheme::Https => Scheme::Http,
+                };
+                found = first_match(routes, other, request, host, path);
+            }
+
+            if let Some((route, captures)) = found {
+                return Some((name, route, captures));
+            }
+        }
+
+        None
     }
+}
+
+/// The first route that matches the request, among those at a listener with this scheme.
+fn first_match<'r>(
+    routes: &'r [Route],
+    scheme: Scheme,
+    request: &Request<'_>,
+    host: &str,
+    path: &str,
+) -> Option<(&'r Route, Captures)> {
+    for route in routes {
+        if let Some(entry) = &route.gateway
+            && entry.scheme == scheme
+            && let Some(captures) = route.matcher.matches(path)
+            && entry.accepts(request, host)
+        {
+            return Some((route, captures));
+        }
+    }
+    None
 }
 
 /// The hostnames that match a host, most specific first.
@@ -111,8 +133,9 @@ pub(crate) fn pick(backends: &[Weighted], dice: f64) -> Result<(&Arc<Backend>, &
         .find(|backend| {
             share += f64::from(backend.weight);
             dice * total < share || share >= total
-        });
-    let chosen = chosen.ok_or("the rule has no backend")?;
+        })
+        .ok_or("the rule has no backend")?;
+
     let backend = chosen.backend.as_ref().map_err(String::as_str)?;
     Ok((backend, chosen))
 }

@@ -8,6 +8,7 @@ use svcnet_api::Fields;
 use svcnet_api::types::ObjectKey;
 
 use super::core_object;
+use crate::routing::gateway::fields::OptionalFields as _;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct GatewayTls {
@@ -26,26 +27,42 @@ pub struct ClientValidation {
     pub is_optional: bool,
 }
 
+impl ClientValidation {
+    fn of(tls: &Value, own_namespace: &str) -> Option<Self> {
+        let given = tls.get("validation").filter(|given| given.is_object())?;
+        Some(Self {
+            authorities: given
+                .list("caCertificateRefs")
+                .iter()
+                .map(|one| core_object(one, "ConfigMap", own_namespace))
+                .collect(),
+            is_optional: given.text("mode") == "AllowInsecureFallback",
+        })
+    }
+}
+
 impl GatewayTls {
     pub(super) fn of(tls: &Value, own_namespace: &str) -> Self {
-        let validation = |given: &Value| {
-            let given = given.get("validation").filter(|given| given.is_object())?;
-            let authorities = given.list("caCertificateRefs").iter();
-            Some(ClientValidation {
-                authorities: authorities
-                    .map(|one| core_object(one, "ConfigMap", own_namespace))
-                    .collect(),
-                is_optional: given.text("mode") == "AllowInsecureFallback",
-            })
-        };
-        let ports = tls["frontend"].list("perPort").iter();
-        let backend = Some(&tls["backend"]["clientCertificateRef"]).filter(|secret| secret.is_object());
+        let frontend = tls.child("frontend");
+        let secret = tls.child("backend").child("clientCertificateRef");
+
         Self {
-            default: validation(&tls["frontend"]["default"]),
-            ports: ports
-                .map(|entry| (entry.number("port"), validation(&entry["tls"])))
+            default: ClientValidation::of(frontend.child("default"), own_namespace),
+            ports: frontend
+                .list("perPort")
+                .iter()
+                .map(|entry| {
+                    (
+                        entry.number("port"),
+                        ClientValidation::of(entry.child("tls"), own_namespace),
+                    )
+                })
                 .collect(),
-            backend: backend.map(|secret| core_object(secret, "Secret", own_namespace)),
+            backend: if secret.is_object() {
+                Some(core_object(secret, "Secret", own_namespace))
+            } else {
+                None
+            },
         }
     }
 

@@ -5,7 +5,8 @@ use svcnet_api::Fields;
 use svcnet_api::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
-use super::{Gateway, Listener, Object, Parent, View};
+use super::{Gateway, Listener, Object, Parent, View, spec};
+use crate::routing::gateway::fields::OptionalFields as _;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct ListenerSet {
@@ -16,11 +17,11 @@ pub struct ListenerSet {
 
 impl Object<ListenerSet> {
     pub fn listener_set(object: &DynamicObject, keep_status: bool) -> Self {
-        let spec = &object.data["spec"];
+        let spec = spec(object);
         let own = object.metadata.namespace.as_deref().unwrap_or_default();
         let listeners = spec.list("listeners").iter();
         let set = ListenerSet {
-            gateway: Parent::of(&spec["parentRef"], own).gateway,
+            gateway: Parent::of(spec.child("parentRef"), own).gateway,
             listeners: listeners.map(|listener| Listener::of(listener, own)).collect(),
         };
         Self::new(object, keep_status, set)
@@ -30,8 +31,10 @@ impl Object<ListenerSet> {
 impl View {
     /// Whether a Gateway accepts ListenerSets from the namespace of this set.
     pub fn allows_set(&self, (key, gateway): (&ObjectKey, &Gateway), set: &ObjectKey) -> bool {
-        let allowed = gateway.allowed_listeners.as_ref();
-        allowed.is_some_and(|allowed| self.includes(allowed, &key.namespace, &set.namespace))
+        gateway
+            .allowed_listeners
+            .as_ref()
+            .is_some_and(|allowed| self.includes(allowed, &key.namespace, &set.namespace))
     }
 
     /// The listeners of a Gateway, each with its ListenerSet, by precedence: its own, then those of the
@@ -41,14 +44,20 @@ impl View {
         key: &ObjectKey,
         gateway: &'v Gateway,
     ) -> impl Iterator<Item = (Option<&'v ObjectKey>, &'v Listener)> + use<'v> {
-        let is_attached = |(name, set): &(&ObjectKey, &Object<ListenerSet>)| {
-            set.spec.gateway.as_ref() == Some(key) && self.allows_set((key, gateway), name)
-        };
-        let mut sets: Vec<_> = self.listener_sets.iter().filter(is_attached).collect();
+        let mut sets: Vec<_> = self
+            .listener_sets
+            .iter()
+            .filter(|(name, set)| {
+                set.spec.gateway.as_ref() == Some(key) && self.allows_set((key, gateway), name)
+            })
+            .collect();
         sets.compact_sort_by_key(|(name, set)| (set.created, *name));
+
         let added = sets.into_iter().flat_map(|(name, set)| {
-            let listeners = set.spec.listeners.iter();
-            listeners.map(move |listener| (Some(name), listener))
+            set.spec
+                .listeners
+                .iter()
+                .map(move |listener| (Some(name), listener))
         });
         gateway
             .listeners

@@ -5,7 +5,6 @@ pub mod listener_set;
 pub mod rule;
 pub mod tls_policy;
 
-use crate::routing::regex::budget;
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
@@ -24,6 +23,8 @@ use self::gateway_tls::GatewayTls;
 use self::listener_set::ListenerSet;
 use self::rule::Rule;
 use self::tls_policy::TlsPolicy;
+use crate::routing::gateway::fields::OptionalFields as _;
+use crate::routing::regex::budget;
 
 pub use crate::routing::gateway::{Protocol, RouteKind, backend_ref, cors, covers, redirect};
 
@@ -172,27 +173,24 @@ impl View {
     /// Adds an object that was listed, without its status.
     pub fn add(&mut self, resource: ResourceName, object: &DynamicObject) {
         let key = ObjectKey::of(&object.metadata);
-        match RouteKind::ALL
+        if let Some(kind) = RouteKind::ALL
             .into_iter()
             .find(|kind| kind.resource() == resource)
         {
-            Some(kind) => {
-                _ = self
-                    .routes_mut(kind)
-                    .set(key, Some(Object::route(kind, object, false)))
-            }
-            None if resource == CLASSES => _ = self.classes.set(key, Some(Object::class(object, false))),
-            None if resource == GATEWAYS => _ = self.gateways.set(key, Some(Object::gateway(object, false))),
-            None if resource == LISTENER_SETS => {
-                self.listener_sets
-                    .set(key, Some(Object::listener_set(object, false)));
-            }
-            None if resource == TLS_POLICIES => {
-                _ = self
-                    .tls_policies
-                    .set(key, Some(Object::tls_policy(object, false)))
-            }
-            None => _ = self.grants.set(key, Some(object.data["spec"].clone())),
+            self.routes_mut(kind)
+                .set(key, Some(Object::route(kind, object, false)));
+        } else if resource == CLASSES {
+            self.classes.set(key, Some(Object::class(object, false)));
+        } else if resource == GATEWAYS {
+            self.gateways.set(key, Some(Object::gateway(object, false)));
+        } else if resource == LISTENER_SETS {
+            self.listener_sets
+                .set(key, Some(Object::listener_set(object, false)));
+        } else if resource == TLS_POLICIES {
+            self.tls_policies
+                .set(key, Some(Object::tls_policy(object, false)));
+        } else {
+            self.grants.set(key, Some(spec(object).clone()));
         }
     }
 
@@ -204,13 +202,16 @@ impl View {
     }
 
     pub fn serves(&self, class: &str) -> bool {
-        let class = self.classes.get(&ObjectKey::new("", class));
-        class.is_some_and(|class| class.spec == CONTROLLER)
+        self.classes
+            .get(&ObjectKey::new("", class))
+            .is_some_and(|class| class.spec == CONTROLLER)
     }
 
     pub fn routes(&self) -> impl Iterator<Item = (RouteKind, &ObjectKey, &Object<Route>)> {
-        let kinds = RouteKind::ALL.into_iter().zip(&self.routes);
-        kinds.flat_map(|(kind, index)| index.iter().map(move |(key, route)| (kind, key, route)))
+        RouteKind::ALL
+            .into_iter()
+            .zip(&self.routes)
+            .flat_map(|(kind, index)| index.iter().map(move |(key, route)| (kind, key, route)))
     }
 
     pub fn routes_mut(&mut self, kind: RouteKind) -> &mut Index<Object<Route>> {
@@ -225,8 +226,11 @@ impl View {
     }
 
     pub fn is_permitted(&self, reference: &Reference<'_>) -> bool {
-        let grants = self.grants.iter();
-        reference.is_permitted(grants.map(|(key, spec)| (key.namespace.as_str(), spec)))
+        let grants = self
+            .grants
+            .iter()
+            .map(|(key, spec)| (key.namespace.as_str(), spec));
+        reference.is_permitted(grants)
     }
 
     /// Whether a namespace is among those that an object of the namespace `own` allows.
@@ -246,8 +250,11 @@ impl View {
             let of_listeners = self
                 .listeners(key, &gateway.spec)
                 .flat_map(move |(set, listener)| {
-                    let named = listener.certificates.iter().flatten();
-                    named.filter(move |secret| self.listener_may_use(key, set, secret))
+                    listener
+                        .certificates
+                        .iter()
+                        .flatten()
+                        .filter(move |secret| self.listener_may_use(key, set, secret))
                 });
             let for_backends = gateway.spec.tls.backend.iter().flatten();
             of_listeners
@@ -259,17 +266,19 @@ impl View {
     /// The ConfigMaps with the CAs for clients and backends.
     pub fn config_maps_needed(&self) -> impl Iterator<Item = ObjectKey> {
         let of_clients = self.own_gateways().flat_map(move |(key, gateway)| {
-            let named = gateway
+            gateway
                 .spec
                 .tls
                 .validations()
-                .flat_map(|one| one.authorities.iter().flatten());
-            named
+                .flat_map(|one| one.authorities.iter().flatten())
                 .filter(move |name| self.may_refer((GATEWAYS, key), "ConfigMap", name))
                 .cloned()
         });
-        let policies = self.tls_policies.iter();
-        of_clients.chain(policies.flat_map(|(key, policy)| policy.spec.config_maps(&key.namespace)))
+        let of_backends = self
+            .tls_policies
+            .iter()
+            .flat_map(|(key, policy)| policy.spec.config_maps(&key.namespace));
+        of_clients.chain(of_backends)
     }
 
     /// Whether a Gateway may use the certificate in a Secret.
@@ -304,6 +313,10 @@ impl View {
     }
 }
 
+pub(crate) fn spec(object: &DynamicObject) -> &Value {
+    object.data.child("spec")
+}
+
 impl<T> Object<T> {
     fn new(object: &DynamicObject, keep_status: bool, spec: T) -> Self {
         let metadata = &object.metadata;
@@ -312,11 +325,15 @@ impl<T> Object<T> {
             generation: metadata.generation.unwrap_or_default(),
             spec,
             status: if keep_status {
-                object.data["status"].clone()
+                object.data.child("status").clone()
             } else {
                 Value::Null
             },
-            version: metadata.resource_version.clone().filter(|_| keep_status),
+            version: if keep_status {
+                metadata.resource_version.clone()
+            } else {
+                None
+            },
         }
     }
 }
@@ -324,22 +341,29 @@ impl<T> Object<T> {
 impl Object<String> {
     /// A GatewayClass, reduced to its controller.
     pub fn class(object: &DynamicObject, keep_status: bool) -> Self {
-        let controller = object.data["spec"].text("controllerName");
+        let controller = spec(object).text("controllerName");
         Self::new(object, keep_status, controller.to_string())
     }
 }
 
 impl Object<Gateway> {
     pub fn gateway(object: &DynamicObject, keep_status: bool) -> Self {
-        let spec = &object.data["spec"];
+        let spec = spec(object);
         let own = object.metadata.namespace.as_deref().unwrap_or_default();
-        let unsupported = spec["infrastructure"]
-            .has("parametersRef")
-            .then_some("spec.infrastructure.parametersRef: svcnet has no parameters");
-        let assigned = object.data["status"].list("addresses").iter();
-        let assigned: Vec<String> = assigned
+        let infrastructure = spec.child("infrastructure");
+        let unsupported = if infrastructure.has("parametersRef") {
+            Some("spec.infrastructure.parametersRef: svcnet has no parameters")
+        } else {
+            None
+        };
+        let assigned: Vec<String> = object
+            .data
+            .child("status")
+            .list("addresses")
+            .iter()
             .map(|address| address.text("value").to_string())
             .collect();
+
         let gateway = Gateway {
             class: spec.text("gatewayClassName").to_string(),
             listeners: spec
@@ -354,8 +378,8 @@ impl Object<Gateway> {
                 .filter(|value| !value.is_empty())
                 .collect(),
             unsupported,
-            allowed_listeners: Namespaces::of(&spec["allowedListeners"]["namespaces"]),
-            tls: GatewayTls::of(&spec["tls"], own),
+            allowed_listeners: Namespaces::of(spec.child("allowedListeners").child("namespaces")),
+            tls: GatewayTls::of(spec.child("tls"), own),
             uid: object.metadata.uid.clone().unwrap_or_default(),
             has_unknown_address: spec
                 .list("addresses")
@@ -363,17 +387,20 @@ impl Object<Gateway> {
                 .any(|address| !matches!(address.text("type"), "" | "IPAddress")),
             has_address: !assigned.is_empty(),
             assigned,
-            labels: texts(&spec["infrastructure"]["labels"]),
-            annotations: texts(&spec["infrastructure"]["annotations"]),
+            labels: texts(infrastructure.child("labels")),
+            annotations: texts(infrastructure.child("annotations")),
         };
+
         Self::new(object, keep_status, gateway)
     }
 }
 
 fn texts(map: &Value) -> BTreeMap<String, String> {
-    let entries = map.as_object().into_iter().flatten();
-    let texts = entries.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_string())));
-    texts.collect()
+    map.as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_string())))
+        .collect()
 }
 
 impl Gateway {
@@ -384,14 +411,13 @@ impl Gateway {
 
 /// The object that a reference points to, or its kind if that is not the `wanted` kind of the core group.
 fn core_object(reference: &Value, wanted: &str, own_namespace: &str) -> Result<ObjectKey, String> {
-    let (group, kind) = (
-        reference.text("group"),
-        reference["kind"].as_str().unwrap_or(wanted),
-    );
+    let group = reference.text("group");
+    let kind = reference.optional_text("kind").unwrap_or(wanted);
     if !group.is_empty() || kind != wanted {
         return Err(format!("{kind}.{group}").trim_end_matches('.').to_string());
     }
-    let namespace = reference["namespace"].as_str().unwrap_or(own_namespace);
+
+    let namespace = reference.optional_text("namespace").unwrap_or(own_namespace);
     Ok(ObjectKey::new(namespace, reference.text("name")))
 }
 
@@ -401,7 +427,7 @@ impl Namespaces {
             "All" => Some(Self::All),
             "Same" => Some(Self::Same),
             "Selector" => {
-                let selector = meta::LabelSelector::deserialize(&namespaces["selector"]).ok()?;
+                let selector = meta::LabelSelector::deserialize(namespaces.child("selector")).ok()?;
                 LabelSelector::try_from(&selector).ok().map(Self::Selected)
             }
             _ => None,
@@ -409,9 +435,20 @@ impl Namespaces {
     }
 }
 
+/// Parses an entry of `allowedRoutes.kinds`.
+fn route_kind(given: &Value) -> Option<RouteKind> {
+    if given.optional_text("group").is_some_and(|group| group != GROUP) {
+        return None;
+    }
+    RouteKind::ALL
+        .into_iter()
+        .find(|known| known.name() == given.text("kind"))
+}
+
 impl Listener {
     fn of(listener: &Value, own_namespace: &str) -> Self {
-        let (tls, allowed) = (&listener["tls"], &listener["allowedRoutes"]);
+        let tls = listener.child("tls");
+        let allowed = listener.child("allowedRoutes");
         let protocol = match (listener.text("protocol"), tls.text("mode")) {
             ("HTTP", _) => Protocol::Http,
             ("HTTPS", _) => Protocol::Https,
@@ -421,20 +458,19 @@ impl Listener {
             ("UDP", _) => Protocol::Udp,
             _ => Protocol::Unsupported,
         };
-        let certificate = |secret: &Value| core_object(secret, "Secret", own_namespace);
-        let kind = |kind: &Value| {
-            let is_own = matches!(kind["group"].as_str(), None | Some(GROUP));
-            let mut known = RouteKind::ALL.into_iter().filter(|_| is_own);
-            known.find(|known| known.name() == kind.text("kind"))
-        };
+
         Self {
             name: listener.text("name").to_string(),
             hostname: listener.text("hostname").to_ascii_lowercase(),
             port: listener.number("port"),
             protocol,
-            certificates: tls.list("certificateRefs").iter().map(certificate).collect(),
-            namespaces: Namespaces::of(&allowed["namespaces"]).unwrap_or(Namespaces::Same),
-            kinds: allowed.list("kinds").iter().map(kind).collect(),
+            certificates: tls
+                .list("certificateRefs")
+                .iter()
+                .map(|secret| core_object(secret, "Secret", own_namespace))
+                .collect(),
+            namespaces: Namespaces::of(allowed.child("namespaces")).unwrap_or(Namespaces::Same),
+            kinds: allowed.list("kinds").iter().map(route_kind).collect(),
         }
     }
 
@@ -447,16 +483,21 @@ impl Listener {
             Protocol::Udp => &[RouteKind::Udp],
             Protocol::Unsupported => &[],
         };
-        let is_allowed = |kind: &RouteKind| self.kinds.is_empty() || self.kinds.contains(&Some(*kind));
-        possible.iter().copied().filter(is_allowed).collect()
+
+        possible
+            .iter()
+            .copied()
+            .filter(|kind| self.kinds.is_empty() || self.kinds.contains(&Some(*kind)))
+            .collect()
     }
 }
 
 impl Object<Route> {
     pub fn route(kind: RouteKind, object: &DynamicObject, keep_status: bool) -> Self {
-        let spec = &object.data["spec"];
+        let spec = spec(object);
         let own = object.metadata.namespace.as_deref().unwrap_or_default();
         let hostnames = spec.list("hostnames").iter().filter_map(Value::as_str);
+
         let route = Route {
             hostnames: hostnames.map(str::to_ascii_lowercase).collect(),
             parents: spec
@@ -465,28 +506,32 @@ impl Object<Route> {
                 .map(|parent| Parent::of(parent, own))
                 .collect(),
             rules: budget::for_object(|| {
-                let rules = spec.list("rules").iter();
-                rules.map(|rule| Rule::of(kind, rule, own)).collect()
+                spec.list("rules")
+                    .iter()
+                    .map(|rule| Rule::of(kind, rule, own))
+                    .collect()
             }),
         };
+
         Self::new(object, keep_status, route)
     }
 }
 
 impl Parent {
     fn of(parent: &Value, own_namespace: &str) -> Self {
-        let group = parent["group"].as_str().unwrap_or(GROUP);
-        let kind = parent["kind"].as_str().unwrap_or(GATEWAYS.kind);
-        let namespace = parent["namespace"].as_str().unwrap_or(own_namespace);
-        let named = |resource: ResourceName| {
-            ((group, kind) == (GROUP, resource.kind)).then(|| ObjectKey::new(namespace, parent.text("name")))
-        };
+        let group = parent.optional_text("group").unwrap_or(GROUP);
+        let kind = parent.optional_text("kind").unwrap_or(GATEWAYS.kind);
+        let namespace = parent.optional_text("namespace").unwrap_or(own_namespace);
+        let key = ObjectKey::new(namespace, parent.text("name"));
+        let is_gateway = group == GROUP && kind == GATEWAYS.kind;
+        let is_set = group == GROUP && kind == LISTENER_SETS.kind;
+
         Self {
             reference: parent.clone(),
-            gateway: named(GATEWAYS),
-            set: named(LISTENER_SETS),
+            gateway: if is_gateway { Some(key.clone()) } else { None },
+            set: if is_set { Some(key) } else { None },
             section: parent.text("sectionName").to_string(),
-            port: parent["port"].as_i64(),
+            port: parent.optional_i64("port"),
         }
     }
 }

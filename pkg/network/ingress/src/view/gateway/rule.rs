@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use http::StatusCode;
 use serde_json::Value;
 use svcnet_api::Fields;
@@ -13,6 +14,7 @@ use super::backend_ref::{BackendRef, HeaderChanges, MirrorRef};
 use super::cors::Cors;
 use super::redirect::{PathChange, Redirect};
 use crate::routing::defaults::Defaults;
+use crate::routing::gateway::fields::OptionalFields as _;
 use crate::routing::path::PathMatch;
 use crate::routing::settings::{BackendProtocol, Retries, RetryOn, Settings};
 use crate::routing::template::Template;
@@ -58,6 +60,7 @@ impl Rule {
             mirrors: Vec::new(),
             unsupported: None,
         };
+
         let mut settings = Settings {
             protocol: if kind == RouteKind::Grpc {
                 BackendProtocol::Grpc
@@ -66,24 +69,38 @@ impl Rule {
             },
             ..Settings::default()
         };
-        let read = found
-            .read_matches(kind, rule)
-            .and_then(|()| found.read_filters(rule, namespace, &mut settings));
-        let prefix = found.prefix();
-        let mut backends = found.backends.iter_mut().zip(rule.list("backendRefs"));
-        let read = read.and_then(|()| {
-            backends.try_for_each(|(backend, given)| backend.read_filters(given, &prefix, namespace))
-        });
-        found.unsupported = read.err();
-        set_timeouts(&rule["timeouts"], &mut settings);
-        if rule["retry"].is_object() {
-            settings.retries = retries(&rule["retry"], &rule["timeouts"]);
+
+        if let Err(error) = found.read(kind, rule, namespace, &mut settings) {
+            found.unsupported = Some(error.to_string());
         }
+
+        set_timeouts(rule.child("timeouts"), &mut settings);
+        if rule.child("retry").is_object() {
+            settings.retries = retries(rule.child("retry"), rule.child("timeouts"));
+        }
+
         found.settings = Arc::new(settings);
         found
     }
 
-    fn read_matches(&mut self, kind: RouteKind, rule: &Value) -> Result<(), String> {
+    fn read(
+        &mut self,
+        kind: RouteKind,
+        rule: &Value,
+        namespace: &str,
+        settings: &mut Settings,
+    ) -> Result<()> {
+        self.read_matches(kind, rule)?;
+        self.read_filters(rule, namespace, settings)?;
+
+        let prefix = self.prefix();
+        for (backend, given) in self.backends.iter_mut().zip(rule.list("backendRefs")) {
+            backend.read_filters(given, &prefix, namespace)?;
+        }
+        Ok(())
+    }
+
+    fn read_matches(&mut self, kind: RouteKind, rule: &Value) -> Result<()> {
         let of = if kind == RouteKind::Grpc {
             Match::grpc
         } else {
@@ -96,9 +113,11 @@ impl Rule {
                 Err(reason) => outcome = Err(reason),
             }
         }
+
         if rule.list("matches").is_empty() {
             self.matches.push(Match::any());
         }
+
         outcome
     }
 
@@ -110,31 +129,34 @@ impl Rule {
         }
     }
 
-    fn read_filters(&mut self, rule: &Value, namespace: &str, settings: &mut Settings) -> Result<(), String> {
+    fn read_filters(&mut self, rule: &Value, namespace: &str, settings: &mut Settings) -> Result<()> {
         let prefix = self.prefix();
         let mut changes = HeaderChanges::default();
+
         for filter in rule.list("filters") {
             if changes.read(filter)? {
                 continue;
             }
             match filter.text("type") {
                 "RequestRedirect" => {
-                    let redirect = Redirect::of(&filter["requestRedirect"], &prefix)?;
+                    let redirect = Redirect::of(filter.child("requestRedirect"), &prefix)?;
                     self.redirect = Some(Arc::new(redirect));
                 }
                 "URLRewrite" => {
-                    let rewrite = &filter["urlRewrite"];
-                    settings.host_header = rewrite["hostname"].as_str().map(Template::literal);
-                    self.rewrite = PathChange::of(&rewrite["path"], &prefix);
+                    let rewrite = filter.child("urlRewrite");
+                    settings.host_header = rewrite.optional_text("hostname").map(Template::literal);
+                    self.rewrite = PathChange::of(rewrite.child("path"), &prefix);
                 }
                 "RequestMirror" => self
                     .mirrors
-                    .push(MirrorRef::of(&filter["requestMirror"], namespace)),
-                "CORS" => self.cors = Some(Arc::new(Cors::of(&filter["cors"])?)),
-                other => return Err(format!("the filter {other} is not supported")),
+                    .push(MirrorRef::of(filter.child("requestMirror"), namespace)),
+                "CORS" => self.cors = Some(Arc::new(Cors::of(filter.child("cors"))?)),
+                other => bail!("the filter {other} is not supported"),
             }
         }
-        (settings.request_headers, settings.response_headers) = (changes.request, changes.response);
+
+        settings.request_headers = changes.request;
+        settings.response_headers = changes.response;
         Ok(())
     }
 }
@@ -142,10 +164,13 @@ impl Rule {
 /// Applies `timeouts.request` and `timeouts.backendRequest`; the former includes the latter. Without `retry`,
 /// a request that timed out is not retried.
 fn set_timeouts(timeouts: &Value, settings: &mut Settings) {
-    let given = ["request", "backendRequest"].map(|name| duration(timeouts.text(name)));
-    // Zero means unlimited.
-    let unlimited = |limit: Duration| if limit.is_zero() { UNLIMITED } else { limit };
-    let limit = given.into_iter().flatten().map(unlimited).min();
+    let limit = ["request", "backendRequest"]
+        .into_iter()
+        .filter_map(|name| duration(timeouts.text(name)))
+        // Zero means unlimited.
+        .map(|limit| if limit.is_zero() { UNLIMITED } else { limit })
+        .min();
+
     settings.timeouts.read = limit;
     settings.timeouts.send = limit;
     settings.timeouts.connect = limit.filter(|limit| *limit < Defaults::default().connect_timeout);
@@ -157,22 +182,23 @@ fn set_timeouts(timeouts: &Value, settings: &mut Settings) {
 
 /// `timeouts.backendRequest` limits each attempt, and `timeouts.request` all of them.
 fn retries(retry: &Value, timeouts: &Value) -> Retries {
-    let limit = |name: &str| duration(timeouts.text(name)).filter(|limit| !limit.is_zero());
+    let attempt_timeout = duration(timeouts.text("backendRequest"));
     let codes = retry.list("codes").iter().filter_map(Value::as_u64);
-    let attempts = retry["attempts"]
-        .as_u64()
+    let attempts = retry
+        .optional_u64("attempts")
         .and_then(|attempts| u32::try_from(attempts).ok());
+
     Retries {
         on: Some(RetryOn {
             error: true,
-            timeout: limit("backendRequest").is_some(),
+            timeout: attempt_timeout.is_some_and(|limit| !limit.is_zero()),
             non_idempotent: false,
             statuses: codes
                 .filter_map(|code| StatusCode::from_u16(code.try_into().ok()?).ok())
                 .collect(),
         }),
         tries: Some(1 + attempts.unwrap_or(RETRIES).min(RETRIES_MAX)),
-        timeout: limit("request"),
+        timeout: duration(timeouts.text("request")).filter(|limit| !limit.is_zero()),
         backoff: Some(duration(retry.text("backoff")).unwrap_or(BACKOFF)),
     }
 }

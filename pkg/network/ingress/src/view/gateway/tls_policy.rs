@@ -5,7 +5,8 @@ use serde_json::Value;
 use svcnet_api::Fields;
 use svcnet_api::types::ObjectKey;
 
-use super::Object;
+use super::{Object, spec};
+use crate::routing::gateway::fields::OptionalFields as _;
 
 pub use crate::routing::gateway::AltName;
 
@@ -25,20 +26,15 @@ pub struct TlsPolicy {
 
 impl Object<TlsPolicy> {
     pub fn tls_policy(object: &DynamicObject, keep_status: bool) -> Self {
-        let spec = &object.data["spec"];
-        let validation = &spec["validation"];
-        let targets = spec.list("targetRefs").iter();
-        let targets = targets.filter(|target| (target.text("group"), target.text("kind")) == ("", "Service"));
-        let authority = |reference: &Value| match (reference.text("group"), reference.text("kind")) {
-            ("", "ConfigMap") => Ok(reference.text("name").to_string()),
-            (_, kind) => Err(kind.to_string()),
-        };
-        let name = |name: &Value| match name.text("type") {
-            "URI" => AltName::Uri(name.text("uri").to_string()),
-            _ => AltName::Hostname(name.text("hostname").to_ascii_lowercase()),
-        };
+        let spec = spec(object);
+        let validation = spec.child("validation");
+        let targets = spec
+            .list("targetRefs")
+            .iter()
+            .filter(|target| target.text("group").is_empty() && target.text("kind") == "Service");
         let has_authorities = !validation.list("caCertificateRefs").is_empty()
             || validation.text("wellKnownCACertificates") == "System";
+
         let policy = TlsPolicy {
             targets: targets
                 .map(|target| {
@@ -54,19 +50,38 @@ impl Object<TlsPolicy> {
                 .map(authority)
                 .collect(),
             hostname: validation.text("hostname").to_string(),
-            names: validation.list("subjectAltNames").iter().map(name).collect(),
-            unsupported: (!has_authorities).then_some("wellKnownCACertificates: only System is supported"),
+            names: validation.list("subjectAltNames").iter().map(alt_name).collect(),
+            unsupported: if has_authorities {
+                None
+            } else {
+                Some("wellKnownCACertificates: only System is supported")
+            },
         };
+
         Self::new(object, keep_status, policy)
+    }
+}
+
+/// The name of a ConfigMap, or the kind of another object.
+fn authority(reference: &Value) -> Result<String, String> {
+    match (reference.text("group"), reference.text("kind")) {
+        ("", "ConfigMap") => Ok(reference.text("name").to_string()),
+        (_, kind) => Err(kind.to_string()),
+    }
+}
+
+fn alt_name(name: &Value) -> AltName {
+    match name.text("type") {
+        "URI" => AltName::Uri(name.text("uri").to_string()),
+        _ => AltName::Hostname(name.text("hostname").to_ascii_lowercase()),
     }
 }
 
 impl TlsPolicy {
     pub fn config_maps(&self, namespace: &str) -> impl Iterator<Item = ObjectKey> {
-        let names = self
-            .authorities
+        self.authorities
             .iter()
-            .filter_map(|authority| authority.as_ref().ok());
-        names.map(move |name| ObjectKey::new(namespace, name))
+            .filter_map(|authority| authority.as_ref().ok())
+            .map(move |name| ObjectKey::new(namespace, name))
     }
 }

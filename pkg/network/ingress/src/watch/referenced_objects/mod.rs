@@ -117,11 +117,13 @@ impl ReferencedObjects {
             {
                 name.file(cache).remove();
             }
+
             match name {
                 Name::Secret(key) => _ = view.secrets.set(key, None),
                 Name::ConfigMap(key) => _ = view.config_maps.set(key, None),
             }
         }
+
         unknown.shrink_if_sparse();
         self.watches.shrink_if_sparse();
         self.unavailable.shrink_if_sparse();
@@ -129,16 +131,18 @@ impl ReferencedObjects {
 
     /// An object whose first request has not completed yet.
     pub(crate) fn awaited(&self) -> Option<&Name> {
-        let mut all = self.unavailable.iter();
-        all.find_map(|(name, why)| (*why == Unavailable::Awaited).then_some(name))
+        self.unavailable
+            .iter()
+            .find(|(_, why)| **why == Unavailable::Awaited)
+            .map(|(name, _)| name)
     }
 
     /// The objects for which the server has not responded yet.
     pub(crate) fn unknown(&self) -> impl Iterator<Item = &Name> {
-        let all = self.unavailable.iter();
-        all.filter_map(|(name, why)| {
-            matches!(why, Unavailable::Awaited | Unavailable::Unknown).then_some(name)
-        })
+        self.unavailable
+            .iter()
+            .filter(|(_, why)| matches!(why, Unavailable::Awaited | Unavailable::Unknown))
+            .map(|(name, _)| name)
     }
 
     /// An object that running nodes have, and this one has lacked since it started. Objects that are referred
@@ -221,11 +225,8 @@ impl Name {
 
     /// Whether this is a valid object name. References in annotations and Gateways may be any text.
     fn is_valid(&self) -> bool {
-        let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
         let ObjectKey { namespace, name } = self.key();
-        [namespace, name]
-            .iter()
-            .all(|part| part.starts_with(char::is_alphanumeric) && part.bytes().all(is_allowed))
+        is_valid_name(namespace) && is_valid_name(name)
     }
 
     fn file(&self, cache: &Cache) -> CacheFile {
@@ -253,6 +254,13 @@ impl Name {
     }
 }
 
+fn is_valid_name(name: &str) -> bool {
+    name.starts_with(char::is_alphanumeric)
+        && name
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
+}
+
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -272,7 +280,11 @@ async fn follow(client: kube::Client, name: Name, file: Option<CacheFile>, sende
     let saved: Option<Option<DynamicObject>> = file
         .as_ref()
         .and_then(|file| serde_json::from_slice(&file.read()?).ok());
-    let mut unavailable = saved.is_none().then_some(Unavailable::Awaited);
+    let mut unavailable = if saved.is_some() {
+        None
+    } else {
+        Some(Unavailable::Awaited)
+    };
     if let Some(saved) = saved
         && sender.send((name.clone(), Ok(saved))).await.is_err()
     {
@@ -281,8 +293,8 @@ async fn follow(client: kube::Client, name: Name, file: Option<CacheFile>, sende
 
     let objects = Api::<DynamicObject>::namespaced_with(client, &name.key().namespace, &name.resource());
     let config = watcher::Config::default().fields(&format!("metadata.name={}", name.key().name));
-    let start = || watcher::watcher(objects.clone(), config.clone()).default_backoff();
-    let mut events = std::pin::pin!(start());
+    let mut events = std::pin::pin!(watcher::watcher(objects.clone(), config.clone()).default_backoff());
+
     let mut listed = None;
     while let Some(event) = events.next().await {
         let found = match event {
@@ -316,11 +328,12 @@ async fn follow(client: kube::Client, name: Name, file: Option<CacheFile>, sende
             let _permit = WRITES.acquire().await;
             save(file, found.as_ref().ok());
         }
+
         if sender.send((name.clone(), found)).await.is_err() {
             return;
         }
         if is_revoked {
-            events.set(start());
+            events.set(watcher::watcher(objects.clone(), config.clone()).default_backoff());
         }
     }
 }
@@ -339,8 +352,12 @@ fn denial(name: &Name, error: &watcher::Error) -> Option<Unavailable> {
     }
 
     // Servers of earlier releases never send the cause, so their denials all count as an exclusion.
-    let mut causes = status.details.iter().flat_map(|details| &details.causes);
-    if matches!(name, Name::ConfigMap(_)) || causes.any(|cause| cause.reason == CAUSE_SECRET_NOT_REFERENCED) {
+    let is_unreferenced = status
+        .details
+        .iter()
+        .flat_map(|details| &details.causes)
+        .any(|cause| cause.reason == CAUSE_SECRET_NOT_REFERENCED);
+    if matches!(name, Name::ConfigMap(_)) || is_unreferenced {
         Some(Unavailable::Forbidden)
     } else {
         Some(Unavailable::NodeExcluded)

@@ -1,5 +1,6 @@
 //! Directives that prevent requests from reaching the backend.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use http::StatusCode;
 
 use super::super::directives::{Block, Directive};
@@ -13,6 +14,7 @@ use crate::routing::template::Template;
 pub(super) fn restricts(directive: &Directive) -> bool {
     let name = directive.name();
     let is_off = directive.words.get(1).is_some_and(|word| word == "off");
+
     match &directive.block {
         // Other code does not restrict access, unless it terminates the request.
         Some(Block::Code(code)) => {
@@ -33,27 +35,28 @@ pub(super) fn restricts(directive: &Directive) -> bool {
 
 /// Whether Lua code only copies variables into response headers, like the example in the oauth2-proxy manual.
 fn only_sets_headers(code: &str) -> bool {
-    let outside_strings = code.split('"').step_by(2);
-    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '.');
-    let is_harmless = |word: &str| {
-        matches!(word, "" | ".." | "if" | "then" | "end" | "match" | "ngx.header")
-            || word.starts_with("ngx.var.")
-    };
     // With other quotes, escapes or comments, the string boundaries would be uncertain.
-    !["'", "\\", "--", "[["].iter().any(|mark| code.contains(mark))
-        && outside_strings
-            .flat_map(|part| part.split(is_separator))
-            .all(is_harmless)
+    if ["'", "\\", "--", "[["].iter().any(|mark| code.contains(mark)) {
+        return false;
+    }
+
+    let outside_strings = code.split('"').step_by(2);
+    outside_strings
+        .flat_map(|part| part.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '.')))
+        .all(is_harmless_word)
+}
+
+fn is_harmless_word(word: &str) -> bool {
+    matches!(word, "" | ".." | "if" | "then" | "end" | "match" | "ngx.header") || word.starts_with("ngx.var.")
 }
 
 /// Detects manual CORS handling: `if ($request_method = OPTIONS) { add_header …; return 204; }`
 fn answers_preflights(directive: &Directive) -> bool {
-    let succeeds = |one: &Directive| one.words == ["return", "204"] || one.words == ["return", "200"];
     directive.words == ["if", "$request_method", "=", "OPTIONS"]
         && directive
             .inner()
             .iter()
-            .all(|one| succeeds(one) || !restricts(one))
+            .all(|one| one.words == ["return", "204"] || one.words == ["return", "200"] || !restricts(one))
 }
 
 /// Whether a snippet with a syntax error may contain a restriction.
@@ -67,8 +70,9 @@ pub(super) fn may_restrict(text: &str) -> bool {
         "auth_",
         "access_by_lua",
     ];
-    let mut words = text.split(|c: char| c.is_whitespace() || matches!(c, ';' | '{' | '}'));
-    words.any(|word| starts.iter().any(|start| word.starts_with(start)))
+
+    text.split(|c: char| c.is_whitespace() || matches!(c, ';' | '{' | '}'))
+        .any(|word| starts.iter().any(|start| word.starts_with(start)))
 }
 
 /// Whether ModSecurity rules do more than log.
@@ -81,17 +85,17 @@ pub(crate) fn blocks_attacks(rules: &str) -> bool {
 }
 
 /// Parses `allow` or `deny`. Returns `None` for Unix socket clients, which cannot exist here.
-pub(super) fn rule(allows: bool, who: &str) -> Result<Option<AccessRule>, String> {
+pub(super) fn rule(allows: bool, who: &str) -> Result<Option<AccessRule>> {
     let network = match who {
         "all" => None,
         "unix:" => return Ok(None),
-        who => Some(networks(who)?.pop().ok_or("no network is specified")?),
+        who => Some(networks(who)?.pop().context("no network is specified")?),
     };
     Ok(Some(AccessRule { allows, network }))
 }
 
 /// Parses a `return`, or an `if` that contains only a `return`.
-pub(super) fn reply_if(directive: &Directive) -> Result<Conditional, String> {
+pub(super) fn reply_if(directive: &Directive) -> Result<Conditional> {
     if directive.name() == "return" {
         let reply = reply(&directive.words[1..])?;
         return Ok(Conditional {
@@ -99,12 +103,13 @@ pub(super) fn reply_if(directive: &Directive) -> Result<Conditional, String> {
             reply,
         });
     }
+
     match directive.inner() {
         [inner] if inner.name() == "return" => Ok(Conditional {
             condition: Some(condition(&directive.words[1..])?),
             reply: reply(&inner.words[1..])?,
         }),
-        _ => Err("an `if` may only contain a `return`".to_string()),
+        _ => Err(anyhow!("an `if` may only contain a `return`")),
     }
 }
 
@@ -119,27 +124,30 @@ pub(super) fn not_found() -> Conditional {
     }
 }
 
-fn reply(words: &[String]) -> Result<Reply, String> {
+fn reply(words: &[String]) -> Result<Reply> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let invalid = || format!("`return {}` is invalid", words.join(" "));
     let (status, text) = match words.as_slice() {
         [url] if url.parse::<u16>().is_err() => ("302", Some(*url)),
         [status] => (*status, None),
         [status, text] => (*status, Some(*text)),
-        _ => return Err(invalid()),
+        _ => bail!("`return {}` is invalid", words.join(" ")),
     };
-    let status: StatusCode = status.parse().map_err(|_| invalid())?;
+    let Ok(status) = status.parse::<StatusCode>() else {
+        bail!("`return {}` is invalid", words.join(" "));
+    };
+
     let text = match text.map(|text| Template::body(&text.replace("\\n", "\n"))) {
         Some(Ok(text)) => Some(text),
         // Only the status matters.
         Some(Err(_)) if !status.is_redirection() && !status.is_success() => None,
-        Some(Err(error)) => return Err(error.to_string()),
+        Some(Err(error)) => return Err(error.into()),
         None => None,
     };
+
     Ok(Reply { status, text })
 }
 
-fn condition(words: &[String]) -> Result<Condition, String> {
+fn condition(words: &[String]) -> Result<Condition> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let (value, operator, wanted) = match words.as_slice() {
         [value] => (*value, "", ""),
@@ -147,18 +155,21 @@ fn condition(words: &[String]) -> Result<Condition, String> {
         _ => ("", "", ""),
     };
     if !value.starts_with('$') {
-        return Err(format!("the condition `{}` is not supported", words.join(" ")));
+        bail!("the condition `{}` is not supported", words.join(" "));
     }
+
     let (negated, operator) = match operator.strip_prefix('!') {
         Some(operator) => (true, operator),
         None => (false, operator),
     };
+
     let test = match operator {
         "" => Test::IsSet,
         "=" => Test::Equals(template(wanted)?),
-        "~" | "~*" => Test::Matches(Regex::new(wanted, operator == "~*")?),
-        _ => return Err(format!("the condition `{}` is not supported", words.join(" "))),
+        "~" | "~*" => Test::Matches(Regex::parse(wanted, operator == "~*")?),
+        _ => bail!("the condition `{}` is not supported", words.join(" ")),
     };
+
     Ok(Condition {
         value: template(value)?,
         test,
@@ -166,20 +177,22 @@ fn condition(words: &[String]) -> Result<Condition, String> {
     })
 }
 
-pub(super) fn location(words: &[&str]) -> Result<LocationMatch, String> {
-    let prefix = |text: &str, is_final| LocationMatch::Prefix {
-        text: text.to_string(),
-        is_final,
-    };
+pub(super) fn location(words: &[&str]) -> Result<LocationMatch> {
     Ok(match words {
         ["=", path] => LocationMatch::Exact((*path).to_string()),
-        ["^~", path] => prefix(path, true),
-        [operator @ ("~" | "~*"), pattern] => LocationMatch::Regex(Regex::new(pattern, *operator == "~*")?),
-        [path] if path.starts_with('/') => prefix(path, false),
+        ["^~", path] => LocationMatch::Prefix {
+            text: (*path).to_string(),
+            is_final: true,
+        },
+        [operator @ ("~" | "~*"), pattern] => LocationMatch::Regex(Regex::parse(pattern, *operator == "~*")?),
+        [path] if path.starts_with('/') => LocationMatch::Prefix {
+            text: (*path).to_string(),
+            is_final: false,
+        },
         // nginx accepts the operator without a space after it.
-        [word] if word.starts_with("~*") => LocationMatch::Regex(Regex::new(&word[2..], true)?),
-        [word] if word.starts_with('~') => LocationMatch::Regex(Regex::new(&word[1..], false)?),
+        [word] if word.starts_with("~*") => LocationMatch::Regex(Regex::parse(&word[2..], true)?),
+        [word] if word.starts_with('~') => LocationMatch::Regex(Regex::parse(&word[1..], false)?),
         [word] if word.starts_with('=') => LocationMatch::Exact(word[1..].to_string()),
-        _ => return Err(format!("`location {}` is not supported", words.join(" "))),
+        _ => bail!("`location {}` is not supported", words.join(" ")),
     })
 }
