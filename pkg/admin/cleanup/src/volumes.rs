@@ -13,6 +13,7 @@ use svcnet_node::volumes::{Origin, Record, location};
 
 /// What to do with a parent directory after its volumes are gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Parent {
     Delete(PathBuf),
     RestoreMode(PathBuf, u32),

@@ -14,6 +14,7 @@ const RUNC_VERSION: &str = "1.4.3";
 
 /// Programs that are released and replaced together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Component {
     Kubelet,
     /// The daemon, its shim for runc, and `ctr`.

@@ -30,6 +30,6 @@ pub use component::{Architecture, Component};
 pub use directory::{Directory, Set, SetId};
 pub use offer::Offer;
 pub use protocol::BinaryOffer;
-pub use publish::{Publisher, RELEASES_DIRECTORY};
+pub use publish::Publisher;
 pub use server::Server;
 pub use sources::{Choice, Sources, release_urls, write_bundle};

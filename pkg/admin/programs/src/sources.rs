@@ -25,6 +25,7 @@ pub struct Sources {
 }
 
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum Choice {
     /// The current set stays. The warning says why a newer one is not available.
     Keep {

@@ -180,7 +180,7 @@ impl Meter {
 
     pub(crate) fn searched<T>(&mut self, steps: &Steps, result: Result<T, OutOfSteps>) -> Result<T> {
         self.visit(steps.taken() as u64 / SEARCH_STEPS_PER_WORK)?;
-        result.map_err(|OutOfSteps| EvalError::CostLimit)
+        result.map_err(|_| EvalError::CostLimit)
     }
 
     fn visit(&mut self, work: u64) -> Result<()> {

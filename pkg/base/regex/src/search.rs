@@ -20,6 +20,7 @@ pub struct Steps {
 
 /// A search has exceeded its [`Steps`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct OutOfSteps;
 
 /// How much the caller needs to know.

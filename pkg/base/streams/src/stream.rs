@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{self, Instant, MissedTickBehavior, interval_at};
 
 /// Limit on a chunk, in bytes.
-pub const CHUNK_MAX: usize = 32 << 10;
+pub(crate) const CHUNK_MAX: usize = 32 << 10;
 /// The queue length for the chunks of a stream, and for frames to the client.
 pub(crate) const WAITING_MAX: usize = 8;
 /// Heartbeat interval. Heartbeats keep kubectl from timing out while it waits for a program to read its
@@ -27,6 +27,7 @@ pub type Input = mpsc::Receiver<Bytes>;
 
 /// A frame to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Frame {
     Data(u32, Bytes),
     /// The end of a stream.
@@ -41,6 +42,7 @@ pub enum Frame {
 /// The client has closed the stream or the connection.
 #[derive(Debug, thiserror::Error)]
 #[error("the client has disconnected")]
+#[non_exhaustive]
 pub struct StreamClosed;
 
 /// The sending half of a stream.

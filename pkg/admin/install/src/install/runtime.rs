@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::bail;
 use svcnet_host_kubelet::host_programs;
 use svcnet_programs::{Choice, Component, Directory, Offer, Server, Set, SetId, Sources};
 
@@ -56,6 +57,7 @@ pub(super) async fn select(
             }
             Ok(keep(current.as_ref()))
         }
+        Ok(choice) => bail!("unsupported choice of programs {choice:?}: nothing was changed"),
         // An offline host with its own kubelet and runtime runs containers without kubectl.
         Err(error)
             if managed.is_empty() && components == [Component::Kubectl] && request.bundle.is_none() =>

@@ -26,7 +26,7 @@ use crate::protocol::JoinOffer;
 use crate::shell;
 
 /// The directory in DATA-DIR for the release files of other architectures and builds.
-pub const RELEASES_DIRECTORY: &str = "releases";
+const RELEASES_DIRECTORY: &str = "releases";
 
 pub struct Publisher {
     catalog: Catalog,

@@ -312,7 +312,7 @@ impl Validator<'_> {
         match is_match {
             Ok(true) => {}
             Ok(false) => self.invalid(at, go_quote(text), &format!("should match '{source}'")),
-            Err(OutOfSteps) => self.steps = STEPS_MAX + 1,
+            Err(OutOfSteps { .. }) => self.steps = STEPS_MAX + 1,
         }
     }
 

@@ -15,6 +15,7 @@ const STREAMS_MAX: usize = 2000;
 
 /// A stream that the client has opened.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct Stream {
     pub headers: Headers,
     pub input: Input,

@@ -34,6 +34,7 @@ const ZLIB: [u8; 2] = [0x78, 1];
 
 /// An event from the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Event {
     /// `SYN_STREAM`
     Open {
