@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::addresses::AddressController;
+use crate::alloc::ServiceAllocator;
 use crate::config::{Config, Options};
 use crate::endpoints::EndpointsController;
 use crate::lan_zone::LanZoneController;
@@ -42,7 +43,8 @@ pub struct Controllers {
     controllers: Vec<BoxFuture<'static, ()>>,
     tasks: JoinSet<()>,
     unsynced: BTreeSet<&'static str>,
-    synced: (mpsc::Sender<&'static str>, mpsc::Receiver<&'static str>),
+    synced_sender: mpsc::Sender<&'static str>,
+    synced: mpsc::Receiver<&'static str>,
 }
 
 const CLUSTER_CIDR: &str = "cannot assign pod CIDRs to nodes (--cluster-cidr)";
@@ -61,33 +63,36 @@ impl Controllers {
         context: &Context,
         renewals: Option<watch::Receiver<Option<Instant>>>,
     ) -> anyhow::Result<Self> {
-        let (client, shutdown) = (context.client.clone(), context.shutdown.clone());
+        let shutdown = context.shutdown.clone();
         let (recorder, notices) = Recorder::new(COMPONENT);
         let node_networks = NodeNetworkController::new(&config.cluster_cidr).context(CLUSTER_CIDR)?;
+        let (synced_sender, synced) = mpsc::channel(8);
+
         let mut all = Self {
             selection: config.selection.clone(),
             informers: context.informers.clone(),
-            client,
+            client: context.client.clone(),
             recorder: recorder.clone(),
             shutdown: shutdown.clone(),
             health: context.health.component("controller"),
             controllers: Vec::new(),
             tasks: JoinSet::new(),
             unsynced: BTreeSet::new(),
-            synced: mpsc::channel(8),
+            synced_sender,
+            synced,
         };
+
         let writer = notices.write(all.client.clone(), None);
         all.tasks
             .spawn(async move { _ = shutdown.run_until_cancelled(writer).await });
-        for restored in config
-            .allocator
-            .iter()
-            .flat_map(|allocator| allocator.take_warnings())
-        {
+
+        let warnings = config.allocator.as_ref().map(ServiceAllocator::take_warnings);
+        for restored in warnings.unwrap_or_default() {
             let key = ObjectKey::new(restored.namespace, restored.name);
-            let (about, warning) = (reference::<Service>(&key, restored.uid), restored.warning);
-            recorder.warning(about, warning.reason(), warning.to_string());
+            let about = reference::<Service>(&key, restored.uid);
+            recorder.warning(about, restored.warning.reason(), restored.warning.to_string());
         }
+
         all.add(EndpointsController::new(recorder.clone()));
         all.add(AddressController::default());
         all.add(node_networks);
@@ -95,19 +100,24 @@ impl Controllers {
         all.add(OrphanController::default());
         all.add(TaintController::default());
         all.add(SchedulerController::default());
-        let (class, is_guest) = (config.load_balancer_class, config.selection.is_guest());
+
+        let class = config.load_balancer_class;
+        let is_guest = config.selection.is_guest();
         let node_default = NodeDefault::new(options.node_load_balancer, is_guest);
         if class.as_deref() != Some(crate::config::NO_LOAD_BALANCER) {
             let pools = LoadBalancerController::new(recorder, class.clone(), is_guest);
             all.add(pools.with_node_default(node_default));
             all.add(UsageController::new(class));
         }
+
         all.add(NodeAddressController::new(node_default));
         all.add(LanZoneController::default());
         all.add(NamespaceController::default());
+
         if options.orders_certificates || all.selection.runs(names::NAME) {
             all.add_task(names::start(context, options.orders_certificates, is_guest));
         }
+
         Ok(all)
     }
 
@@ -121,12 +131,13 @@ impl Controllers {
         if !self.selection.runs(C::NAME) {
             return;
         }
+
         self.unsynced.insert(C::NAME);
         self.controllers.push(Box::pin(controller::run(
             controller,
             C::watch(&self.informers),
             (self.client.clone(), self.recorder.clone()),
-            self.synced.0.clone(),
+            self.synced_sender.clone(),
             self.shutdown.clone(),
         )));
     }
@@ -139,9 +150,11 @@ impl Controllers {
     /// Runs until shutdown. While the server is down, the controllers wait for it.
     pub async fn run(mut self) -> anyhow::Result<()> {
         self.informers.start();
+
         for controller in std::mem::take(&mut self.controllers) {
             self.tasks.spawn(controller);
         }
+
         loop {
             if self.unsynced.is_empty() {
                 self.health.ready();
@@ -152,7 +165,7 @@ impl Controllers {
             }
             tokio::select! {
                 () = self.shutdown.cancelled() => break,
-                Some(name) = self.synced.1.recv() => { self.unsynced.remove(name); }
+                Some(name) = self.synced.recv() => { self.unsynced.remove(name); }
                 Some(ended) = self.tasks.join_next() => {
                     if !self.shutdown.is_cancelled() {
                         // This is a bug: controllers run until shutdown.
@@ -162,6 +175,7 @@ impl Controllers {
                 }
             }
         }
+
         while self.tasks.join_next().await.is_some() {}
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 pub(crate) use svcnet_api::types::Family;
 
 pub(crate) fn to_bits(address: IpAddr) -> u128 {
@@ -19,4 +20,10 @@ pub(crate) fn add(address: IpAddr, offset: u128) -> IpAddr {
         }
         IpAddr::V6(address) => IpAddr::V6(address.to_bits().saturating_add(offset).into()),
     }
+}
+
+/// Formats networks as a comma-separated list.
+pub(crate) fn join_networks(nets: &[IpNet]) -> String {
+    let nets: Vec<String> = nets.iter().map(ToString::to_string).collect();
+    nets.join(",")
 }

@@ -12,17 +12,17 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use serde_json::{Value, json};
 use svcnet_api::read::{endpoint_slice, node};
-use svcnet_api::types::ObjectKey;
+use svcnet_api::types::{Family, ObjectKey};
 use svcnet_api::wellknown::{
-    ANNOTATION_ROLES, LABEL_MANAGED_BY, LABEL_SERVICE_NAME, LAN_ZONE_PORT, NAMESPACE_SYSTEM, ROLE_LAN_ZONE,
+    LABEL_MANAGED_BY, LABEL_SERVICE_NAME, LAN_ZONE_PORT, NAMESPACE_SYSTEM, ROLE_LAN_ZONE,
 };
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Index, Informers, Scope, create};
 
+use crate::pods::has_role;
 use crate::requests::{ignore_not_found, patch};
 
 const SERVICE: &str = "lan-dns";
-const FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
 /// The API's limit for one EndpointSlice.
 const ENDPOINTS_MAX: usize = 1000;
 
@@ -46,21 +46,27 @@ pub(crate) struct LanZoneController {
 #[derive(Debug)]
 pub(crate) enum Plan {
     CreateService,
-    /// The slice, and whether it exists.
-    WriteSlice(Value, bool),
+    WriteSlice {
+        name: String,
+        slice: Value,
+        exists: bool,
+    },
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::CreateService => "create the Service",
-            Self::WriteSlice(..) => "write the EndpointSlice",
+            Self::WriteSlice { .. } => "write the EndpointSlice",
         })
     }
 }
 
-fn slice_key(family: &str) -> ObjectKey {
-    ObjectKey::new(NAMESPACE_SYSTEM, format!("{SERVICE}-{}", family.to_lowercase()))
+fn slice_key(family: Family) -> ObjectKey {
+    ObjectKey::new(
+        NAMESPACE_SYSTEM,
+        format!("{SERVICE}-{}", family.as_str().to_lowercase()),
+    )
 }
 
 fn ports(number: u16) -> [Value; 2] {
@@ -69,15 +75,15 @@ fn ports(number: u16) -> [Value; 2] {
 }
 
 fn endpoints_of_node(object: &Node) -> Option<Vec<Endpoint>> {
-    let roles = object.metadata.annotations.as_ref()?.get(ANNOTATION_ROLES)?;
-    let name = object
-        .metadata
-        .name
-        .as_ref()
-        .filter(|_| roles.split(',').any(|role| role == ROLE_LAN_ZONE))?;
+    if !has_role(object, ROLE_LAN_ZONE) {
+        return None;
+    }
+
+    let name = object.metadata.name.as_ref()?;
+    let is_ready = node::is_ready(object);
     Some(
         node::internal_ips(object)
-            .map(|ip| (ip, name.clone(), node::is_ready(object)))
+            .map(|ip| (ip, name.clone(), is_ready))
             .collect(),
     )
 }
@@ -85,16 +91,36 @@ fn endpoints_of_node(object: &Node) -> Option<Vec<Endpoint>> {
 fn endpoints_of_slice(slice: &EndpointSlice) -> Option<Vec<Endpoint>> {
     let is_own = slice.metadata.namespace.as_deref() == Some(NAMESPACE_SYSTEM)
         && endpoint_slice::service(slice) == Some(SERVICE);
-    let all = endpoint_slice::endpoints(slice);
-    is_own.then(|| {
-        all.filter_map(|one| Some((one.address()?, one.node?.to_string(), one.ready)))
-            .collect()
-    })
+    if !is_own {
+        return None;
+    }
+
+    let endpoints = endpoint_slice::endpoints(slice)
+        .filter_map(|endpoint| Some((endpoint.address()?, endpoint.node?.to_string(), endpoint.ready)))
+        .collect();
+    Some(endpoints)
+}
+
+fn uid_of_service(service: &Service) -> Option<String> {
+    let meta = &service.metadata;
+    if meta.name.as_deref() != Some(SERVICE) || meta.namespace.as_deref() != Some(NAMESPACE_SYSTEM) {
+        return None;
+    }
+    meta.uid.clone()
+}
+
+/// The EndpointSlice of an address family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Key(Family);
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0.as_str())
+    }
 }
 
 impl Controller for LanZoneController {
-    /// An address family.
-    type Key = &'static str;
+    type Key = Key;
     type Event = Event;
     type Plan = Plan;
 
@@ -103,28 +129,23 @@ impl Controller for LanZoneController {
     const PERIOD: Duration = Duration::from_secs(24 * 3600);
 
     fn watch(informers: &Informers) -> Events<Event> {
-        let all = [
+        Events::from_iter([
             changes(informers, Scope::default(), Event::Node),
             changes(informers, Scope::default(), Event::Service),
             changes(informers, Scope::default(), Event::Slice),
-        ];
-        all.into_iter().collect()
+        ])
     }
 
-    fn observe(&mut self, event: Event, mark: Mark<'_, &'static str>) {
-        let uid = |service: &Service| {
-            let meta = &service.metadata;
-            let is_own =
-                meta.name.as_deref() == Some(SERVICE) && meta.namespace.as_deref() == Some(NAMESPACE_SYSTEM);
-            is_own.then(|| meta.uid.clone())?
-        };
+    fn observe(&mut self, event: Event, mark: Mark<'_, Key>) {
         let changes = match event {
             Event::Node(change) => self.nodes.take(change, endpoints_of_node).len(),
-            Event::Service(change) => self.service.take(change, uid).len(),
+            Event::Service(change) => self.service.take(change, uid_of_service).len(),
             Event::Slice(change) => self.slices.take(change, endpoints_of_slice).len(),
         };
+
         if changes > 0 {
-            FAMILIES.into_iter().for_each(mark);
+            mark(Key(Family::V4));
+            mark(Key(Family::V6));
         }
     }
 
@@ -132,12 +153,21 @@ impl Controller for LanZoneController {
         self.nodes.is_synced() && self.service.is_synced() && self.slices.is_synced()
     }
 
-    fn plan(&mut self, family: &&'static str) -> Option<Plan> {
-        let all = self.nodes.iter().flat_map(|(_, endpoints)| endpoints);
-        let of_family = all.filter(|(ip, ..)| ip.is_ipv6() == (*family == "IPv6"));
-        let desired: Vec<Endpoint> = of_family.take(ENDPOINTS_MAX).cloned().collect();
+    fn plan(&mut self, &Key(family): &Key) -> Option<Plan> {
+        let desired: Vec<Endpoint> = self
+            .nodes
+            .iter()
+            .flat_map(|(_, endpoints)| endpoints)
+            .filter(|(ip, ..)| Family::of(*ip) == family)
+            .take(ENDPOINTS_MAX)
+            .cloned()
+            .collect();
+
         let Some(uid) = self.service.get(&ObjectKey::new(NAMESPACE_SYSTEM, SERVICE)) else {
-            return (!desired.is_empty()).then_some(Plan::CreateService);
+            if desired.is_empty() {
+                return None;
+            }
+            return Some(Plan::CreateService);
         };
 
         let key = slice_key(family);
@@ -145,7 +175,10 @@ impl Controller for LanZoneController {
         if observed.map_or(&[][..], Vec::as_slice) == desired {
             return None;
         }
-        let endpoint = |(ip, node, ready): &Endpoint| json!({"addresses": [ip], "nodeName": node, "conditions": {"ready": ready}});
+
+        let endpoints: Vec<Value> = desired.iter().map(|(ip, node, ready)| {
+json!({"addresses": [ip], "nodeName": node, "conditions": {"ready": ready}})
+}).collect();
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
             "metadata": {
@@ -153,10 +186,13 @@ impl Controller for LanZoneController {
                 "labels": {LABEL_SERVICE_NAME: SERVICE, LABEL_MANAGED_BY: "lan-zone.svcnet.io"},
                 "ownerReferences": [{"apiVersion": "v1", "kind": "Service", "name": SERVICE, "uid": uid}],
             },
-            "addressType": family, "ports": ports(LAN_ZONE_PORT),
-            "endpoints": desired.iter().map(endpoint).collect::<Value>(),
+            "addressType": family.as_str(), "ports": ports(LAN_ZONE_PORT), "endpoints": endpoints,
         });
-        Some(Plan::WriteSlice(slice, observed.is_some()))
+        Some(Plan::WriteSlice {
+            name: key.name,
+            slice,
+            exists: observed.is_some(),
+        })
     }
 
     async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
@@ -172,15 +208,17 @@ impl Controller for LanZoneController {
                 });
                 create::<Service>(&writer.client, service).await.map(drop)
             }
-            Plan::WriteSlice(slice, false) => create::<EndpointSlice>(&writer.client, slice).await.map(drop),
-            Plan::WriteSlice(slice, true) => {
+            Plan::WriteSlice {
+                slice, exists: false, ..
+            } => create::<EndpointSlice>(&writer.client, slice).await.map(drop),
+            Plan::WriteSlice { name, slice, .. } => {
                 let slices: Api<EndpointSlice> = Api::namespaced(writer.client.clone(), NAMESPACE_SYSTEM);
-                let name = slice["metadata"]["name"].as_str().unwrap_or_default().to_string();
                 ignore_not_found(patch(&slices, &name, slice).await)
             }
         };
+
         match created {
-            // The watch will report the object, which leads to a new plan.
+            // The watch will report the object, which triggers a new plan.
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
             other => other,
         }

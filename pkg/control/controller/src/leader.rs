@@ -49,8 +49,10 @@ pub async fn lead_with(
         ("the controllers", COMPONENT),
         timing,
     );
+
     let health = context.health.component("controller");
     let mut term = LeaderTerm::new(&config, &options, companion, context, &candidate)?;
+
     loop {
         health.not_ready("waiting for the controllers' Lease");
         // A standby is ready when it can take over.
@@ -58,6 +60,7 @@ pub async fn lead_with(
         if context.shutdown.run_until_cancelled(acquiring).await.is_none() {
             return Ok(());
         }
+
         let mut running = Box::pin(term.controllers.run());
         let mut hands_over = false;
         let ended = tokio::select! {
@@ -69,15 +72,18 @@ pub async fn lead_with(
             }
             () = context.shutdown.cancelled() => None,
         };
+
         term.stop.cancel();
         if let Some(ended) = ended {
             return ended;
         }
         running.await?;
+
         if context.shutdown.is_cancelled() {
             candidate.release().await;
             return Ok(());
         }
+
         candidate.report("stopped leading");
         if hands_over {
             tracing::info!("releasing the controllers' Lease to a server with the workload controllers");
@@ -87,6 +93,7 @@ pub async fn lead_with(
         } else {
             tracing::warn!("lost the controllers' Lease: waiting to acquire it again");
         }
+
         term = LeaderTerm::new(&config, &options, companion, context, &candidate)?;
     }
 }
@@ -114,6 +121,7 @@ impl LeaderTerm {
             client: candidate.fenced(),
             ..context.clone()
         };
+
         let mut controllers =
             Controllers::with_renewals(config.clone(), options, &context, Some(candidate.renewals()))?;
         if let Some(companion) = companion {
@@ -122,6 +130,7 @@ impl LeaderTerm {
         for task in &options.tasks {
             controllers.add_task(task(&context));
         }
+
         Ok(Self { controllers, stop })
     }
 }

@@ -45,6 +45,7 @@ impl LeaseHandover {
             (Selection::All, false) => Participant::Core,
             (Selection::Only(_), _) => Participant::Guest,
         };
+
         Self {
             leases: Api::namespaced(context.client.clone(), NAMESPACE_SYSTEM),
             participant,
@@ -72,6 +73,7 @@ impl LeaseHandover {
                 }
             }
         };
+
         tokio::select! {
             () = acquiring => {}
             () = requests, if self.participant == Participant::Full => {}
@@ -82,11 +84,13 @@ impl LeaseHandover {
         let lease = self.leases.get_opt(LEASE_CONTROLLER).await?;
         let holder = lease.and_then(|lease| lease.spec?.holder_identity);
         let is_core = holder.is_some_and(|holder| holder.contains(MARK));
+
         if is_core && self.leases.get_opt(REQUEST).await?.is_none() {
             let mut request = Lease::default();
             request.metadata.name = Some(REQUEST.to_string());
             self.leases.create(&PostParams::default(), &request).await?;
         }
+
         Ok(())
     }
 

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::DynamicObject;
-use svcnet_api::wellknown::{ANNOTATION_ROLES, GROUP_GATEWAY, ROLE_LAN_ZONE, ROLE_MDNS};
+use svcnet_api::wellknown::{GROUP_GATEWAY, ROLE_LAN_ZONE, ROLE_MDNS};
 use svcnet_runtime::{Change, Context, Informers, ResourceName, Scope, if_any};
 use tokio::sync::mpsc::Receiver;
+
+use crate::pods::has_role;
 
 pub(crate) const NAME: &str = "names";
 const ROLE_INGRESS: &str = "ingress";
@@ -105,10 +107,4 @@ fn existing<K>(change: Change<K>) -> Vec<Arc<K>> {
         Change::Apply(object) => vec![object],
         Change::Delete(_) => Vec::new(),
     }
-}
-
-fn has_role(node: &Node, role: &str) -> bool {
-    let annotations = node.metadata.annotations.as_ref();
-    let roles = annotations.and_then(|all| all.get(ANNOTATION_ROLES));
-    roles.is_some_and(|roles| roles.split(',').any(|listed| listed == role))
 }

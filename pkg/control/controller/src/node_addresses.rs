@@ -95,7 +95,10 @@ impl NodeAddressController {
     }
 
     fn desired(&self, service: &ObjectKey, request: &Request) -> Status {
-        let (name, mut addresses, mut refusals) = (service.to_string(), Vec::new(), Vec::new());
+        let name = service.to_string();
+        let mut addresses = Vec::new();
+        let mut refusals = Vec::new();
+
         for (key, node) in self.nodes.iter() {
             let Some(grant) = node.grants.get(&name) else {
                 if node.grants.len() >= SERVICES_MAX {
@@ -106,6 +109,7 @@ impl NodeAddressController {
                 }
                 continue;
             };
+
             match &grant.refusal {
                 Some(why) => {
                     let why: String = why.chars().take(REFUSAL_CHARS_MAX).collect();
@@ -125,32 +129,39 @@ impl NodeAddressController {
 
         let more = refusals.len().saturating_sub(LISTED_MAX);
         refusals.truncate(LISTED_MAX);
-        refusals.extend((more > 0).then(|| format!("{more} more nodes")));
-        let is_waiting = addresses.is_empty() && refusals.is_empty();
+        if more > 0 {
+            refusals.push(format!("{more} more nodes"));
+        }
+
+        let message = if addresses.is_empty() && refusals.is_empty() {
+            WAITING.to_string()
+        } else {
+            refusals.join("; ")
+        };
         Status {
             addresses,
-            message: Some(if is_waiting {
-                WAITING.to_string()
-            } else {
-                refusals.join("; ")
-            }),
+            message: Some(message),
         }
     }
 }
 
 impl Balanced {
     fn of(object: &Service, by_default: NodeDefault) -> Option<Self> {
-        let request = by_default.is_requested(object).then(|| Request {
-            ports: node_addresses::ports(object),
-            families: service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect(),
-        });
+        let request = if by_default.is_requested(object) {
+            Some(Request {
+                ports: node_addresses::ports(object),
+                families: service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect(),
+            })
+        } else {
+            None
+        };
         let message = service::condition(object, CONDITION).map(|condition| condition.message.clone());
         if request.is_none() && message.is_none() {
             return None;
         }
 
-        let ingress = service::load_balancer_ingress(object).iter();
-        let addresses = ingress
+        let addresses = service::load_balancer_ingress(object)
+            .iter()
             .filter_map(|ingress| legacy::address(ingress.ip.as_ref()?))
             .collect();
         let status = Status { addresses, message };
@@ -161,11 +172,20 @@ impl Balanced {
 impl Granting {
     fn of(object: &Node) -> Option<Self> {
         let grants = node_addresses::grants(object);
-        (node::is_ready(object) && !grants.is_empty()).then(|| Self {
+        if !node::is_ready(object) || grants.is_empty() {
+            return None;
+        }
+
+        Some(Self {
             addresses: node::internal_ips(object).collect(),
             grants,
         })
     }
+}
+
+/// The entry of a strategic merge patch that removes a condition.
+fn delete_condition(type_: &str) -> Value {
+    json!({"$patch": "delete", "type": type_})
 }
 
 impl Controller for NodeAddressController {
@@ -178,10 +198,10 @@ impl Controller for NodeAddressController {
     const PERIOD: Duration = Duration::from_secs(24 * 3600);
 
     fn watch(informers: &Informers) -> Events<Event> {
-        let services = changes(informers, Scope::default(), Event::Service);
-        [services, changes(informers, Scope::default(), Event::Node)]
-            .into_iter()
-            .collect()
+        Events::from_iter([
+            changes(informers, Scope::default(), Event::Service),
+            changes(informers, Scope::default(), Event::Node),
+        ])
     }
 
     fn observe(&mut self, event: Event, mark: Mark<'_, ObjectKey>) {
@@ -190,11 +210,15 @@ impl Controller for NodeAddressController {
                 let updates = self
                     .services
                     .take(change, |service| Balanced::of(service, self.by_default));
-                updates.into_iter().for_each(|update| mark(update.key));
+                for update in updates {
+                    mark(update.key);
+                }
             }
             Event::Node(change) => {
                 if !self.nodes.take(change, Granting::of).is_empty() {
-                    self.services.iter().for_each(|(key, _)| mark(key.clone()));
+                    for (key, _) in self.services.iter() {
+                        mark(key.clone());
+                    }
                 }
             }
         }
@@ -211,7 +235,11 @@ impl Controller for NodeAddressController {
             .as_ref()
             .map(|request| self.desired(key, request))
             .unwrap_or_default();
-        (status != balanced.status).then(|| Plan {
+        if status == balanced.status {
+            return None;
+        }
+
+        Some(Plan {
             service: key.clone(),
             version: version.clone(),
             status,
@@ -220,30 +248,38 @@ impl Controller for NodeAddressController {
 
     async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
         let Status { addresses, message } = &plan.status;
-        let ingress = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "Proxy"}));
-        let ingress = (!addresses.is_empty()).then(|| ingress.collect::<Value>());
-        let delete = |type_| json!({"$patch": "delete", "type": type_});
+        let ingress: Value = if addresses.is_empty() {
+            Value::Null
+        } else {
+            addresses
+                .iter()
+                .map(|ip| json!({"ip": ip, "ipMode": "Proxy"}))
+                .collect()
+        };
         let own = match message {
             Some(message) if addresses.is_empty() => {
                 condition(CONDITION, "False", Some("NoNode"), Some(message))
             }
             Some(message) => condition(CONDITION, "True", Some("Assigned"), Some(message)),
-            None => delete(CONDITION),
+            None => delete_condition(CONDITION),
         };
 
         // The Service may have had an address from a pool, or have waited for one.
-        let mut patch = json!({
-            "metadata": plan.version.precondition(),
-            "status": {"loadBalancer": {"ingress": ingress}, "conditions": [own, delete(CONDITION_ADDRESS)]},
-        });
-        patch["metadata"]["annotations"] = json!({ANNOTATION_POOL: null});
+        let patch = plan.version.conditional(json!({
+            "metadata": {"annotations": {ANNOTATION_POOL: null}},
+            "status": {
+                "loadBalancer": {"ingress": ingress},
+                "conditions": [own, delete_condition(CONDITION_ADDRESS)],
+            },
+        }));
+
         let services: Api<Service> = Api::namespaced(writer.client.clone(), &plan.service.namespace);
         let stored = patch_status(&services, &plan.service.name, patch).await?;
         writer.stored(Event::Service, stored);
 
         if let Some(message) = message
-            .as_ref()
-            .filter(|message| addresses.is_empty() && *message != WAITING)
+            && addresses.is_empty()
+            && message != WAITING
         {
             let about = reference::<Service>(&plan.service, plan.version.uid.as_str());
             writer.recorder.warning(
@@ -252,6 +288,7 @@ impl Controller for NodeAddressController {
                 format!("No node can serve the Service: {message}"),
             );
         }
+
         Ok(())
     }
 }

@@ -58,7 +58,8 @@ pub(crate) struct Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (key, node) = (&self.key, self.pod.node_name());
+        let key = &self.key;
+        let node = self.pod.node_name();
         match self.cause {
             Cause::NodeDeleted => write!(f, "delete pod {key}: its node {node} no longer exists"),
             Cause::NodeOutOfService => write!(f, "delete pod {key}: its node {node} is out of service"),
@@ -82,6 +83,7 @@ impl PodState {
         if finished && pod.metadata.deletion_grace_period_seconds == Some(0) {
             return None;
         }
+
         Some(Self {
             uid: pod.metadata.uid.clone()?,
             node: node_of(pod),
@@ -109,12 +111,17 @@ impl NodeState {
 impl OrphanController {
     fn cause(&self, pod: &PodState) -> Option<Cause> {
         let Some(node) = pod.node.as_deref() else {
-            return pod.is_terminating.then_some(Cause::NeverScheduled);
+            return if pod.is_terminating {
+                Some(Cause::NeverScheduled)
+            } else {
+                None
+            };
         };
+
         match self.nodes.get(node) {
-            Some(NodeState::InService) => None,
-            Some(NodeState::OutOfService) => pod.is_terminating.then_some(Cause::NodeOutOfService),
-            None => (self.missing.get(node)?.elapsed() >= QUARANTINE).then_some(Cause::NodeDeleted),
+            Some(NodeState::OutOfService) if pod.is_terminating => Some(Cause::NodeOutOfService),
+            None if self.missing.get(node)?.elapsed() >= QUARANTINE => Some(Cause::NodeDeleted),
+            _ => None,
         }
     }
 }
@@ -138,11 +145,11 @@ impl Controller for OrphanController {
                 for update in self.nodes.take(change, |node| Some(NodeState::of(node))) {
                     self.missing.remove(&update.key);
                     if self.nodes.get(&update.key) == Some(&NodeState::OutOfService) {
-                        let pods = self
-                            .pods
-                            .iter()
-                            .filter(|(_, pod)| pod.node.as_deref() == Some(&update.key));
-                        pods.for_each(|(key, _)| mark(key.clone()));
+                        for (key, pod) in self.pods.iter() {
+                            if pod.node.as_deref() == Some(&update.key) {
+                                mark(key.clone());
+                            }
+                        }
                     }
                 }
             }
@@ -174,7 +181,10 @@ impl Controller for OrphanController {
         // The watch may lag behind.
         if let Some(node) = &pod.node {
             let nodes: Api<Node> = Api::all(writer.client.clone());
-            let expected = (cause == Cause::NodeOutOfService).then_some(NodeState::OutOfService);
+            let expected = match cause {
+                Cause::NodeOutOfService => Some(NodeState::OutOfService),
+                Cause::NodeDeleted | Cause::NeverScheduled => None,
+            };
             if nodes.get_leniently(&node.name).await?.as_ref().map(NodeState::of) != expected {
                 return Ok(());
             }
@@ -182,12 +192,15 @@ impl Controller for OrphanController {
 
         let pods: Api<Pod> = Api::namespaced(writer.client.clone(), &key.namespace);
         if !pod.finished {
-            let mut patch = json!({"metadata": {"uid": pod.uid}, "status": {"phase": "Failed"}});
-            if cause == Cause::NodeDeleted {
-                let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
-                let condition = condition("DisruptionTarget", "True", Some(reason), Some(message));
-                patch["status"]["conditions"] = json!([condition]);
-            }
+            let status = if cause == Cause::NodeDeleted {
+                let message = "PodGC: node no longer exists";
+                let condition = condition("DisruptionTarget", "True", Some("DeletionByPodGC"), Some(message));
+                json!({"phase": "Failed", "conditions": [condition]})
+            } else {
+                json!({"phase": "Failed"})
+            };
+            let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
+
             ignore_not_found(patch_status(&pods, &key.name, patch).await)?;
         }
 
@@ -208,17 +221,20 @@ impl Controller for OrphanController {
         if !self.is_synced() {
             return;
         }
+
         let mut missing = BTreeMap::new();
         for (key, pod) in self.pods.iter() {
             let Some(node) = pod.node.as_deref().filter(|node| self.nodes.get(node).is_none()) else {
                 continue;
             };
+
             let since = self.missing.get(node).copied().unwrap_or(now);
             missing.insert(node.clone(), since);
             if now.saturating_duration_since(since) >= QUARANTINE {
                 mark(key.clone());
             }
         }
+
         self.missing = missing;
     }
 }

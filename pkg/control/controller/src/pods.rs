@@ -3,8 +3,10 @@
 use std::fmt;
 
 use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt as _;
 use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_api::wellknown::ANNOTATION_ROLES;
 use svcnet_runtime::controller::{Events, changes};
 use svcnet_runtime::{Change, Informers, Scope, SharedKey};
 
@@ -38,6 +40,13 @@ impl fmt::Display for Key {
 /// The node that a pod is bound to.
 pub(crate) fn node_of(pod: &Pod) -> Option<SharedKey> {
     pod::node_name(pod).map(|name| SharedKey::of(&node_key(name)))
+}
+
+/// Whether a node's agent reports this role.
+pub(crate) fn has_role(node: &Node, role: &str) -> bool {
+    node.annotations()
+        .get(ANNOTATION_ROLES)
+        .is_some_and(|roles| roles.split(',').any(|listed| listed == role))
 }
 
 pub(crate) fn node_key(name: &str) -> ObjectKey {

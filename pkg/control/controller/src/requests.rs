@@ -50,11 +50,13 @@ async fn send_patch<K: Watched>(
     subresource: Option<&str>,
     patch: Patch<Value>,
 ) -> Result<K, kube::Error> {
-    let (collection, params) = (Request::new(api.resource_url()), PatchParams::default());
+    let collection = Request::new(api.resource_url());
+    let params = PatchParams::default();
     let request = match subresource {
         Some(subresource) => collection.patch_subresource(subresource, name, &params, &patch),
         None => collection.patch(name, &params, &patch),
     };
+
     lenient::request(&api.clone().into_client(), request).await
 }
 
@@ -73,9 +75,9 @@ pub(crate) async fn delete<K: Watched>(
 }
 
 /// Ignores a NotFound error.
-pub(crate) fn ignore_not_found<T>(answer: Result<T, kube::Error>) -> Result<(), kube::Error> {
-    match answer {
+pub(crate) fn ignore_not_found<T>(response: Result<T, kube::Error>) -> Result<(), kube::Error> {
+    match response {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        answer => answer.map(drop),
+        response => response.map(drop),
     }
 }

@@ -57,6 +57,7 @@ impl Selection {
         } else {
             controller
         };
+
         match self {
             Self::All => true,
             Self::Only(names) => names.contains(name),
@@ -84,12 +85,14 @@ impl FromStr for Selection {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-        let known = |name: &str| {
-            let found = NAMES.into_iter().find(|known| *known == name);
-            found.ok_or_else(|| format!("{name:?} is not a controller ({})", NAMES.join(", ")))
-        };
-        let names: BTreeSet<&str> = parts.map(known).collect::<Result<_, _>>()?;
+        let mut names = BTreeSet::new();
+        for name in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+            let Some(known) = NAMES.into_iter().find(|known| *known == name) else {
+                return Err(format!("{name:?} is not a controller ({})", NAMES.join(", ")));
+            };
+            names.insert(known);
+        }
+
         if names.is_empty() {
             return Err(format!("{text:?} selects no controller ({})", NAMES.join(", ")));
         }

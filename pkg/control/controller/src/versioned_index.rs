@@ -27,13 +27,18 @@ impl Version {
 
     /// Whether this state was written after the other one. False for revisions that are not numbers.
     pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
-        let revisions = (self.revision.parse::<u64>(), other.revision.parse::<u64>());
-        matches!(revisions, (Ok(mine), Ok(others)) if mine > others)
+        match (self.revision.parse::<u64>(), other.revision.parse::<u64>()) {
+            (Ok(mine), Ok(others)) => mine > others,
+            _ => false,
+        }
     }
 
-    /// The `metadata` of a patch that the server refuses for any other state.
-    pub(crate) fn precondition(&self) -> Value {
-        json!({"uid": self.uid, "resourceVersion": self.revision})
+    /// Adds preconditions to a patch, so that the server rejects it for any other state.
+    pub(crate) fn conditional(&self, mut patch: Value) -> Value {
+        let metadata = &mut patch["metadata"];
+        metadata["uid"] = json!(self.uid);
+        metadata["resourceVersion"] = json!(self.revision);
+        patch
     }
 }
 
@@ -98,24 +103,28 @@ impl<V: Clone + PartialEq, S: StoredVersion> VersionedIndex<V, S> {
                 return Vec::new();
             }
         }
+
         let deleted = &self.deleted;
         let updates = self.index.take_with(change, |object, known| {
             let version = S::from_metadata(object.meta());
             let uid = object.meta().uid.as_deref().unwrap_or_default();
-            let is_late = !uid.is_empty() && deleted.contains(uid)
-                || known.is_some_and(|known| {
-                    known.version.is_same_object(&version) && known.version.is_after(&version)
-                });
-            if is_late {
+            let is_deleted = !uid.is_empty() && deleted.contains(uid);
+            let is_outdated = known.is_some_and(|known| {
+                known.version.is_same_object(&version) && known.version.is_after(&version)
+            });
+            if is_deleted || is_outdated {
                 return known.cloned();
             }
             reduce(object).map(|value| Versioned { version, value })
         });
-        let update = |update: Update<Versioned<V, S>>| Update {
-            key: update.key,
-            old: update.old.map(|old| old.value),
-        };
-        updates.into_iter().map(update).collect()
+
+        updates
+            .into_iter()
+            .map(|update| Update {
+                key: update.key,
+                old: update.old.map(|old| old.value),
+            })
+            .collect()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Writes IPAddresses and ServiceCIDRs.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::networking::v1::{IPAddress, IPAddressSpec, ParentReference, ServiceCIDR};
@@ -12,11 +13,13 @@ use svcnet_runtime::controller::Writer;
 
 use super::{Event, LABEL_FAMILY, LABEL_MANAGED_BY, MANAGER, Plan};
 use crate::alloc::STILL_IN_USE;
+use crate::family::Family;
 use crate::requests::{condition, delete, ignore_not_found, merge, patch_status};
 
 pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
     let addresses: Api<IPAddress> = Api::all(writer.client.clone());
     let cidrs: Api<ServiceCIDR> = Api::all(writer.client.clone());
+
     match plan {
         Plan::Create { address, service } => {
             let object = object(address, service);
@@ -47,25 +50,24 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             version,
             finalizers,
         } => {
-            let mut metadata = version.precondition();
-            metadata["finalizers"] = json!(finalizers);
-            ignore_not_found(merge(&cidrs, &cidr, json!({"metadata": metadata})).await)?;
+            let patch = version.conditional(json!({"metadata": {"finalizers": finalizers}}));
+            ignore_not_found(merge(&cidrs, &cidr, patch).await)?;
         }
     }
+
     Ok(())
 }
 
 fn object(address: IpAddr, service: ObjectKey) -> IPAddress {
-    let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
-    let labels = [(LABEL_FAMILY, family), (LABEL_MANAGED_BY, MANAGER)];
+    let labels = BTreeMap::from([
+        (LABEL_FAMILY.to_string(), Family::of(address).as_str().to_string()),
+        (LABEL_MANAGED_BY.to_string(), MANAGER.to_string()),
+    ]);
+
     IPAddress {
         metadata: ObjectMeta {
             name: Some(address.to_string()),
-            labels: Some(
-                labels
-                    .map(|(key, value)| (key.to_string(), value.to_string()))
-                    .into(),
-            ),
+            labels: Some(labels),
             ..ObjectMeta::default()
         },
         spec: IPAddressSpec {

@@ -21,6 +21,7 @@ pub(super) fn address(
             service: service.clone(),
         });
     };
+
     // The owner of an IPAddress is immutable, so the object is deleted and then recreated.
     if present.service.is_some() && present.service.as_ref() != holder {
         return Some(Plan::Delete {
@@ -28,7 +29,11 @@ pub(super) fn address(
             uid: version.uid.clone(),
         });
     }
-    present.has_former_label.then_some(Plan::Relabel { address })
+
+    if present.has_former_label {
+        return Some(Plan::Relabel { address });
+    }
+    None
 }
 
 pub(super) fn cidr(
@@ -39,11 +44,14 @@ pub(super) fn cidr(
 ) -> Option<Plan> {
     let cidr = all.get(name).filter(|cidr| cidr.is_deleted)?;
     let finalizers = cidr.other_finalizers.as_ref()?;
-    let contains = |cidr: &Cidr, address: IpAddr| cidr.nets.iter().any(|net| net.contains(&address));
+
     let is_needed = in_use.any(|address| {
-        let mut others = all.values().filter(|other| !other.is_deleted);
-        contains(cidr, address) && !others.any(|other| contains(other, address))
+        cidr.contains(address)
+            && !all
+                .values()
+                .any(|other| !other.is_deleted && other.contains(address))
     });
+
     if !is_needed {
         return Some(Plan::Finalize {
             cidr: name.to_string(),
@@ -51,7 +59,11 @@ pub(super) fn cidr(
             finalizers: finalizers.clone(),
         });
     }
-    (!cidr.is_terminating).then(|| Plan::SetTerminating {
+
+    if cidr.is_terminating {
+        return None;
+    }
+    Some(Plan::SetTerminating {
         cidr: name.to_string(),
     })
 }

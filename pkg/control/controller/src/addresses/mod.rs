@@ -21,6 +21,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
+use kube::ResourceExt as _;
 use svcnet_api::read::service;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::FINALIZER_SERVICE_CIDR;
@@ -129,10 +130,12 @@ impl AddressController {
     /// All addresses in use.
     fn in_use(&self) -> impl Iterator<Item = IpAddr> {
         // Our own IPAddresses only reflect their Services, and may be about to be deleted.
-        let recorded = self.addresses.iter().map(|(_, recorded)| recorded);
-        let of_others = recorded.filter(|recorded| recorded.service.is_none());
-        let of_services = self.holders.keys().copied();
-        of_services.chain(of_others.map(|recorded| recorded.address))
+        let of_others = self
+            .addresses
+            .iter()
+            .filter(|(_, recorded)| recorded.service.is_none())
+            .map(|(_, recorded)| recorded.address);
+        self.holders.keys().copied().chain(of_others)
     }
 
     fn observe_services(&mut self, change: Change<Service>, mark: Mark<'_, Key>) -> bool {
@@ -140,23 +143,28 @@ impl AddressController {
             .services
             .take(change, |service| Some(service::cluster_ips(service).collect()));
         let is_changed = !updates.is_empty();
+
         for Update { key, old } in updates {
             if old.is_none() && self.services.get(&key).is_none() {
                 // An undecodable Service was deleted, so only its IPAddresses identify its addresses.
-                let recorded = self.addresses.iter().map(|(_, recorded)| recorded);
-                for recorded in recorded.filter(|recorded| recorded.service.as_ref() == Some(&key)) {
-                    mark(Key::Address(recorded.address));
+                for (_, recorded) in self.addresses.iter() {
+                    if recorded.service.as_ref() == Some(&key) {
+                        mark(Key::Address(recorded.address));
+                    }
                 }
             }
+
             for address in old.into_iter().flatten() {
                 remove_member(&mut self.holders, &address, &key);
                 mark(Key::Address(address));
             }
+
             for address in self.services.get(&key).into_iter().flatten() {
                 self.holders.entry(*address).or_default().insert(key.clone());
                 mark(Key::Address(*address));
             }
         }
+
         is_changed
     }
 }
@@ -183,12 +191,14 @@ impl Controller for AddressController {
             Event::Address(change) => {
                 let updates = self.addresses.take(change, IpAddressView::of);
                 let is_changed = !updates.is_empty();
+
                 for Update { key, old } in updates {
                     let new = self.addresses.get(&key).map(|(_, recorded)| recorded);
                     if let Some(recorded) = new.or(old.as_ref()) {
                         mark(Key::Address(recorded.address));
                     }
                 }
+
                 is_changed
             }
             Event::Cidr(change) => {
@@ -196,6 +206,7 @@ impl Controller for AddressController {
                 !updates.is_empty()
             }
         };
+
         if is_changed {
             // This may have released the last address that blocks the removal of a deleted range.
             self.tick(Instant::now(), mark);
@@ -215,6 +226,7 @@ impl Controller for AddressController {
                 if service.is_some_and(|service| self.services.is_unknown(service)) {
                     return None;
                 }
+
                 desired::address(*address, holder, recorded)
             }
             Key::Cidr(key) => {
@@ -234,23 +246,31 @@ impl Controller for AddressController {
     }
 
     fn tick(&mut self, _: Instant, mark: Mark<'_, Key>) {
-        let deleted = self.cidrs.iter().filter(|(_, cidr)| cidr.is_deleted);
-        deleted.for_each(|(key, _)| mark(Key::Cidr(key.clone())));
+        for (key, cidr) in self.cidrs.iter() {
+            if cidr.is_deleted {
+                mark(Key::Cidr(key.clone()));
+            }
+        }
     }
 }
 
 impl IpAddressView {
     fn of(object: &IPAddress) -> Option<Self> {
-        let labels = object.metadata.labels.as_ref();
-        let manager = labels
-            .and_then(|labels| labels.get(LABEL_MANAGED_BY))
-            .map(String::as_str);
-        let is_ours = matches!(manager, Some(MANAGER | MANAGER_FORMER));
+        let address = object.metadata.name.as_deref()?.parse().ok()?;
+        let manager = object.labels().get(LABEL_MANAGED_BY).map(String::as_str);
+
         let parent = &object.spec.parent_ref;
-        let service = ObjectKey::new(parent.namespace.as_deref().unwrap_or_default(), &parent.name);
+        let service = match manager {
+            Some(MANAGER | MANAGER_FORMER) => Some(ObjectKey::new(
+                parent.namespace.as_deref().unwrap_or_default(),
+                &parent.name,
+            )),
+            _ => None,
+        };
+
         Some(Self {
-            address: object.metadata.name.as_deref()?.parse().ok()?,
-            service: is_ours.then_some(service),
+            address,
+            service,
             has_former_label: manager == Some(MANAGER_FORMER),
         })
     }
@@ -258,17 +278,31 @@ impl IpAddressView {
 
 impl Cidr {
     fn of(object: &ServiceCIDR) -> Self {
-        let nets = object.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
-        let mut finalizers = object.metadata.finalizers.clone().unwrap_or_default();
-        let count = finalizers.len();
+        let nets = object
+            .spec
+            .iter()
+            .flat_map(|spec| spec.cidrs.iter().flatten())
+            .filter_map(|net| net.parse().ok())
+            .collect();
+        let is_terminating = object
+            .status
+            .iter()
+            .flat_map(|status| status.conditions.iter().flatten())
+            .any(|condition| condition.type_ == "Ready" && condition.status == "False");
+
+        let mut finalizers = object.finalizers().to_vec();
         finalizers.retain(|finalizer| finalizer != FINALIZER_SERVICE_CIDR);
-        let status = object.status.iter();
-        let mut conditions = status.flat_map(|status| status.conditions.iter().flatten());
+        let has_own_finalizer = finalizers.len() < object.finalizers().len();
+
         Self {
-            nets: nets.filter_map(|net| net.parse().ok()).collect(),
+            nets,
             is_deleted: object.metadata.deletion_timestamp.is_some(),
-            other_finalizers: (finalizers.len() < count).then_some(finalizers),
-            is_terminating: conditions.any(|c| c.type_ == "Ready" && c.status == "False"),
+            other_finalizers: if has_own_finalizer { Some(finalizers) } else { None },
+            is_terminating,
         }
+    }
+
+    fn contains(&self, address: IpAddr) -> bool {
+        self.nets.iter().any(|net| net.contains(&address))
     }
 }

@@ -27,9 +27,11 @@ pub(super) struct AddressAllocator {
 impl AddressAllocator {
     pub(super) fn new(net: IpNet, reserved: &[IpAddr]) -> Result<Self, AddressRangeError> {
         let bits = net.max_prefix_len() - net.prefix_len();
+
         if matches!(net, IpNet::V6(_)) && net.prefix_len() < PREFIX_V6_MIN {
             return Err(AddressRangeError::TooLarge(net));
         }
+
         let size = 1u64.checked_shl(u32::from(bits)).unwrap_or(u64::MAX);
         // Neither the network's own address nor the broadcast address is allocated. IPv6 has no broadcast
         // address.
@@ -38,9 +40,11 @@ impl AddressAllocator {
         } else {
             size
         };
+
         if end <= 1 {
             return Err(AddressRangeError::TooSmall(net));
         }
+
         let mut allocator = Self {
             net,
             numbers: NumberRange::new(0..0, 0, Vec::new()),
@@ -50,12 +54,13 @@ impl AddressAllocator {
             .filter_map(|address| allocator.offset(*address))
             .collect();
         allocator.numbers = NumberRange::new(1..end, static_band(size) + 1, reserved);
+
         Ok(allocator)
     }
 
     pub(super) fn take(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
-        self.numbers
-            .take(self.offset(address).ok_or(RangeRejection::OutOfRange)?)
+        let offset = self.offset(address).ok_or(RangeRejection::OutOfRange)?;
+        self.numbers.take(offset)
     }
 
     pub(super) fn take_any(&mut self, random: u64) -> Result<IpAddr, RangeRejection> {
@@ -82,8 +87,11 @@ impl AddressAllocator {
     }
 
     fn offset(&self, address: IpAddr) -> Option<u64> {
-        let is_inside = self.net.contains(&address);
-        let offset = is_inside.then(|| to_bits(address) - to_bits(self.net.network()))?;
+        if !self.net.contains(&address) {
+            return None;
+        }
+
+        let offset = to_bits(address) - to_bits(self.net.network());
         offset.try_into().ok()
     }
 

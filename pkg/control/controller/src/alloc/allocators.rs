@@ -14,6 +14,7 @@ use super::networks::{Networks, Owner};
 use super::node_ports::NodePortAllocator;
 use super::number_range::RangeRejection;
 use super::service::RestoreWarning;
+use crate::family::join_networks;
 
 #[derive(Debug)]
 pub(super) struct Allocators {
@@ -42,6 +43,7 @@ impl Allocations {
         let mut rest = self.clone();
         let addresses: HashSet<&IpAddr> = other.addresses.iter().collect();
         let ports: HashSet<&i64> = other.ports.iter().collect();
+
         rest.addresses.retain(|address| !addresses.contains(address));
         rest.ports.retain(|port| !ports.contains(port));
         rest
@@ -78,8 +80,12 @@ fn network_of(claim: &str) -> Option<(IpNet, Owner)> {
 
 /// The key, in a shared datastore, of the ports that a node's processes listen on, if there are any.
 pub(super) fn listening_claim(node: &str, ports: &[u16]) -> Option<String> {
-    let texts: Vec<String> = ports.iter().map(u16::to_string).collect();
-    (!ports.is_empty()).then(|| format!("{LISTENING}{}-{node}", texts.join(".")))
+    if ports.is_empty() {
+        return None;
+    }
+
+    let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
+    Some(format!("{LISTENING}{}-{node}", ports.join(".")))
 }
 
 fn listening_of(claim: &str) -> Option<(Vec<u16>, &str)> {
@@ -94,6 +100,11 @@ pub(super) enum Failure {
 }
 
 impl Failure {
+    /// A request for any number only fails if all are taken.
+    fn range_full(what: &str) -> Self {
+        Self::Internal(format!("failed to allocate a {what}: range is full"))
+    }
+
     pub(super) fn into_error(self, kind: &Kind, name: &str) -> ApiError {
         match self {
             Self::Invalid(errors) => ApiError::invalid(kind, name, &errors),
@@ -114,12 +125,15 @@ impl Allocators {
         if new.needs_cluster_ip() && !new.is_headless() {
             self.take_addresses(new, old, taken)?;
         }
+
         if new.needs_node_ports() {
             self.take_node_ports(new, old, taken)?;
         }
+
         if new.needs_health_check() {
             self.take_health_check(new, old, taken)?;
         }
+
         Ok(())
     }
 
@@ -132,32 +146,33 @@ impl Allocators {
         let had = old
             .filter(|old| old.needs_cluster_ip())
             .map_or(0, |old| old.cluster_ips.len());
+
         for (index, family) in new.families.clone().into_iter().enumerate() {
             if !self.addresses.has(family) {
                 // The cluster no longer has this family, but the Service keeps its address.
                 continue;
             }
+
             let Some(requested) = new.cluster_ips.get(index) else {
                 let address = self
                     .addresses
                     .take_any(family, rand::random())
-                    .map_err(|refusal| {
-                        Failure::Internal(format!(
-                            "failed to allocate a serviceIP: {}",
-                            exhausted_message(refusal)
-                        ))
-                    })?;
+                    .map_err(|_| Failure::range_full("serviceIP"))?;
                 taken.addresses.push(address);
                 new.cluster_ips.push(address.to_string());
                 continue;
             };
-            let Some(address) = legacy::address(requested).filter(|_| index >= had) else {
+            if index < had {
+                continue;
+            }
+            let Some(address) = legacy::address(requested) else {
                 continue;
             };
+
             if let Err(refusal) = self.addresses.take(address) {
                 let why = match refusal {
                     RangeRejection::OutOfRange => {
-                        let nets = list(&self.addresses.open_nets(family));
+                        let nets = join_networks(&self.addresses.open_nets(family));
                         format!("provided IP is not in the valid range. The range of valid IPs is {nets}")
                     }
                     RangeRejection::Taken | RangeRejection::Full => {
@@ -172,11 +187,14 @@ impl Allocators {
                     why,
                 )]));
             }
+
             taken.addresses.push(address);
         }
+
         if let Some(first) = new.cluster_ips.first() {
             new.cluster_ip.clone_from(first);
         }
+
         Ok(())
     }
 
@@ -192,13 +210,20 @@ impl Allocators {
         // In a new Service, TCP and UDP of the same port share a node port.
         let mut shared: HashMap<i64, i64> = HashMap::new();
         // Reversed, so that the first request for a port number wins.
-        let requests = new.ports.iter().rev().filter(|port| port.node_port != 0);
-        let requests: HashMap<i64, i64> = requests.map(|port| (port.port, port.node_port)).collect();
+        let requests: HashMap<i64, i64> = new
+            .ports
+            .iter()
+            .rev()
+            .filter(|port| port.node_port != 0)
+            .map(|port| (port.port, port.node_port))
+            .collect();
         let allocates = new.allocates_node_ports();
+
         for index in 0..new.ports.len() {
             let Some(port) = new.ports.get(index).cloned() else {
                 continue;
             };
+
             let sibling = shared.get(&port.port).copied();
             let requested = match port.node_port {
                 0 if !allocates => continue,
@@ -223,12 +248,14 @@ impl Allocators {
                     requested
                 }
             };
+
             added.insert(given);
             shared.entry(port.port).or_insert(given);
             if let Some(port) = new.ports.get_mut(index) {
                 port.node_port = given;
             }
         }
+
         Ok(())
     }
 
@@ -242,34 +269,32 @@ impl Allocators {
         if old.is_some_and(|old| old.needs_health_check() && old.health_check_node_port != 0) {
             return Ok(());
         }
+
         if requested == 0 {
-            let given = self.ports.take_any(rand::random()).map_err(|refusal| {
-                Failure::Internal(format!(
-                    "failed to allocate a HealthCheck NodePort 0: {}",
-                    exhausted_message(refusal)
-                ))
-            })?;
+            let given = self
+                .ports
+                .take_any(rand::random())
+                .map_err(|_| Failure::range_full("HealthCheck NodePort 0"))?;
             taken.ports.push(given);
             new.health_check_node_port = given;
             return Ok(());
         }
+
         self.ports.take(requested).map_err(|refusal| {
             let why = self.port_error(refusal);
             Failure::Internal(format!(
                 "failed to allocate requested HealthCheck NodePort {requested}: {why}"
             ))
         })?;
+
         taken.ports.push(requested);
         Ok(())
     }
 
     fn any_node_port(&mut self) -> Result<i64, Failure> {
-        self.ports.take_any(rand::random()).map_err(|refusal| {
-            Failure::Internal(format!(
-                "failed to allocate a nodePort: {}",
-                exhausted_message(refusal)
-            ))
-        })
+        self.ports
+            .take_any(rand::random())
+            .map_err(|_| Failure::range_full("nodePort"))
     }
 
     fn port_refused(&self, index: usize, port: i64, refusal: RangeRejection) -> Failure {
@@ -292,6 +317,7 @@ impl Allocators {
 
     pub(super) fn restore(&mut self, held: &Allocations) -> Vec<RestoreWarning> {
         let mut warnings = Vec::new();
+
         for address in held.addresses.iter().copied() {
             match self.addresses.restore(address) {
                 Ok(()) => {}
@@ -302,6 +328,7 @@ impl Allocators {
                 Err(_) => warnings.push(RestoreWarning::ClusterIpAlreadyAllocated(address)),
             }
         }
+
         for port in held.ports.iter().copied() {
             match self.ports.restore(port) {
                 Ok(()) => {}
@@ -311,6 +338,7 @@ impl Allocators {
                 Err(_) => warnings.push(RestoreWarning::PortAlreadyAllocated(port)),
             }
         }
+
         warnings
     }
 
@@ -318,9 +346,11 @@ impl Allocators {
         for address in &held.addresses {
             self.addresses.release(*address);
         }
+
         for port in &held.ports {
             self.ports.release(*port);
         }
+
         self.publish();
     }
 
@@ -335,6 +365,7 @@ impl Allocators {
         } else if let Some(Ok(port)) = claim.strip_prefix(PORT).map(str::parse) {
             self.ports.observe(port, taken);
         }
+
         self.publish();
     }
 
@@ -348,11 +379,14 @@ impl Allocators {
     }
 
     pub(super) fn publish(&mut self) {
-        let gauges = self.addresses.usage().map(|(net, taken)| {
-            let labels = Labels::new(&[("cidr", &net.to_string())]);
-            Gauge::open("svcnet_controller_clusterips_allocated", &labels, count(taken))
-        });
-        self.gauges = gauges.collect();
+        self.gauges = self
+            .addresses
+            .usage()
+            .map(|(net, taken)| {
+                let labels = Labels::new(&[("cidr", &net.to_string())]);
+                Gauge::open("svcnet_controller_clusterips_allocated", &labels, count(taken))
+            })
+            .collect();
         metrics::gauge!("svcnet_controller_nodeports_allocated").set(count(self.ports.taken()));
     }
 }
@@ -360,14 +394,4 @@ impl Allocators {
 #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^52")]
 fn count(number: u64) -> f64 {
     number as f64
-}
-
-fn list(nets: &[IpNet]) -> String {
-    let nets: Vec<String> = nets.iter().map(ToString::to_string).collect();
-    nets.join(",")
-}
-
-/// A request for any number only fails if all are taken.
-fn exhausted_message(_: RangeRejection) -> &'static str {
-    "range is full"
 }

@@ -17,6 +17,7 @@ pub(super) fn resolve(
 ) -> Result<(), Vec<FieldError>> {
     let policy = new.policy.unwrap_or_else(|| default_policy(new, old));
     new.policy = Some(policy);
+
     let mut errors = Vec::new();
     if let Some(old) = old {
         release_secondary(new, old, policy, &mut errors);
@@ -26,15 +27,18 @@ pub(super) fn resolve(
     if !errors.is_empty() {
         return Err(errors);
     }
+
     let default = configured.first().copied().unwrap_or(Family::V4);
     let is_dual = policy != FamilyPolicy::Single;
     let is_external = new.is_headless() && !new.has_selector;
     if !is_external {
         check_cluster(new, policy, configured)?;
     }
+
     if new.families.is_empty() {
         new.families.push(default);
     }
+
     // Without a selector the endpoints may be outside the cluster, and have both families even if it has only
     // one.
     if is_dual
@@ -43,6 +47,7 @@ pub(super) fn resolve(
     {
         new.families.push(only.other());
     }
+
     Ok(())
 }
 
@@ -65,14 +70,18 @@ pub(super) fn is_plausible(new: &ServiceFields) -> bool {
     if ips.len() > 2 || new.families.len() > 2 || matches!(new.families[..], [a, b] if a == b) {
         return false;
     }
+
     if ips.iter().any(|ip| ip == HEADLESS) {
         return ips.len() == 1;
     }
+
     let parsed: Vec<Option<Family>> = ips.iter().map(|ip| legacy::address(ip).map(Family::of)).collect();
-    let fits = |(ip, family): (&Option<Family>, &Family)| *ip == Some(*family);
     !parsed.contains(&None)
         && !matches!(parsed[..], [a, b] if a == b)
-        && parsed.iter().zip(&new.families).all(fits)
+        && parsed
+            .iter()
+            .zip(&new.families)
+            .all(|(ip, family)| *ip == Some(*family))
 }
 
 fn default_policy(new: &ServiceFields, old: Option<&ServiceFields>) -> FamilyPolicy {
@@ -102,12 +111,14 @@ fn release_secondary(
         }
         return;
     }
-    let must = |what| format!("must be 'SingleStack' to release the secondary {what}");
+
     if old.cluster_ips.len() == 2 && new.cluster_ips.len() == 1 {
-        errors.push(policy_error(policy, must("cluster IP")));
+        let why = "must be 'SingleStack' to release the secondary cluster IP";
+        errors.push(policy_error(policy, why));
     }
     if old.families.len() == 2 && new.families.len() == 1 {
-        errors.push(policy_error(policy, must("IP family")));
+        let why = "must be 'SingleStack' to release the secondary IP family";
+        errors.push(policy_error(policy, why));
     }
 }
 
@@ -115,13 +126,14 @@ fn check_policy(new: &ServiceFields, policy: FamilyPolicy, errors: &mut Vec<Fiel
     if policy != FamilyPolicy::Single {
         return;
     }
-    let must =
-        |what| format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified");
+
     if new.cluster_ips.len() == 2 {
-        errors.push(policy_error(policy, must("cluster IPs")));
+        let why = "must be 'RequireDualStack' or 'PreferDualStack' when multiple cluster IPs are specified";
+        errors.push(policy_error(policy, why));
     }
     if new.families.len() == 2 {
-        errors.push(policy_error(policy, must("IP families")));
+        let why = "must be 'RequireDualStack' or 'PreferDualStack' when multiple IP families are specified";
+        errors.push(policy_error(policy, why));
     }
 }
 
@@ -153,6 +165,7 @@ fn check_cluster(
             "this cluster is not configured for dual-stack services",
         ));
     }
+
     for (index, family) in new.families.iter().enumerate() {
         if !configured.contains(family) {
             let path = FieldPath::new("spec").child("ipFamilies").index(index);
@@ -163,6 +176,7 @@ fn check_cluster(
             ));
         }
     }
+
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 

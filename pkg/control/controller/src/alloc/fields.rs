@@ -89,8 +89,10 @@ impl ServiceFields {
             None | Some(Value::Null) => &empty,
             Some(spec) => spec.as_object()?,
         };
+
         let families = texts(spec.get("ipFamilies"))?;
         let policy = text(spec.get("ipFamilyPolicy"))?;
+
         let fields = Self {
             type_: ServiceType::parse(text(spec.get("type"))?)?,
             cluster_ip: text(spec.get("clusterIP"))?.to_string(),
@@ -121,12 +123,17 @@ impl ServiceFields {
 
     /// Writes the allocated fields, and leaves all others unchanged.
     pub(super) fn write(&self, service: &mut Value) {
-        if !service.get("spec").is_some_and(Value::is_object) {
-            service["spec"] = json!({});
-        }
-        let Some(spec) = service.get_mut("spec").and_then(Value::as_object_mut) else {
+        let Some(service) = service.as_object_mut() else {
             return;
         };
+        let spec = service.entry("spec").or_insert(Value::Null);
+        if !spec.is_object() {
+            *spec = json!({});
+        }
+        let Some(spec) = spec.as_object_mut() else {
+            return;
+        };
+
         let families: Vec<&str> = self.families.iter().map(|family| family.as_str()).collect();
         put(
             spec,
@@ -147,8 +154,10 @@ impl ServiceFields {
             self.policy.is_some(),
             json!(self.policy.map(FamilyPolicy::as_str)),
         );
+
         let health = self.health_check_node_port;
         put(spec, "healthCheckNodePort", health != 0, json!(health));
+
         let ports = spec.get_mut("ports").and_then(Value::as_array_mut);
         for (port, fields) in ports.into_iter().flatten().zip(&self.ports) {
             if let Some(port) = port.as_object_mut() {
@@ -186,13 +195,14 @@ impl ServiceFields {
         if !self.needs_cluster_ip() {
             return Vec::new();
         }
-        let singular = self.cluster_ips.is_empty().then_some(&self.cluster_ip);
-        let mut held: Vec<IpAddr> = self
-            .cluster_ips
-            .iter()
-            .chain(singular)
-            .filter_map(|text| legacy::address(text))
-            .collect();
+
+        let texts = if self.cluster_ips.is_empty() {
+            std::slice::from_ref(&self.cluster_ip)
+        } else {
+            &self.cluster_ips
+        };
+        let mut held: Vec<IpAddr> = texts.iter().filter_map(|text| legacy::address(text)).collect();
+
         held.dedup();
         held
     }
@@ -201,8 +211,12 @@ impl ServiceFields {
         if !self.needs_node_ports() {
             return Vec::new();
         }
-        let given = self.ports.iter().map(|port| port.node_port);
-        given.filter(|port| *port != 0).collect()
+
+        self.ports
+            .iter()
+            .map(|port| port.node_port)
+            .filter(|port| *port != 0)
+            .collect()
     }
 
     /// All node ports, including the health check port, without duplicates.
@@ -211,6 +225,7 @@ impl ServiceFields {
         if self.needs_health_check() && self.health_check_node_port != 0 {
             held.push(self.health_check_node_port);
         }
+
         held.compact_sort();
         held.dedup();
         held

@@ -64,9 +64,11 @@ impl Networks {
             reserved: reserved.to_vec(),
             ..Self::default()
         };
+
         for net in nets {
             all.open(&Owner::Flag, net)?;
         }
+
         Ok(all)
     }
 
@@ -81,15 +83,18 @@ impl Networks {
             network.terminating.remove(owner);
             return Ok(());
         }
+
         let mut allocator = AddressAllocator::new(net, &self.reserved)?;
         for address in self.held.keys() {
             _ = allocator.take(*address);
         }
+
         self.networks.push(Network {
             owners: BTreeSet::from([owner.clone()]),
             terminating: BTreeSet::new(),
             allocator,
         });
+
         Ok(())
     }
 
@@ -112,22 +117,30 @@ impl Networks {
             network.owners.remove(owner);
             network.terminating.remove(owner);
         }
+
         self.networks.retain(|network| !network.owners.is_empty());
     }
 
     /// An address in use that would be outside all networks without the owner.
     pub(super) fn needed_for(&self, owner: &Owner) -> Option<IpAddr> {
-        let all = self.networks.iter();
-        let own: Vec<&Network> = all.clone().filter(|n| n.owners.contains(owner)).collect();
+        let own: Vec<&Network> = self
+            .networks
+            .iter()
+            .filter(|n| n.owners.contains(owner))
+            .collect();
         if own.iter().all(|n| n.is_open_without(owner)) {
             return None;
         }
-        let others: Vec<&Network> = all.filter(|n| n.is_open_without(owner)).collect();
-        let is_in = |networks: &[&Network], address| networks.iter().any(|n| n.allocator.contains(address));
-        let needed = self.held.keys().copied();
-        needed
-            .filter(|address| is_in(&own, *address) && !is_in(&others, *address))
-            .min()
+
+        let others: Vec<&Network> = self
+            .networks
+            .iter()
+            .filter(|n| n.is_open_without(owner))
+            .collect();
+        self.held
+            .keys()
+            .copied()
+            .find(|address| any_contains(&own, *address) && !any_contains(&others, *address))
     }
 
     pub(super) fn has(&self, family: Family) -> bool {
@@ -136,16 +149,23 @@ impl Networks {
 
     /// The networks of one family that assign new addresses.
     pub(super) fn open_nets(&self, family: Family) -> Vec<IpNet> {
-        let open = self.networks.iter().filter(|n| n.is_open() && n.is_of(family));
-        open.map(|n| n.allocator.net()).collect()
+        self.networks
+            .iter()
+            .filter(|n| n.is_open() && n.is_of(family))
+            .map(|n| n.allocator.net())
+            .collect()
     }
 
     /// Allocates a specific address.
     pub(super) fn take(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
-        let mut open = self.networks.iter().filter(|n| n.is_open());
-        if !open.any(|n| n.allocator.contains(address)) {
+        let is_in_range = self
+            .networks
+            .iter()
+            .any(|n| n.is_open() && n.allocator.contains(address));
+        if !is_in_range {
             return Err(RangeRejection::OutOfRange);
         }
+
         self.claim(address)
     }
 
@@ -154,6 +174,7 @@ impl Networks {
         if self.held.contains_key(&address) {
             return Err(RangeRejection::Taken);
         }
+
         self.hold(address);
         Ok(())
     }
@@ -161,13 +182,13 @@ impl Networks {
     /// Allocates any address of a family, from the first network with a free one. The search starts at
     /// `random`.
     pub(super) fn take_any(&mut self, family: Family, random: u64) -> Result<IpAddr, RangeRejection> {
-        let mut open = self
+        let address = self
             .networks
             .iter_mut()
-            .filter(|n| n.is_open() && n.is_of(family));
-        let address = open
+            .filter(|n| n.is_open() && n.is_of(family))
             .find_map(|n| n.allocator.take_any(random).ok())
             .ok_or(RangeRejection::Full)?;
+
         self.hold(address);
         Ok(address)
     }
@@ -187,6 +208,7 @@ impl Networks {
         let taken = self.held.contains_key(&address);
         let outside = !self.networks.iter().any(|n| n.allocator.contains(address));
         self.hold(address);
+
         match (outside, taken) {
             (true, _) => Err(RangeRejection::OutOfRange),
             (false, true) => Err(RangeRejection::Taken),
@@ -212,6 +234,7 @@ impl Networks {
         if taken == self.held.contains_key(&address) {
             return;
         }
+
         if taken {
             self.hold(address);
         } else {
@@ -221,13 +244,17 @@ impl Networks {
     }
 
     pub(super) fn is_owner(&self, owner: &Owner, net: IpNet) -> bool {
-        let mut networks = self.networks.iter();
-        networks.any(|n| n.allocator.net() == net && n.owners.contains(owner))
+        self.networks
+            .iter()
+            .any(|n| n.allocator.net() == net && n.owners.contains(owner))
     }
 
     pub(super) fn of(&self, owner: &Owner) -> Vec<IpNet> {
-        let own = self.networks.iter().filter(|n| n.owners.contains(owner));
-        own.map(|n| n.allocator.net()).collect()
+        self.networks
+            .iter()
+            .filter(|n| n.owners.contains(owner))
+            .map(|n| n.allocator.net())
+            .collect()
     }
 
     /// Each network with its number of allocated addresses.
@@ -236,6 +263,10 @@ impl Networks {
             .iter()
             .map(|n| (n.allocator.net(), n.allocator.taken()))
     }
+}
+
+fn any_contains(networks: &[&Network], address: IpAddr) -> bool {
+    networks.iter().any(|n| n.allocator.contains(address))
 }
 
 #[cfg(test)]

@@ -16,7 +16,9 @@ pub(super) struct NodePortAllocator {
 
 impl NodePortAllocator {
     pub(super) fn new(range: NodePortRange) -> Self {
-        let (first, end) = (u64::from(range.first()), u64::from(range.last()) + 1);
+        let first = u64::from(range.first());
+        let end = u64::from(range.last()) + 1;
+
         Self {
             range,
             numbers: NumberRange::new(first..end, first + static_band(range.size()), []),
@@ -30,13 +32,20 @@ impl NodePortAllocator {
         if self.reported.get(node).map_or(&[][..], Vec::as_slice) == ports {
             return;
         }
+
         if ports.is_empty() {
             self.reported.remove(node);
         } else {
             self.reported.insert(node.to_string(), ports);
         }
-        let all = self.reported.values().flatten();
-        self.numbers.reserve(all.map(|port| u64::from(*port)).collect());
+
+        let reserved = self
+            .reported
+            .values()
+            .flatten()
+            .map(|port| u64::from(*port))
+            .collect();
+        self.numbers.reserve(reserved);
     }
 
     /// Applies a report that another server received.
@@ -49,8 +58,8 @@ impl NodePortAllocator {
     }
 
     pub(super) fn take(&mut self, port: i64) -> Result<(), RangeRejection> {
-        self.numbers
-            .take(u64::try_from(port).map_err(|_| RangeRejection::OutOfRange)?)
+        let number = u64::try_from(port).map_err(|_| RangeRejection::OutOfRange)?;
+        self.numbers.take(number)
     }
 
     pub(super) fn take_any(&mut self, random: u64) -> Result<i64, RangeRejection> {

@@ -70,6 +70,7 @@ impl NumberRange {
         if length == 0 {
             return None;
         }
+
         let mut start = band.start + random % length;
         // Each iteration finds a number or skips a reserved one.
         for _ in 0..=self.reserved.len() {
@@ -83,6 +84,7 @@ impl NumberRange {
                 band.start
             };
         }
+
         None
     }
 

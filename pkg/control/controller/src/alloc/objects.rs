@@ -17,7 +17,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, FINALIZER_SERVICE_CIDR};
-use svcnet_api::{ApiError, Claims, FieldError, FieldPath, Kind, Operation, Request, Reservation, meta};
+use svcnet_api::{
+    ApiError, Claims, FieldError, FieldPath, Fields as _, Kind, Operation, Request, Reservation, meta,
+};
 
 use super::addresses::AddressRangeError;
 use super::allocators::{Allocations, Allocators, address_claim, listening_claim, network_claim};
@@ -62,7 +64,11 @@ pub(super) fn admit(
         AllocationKind::Node => {
             let ports = new.as_deref().map(host_ports).unwrap_or_default();
             let previous = request.old.map(host_ports).unwrap_or_default();
-            Ok((ports != previous).then(|| AllocationChange::Report {
+            if ports == previous {
+                return Ok(None);
+            }
+
+            Ok(Some(AllocationChange::Report {
                 node: request.name.to_string(),
                 ports,
                 previous,
@@ -84,6 +90,7 @@ pub(super) fn restore(allocators: &mut Allocators, subject: AllocationKind, obje
                     tracing::warn!(object.kind = "ServiceCIDR", object.name = name, reason = %error, "cannot allocate from a stored range");
                 }
             }
+
             if is_terminating(object) {
                 allocators.addresses.set_terminating(&owner, true);
             }
@@ -117,6 +124,7 @@ fn admit_cidr(
     if is_terminating(new) {
         return Ok(AllocationChange::Terminate(owner));
     }
+
     let nets = networks(new);
     for (index, net) in nets.iter().enumerate() {
         if let Err(error) = allocators.addresses.check(*net) {
@@ -132,10 +140,12 @@ fn admit_cidr(
             return Err(ApiError::invalid(request.kind, request.name, &[error]));
         }
     }
+
     add_finalizer(new);
     if request.operation == Operation::Create {
         set_ready(new);
     }
+
     Ok(AllocationChange::Open(owner, nets))
 }
 
@@ -144,6 +154,7 @@ fn add_finalizer(cidr: &mut Value) {
     if !finalizers.is_array() {
         *finalizers = json!([]);
     }
+
     if let Some(list) = finalizers.as_array_mut()
         && !list.iter().any(|f| f == FINALIZER_SERVICE_CIDR)
     {
@@ -168,9 +179,11 @@ fn admit_address(
             let Some(address) = foreign_address(new) else {
                 return Ok(None);
             };
+
             // A Service may have the address before its IPAddress exists.
-            let claimed = allocators.addresses.claim(address);
-            claimed.map_err(|_| ApiError::already_exists(request.kind, request.name))?;
+            if allocators.addresses.claim(address).is_err() {
+                return Err(ApiError::already_exists(request.kind, request.name));
+            }
             Ok(Some(AllocationChange::Claim(address)))
         }
         // The owner of an IPAddress is immutable.
@@ -183,19 +196,27 @@ fn admit_address(
 }
 
 fn networks(cidr: &Value) -> Vec<IpNet> {
-    let texts = cidr["spec"]["cidrs"].as_array().into_iter().flatten();
-    texts.filter_map(|text| text.as_str()?.parse().ok()).collect()
+    let Some(spec) = cidr.get("spec") else {
+        return Vec::new();
+    };
+    spec.list("cidrs")
+        .iter()
+        .filter_map(|text| text.as_str()?.parse().ok())
+        .collect()
 }
 
 fn is_terminating(object: &Value) -> bool {
-    object["metadata"]["deletionTimestamp"].is_string()
+    object
+        .pointer("/metadata/deletionTimestamp")
+        .is_some_and(Value::is_string)
 }
 
 /// The address of an IPAddress, unless a Service owns it.
 fn foreign_address(object: &Value) -> Option<IpAddr> {
-    let parent = &object["spec"]["parentRef"];
-    let text = |field: &str| parent[field].as_str().unwrap_or_default();
-    if (text("group"), text("resource")) == ("", "services") {
+    if let Some(parent) = object.pointer("/spec/parentRef")
+        && parent.text("group").is_empty()
+        && parent.text("resource") == "services"
+    {
         return None;
     }
     meta::name(object).parse().ok()
@@ -203,9 +224,11 @@ fn foreign_address(object: &Value) -> Option<IpAddr> {
 
 /// The valid ports in a Node's annotation.
 fn host_ports(node: &Value) -> Vec<u16> {
-    let text = node["metadata"]["annotations"][ANNOTATION_HOST_PORTS].as_str();
-    let ports = text.unwrap_or_default().split(',');
-    ports.filter_map(|port| port.trim().parse().ok()).collect()
+    meta::annotation(node, ANNOTATION_HOST_PORTS)
+        .unwrap_or_default()
+        .split(',')
+        .filter_map(|port| port.trim().parse().ok())
+        .collect()
 }
 
 /// The effect of a write.
@@ -233,25 +256,27 @@ pub(super) enum AllocationChange {
 impl AllocationChange {
     /// The change's records in a shared datastore.
     fn claims(&self, allocators: &Allocators) -> Claims {
-        let of = |owner: &Owner, net| match owner {
-            Owner::Flag => None,
-            Owner::Object(name) => Some(network_claim(name, net)),
-        };
         let mut claims = Claims::default();
+
         match self {
             Self::Service { taken, freed } => {
                 claims.taken = taken.claims();
                 claims.freed = freed.claims();
             }
             Self::Open(owner, nets) => {
-                let new = nets
+                claims.taken = nets
                     .iter()
-                    .filter(|net| !allocators.addresses.is_owner(owner, **net));
-                claims.taken = new.filter_map(|net| of(owner, *net)).collect();
+                    .filter(|net| !allocators.addresses.is_owner(owner, **net))
+                    .filter_map(|net| owner_claim(owner, *net))
+                    .collect();
             }
             Self::Terminate(owner) | Self::Close { owner, .. } => {
-                let nets = allocators.addresses.of(owner).into_iter();
-                claims.freed = nets.filter_map(|net| of(owner, net)).collect();
+                claims.freed = allocators
+                    .addresses
+                    .of(owner)
+                    .into_iter()
+                    .filter_map(|net| owner_claim(owner, net))
+                    .collect();
             }
             Self::Claim(address) => claims.taken.push(address_claim(*address)),
             Self::Release(address) => claims.freed.push(address_claim(*address)),
@@ -260,21 +285,30 @@ impl AllocationChange {
                 ports,
                 previous,
             } => {
-                claims.taken.extend(listening_claim(node, ports));
-                claims.freed.extend(listening_claim(node, previous));
+                claims.taken = Vec::from_iter(listening_claim(node, ports));
+                claims.freed = Vec::from_iter(listening_claim(node, previous));
             }
         }
+
         claims
+    }
+}
+
+/// The networks of the flag are not recorded, because every server has them.
+fn owner_claim(owner: &Owner, net: IpNet) -> Option<String> {
+    match owner {
+        Owner::Flag => None,
+        Owner::Object(name) => Some(network_claim(name, net)),
     }
 }
 
 pub(super) fn claims(subject: AllocationKind, object: &Value) -> Vec<String> {
     let name = meta::name(object);
     match subject {
-        AllocationKind::ServiceCidr if !is_terminating(object) => {
-            let nets = networks(object).into_iter();
-            nets.map(|net| network_claim(name, net)).collect()
-        }
+        AllocationKind::ServiceCidr if !is_terminating(object) => networks(object)
+            .into_iter()
+            .map(|net| network_claim(name, net))
+            .collect(),
         AllocationKind::IpAddress => foreign_address(object).map(address_claim).into_iter().collect(),
         AllocationKind::Node => listening_claim(name, &host_ports(object)).into_iter().collect(),
         AllocationKind::Service | AllocationKind::ServiceCidr => Vec::new(),
@@ -315,6 +349,7 @@ impl Drop for Pending {
     fn drop(&mut self) {
         let mut allocators = self.allocators.lock().unwrap_or_else(PoisonError::into_inner);
         let addresses = &mut allocators.addresses;
+
         match (&self.change, self.committed) {
             (AllocationChange::Service { freed, .. }, true) => allocators.release(freed),
             (AllocationChange::Service { taken, .. }, false) => allocators.release(taken),

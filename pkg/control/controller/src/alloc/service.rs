@@ -21,7 +21,7 @@ use super::fields::ServiceFields;
 use super::networks::Networks;
 use super::node_ports::NodePortAllocator;
 use super::objects::{self, AllocationChange, AllocationKind, Pending};
-use crate::family::Family;
+use crate::family::{Family, join_networks};
 
 /// Allocates ClusterIPs and node ports. Cheap to clone.
 #[derive(Clone)]
@@ -79,13 +79,11 @@ impl fmt::Display for RestoreWarning {
                 )
             }
             Self::ClusterIpOutOfRange(address, nets) => {
-                let nets: Vec<String> = nets.iter().map(ToString::to_string).collect();
+                let nets = join_networks(nets);
                 write!(
                     f,
-                    "Cluster IP {address} is not within the service CIDR {}",
-                    nets.join(",")
-                )?;
-                f.write_str("; please recreate service")
+                    "Cluster IP {address} is not within the service CIDR {nets}; please recreate service"
+                )
             }
             Self::ClusterIpAlreadyAllocated(address) => {
                 write!(
@@ -114,6 +112,7 @@ impl ServiceAllocator {
             ports: NodePortAllocator::new(node_ports),
             gauges: Vec::new(),
         };
+
         Ok(Self {
             allocators: Arc::new(Mutex::new(allocators)),
             families,
@@ -146,11 +145,14 @@ impl ServiceAllocator {
                 families::resolve(new, old, &self.families).map_err(Failure::Invalid)?;
             }
         }
+
         let mut taken = Allocations::default();
         let mut allocators = self.lock();
-        allocators
-            .take(new, old, &mut taken)
-            .inspect_err(|_| allocators.release(&taken))?;
+        if let Err(failure) = allocators.take(new, old, &mut taken) {
+            allocators.release(&taken);
+            return Err(failure);
+        }
+
         let before = old.map(Allocations::of).unwrap_or_default();
         let freed = before.without(&Allocations::of(new));
         Ok(Some(AllocationChange::Service { taken, freed }))
@@ -162,15 +164,19 @@ impl ServiceAllocator {
         new: Option<&mut Value>,
     ) -> Result<Option<AllocationChange>, ApiError> {
         let old = request.old.and_then(ServiceFields::read);
-        let Some(new) = new.filter(|_| request.operation != Operation::Delete) else {
-            return Ok(old.map(|old| AllocationChange::Service {
-                taken: Allocations::default(),
-                freed: Allocations::of(&old),
-            }));
+        let new = match new {
+            Some(new) if request.operation != Operation::Delete => new,
+            _ => {
+                return Ok(old.map(|old| AllocationChange::Service {
+                    taken: Allocations::default(),
+                    freed: Allocations::of(&old),
+                }));
+            }
         };
         let Some(mut fields) = ServiceFields::read(new) else {
             return Ok(None);
         };
+
         let change = self
             .allocate(&mut fields, old.as_ref())
             .map_err(|failure| failure.into_error(request.kind, request.name))?;
@@ -190,19 +196,24 @@ impl Admission for ServiceAllocator {
             Some(subject) => objects::admit(&mut self.lock(), subject, request, new)?,
             None => None,
         };
-        let pending = change.map(|change| Box::new(Pending::new(self.allocators.clone(), change)));
-        // Dropping the reservation releases what a dry run allocated.
-        Ok(pending
-            .filter(|_| !request.dry_run)
-            .map(|pending| pending as Box<dyn Reservation>))
+        let Some(change) = change else {
+            return Ok(None);
+        };
+
+        let pending = Pending::new(self.allocators.clone(), change);
+        if request.dry_run {
+            // Dropping the reservation releases what the dry run allocated.
+            return Ok(None);
+        }
+        Ok(Some(Box::new(pending)))
     }
 
     fn claims(&self, kind: &'static Kind, object: &Value) -> Vec<String> {
         match AllocationKind::of(kind) {
-            Some(AllocationKind::Service) => {
-                let fields = ServiceFields::read(object);
-                fields.map_or_else(Vec::new, |fields| Allocations::of(&fields).claims())
-            }
+            Some(AllocationKind::Service) => match ServiceFields::read(object) {
+                Some(fields) => Allocations::of(&fields).claims(),
+                None => Vec::new(),
+            },
             Some(subject) => objects::claims(subject, object),
             None => Vec::new(),
         }
@@ -218,9 +229,11 @@ impl Admission for ServiceAllocator {
             Some(subject) => return objects::restore(&mut self.lock(), subject, object),
             None => return,
         }
+
         let Some(fields) = ServiceFields::read(object) else {
             return;
         };
+
         let found = self.lock().restore(&Allocations::of(&fields));
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         for warning in found {
@@ -235,7 +248,11 @@ impl Admission for ServiceAllocator {
             warnings.push(Restored {
                 namespace: meta::namespace(object).to_string(),
                 name: meta::name(object).to_string(),
-                uid: object["metadata"]["uid"].as_str().unwrap_or_default().to_string(),
+                uid: object
+                    .pointer("/metadata/uid")
+                    .and_then(Value::as_str)
+                    .unwrap_or_default()
+                    .to_string(),
                 warning,
             });
         }

@@ -47,6 +47,7 @@ impl Slots {
         if number >= self.size || self.contains(number) {
             return false;
         }
+
         match &mut self.set {
             Set::Dense(words) => {
                 if let Some(word) = words.get_mut(word_of(number)) {
@@ -55,6 +56,7 @@ impl Slots {
             }
             Set::Sparse(taken) => _ = taken.insert(number),
         }
+
         self.taken += 1;
         true
     }
@@ -64,6 +66,7 @@ impl Slots {
         if !self.contains(number) {
             return false;
         }
+
         match &mut self.set {
             Set::Dense(words) => {
                 if let Some(word) = words.get_mut(word_of(number)) {
@@ -72,6 +75,7 @@ impl Slots {
             }
             Set::Sparse(taken) => _ = taken.remove(&number),
         }
+
         self.taken -= 1;
         true
     }
@@ -91,13 +95,15 @@ impl Slots {
             Set::Sparse(taken) => return band.find(|number| !taken.contains(number)),
             Set::Dense(words) => words,
         };
+
         while band.start < band.end {
             let below = bit_of(band.start) - 1;
             let word = words.get(word_of(band.start)).copied().unwrap_or(u64::MAX) | below;
             if word != u64::MAX {
                 let found = band.start / 64 * 64 + u64::from(word.trailing_ones());
-                return (found < band.end).then_some(found);
+                return if found < band.end { Some(found) } else { None };
             }
+
             band.start = (band.start / 64 + 1) * 64;
         }
         None

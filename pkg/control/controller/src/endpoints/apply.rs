@@ -12,21 +12,23 @@ use svcnet_runtime::Change;
 use svcnet_runtime::controller::Writer;
 
 use super::Event;
-use super::model::ANNOTATION_TRIGGER_TIME;
+use super::model::{ANNOTATION_TRIGGER_TIME, Labels};
 use super::plan::{Operation, Plan};
 use crate::requests::delete;
 use crate::versioned_index::Version;
 
 pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
-    let (namespace, service) = (&plan.service.namespace, &plan.service.name);
+    let namespace = &plan.service.namespace;
+    let service = &plan.service.name;
+    let trigger = plan.trigger;
     let slices: Api<EndpointSlice> = Api::namespaced(writer.client.clone(), namespace);
     let endpoints: Api<Endpoints> = Api::namespaced(writer.client.clone(), namespace);
     let params = PostParams::default();
-    let metadata = |name: &str, over: Option<&Version>| metadata(namespace, name, plan.trigger, over);
+
     for op in plan.ops {
         match op {
             Operation::WriteSlice { name, slice, over } => {
-                let object = slice.to_object(metadata(&name, over.as_ref()));
+                let object = slice.to_object(metadata(namespace, &name, trigger, over.as_ref()));
                 let stored = match over {
                     None => slices.create(&params, &object).await?,
                     Some(_) => slices.replace(&name, &params, &object).await?,
@@ -36,7 +38,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             Operation::DeleteSlice { name, version } => {
                 delete(&slices, &name, &version.uid, DeleteParams::default()).await?;
                 let deleted = EndpointSlice {
-                    metadata: metadata(&name, Some(&version)),
+                    metadata: metadata(namespace, &name, trigger, Some(&version)),
                     ..EndpointSlice::default()
                 };
                 writer
@@ -47,7 +49,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 endpoints: content,
                 over,
             } => {
-                let object = content.to_object(metadata(service, over.as_ref()));
+                let object = content.to_object(metadata(namespace, service, trigger, over.as_ref()));
                 let stored = match over {
                     None => endpoints.create(&params, &object).await?,
                     Some(_) => endpoints.replace(service, &params, &object).await?,
@@ -57,7 +59,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             Operation::DeleteEndpoints { version } => {
                 delete(&endpoints, service, &version.uid, DeleteParams::default()).await?;
                 let deleted = Endpoints {
-                    metadata: metadata(service, Some(&version)),
+                    metadata: metadata(namespace, service, trigger, Some(&version)),
                     subsets: None,
                 };
                 writer
@@ -66,15 +68,20 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             }
         }
     }
+
     Ok(())
 }
 
 fn metadata(namespace: &str, name: &str, trigger: Option<Timestamp>, over: Option<&Version>) -> ObjectMeta {
-    let trigger = trigger.map(|time| [(ANNOTATION_TRIGGER_TIME.to_string(), time.to_string())].into());
+    let mut annotations = Labels::new();
+    if let Some(time) = trigger {
+        annotations.insert(ANNOTATION_TRIGGER_TIME.to_string(), time.to_string());
+    }
+
     ObjectMeta {
         name: Some(name.to_string()),
         namespace: Some(namespace.to_string()),
-        annotations: Some(trigger.unwrap_or_default()),
+        annotations: Some(annotations),
         resource_version: over.map(|version| version.revision.clone()),
         uid: over.map(|version| version.uid.clone()),
         ..ObjectMeta::default()

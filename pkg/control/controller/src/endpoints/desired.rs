@@ -69,6 +69,7 @@ pub(super) fn selected<'a>(
         .copied()
         .filter(|pod| !pod.addresses.is_empty())
         .collect();
+
     let mut groups = Vec::new();
     for family in service.families.iter().copied() {
         let found = groups_of(service, &served, family, &zone_of);
@@ -81,28 +82,37 @@ pub(super) fn selected<'a>(
         }
         groups.extend(found);
     }
-    let hinted = (service.distribution == Distribution::ByCpus).then(|| {
-        let families = service.families.iter();
-        families
-            .map(|family| hint(&mut groups, *family))
-            .fold(Ok(()), Result::and)
-    });
+
+    let mut hinted = None;
+    if service.distribution == Distribution::ByCpus {
+        // A family without hints does not prevent those of the other one.
+        let mut result = Ok(());
+        for family in &service.families {
+            result = result.and(hint(&mut groups, *family));
+        }
+        hinted = Some(result);
+    }
+
     let mut subsets = subsets_of(service, &served);
     let over_capacity = subsets::truncate(&mut subsets);
-    let times = served
+    let newest = served
         .iter()
         .filter_map(|pod| pod.ready_since)
-        .chain(service.created);
+        .max()
+        .max(service.created);
+
     let mut labels = service.labels.clone();
     labels.remove(LABEL_HEADLESS);
     if service.headless {
         labels.insert(LABEL_HEADLESS.to_string(), String::new());
     }
+
     let mut endpoints_labels = labels.clone();
     endpoints_labels.insert(
         LABEL_ENDPOINTS_MANAGED_BY.to_string(),
         ENDPOINTS_MANAGER.to_string(),
     );
+
     Desired::Selected {
         groups,
         labels: slice_labels(labels, &service.name, MANAGER_SELECTED),
@@ -114,7 +124,7 @@ pub(super) fn selected<'a>(
             foreign: ForeignMetadata::default(),
         },
         over_capacity,
-        newest: times.max(),
+        newest,
         hinted,
     }
 }
@@ -128,11 +138,16 @@ pub(super) fn refuses_mirror(endpoints: &Endpoints) -> bool {
 /// The endpoints mirrored from the Endpoints object with the Service's name.
 pub(super) fn mirrored(name: &str, uid: &str, endpoints: &Endpoints) -> Desired {
     let mut groups: BTreeMap<(Family, Vec<Port>), Group> = BTreeMap::new();
-    let subsets = endpoints.subsets.iter().filter(|_| !refuses_mirror(endpoints));
+    let subsets = if refuses_mirror(endpoints) {
+        &[]
+    } else {
+        endpoints.subsets.as_slice()
+    };
+
     for subset in subsets {
         let ready = subset.ready.iter().map(|address| (address, true));
-        let all = ready.chain(subset.not_ready.iter().map(|address| (address, false)));
-        for (address, ready) in all.take(MIRRORED_MAX) {
+        let not_ready = subset.not_ready.iter().map(|address| (address, false));
+        for (address, ready) in ready.chain(not_ready).take(MIRRORED_MAX) {
             let family = Family::of(address.ip);
             let group = groups
                 .entry((family, sorted(&subset.ports)))
@@ -154,8 +169,10 @@ pub(super) fn mirrored(name: &str, uid: &str, endpoints: &Endpoints) -> Desired 
             });
         }
     }
+
     let mut annotations = endpoints.annotations.clone();
     annotations.remove(ANNOTATION_OVER_CAPACITY);
+
     Desired::Mirrored {
         groups: groups.into_values().collect(),
         labels: slice_labels(endpoints.labels.clone(), name, MANAGER_MIRRORED),
@@ -208,12 +225,14 @@ fn groups_of<'a>(
         let Some(address) = pod.address(family) else {
             continue;
         };
+
         let ports = ports_on(service, pod);
         let group = groups.entry(sorted(&ports)).or_insert_with(|| Group {
             family,
             ports,
             endpoints: Vec::new(),
         });
+
         let ready = is_ready_endpoint(service, pod);
         let zone = pod.node.as_deref().and_then(zone_of);
         group.endpoints.push(Endpoint {
@@ -228,6 +247,7 @@ fn groups_of<'a>(
             target: Some(pod.target.clone()),
         });
     }
+
     groups.into_values().collect()
 }
 
@@ -235,11 +255,13 @@ fn groups_of<'a>(
 fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
     let family = service.families.first().copied().unwrap_or(Family::V4);
     let mut entries = Vec::new();
-    for pod in pods
-        .iter()
-        .filter(|pod| service.publish_not_ready || !pod.terminating)
-    {
+
+    for pod in pods {
+        if pod.terminating && !service.publish_not_ready {
+            continue;
+        }
         let Some(ip) = pod.address(family) else { continue };
+
         let address = Address {
             ip,
             hostname: pod.hostname_in(service),
@@ -247,6 +269,7 @@ fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
             target: Some(pod.target.clone()),
         };
         let ready = is_ready_endpoint(service, pod);
+
         if service.headless && service.ports.is_empty() {
             entries.push(SubsetEntry {
                 address,
@@ -255,6 +278,7 @@ fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
             });
             continue;
         }
+
         for port in ports_on(service, pod) {
             entries.push(SubsetEntry {
                 address: address.clone(),
@@ -263,5 +287,6 @@ fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
             });
         }
     }
+
     subsets::repack(entries)
 }

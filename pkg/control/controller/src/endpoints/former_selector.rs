@@ -12,12 +12,14 @@ type Versioned<'a> = (&'a Version, &'a Slice);
 
 /// The slices that were created from the selector of this Service.
 pub(super) fn slices_of<'a>(service: &Service, slices: &BTreeMap<&str, Versioned<'a>>) -> Vec<Versioned<'a>> {
-    let is_former = |slice: &Slice| {
-        let owner = slice.owner.as_ref();
-        slice.manager() == MANAGER_SELECTED && owner.is_some_and(|owner| owner.uid == service.uid)
-    };
-    let all = slices.values().copied();
-    all.filter(|(_, slice)| is_former(slice)).collect()
+    slices
+        .values()
+        .copied()
+        .filter(|(_, slice)| {
+            slice.manager() == MANAGER_SELECTED
+                && slice.owner.as_ref().is_some_and(|owner| owner.uid == service.uid)
+        })
+        .collect()
 }
 
 /// Whether a user has written the Endpoints: no slice from the selector remains, or the Endpoints are newer
@@ -31,6 +33,7 @@ pub(super) fn is_edited(
     if previous.is_empty() {
         return true;
     }
+
     let is_newest = previous.iter().all(|(slice, _)| version.is_newer_than(slice));
     is_newest && !refuses_mirror(endpoints) && !is_same(service, endpoints, previous)
 }
@@ -42,11 +45,13 @@ fn is_same(service: &Service, endpoints: &Endpoints, previous: &[Versioned<'_>])
     let family = service.families.first().copied().unwrap_or(Family::V4);
     let mut in_slices = Served::new();
     for (_, slice) in previous.iter().filter(|(_, slice)| slice.family == family) {
-        let endpoints = slice.endpoints.iter();
-        for endpoint in endpoints.filter(|e| service.publish_not_ready || e.terminating != Some(true)) {
-            add(&mut in_slices, endpoint.address, endpoint.ready, &slice.ports);
+        for endpoint in &slice.endpoints {
+            if service.publish_not_ready || endpoint.terminating != Some(true) {
+                add(&mut in_slices, endpoint.address, endpoint.ready, &slice.ports);
+            }
         }
     }
+
     let mut in_endpoints = Served::new();
     for subset in &endpoints.subsets {
         let ready = subset.ready.iter().map(|address| (address.ip, true));
@@ -55,9 +60,11 @@ fn is_same(service: &Service, endpoints: &Endpoints, previous: &[Versioned<'_>])
             add(&mut in_endpoints, ip, ready, &subset.ports);
         }
     }
+
     if endpoints.annotations.contains_key(ANNOTATION_OVER_CAPACITY) {
         return in_endpoints.is_subset(&in_slices);
     }
+
     // A pod without any of the ports is in a slice, but not in the Endpoints.
     let has_ports = in_endpoints.iter().any(|(_, _, port)| port.is_some());
     in_slices.retain(|(_, _, port)| port.is_some() || !has_ports);

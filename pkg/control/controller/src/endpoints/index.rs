@@ -49,6 +49,7 @@ impl LabelIndex {
                 lists.remove(&key);
             }
         }
+
         if lists.is_empty() {
             self.namespaces.remove(namespace);
         }
@@ -61,12 +62,11 @@ impl LabelIndex {
         labels: impl IntoIterator<Item = Pair<'a>>,
     ) -> Option<Pair<'a>> {
         let lists = self.namespaces.get(namespace);
-        let length = |pair: &Pair<'_>| {
+        labels.into_iter().min_by_key(|pair| {
             lists
                 .and_then(|lists| lists.get(&entry(*pair)))
                 .map_or(0, BTreeSet::len)
-        };
-        labels.into_iter().min_by_key(length)
+        })
     }
 
     /// Names with at least one of the labels.
@@ -78,8 +78,13 @@ impl LabelIndex {
         let Some(lists) = self.namespaces.get(namespace) else {
             return BTreeSet::new();
         };
-        let lists = labels.into_iter().filter_map(|pair| lists.get(&entry(pair)));
-        lists.flatten().map(|object| object.name.as_str()).collect()
+
+        labels
+            .into_iter()
+            .filter_map(|pair| lists.get(&entry(pair)))
+            .flatten()
+            .map(|object| object.name.as_str())
+            .collect()
     }
 
     /// Candidates for names with all of the labels: those with the rarest one.

@@ -96,6 +96,7 @@ impl EndpointsController {
                 .get(&key)
                 .map(|(_, service)| service.selector.clone());
             self.index_service(&key, selector.as_ref());
+
             let endpoints = self.endpoints.get(&key);
             if let Some(selector) = selector {
                 // A Service with a selector adopts the Endpoints of its predecessor, and one without adopts
@@ -111,6 +112,7 @@ impl EndpointsController {
                     self.orphans.insert(key.clone(), version.uid.clone());
                 }
             }
+
             mark(key);
         }
     }
@@ -121,6 +123,7 @@ impl EndpointsController {
         if let Some((label, value)) = self.indexed_by.remove(key) {
             index.remove(&key.namespace, &key.name, [(&label, &value)]);
         }
+
         if let Some(pair) = index.least_common(&key.namespace, selector.into_iter().flatten()) {
             index.insert(&key.namespace, &key.name, [pair]);
             self.indexed_by
@@ -134,11 +137,13 @@ impl EndpointsController {
             if old.as_ref() == new {
                 continue;
             }
+
             let is_relabelled = old.as_ref().map(|pod| &pod.labels) != new.map(|pod| &pod.labels);
-            if let Some(old) = old.filter(|_| is_relabelled) {
+            if is_relabelled && let Some(old) = old {
                 self.pods_by_label.remove(&key.namespace, &key.name, &*old.labels);
                 self.mark_services(&key.namespace, &old.labels, mark);
             }
+
             if let Some(new) = new {
                 if is_relabelled {
                     self.pods_by_label.insert(&key.namespace, &key.name, &*new.labels);
@@ -163,19 +168,22 @@ impl EndpointsController {
             let new = self.places.get(&key).and_then(|place| place.zone.as_ref());
             if old.and_then(|place| place.zone).as_ref() != new {
                 // Zones rarely change, so iterating over all pods is acceptable.
-                let pods = self.pods.iter().map(|(_, pod)| pod);
-                for pod in pods.filter(|pod| pod.node.as_ref() == Some(&key.name)) {
-                    self.mark_services(&pod.target.namespace, &pod.labels, mark);
+                for (_, pod) in self.pods.iter() {
+                    if pod.node.as_ref() == Some(&key.name) {
+                        self.mark_services(&pod.target.namespace, &pod.labels, mark);
+                    }
                 }
             }
         }
+
         let shares = ZoneCapacity::of(self.places.iter().map(|(_, place)| place));
         if shares != self.shares {
             self.shares = shares;
-            let services = self.services.iter();
-            services
-                .filter(|(_, service)| service.distribution == Distribution::ByCpus)
-                .for_each(|(key, _)| mark(key.clone()));
+            for (key, service) in self.services.iter() {
+                if service.distribution == Distribution::ByCpus {
+                    mark(key.clone());
+                }
+            }
         }
     }
 
@@ -187,12 +195,14 @@ impl EndpointsController {
                 mark(ObjectKey::new(ObjectKey::of(&object.metadata).namespace, service));
             }
         }
+
         for Update { key, old } in self.slices.take(change, Slice::from_object) {
             if let Some((service, _)) = old {
                 let service = ObjectKey::new(&key.namespace, service);
                 remove_member(&mut self.slices_of, &service, &key.name);
                 mark(service);
             }
+
             if let Some((_, (service, _))) = self.slices.get(&key) {
                 let service = ObjectKey::new(&key.namespace, service);
                 mark(service.clone());
@@ -208,25 +218,36 @@ impl EndpointsController {
         if service.selector.is_empty() {
             return self.without_selector(key, service);
         }
-        let names = self.pods_by_label.rarest(&key.namespace, &service.selector);
-        let pods = names.filter_map(|name| self.pods.get(&ObjectKey::new(&key.namespace, name)));
-        let pods = pods.map(|(_, pod)| pod);
-        let mut pods: Vec<&Pod> = pods.filter(|pod| service.selects(&pod.labels)).collect();
+
+        let mut pods: Vec<&Pod> = self
+            .pods_by_label
+            .rarest(&key.namespace, &service.selector)
+            .filter_map(|name| self.pods.get(&ObjectKey::new(&key.namespace, name)))
+            .map(|(_, pod)| pod)
+            .filter(|pod| service.selects(&pod.labels))
+            .collect();
         pods.compact_sort_by(|a, b| a.target.name.cmp(&b.target.name));
-        let zone_of = |node: &str| self.places.get(&node_key(node))?.zone.as_deref();
-        desired::selected(service, &pods, zone_of, |groups, family| {
-            topology::hint(groups, family, &self.shares, &self.present_hints(key, family))
-        })
+
+        desired::selected(
+            service,
+            &pods,
+            |node| self.zone_of(node),
+            |groups, family| topology::hint(groups, family, &self.shares, &self.present_hints(key, family)),
+        )
+    }
+
+    fn zone_of(&self, node: &str) -> Option<&str> {
+        self.places.get(&node_key(node))?.zone.as_deref()
     }
 
     /// The zones in the current hints of a Service's endpoints.
     fn present_hints(&self, key: &ObjectKey, family: Family) -> topology::Zones {
-        let slices = self.observed(key).slices;
-        let slices = slices.into_values().map(|(_, slice)| slice);
-        let endpoints = slices
+        self.observed(key)
+            .slices
+            .into_values()
+            .map(|(_, slice)| slice)
             .filter(|slice| slice.family == family)
-            .flat_map(|slice| &slice.endpoints);
-        endpoints
+            .flat_map(|slice| &slice.endpoints)
             .filter_map(|endpoint| Some((endpoint.address, endpoint.hints.zones.first()?.clone())))
             .collect()
     }
@@ -239,11 +260,13 @@ impl EndpointsController {
         if key.namespace == "default" && key.name == "kubernetes" {
             return Desired::Nothing;
         }
+
         let unchanged = Desired::Unchanged {
             owner: service.uid.clone(),
         };
         let observed = self.observed(key);
         let previous = former_selector::slices_of(service, &observed.slices);
+
         let Some((version, endpoints)) = observed.endpoints else {
             return if previous.is_empty() {
                 Desired::Nothing
@@ -251,6 +274,7 @@ impl EndpointsController {
                 unchanged
             };
         };
+
         let is_orphan = observed.orphan == Some(version.uid.as_str());
         if service.external
             || is_orphan
@@ -258,18 +282,20 @@ impl EndpointsController {
         {
             return unchanged;
         }
+
         desired::mirrored(&key.name, &version.uid, endpoints)
     }
 
     fn observed(&self, key: &ObjectKey) -> Observed<'_> {
-        let names = self.slices_of.get(key).into_iter().flatten();
-        let slices = names.filter_map(|name| {
-            let key = ObjectKey::new(&key.namespace, name);
-            let (version, (_, slice)) = self.slices.get(&key)?;
-            Some((name.as_str(), (version, slice)))
-        });
+        let mut slices = BTreeMap::new();
+        for name in self.slices_of.get(key).into_iter().flatten() {
+            if let Some((version, (_, slice))) = self.slices.get(&ObjectKey::new(&key.namespace, name)) {
+                slices.insert(name.as_str(), (version, slice));
+            }
+        }
+
         Observed {
-            slices: slices.collect::<BTreeMap<_, _>>(),
+            slices,
             endpoints: self.endpoints.get(key),
             orphan: self.orphans.get(key).map(String::as_str),
         }
@@ -286,9 +312,11 @@ impl EndpointsController {
             self.hints_reported.remove(key);
             return;
         };
+
         if self.hints_reported.insert(key.clone(), *hinted) == Some(*hinted) {
             return;
         }
+
         let about = reference::<core::Service>(key, owner.uid.as_str());
         match hinted {
             Ok(()) => {
@@ -309,8 +337,11 @@ impl EndpointsController {
             return None;
         };
         let newest = (*newest)?;
-        let before = self.written_up_to.insert(key.clone(), newest);
-        before.is_none_or(|before| newest > before).then_some(newest)
+
+        match self.written_up_to.insert(key.clone(), newest) {
+            Some(before) if before >= newest => None,
+            _ => Some(newest),
+        }
     }
 }
 
@@ -368,6 +399,7 @@ impl Controller for EndpointsController {
         if ops.is_empty() {
             return None;
         }
+
         let trigger = self.trigger(key, &desired);
         Some(Plan {
             service: key.clone(),

@@ -77,11 +77,14 @@ pub(super) enum Distribution {
 
 impl Distribution {
     fn parse(text: Option<&str>, annotations: Option<&Labels>) -> Self {
-        let annotation = |name| annotations.and_then(|all| all.get(name)).map(String::as_str);
-        let mode = annotation(ANNOTATION_TOPOLOGY_MODE).or_else(|| annotation(ANNOTATION_TOPOLOGY_HINTS));
-        if matches!(mode, Some("Auto" | "auto")) {
+        let mode = annotations.and_then(|all| {
+            all.get(ANNOTATION_TOPOLOGY_MODE)
+                .or_else(|| all.get(ANNOTATION_TOPOLOGY_HINTS))
+        });
+        if matches!(mode.map(String::as_str), Some("Auto" | "auto")) {
             return Self::ByCpus;
         }
+
         match text {
             Some("PreferClose" | "PreferSameZone") => Self::SameZone,
             Some("PreferSameNode") => Self::SameNode,
@@ -91,14 +94,22 @@ impl Distribution {
 
     /// Only ready endpoints get hints, because clients ignore those of others.
     pub(super) fn hints(self, ready: bool, node: Option<&str>, zone: Option<&str>) -> Hints {
-        let named = |wanted: bool, name: Option<&str>| {
-            let name = name.filter(|_| ready && wanted);
-            name.map(ToString::to_string).into_iter().collect()
-        };
-        Hints {
-            zones: named(matches!(self, Self::SameZone | Self::SameNode), zone),
-            nodes: named(self == Self::SameNode, node),
+        let mut hints = Hints::default();
+        if !ready {
+            return hints;
         }
+
+        if matches!(self, Self::SameZone | Self::SameNode)
+            && let Some(zone) = zone
+        {
+            hints.zones = vec![zone.to_string()];
+        }
+        if self == Self::SameNode
+            && let Some(node) = node
+        {
+            hints.nodes = vec![node.to_string()];
+        }
+        hints
     }
 }
 
@@ -297,6 +308,7 @@ impl ServicePort {
                     .number
             }
         };
+
         Some(Port {
             name: self.name.clone(),
             number,
@@ -311,6 +323,7 @@ impl Pod {
         let meta = &object.metadata;
         let ready = pod::ready(object);
         let names = pod::hostname_and_subdomain(object);
+
         // Only needed for lookups by name.
         let ports = pod::ports(object).filter_map(|port| {
             Some(PodPort {
@@ -319,12 +332,14 @@ impl Pod {
                 number: port.number.into(),
             })
         });
+
         let target = Target {
             kind: Cow::Borrowed("Pod"),
             namespace: meta.namespace.clone().unwrap_or_default(),
             name: meta.name.clone().unwrap_or_default(),
             uid: meta.uid.clone().unwrap_or_default(),
         };
+
         Self {
             target: Interned::of(&target),
             labels: SharedLabels::new(meta.labels.as_ref()),
@@ -350,6 +365,9 @@ impl Pod {
     /// The pod's hostname, if the Service is its subdomain.
     pub(super) fn hostname_in(&self, service: &Service) -> Option<String> {
         let (hostname, subdomain) = self.hostname_and_subdomain.as_deref()?;
-        (*subdomain == service.name).then(|| hostname.clone())
+        if *subdomain != service.name {
+            return None;
+        }
+        Some(hostname.clone())
     }
 }

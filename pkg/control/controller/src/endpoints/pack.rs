@@ -31,6 +31,7 @@ pub(super) fn pack<'a>(
     for endpoint in desired {
         left.entry(endpoint.id()).or_insert(endpoint);
     }
+
     let mut packing = Packing::default();
     let mut unchanged: Vec<(&str, &[Endpoint])> = Vec::new();
     for (name, endpoints) in existing {
@@ -46,11 +47,13 @@ pub(super) fn pack<'a>(
             packing.update.push((name.to_string(), staying));
         }
     }
+
     let mut left: Vec<Endpoint> = left.into_values().collect();
     // Existing slices may be longer than the limit.
     for (_, endpoints) in &mut packing.update {
         left.extend(endpoints.drain(endpoints.len().min(SLICE_MAX)..));
     }
+
     packing
         .update
         .compact_sort_by_key(|(_, endpoints)| std::cmp::Reverse(endpoints.len()));
@@ -58,6 +61,7 @@ pub(super) fn pack<'a>(
         let count = SLICE_MAX.saturating_sub(endpoints.len()).min(left.len());
         endpoints.extend(left.drain(..count));
     }
+
     // Reuse slices that lost all their endpoints.
     while !left.is_empty()
         && let Some(name) = packing.delete.pop()
@@ -66,14 +70,15 @@ pub(super) fn pack<'a>(
             .update
             .push((name, left.drain(..left.len().min(SLICE_MAX)).collect()));
     }
+
     while left.len() >= SLICE_MAX {
         packing.create.push(left.drain(..SLICE_MAX).collect());
     }
+
     if !left.is_empty() {
-        let fits = |slice: &&(&str, &[Endpoint])| slice.1.len() + left.len() <= SLICE_MAX;
         let fullest = unchanged
             .iter()
-            .filter(fits)
+            .filter(|(_, endpoints)| endpoints.len() + left.len() <= SLICE_MAX)
             .max_by_key(|(_, endpoints)| endpoints.len())
             .copied();
         match fullest {
@@ -86,6 +91,7 @@ pub(super) fn pack<'a>(
             None => packing.create.push(left),
         }
     }
+
     packing.keep = unchanged.into_iter().map(|(name, _)| name.to_string()).collect();
     packing
 }

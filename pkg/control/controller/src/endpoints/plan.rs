@@ -81,10 +81,11 @@ impl fmt::Display for Operation {
                     .iter()
                     .map(|port| format!("{}/{}", port.number, port.protocol.as_str()))
                     .collect();
-                let (family, ports) = (slice.family.as_str(), ports.join(","));
                 write!(
                     f,
-                    "{verb} slice {name} {family} ports [{ports}] endpoints {}",
+                    "{verb} slice {name} {} ports [{}] endpoints {}",
+                    slice.family.as_str(),
+                    ports.join(","),
                     slice.endpoints.len()
                 )
             }
@@ -130,21 +131,28 @@ pub(super) fn plan(service: &ObjectKey, desired: &Desired, observed: &Observed<'
         }
         Desired::Unchanged { owner } => delete_previous(owner, observed),
     };
-    ops.extend(endpoints_op(desired, observed));
+
+    if let Some(op) = endpoints_op(desired, observed) {
+        ops.push(op);
+    }
     ops
 }
 
 /// Deletes the slices of a deleted Service with the same name.
 fn delete_previous(owner: &str, observed: &Observed<'_>) -> Vec<Operation> {
-    let previous = observed.slices.iter().filter(|(_, (_, slice))| {
-        let present = slice.owner.as_ref();
-        present.is_some_and(|present| present.kind == "Service" && present.uid != owner)
-    });
-    let delete = previous.map(|(name, (version, _))| Operation::DeleteSlice {
-        name: (*name).to_string(),
-        version: (*version).clone(),
-    });
-    delete.collect()
+    let mut ops = Vec::new();
+    for (name, (version, slice)) in &observed.slices {
+        if let Some(present) = &slice.owner
+            && present.kind == "Service"
+            && present.uid != owner
+        {
+            ops.push(Operation::DeleteSlice {
+                name: (*name).to_string(),
+                version: (*version).clone(),
+            });
+        }
+    }
+    ops
 }
 
 fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Operation> {
@@ -154,19 +162,15 @@ fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Operation>
         ..
     } = desired
     else {
-        let (version, endpoints) = observed.endpoints?;
-        // Endpoints from a selector outlive the selector, but not the Service.
-        let without_service = *desired == Desired::Nothing && endpoints.is_managed();
-        let is_orphan = without_service || observed.orphan == Some(version.uid.as_str());
-        return is_orphan.then(|| Operation::DeleteEndpoints {
-            version: version.clone(),
-        });
+        return delete_orphan(desired, observed);
     };
+
     let mut endpoints = endpoints.clone();
     if let Some((_, present)) = observed.endpoints {
         endpoints.annotations.clone_from(&present.annotations);
         endpoints.foreign.clone_from(&present.foreign);
     }
+
     if *over_capacity {
         endpoints
             .annotations
@@ -174,6 +178,7 @@ fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Operation>
     } else {
         endpoints.annotations.remove(ANNOTATION_OVER_CAPACITY);
     }
+
     match observed.endpoints {
         Some((_, present)) if *present == endpoints => None,
         present => Some(Operation::WriteEndpoints {
@@ -181,6 +186,19 @@ fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Operation>
             over: present.map(|(version, _)| version.clone()),
         }),
     }
+}
+
+fn delete_orphan(desired: &Desired, observed: &Observed<'_>) -> Option<Operation> {
+    let (version, endpoints) = observed.endpoints?;
+
+    // Endpoints from a selector outlive the selector, but not the Service.
+    let without_service = *desired == Desired::Nothing && endpoints.is_managed();
+    if !without_service && observed.orphan != Some(version.uid.as_str()) {
+        return None;
+    }
+    Some(Operation::DeleteEndpoints {
+        version: version.clone(),
+    })
 }
 
 /// Plans the slices of one Service.
@@ -201,6 +219,7 @@ impl<'a> Slices<'a> {
             .iter()
             .map(|(name, entry)| (*name, *entry))
             .partition(|(_, (_, slice))| slice.manager() == manager);
+
         Self {
             service,
             open,
@@ -224,13 +243,13 @@ impl<'a> Slices<'a> {
         let mut created: Vec<Slice> = Vec::new();
         for group in groups {
             let ports = sorted(&group.ports);
-            let existing = self
+            let existing: BTreeMap<&str, &[Endpoint]> = self
                 .open
                 .iter()
-                .filter(|(_, (_, slice))| slice.family == group.family && sorted(&slice.ports) == ports);
-            let existing: BTreeMap<&str, &[Endpoint]> = existing
+                .filter(|(_, (_, slice))| slice.family == group.family && sorted(&slice.ports) == ports)
                 .map(|(name, (_, slice))| (*name, slice.endpoints.as_slice()))
                 .collect();
+
             // Slices to write, without a name if they are new.
             let mut contents: Vec<(Option<String>, Vec<Endpoint>)> = Vec::new();
             if group.endpoints.is_empty() {
@@ -239,18 +258,18 @@ impl<'a> Slices<'a> {
                 contents.push((existing.keys().next().map(ToString::to_string), Vec::new()));
             } else {
                 let packing = pack(existing.clone(), group.endpoints.iter().cloned());
-                let kept = packing.keep.into_iter().map(|name| {
-                    let endpoints = existing.get(name.as_str()).map(|endpoints| endpoints.to_vec());
-                    (Some(name), endpoints.unwrap_or_default())
-                });
-                let updated = packing.update.into_iter();
-                contents.extend(
-                    updated
-                        .map(|(name, endpoints)| (Some(name), endpoints))
-                        .chain(kept),
-                );
-                contents.extend(packing.create.into_iter().map(|endpoints| (None, endpoints)));
+                for (name, endpoints) in packing.update {
+                    contents.push((Some(name), endpoints));
+                }
+                for name in packing.keep {
+                    let endpoints = existing.get(name.as_str()).copied().unwrap_or_default();
+                    contents.push((Some(name), endpoints.to_vec()));
+                }
+                for endpoints in packing.create {
+                    contents.push((None, endpoints));
+                }
             }
+
             for (name, endpoints) in contents {
                 let slice = Slice {
                     family: group.family,
@@ -267,6 +286,7 @@ impl<'a> Slices<'a> {
                 }
             }
         }
+
         for slice in created {
             self.create(slice, annotations.is_none());
         }
@@ -277,10 +297,12 @@ impl<'a> Slices<'a> {
         let Some((version, present)) = self.open.remove(name) else {
             return;
         };
+
         if keeps_annotations {
             slice.annotations.clone_from(&present.annotations);
         }
         slice.foreign.clone_from(&present.foreign);
+
         let mut same = present.clone();
         if sorted(&slice.ports) == sorted(&present.ports) {
             same.ports.clone_from(&slice.ports);
@@ -296,11 +318,14 @@ impl<'a> Slices<'a> {
 
     /// Reuses a slice that is no longer needed, or else creates one.
     fn create(&mut self, slice: Slice, keeps_annotations: bool) {
-        let mut open = self.open.iter();
-        if let Some((name, _)) = open.find(|(_, (_, spare))| spare.family == slice.family) {
-            let name = *name;
+        let spare = self
+            .open
+            .iter()
+            .find(|(_, (_, spare))| spare.family == slice.family);
+        if let Some((&name, _)) = spare {
             return self.write(name, slice, keeps_annotations);
         }
+
         let owner = slice.owner.as_ref().map_or("", |owner| &owner.uid);
         let name = free_name(&self.service.name, owner, slice.family, &self.names);
         self.names.insert(name.clone());
@@ -315,13 +340,12 @@ impl<'a> Slices<'a> {
     fn finish(self) -> Vec<Operation> {
         let mut ops = self.writes;
         let open = self.open.into_iter().map(|(name, (version, _))| (name, version));
-        ops.extend(
-            open.chain(self.foreign)
-                .map(|(name, version)| Operation::DeleteSlice {
-                    name: name.to_string(),
-                    version: version.clone(),
-                }),
-        );
+        for (name, version) in open.chain(self.foreign) {
+            ops.push(Operation::DeleteSlice {
+                name: name.to_string(),
+                version: version.clone(),
+            });
+        }
         ops
     }
 }
@@ -342,6 +366,7 @@ fn free_name(service: &str, owner: &str, family: Family, taken: &HashSet<String>
             name.push(char::from(*letter.unwrap_or(&b'b')));
             hash /= length;
         }
+
         if !taken.contains(&name) {
             return name;
         }

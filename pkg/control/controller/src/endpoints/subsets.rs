@@ -23,36 +23,42 @@ type AddressId = (std::net::IpAddr, String);
 pub(super) fn repack(serving: impl IntoIterator<Item = SubsetEntry>) -> Vec<Subset> {
     let mut addresses: BTreeMap<AddressId, Address> = BTreeMap::new();
     let mut by_port: BTreeMap<Option<Port>, BTreeMap<AddressId, bool>> = BTreeMap::new();
+
     for SubsetEntry { address, port, ready } in serving {
-        let id = (
-            address.ip,
-            address
-                .target
-                .as_ref()
-                .map(|target| target.uid.clone())
-                .unwrap_or_default(),
-        );
+        let uid = address.target.as_ref().map(|target| target.uid.clone());
+        let id = (address.ip, uid.unwrap_or_default());
         *by_port.entry(port).or_default().entry(id.clone()).or_default() |= ready;
         addresses.entry(id).or_insert(address);
     }
+
     let mut by_addresses: BTreeMap<BTreeMap<AddressId, bool>, Vec<Port>> = BTreeMap::new();
     for (port, ids) in by_port {
-        by_addresses.entry(ids).or_default().extend(port);
-    }
-    let subset = |(ids, ports): (BTreeMap<AddressId, bool>, Vec<Port>)| {
-        let pick = |wanted: bool| {
-            let picked = ids.iter().filter(|(_, ready)| **ready == wanted);
-            picked
-                .filter_map(|(id, _)| addresses.get(id).cloned())
-                .collect::<Vec<Address>>()
-        };
-        Subset {
-            ready: pick(true),
-            not_ready: pick(false),
-            ports,
+        let ports = by_addresses.entry(ids).or_default();
+        if let Some(port) = port {
+            ports.push(port);
         }
-    };
-    let mut subsets: Vec<Subset> = by_addresses.into_iter().map(subset).collect();
+    }
+
+    let mut subsets = Vec::with_capacity(by_addresses.len());
+    for (ids, ports) in by_addresses {
+        let mut subset = Subset {
+            ready: Vec::new(),
+            not_ready: Vec::new(),
+            ports,
+        };
+        for (id, is_ready) in ids {
+            let Some(address) = addresses.get(&id) else {
+                continue;
+            };
+            if is_ready {
+                subset.ready.push(address.clone());
+            } else {
+                subset.not_ready.push(address.clone());
+            }
+        }
+        subsets.push(subset);
+    }
+
     subsets.compact_sort_by(|a, b| a.ports.cmp(&b.ports));
     subsets
 }
@@ -65,17 +71,20 @@ pub(super) fn truncate(subsets: &mut Vec<Subset>) -> bool {
     if ready + not_ready <= ADDRESSES_MAX {
         return false;
     }
+
     shorten(
         subsets.iter_mut().map(|subset| &mut subset.ready),
         ready,
         ADDRESSES_MAX,
     );
+
     let limit = ADDRESSES_MAX.saturating_sub(ready);
     shorten(
         subsets.iter_mut().map(|subset| &mut subset.not_ready),
         not_ready,
         limit,
     );
+
     subsets.retain(|subset| !subset.ready.is_empty() || !subset.not_ready.is_empty());
     true
 }
@@ -84,7 +93,9 @@ fn shorten<'a>(lists: impl Iterator<Item = &'a mut Vec<Address>>, total: usize, 
     if total <= limit {
         return;
     }
-    let (mut seen, mut kept) = (0, 0);
+
+    let mut seen = 0;
+    let mut kept = 0;
     for list in lists {
         // Use the cumulative share, minus what earlier lists kept, so that rounding errors do not add up.
         seen += list.len();

@@ -11,10 +11,11 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 use svcnet_api::read::node;
 use svcnet_api::types::canonical_quantity;
-use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_SERVER};
+use svcnet_api::wellknown::ROLE_SERVER;
 
 use super::desired::Group;
 use super::model::{Endpoint, Family, Hints};
+use crate::pods::has_role;
 
 /// Load above its share that an endpoint may get (`overloadThreshold`).
 const OVERLOAD_MAX: f64 = 0.2;
@@ -75,11 +76,16 @@ pub(super) struct NodeZone {
 
 impl NodeZone {
     pub(super) fn of(node: &Node) -> Self {
-        let is_excluded = is_excluded(node);
-        let cpu = node::allocatable(node).and_then(|all| millicpus(&all.get("cpu")?.0));
+        let millicpus = if node::is_ready(node) && !is_excluded(node) {
+            let cpu = node::allocatable(node).and_then(|all| millicpus(&all.get("cpu")?.0));
+            Some(cpu.unwrap_or_default())
+        } else {
+            None
+        };
+
         Self {
             zone: node::zone(node).map(str::to_string),
-            millicpus: (node::is_ready(node) && !is_excluded).then_some(cpu.unwrap_or_default()),
+            millicpus,
         }
     }
 }
@@ -87,8 +93,7 @@ impl NodeZone {
 /// svcnet's servers run workloads like other nodes, so the label that they set on their own Nodes does not
 /// count.
 fn is_excluded(node: &Node) -> bool {
-    let roles = node.annotations().get(ANNOTATION_ROLES);
-    let is_server = roles.is_some_and(|roles| roles.split(',').any(|role| role == ROLE_SERVER));
+    let is_server = has_role(node, ROLE_SERVER);
     let [control_plane, master] = LABELS_EXCLUDED.map(|label| node.labels().get(label));
     master.is_some() || control_plane.is_some_and(|value| !(is_server && value == "true"))
 }
@@ -115,12 +120,17 @@ impl ZoneCapacity {
                 (Some(cpus), Some(zone)) => *by_zone.entry(zone.clone()).or_default() += cpus,
             }
         }
+
         if by_zone.len() < 2 {
             return Self(Err(NoHints::OneZone));
         }
+
         let total: u64 = by_zone.values().sum();
-        let shares = by_zone.into_iter().map(|(zone, cpus)| (zone, ratio(cpus, total)));
-        Self(Ok(shares.collect()))
+        let shares = by_zone
+            .into_iter()
+            .map(|(zone, cpus)| (zone, ratio(cpus, total)))
+            .collect();
+        Self(Ok(shares))
     }
 
     /// Divides a number of endpoints among the zones.
@@ -130,6 +140,7 @@ impl ZoneCapacity {
         if zones > endpoints {
             return Err(NoHints::FewEndpoints { endpoints, zones });
         }
+
         let mut allocations: BTreeMap<&str, Allocation> = BTreeMap::new();
         for (zone, share) in shares {
             let desired = share * float(endpoints);
@@ -143,13 +154,15 @@ impl ZoneCapacity {
                 },
             );
         }
+
         let spare = float(endpoints) - allocations.values().map(|a| a.min).sum::<f64>();
         if spare < 0.0 {
             return Err(NoHints::Overload { endpoints, zones });
         }
-        allocations
-            .values_mut()
-            .for_each(|allocation| allocation.max += spare);
+        for allocation in allocations.values_mut() {
+            allocation.max += spare;
+        }
+
         Ok(allocations)
     }
 }
@@ -187,23 +200,29 @@ pub(super) fn hint(
     shares: &ZoneCapacity,
     present: &Zones,
 ) -> Result<(), NoHints> {
-    let groups = groups.iter_mut().filter(|group| group.family == family);
-    let endpoints = groups.flat_map(|group| group.endpoints.iter_mut());
-    let mut ready: Vec<&mut Endpoint> = endpoints.filter(|endpoint| endpoint.ready).collect();
+    let mut ready: Vec<&mut Endpoint> = groups
+        .iter_mut()
+        .filter(|group| group.family == family)
+        .flat_map(|group| &mut group.endpoints)
+        .filter(|endpoint| endpoint.ready)
+        .collect();
     let allocations = shares.allocate(ready.len())?;
     let zones: Option<Vec<String>> = ready.iter().map(|endpoint| endpoint.zone.clone()).collect();
     let mut zones = zones.ok_or(NoHints::EndpointWithoutZone)?;
+
     let kept: Option<Vec<String>> = ready.iter().map(|e| present.get(&e.address).cloned()).collect();
-    match kept.filter(|kept| is_balanced(kept, &allocations)) {
-        Some(kept) => zones = kept,
-        None => balance(&mut zones, &allocations),
+    match kept {
+        Some(kept) if is_balanced(&kept, &allocations) => zones = kept,
+        _ => balance(&mut zones, &allocations),
     }
+
     for (endpoint, zone) in ready.iter_mut().zip(zones) {
         endpoint.hints = Hints {
             zones: vec![zone],
             nodes: Vec::new(),
         };
     }
+
     Ok(())
 }
 
@@ -212,40 +231,42 @@ fn count(zones: &[String], zone: &str) -> f64 {
 }
 
 fn is_balanced(zones: &[String], allocations: &BTreeMap<&str, Allocation>) -> bool {
-    let within = |(zone, allocation): (&&str, &Allocation)| {
-        (allocation.min..=allocation.max).contains(&count(zones, zone))
-    };
-    zones.iter().all(|zone| allocations.contains_key(zone.as_str())) && allocations.iter().all(within)
+    zones.iter().all(|zone| allocations.contains_key(zone.as_str()))
+        && allocations
+            .iter()
+            .all(|(zone, allocation)| (allocation.min..=allocation.max).contains(&count(zones, zone)))
 }
 
 /// Moves endpoints from zones with a surplus to those with a deficit: `getGivingAndReceivingZones` and
 /// `redistributeHints`.
 fn balance(zones: &mut [String], allocations: &BTreeMap<&str, Allocation>) {
     // Negative for a deficit. A zone without an allocation keeps its endpoints, as in Kubernetes.
-    let surplus = allocations
+    let mut surplus: BTreeMap<&str, f64> = allocations
         .iter()
-        .map(|(zone, a)| (*zone, count(zones, zone) - a.desired));
-    let mut surplus: BTreeMap<&str, f64> = surplus.collect();
+        .map(|(zone, allocation)| (*zone, count(zones, zone) - allocation.desired))
+        .collect();
     let own: Vec<String> = zones.to_vec();
+
     loop {
-        let most = surplus
-            .iter()
-            .max_by(|a, b| a.1.total_cmp(b.1))
-            .map(|(zone, by)| (*zone, *by));
-        let least = surplus
-            .iter()
-            .min_by(|a, b| a.1.total_cmp(b.1))
-            .map(|(zone, by)| (*zone, -*by));
-        let (Some((giver, gives)), Some((taker, takes))) = (most, least) else {
+        let Some((&giver, &gives)) = surplus.iter().max_by(|a, b| a.1.total_cmp(b.1)) else {
             return;
         };
+        let Some((&taker, &lowest)) = surplus.iter().min_by(|a, b| a.1.total_cmp(b.1)) else {
+            return;
+        };
+        let takes = -lowest;
         if (gives < 1.0 && takes < 1.0) || gives < 0.5 || takes < 0.5 {
             return;
         }
-        let stays = |(zone, own): &(&mut String, &String)| **zone == **own && own.as_str() == giver;
-        let Some((zone, _)) = zones.iter_mut().zip(&own).find(stays) else {
+
+        let unmoved = zones
+            .iter_mut()
+            .zip(&own)
+            .find(|(zone, own)| **zone == **own && own.as_str() == giver);
+        let Some((zone, _)) = unmoved else {
             return;
         };
+
         *zone = taker.to_string();
         surplus.insert(giver, gives - 1.0);
         surplus.insert(taker, 1.0 - takes);
@@ -255,6 +276,8 @@ fn balance(zones: &mut [String], allocations: &BTreeMap<&str, Allocation>) {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+
+    use svcnet_api::wellknown::ANNOTATION_ROLES;
 
     use super::*;
 

@@ -26,9 +26,12 @@ impl Slice {
             return None;
         }
         let service = labels.get(LABEL_SERVICE_NAME)?.clone();
+
         let mut foreign = ForeignMetadata::of(&object.metadata);
-        let own = foreign.owners.extract_if(.., |owner| is_source(owner, &service));
-        let own: Vec<OwnerReference> = own.collect();
+        let own: Vec<OwnerReference> = foreign
+            .owners
+            .extract_if(.., |owner| is_source(owner, &service))
+            .collect();
         foreign.owners.shrink_to_fit();
 
         let slice = Self {
@@ -60,6 +63,7 @@ impl Slice {
         let mut metadata = with_labels(metadata, &self.labels, &self.annotations);
         metadata.owner_references = self.owner.clone().map(|owner| vec![owner]);
         self.foreign.add_to(&mut metadata);
+
         discovery::EndpointSlice {
             metadata,
             address_type: self.family.as_str().to_string(),
@@ -108,26 +112,30 @@ impl Endpoint {
 
 impl Hints {
     fn from_object(object: &discovery::EndpointHints) -> Self {
-        let zones = object.for_zones.iter().flatten();
-        let nodes = object.for_nodes.iter().flatten();
         Self {
-            zones: zones.map(|zone| zone.name.clone()).collect(),
-            nodes: nodes.map(|node| node.name.clone()).collect(),
+            zones: object
+                .for_zones
+                .iter()
+                .flatten()
+                .map(|zone| zone.name.clone())
+                .collect(),
+            nodes: object
+                .for_nodes
+                .iter()
+                .flatten()
+                .map(|node| node.name.clone())
+                .collect(),
         }
     }
 
     fn to_object(&self) -> Option<discovery::EndpointHints> {
-        let zones = self
-            .zones
-            .iter()
-            .map(|name| discovery::ForZone { name: name.clone() });
-        let nodes = self
-            .nodes
-            .iter()
-            .map(|name| discovery::ForNode { name: name.clone() });
-        (*self != Self::default()).then(|| discovery::EndpointHints {
-            for_zones: Some(zones.collect()).filter(|zones: &Vec<_>| !zones.is_empty()),
-            for_nodes: Some(nodes.collect()).filter(|nodes: &Vec<_>| !nodes.is_empty()),
+        if *self == Self::default() {
+            return None;
+        }
+
+        Some(discovery::EndpointHints {
+            for_zones: optional_list(&self.zones, |name| discovery::ForZone { name: name.clone() }),
+            for_nodes: optional_list(&self.nodes, |name| discovery::ForNode { name: name.clone() }),
         })
     }
 }
@@ -146,12 +154,11 @@ impl Target {
     }
 
     fn to_object(&self) -> core::ObjectReference {
-        let text = |text: &str| Some(text.to_string()).filter(|text| !text.is_empty());
         core::ObjectReference {
-            kind: text(&self.kind),
-            namespace: text(&self.namespace),
-            name: text(&self.name),
-            uid: text(&self.uid),
+            kind: optional_text(&self.kind),
+            namespace: optional_text(&self.namespace),
+            name: optional_text(&self.name),
+            uid: optional_text(&self.uid),
             ..core::ObjectReference::default()
         }
     }
@@ -187,7 +194,7 @@ impl Port {
 
     fn to_subset(&self) -> core::EndpointPort {
         core::EndpointPort {
-            name: Some(self.name.clone()).filter(|name| !name.is_empty()),
+            name: optional_text(&self.name),
             port: self.number,
             protocol: Some(self.protocol.as_str().to_string()),
             app_protocol: self.app_protocol.clone(),
@@ -218,18 +225,28 @@ impl Address {
     }
 }
 
+impl Subset {
+    fn from_object(object: &core::EndpointSubset) -> Self {
+        Self {
+            ready: addresses_of(object.addresses.as_deref()),
+            not_ready: addresses_of(object.not_ready_addresses.as_deref()),
+            ports: collect_exactly(object.ports.iter().flatten().map(Port::from_subset)),
+        }
+    }
+
+    fn to_object(&self) -> core::EndpointSubset {
+        core::EndpointSubset {
+            addresses: optional_list(&self.ready, Address::to_object),
+            not_ready_addresses: optional_list(&self.not_ready, Address::to_object),
+            ports: optional_list(&self.ports, Port::to_subset),
+        }
+    }
+}
+
 impl Endpoints {
     pub(super) fn from_object(object: &core::Endpoints) -> Self {
-        let addresses = |list: &Option<Vec<core::EndpointAddress>>| {
-            collect_exactly(list.iter().flatten().filter_map(Address::from_object))
-        };
-        let subset = |subset: &core::EndpointSubset| Subset {
-            ready: addresses(&subset.addresses),
-            not_ready: addresses(&subset.not_ready_addresses),
-            ports: collect_exactly(subset.ports.iter().flatten().map(Port::from_subset)),
-        };
         Self {
-            subsets: collect_exactly(object.subsets.iter().flatten().map(subset)),
+            subsets: collect_exactly(object.subsets.iter().flatten().map(Subset::from_object)),
             labels: object.metadata.labels.clone().unwrap_or_default(),
             annotations: annotations_of(&object.metadata),
             foreign: ForeignMetadata::of(&object.metadata),
@@ -238,18 +255,12 @@ impl Endpoints {
 
     pub(super) fn to_object(&self, metadata: ObjectMeta) -> core::Endpoints {
         let mut metadata = with_labels(metadata, &self.labels, &self.annotations);
+
         self.foreign.add_to(&mut metadata);
-        let addresses =
-            |list: &[Address]| (!list.is_empty()).then(|| list.iter().map(Address::to_object).collect());
-        let subset = |subset: &Subset| core::EndpointSubset {
-            addresses: addresses(&subset.ready),
-            not_ready_addresses: addresses(&subset.not_ready),
-            ports: (!subset.ports.is_empty()).then(|| subset.ports.iter().map(Port::to_subset).collect()),
-        };
-        let subsets: Vec<core::EndpointSubset> = self.subsets.iter().map(subset).collect();
+
         core::Endpoints {
             metadata,
-            subsets: (!subsets.is_empty()).then_some(subsets),
+            subsets: optional_list(&self.subsets, Subset::to_object),
         }
     }
 
@@ -284,10 +295,31 @@ impl ForeignMetadata {
                 .get_or_insert_default()
                 .push(finalizer.clone());
         }
+
         if let Some(applied) = &self.last_applied {
             let annotations = metadata.annotations.get_or_insert_default();
             annotations.insert(ANNOTATION_LAST_APPLIED.to_string(), applied.clone());
         }
+    }
+}
+
+fn addresses_of(list: Option<&[core::EndpointAddress]>) -> Vec<Address> {
+    collect_exactly(list.unwrap_or_default().iter().filter_map(Address::from_object))
+}
+
+/// Converts a list that the API omits if it is empty.
+fn optional_list<T, U>(list: &[T], convert: fn(&T) -> U) -> Option<Vec<U>> {
+    if list.is_empty() {
+        return None;
+    }
+    Some(list.iter().map(convert).collect())
+}
+
+fn optional_text(text: &str) -> Option<String> {
+    if text.is_empty() {
+        None
+    } else {
+        Some(text.to_string())
     }
 }
 

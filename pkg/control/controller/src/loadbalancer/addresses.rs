@@ -70,6 +70,11 @@ pub(super) enum UnassignedReason {
     },
     #[error("port {port} is already in use on \"{address}\"")]
     PortInUse { port: UsedPort, address: IpAddr },
+    #[error(
+        "requested loadBalancer IP(s) {} is not compatible with requested address pool {pool}",
+        listed(.addresses)
+    )]
+    WrongPool { addresses: Vec<IpAddr>, pool: String },
 }
 
 /// Why two Services cannot share.
@@ -133,6 +138,7 @@ impl Addresses {
         if addresses.iter().any(|address| pools.of(*address).is_none()) {
             return Err(UnassignedReason::NotInConfig(addresses.to_vec()));
         }
+
         addresses
             .iter()
             .try_for_each(|address| self.check(service, *address, usage))
@@ -146,11 +152,11 @@ impl Addresses {
         pool: (&Pool, &PoolSet),
         usage: &Usage,
     ) -> Option<Vec<IpAddr>> {
-        let found: Option<Vec<IpAddr>> = v6
+        let found: Vec<IpAddr> = v6
             .iter()
             .map(|v6| self.search(service, *v6, pool, usage))
-            .collect();
-        let found = found?;
+            .collect::<Option<_>>()?;
+
         self.put(service, found.clone(), usage);
         Some(found)
     }
@@ -159,8 +165,12 @@ impl Addresses {
     pub(super) fn extend(&mut self, service: &ObjectKey, v6: bool, pools: &PoolSet) -> Option<IpAddr> {
         let (mut addresses, usage) = self.of_service.get(service)?.clone();
         let member = pools.of(*addresses.first()?)?;
-        let pool = Some(&member.pool).filter(|_| member.idle.is_none())?;
-        let added = self.search(service, v6, (pool, pools), &usage)?;
+        if member.idle.is_some() {
+            return None;
+        }
+
+        let added = self.search(service, v6, (&member.pool, pools), &usage)?;
+
         addresses.push(added);
         self.put(service, addresses, &usage);
         Some(added)
@@ -171,9 +181,11 @@ impl Addresses {
         let Some((addresses, _)) = self.of_service.remove(service) else {
             return false;
         };
+
         for address in addresses {
             remove_member(&mut self.services_at, &address, service);
         }
+
         self.used_up_to.clear();
         self.has_vacated = true;
         true
@@ -188,10 +200,12 @@ impl Addresses {
         if self.of(service).is_some_and(|before| before != addresses) {
             self.release(service);
         }
+
         for address in &addresses {
             let services = self.services_at.entry(*address).or_default();
             services.insert(service.clone());
         }
+
         let before = self
             .of_service
             .insert(service.clone(), (addresses, usage.clone()));
@@ -200,8 +214,11 @@ impl Addresses {
 
     /// The Services with an address, and how they use it.
     fn users(&self, address: IpAddr) -> impl Iterator<Item = (&ObjectKey, &Usage)> {
-        let services = self.services_at.get(&address).into_iter().flatten();
-        services.filter_map(|service| Some((service, &self.of_service.get(service)?.1)))
+        self.services_at
+            .get(&address)
+            .into_iter()
+            .flatten()
+            .filter_map(|service| Some((service, &self.of_service.get(service)?.1)))
     }
 
     fn search(
@@ -211,46 +228,40 @@ impl Addresses {
         (pool, pools): (&Pool, &PoolSet),
         usage: &Usage,
     ) -> Option<IpAddr> {
-        let name = pool.name();
-        let is_usable = |address: IpAddr| pool.offers(address) && pools.reserved_for(address).is_none();
         if !usage.key.sharing.is_empty() {
-            let has_same_key = |address| self.users(address).any(|(_, other)| other.key == usage.key);
-            let addresses = self.services_at.keys().copied().filter(|address| {
+            let shared = self.services_at.keys().copied().find(|address| {
                 address.is_ipv6() == v6
-                    && is_usable(*address)
-                    && has_same_key(*address)
+                    && is_usable(*address, pool, pools)
+                    && self.users(*address).any(|(_, other)| other.key == usage.key)
                     && self.check(service, *address, usage).is_ok()
             });
-            let shared = addresses.min();
             if shared.is_some() {
                 return shared;
             }
         }
-        for (index, range) in pool
-            .assignable
-            .iter()
-            .enumerate()
-            .filter(|(_, range)| range.is_v6() == v6)
-        {
-            let start = self
-                .used_up_to
-                .get(&(name.to_string(), index))
-                .copied()
-                .unwrap_or_default();
-            let free = range
-                .iter()
-                .enumerate()
-                .skip(start)
-                .find(|(_, address)| is_usable(*address) && !self.services_at.contains_key(address));
-            let end = free.map_or(
-                usize::try_from(range.size()).unwrap_or(usize::MAX),
-                |(offset, _)| offset,
-            );
-            self.used_up_to.insert((name.to_string(), index), end);
+
+        for (index, range) in pool.assignable.iter().enumerate() {
+            if range.is_v6() != v6 {
+                continue;
+            }
+
+            let range_key = (pool.name().to_string(), index);
+            let start = self.used_up_to.get(&range_key).copied().unwrap_or_default();
+            let free = range.iter().enumerate().skip(start).find(|(_, address)| {
+                is_usable(*address, pool, pools) && !self.services_at.contains_key(address)
+            });
+
+            let end = match free {
+                Some((offset, _)) => offset,
+                None => usize::try_from(range.size()).unwrap_or(usize::MAX),
+            };
+            self.used_up_to.insert(range_key, end);
+
             if let Some((_, address)) = free {
                 return Some(address);
             }
         }
+
         None
     }
 
@@ -262,20 +273,30 @@ impl Addresses {
         let Some((_, first)) = others.first() else {
             return Ok(());
         };
-        may_share(&first.key, &usage.key).map_err(|why| {
+
+        if let Err(why) = may_share(&first.key, &usage.key) {
             let others: Vec<String> = others.iter().map(|(other, _)| other.to_string()).collect();
-            UnassignedReason::NotShared {
+            return Err(UnassignedReason::NotShared {
                 service: service.to_string(),
                 others: others.join(","),
                 why,
+            });
+        }
+
+        for port in &usage.ports {
+            if others.iter().any(|(_, other)| other.ports.contains(port)) {
+                return Err(UnassignedReason::PortInUse {
+                    port: port.clone(),
+                    address,
+                });
             }
-        })?;
-        let is_taken = |port: &&UsedPort| others.iter().any(|(_, other)| other.ports.contains(port));
-        usage.ports.iter().find(is_taken).map_or(Ok(()), |port| {
-            let port = port.clone();
-            Err(UnassignedReason::PortInUse { port, address })
-        })
+        }
+        Ok(())
     }
+}
+
+fn is_usable(address: IpAddr, pool: &Pool, pools: &PoolSet) -> bool {
+    pool.offers(address) && pools.reserved_for(address).is_none()
 }
 
 fn may_share(existing: &SharingKey, new: &SharingKey) -> Result<(), NotShared> {

@@ -24,21 +24,25 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         let message = format!("Failed to allocate IP for \"{}\": {why}", plan.service);
         writer.recorder.warning(about.clone(), FAILED, message);
     }
+
     let Some(record) = &plan.record else {
         return Ok(());
     };
+
     let mut patch = patch(record, &plan.before, Timestamp::now());
     if plan.changes_addresses() {
         patch["status"]["loadBalancer"]["ingress"] = ingress(&record.addresses);
     }
-    patch["metadata"]["uid"] = plan.version.uid.as_str().into();
-    patch["metadata"]["resourceVersion"] = plan.version.revision.as_str().into();
+    let patch = plan.version.conditional(patch);
+
     let services: Api<Service> = Api::namespaced(writer.client.clone(), &plan.service.namespace);
     let stored = patch_status(&services, &plan.service.name, patch).await?;
     writer.stored(Event::Service, stored);
+
     if !plan.changes_addresses() {
         return Ok(());
     }
+
     let addresses = listed(&record.addresses);
     tracing::info!(
         object.kind = "Service",
@@ -47,6 +51,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         addresses,
         "assigned LoadBalancer addresses to the Service"
     );
+
     if !record.addresses.is_empty() {
         let message = format!("Assigned IP {addresses}");
         writer.recorder.normal(about, "IPAllocated", message);
@@ -55,11 +60,14 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 }
 
 fn ingress(addresses: &[IpAddr]) -> Value {
-    let entries = addresses.iter().map(|address| json!({"ip": address.to_string()}));
     // Null removes the field, where an empty list would stay.
-    Some(entries.collect())
-        .filter(|_| !addresses.is_empty())
-        .unwrap_or(Value::Null)
+    if addresses.is_empty() {
+        return Value::Null;
+    }
+    addresses
+        .iter()
+        .map(|address| json!({"ip": address.to_string()}))
+        .collect()
 }
 
 /// The strategic patch from one record to another, without the addresses. Other conditions stay.
@@ -68,6 +76,7 @@ fn patch(record: &Record, before: &Record, now: Timestamp) -> Value {
     if record.pool != before.pool {
         patch["metadata"]["annotations"] = json!({ANNOTATION_POOL: record.pool});
     }
+
     if record.refusal != before.refusal {
         patch["status"]["conditions"] = match &record.refusal {
             Some(why) => json!([{
@@ -77,6 +86,7 @@ fn patch(record: &Record, before: &Record, now: Timestamp) -> Value {
             None => json!([{"$patch": "delete", "type": CONDITION_ADDRESS}]),
         };
     }
+
     patch
 }
 

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
 use svcnet_api::Fields as _;
@@ -22,24 +23,30 @@ pub(super) struct Configuration {
     nodes: Index<Vec<IpAddr>>,
     config_map: Index<Configured<Vec<Pool>>>,
     /// What the servers reserve.
-    reserved: Index<Result<Reserved, String>>,
+    reserved: Index<Result<Reserved, ConfigError>>,
 }
+
+/// Why an object is invalid, as a message for users.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct ConfigError(pub(super) String);
 
 /// The last valid state of an object, and the error in the current one.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Configured<T> {
     uid: Option<String>,
     pub(super) valid: Option<T>,
-    pub(super) error: Option<String>,
+    pub(super) error: Option<ConfigError>,
 }
 
 impl<T: Clone> Configured<T> {
-    fn new(meta: &ObjectMeta, parsed: Result<T, String>, last: Option<&Self>) -> Self {
+    fn new(meta: &ObjectMeta, parsed: Result<T, ConfigError>, last: Option<&Self>) -> Self {
         let last = last.filter(|last| last.uid == meta.uid);
         let (valid, error) = match parsed {
             Ok(valid) => (Some(valid), None),
             Err(error) => (last.and_then(|last| last.valid.clone()), Some(error)),
         };
+
         Self {
             uid: meta.uid.clone(),
             valid,
@@ -96,11 +103,12 @@ impl Configuration {
         PoolSet::new(&self.pools, config_map, reservations)
     }
 
-    fn reserved_by_servers(&self) -> Result<Reserved, String> {
+    fn reserved_by_servers(&self) -> Result<Reserved, ConfigError> {
         let key = ObjectKey::new(NAMESPACE_SYSTEM, reserved_addresses::CONFIG_MAP);
         if self.reserved.is_unknown(&key) {
-            return Err(format!("the ConfigMap {key} cannot be decoded"));
+            return Err(ConfigError(format!("the ConfigMap {key} cannot be decoded")));
         }
+
         self.reserved
             .get(&key)
             .cloned()
@@ -109,9 +117,11 @@ impl Configuration {
 
     /// The uid of an IPAddressPool or of the ConfigMap, which `kubectl describe` needs to find its Events.
     pub(super) fn uid(&self, key: &ObjectKey) -> String {
-        let pool = self.pools.get(key).map(|pool| &pool.uid);
-        let uid = pool.or_else(|| Some(&self.config_map.get(key)?.uid));
-        uid.cloned().flatten().unwrap_or_default()
+        let uid = match self.pools.get(key) {
+            Some(pool) => pool.uid.clone(),
+            None => self.config_map.get(key).and_then(|map| map.uid.clone()),
+        };
+        uid.unwrap_or_default()
     }
 
     /// Whether the event changes the configuration.
@@ -125,10 +135,10 @@ impl Configuration {
             }
             Event::ConfigMap(change) => {
                 let updates = self.config_map.take_with(change, |map, last| {
-                    let config = LegacyConfig::read(map).map_err(|error| error.to_string());
-                    let pools = config.and_then(|config| config.pools.iter().map(Pool::read).collect());
-                    (ObjectKey::of(&map.metadata) == config_map_key())
-                        .then(|| Configured::new(&map.metadata, pools, last))
+                    if ObjectKey::of(&map.metadata) != config_map_key() {
+                        return None;
+                    }
+                    Some(Configured::new(&map.metadata, read_legacy(map), last))
                 });
                 !updates.is_empty()
             }
@@ -149,6 +159,11 @@ impl Configuration {
     }
 }
 
-fn read_reserved(map: &DynamicObject) -> Result<Reserved, String> {
-    Reserved::read(map.data.entries("data")).map_err(|error| error.to_string())
+fn read_legacy(map: &ConfigMap) -> Result<Vec<Pool>, ConfigError> {
+    let config = LegacyConfig::read(map).map_err(|error| ConfigError(error.to_string()))?;
+    config.pools.iter().map(Pool::read).collect()
+}
+
+fn read_reserved(map: &DynamicObject) -> Result<Reserved, ConfigError> {
+    Reserved::read(map.data.entries("data")).map_err(|error| ConfigError(error.to_string()))
 }

@@ -33,7 +33,9 @@ pub struct MissingAddress {
 impl fmt::Display for MissingAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("has no ")?;
-        self.family.map_or(Ok(()), |family| write!(f, "{family} "))?;
+        if let Some(family) = self.family {
+            write!(f, "{family} ")?;
+        }
         write!(f, "LoadBalancer address: {}; {}", self.cause, self.remedy)
     }
 }
@@ -54,31 +56,59 @@ pub fn missing_addresses(objects: AddressObjects<'_>) -> Vec<MissingAddress> {
     configuration.observe(Event::Pool(reset(objects.pools)));
     configuration.observe(Event::ConfigMap(reset(objects.config_map)));
     configuration.observe(Event::Node(reset(objects.nodes)));
-    let services = objects.services.into_iter();
-    let services = services.map(|service| {
-        let key = ObjectKey::of(&service.metadata);
-        (key, LbService::from_object(service, None))
-    });
-    let namespaces = objects.namespaces.iter().filter_map(|namespace| {
-        let labels = namespace.metadata.labels.clone().unwrap_or_default();
-        Some((namespace.metadata.name.clone()?, labels))
-    });
+
+    let services = objects
+        .services
+        .into_iter()
+        .map(|service| {
+            (
+                ObjectKey::of(&service.metadata),
+                LbService::from_object(service, None),
+            )
+        })
+        .collect();
+    let namespaces = objects
+        .namespaces
+        .iter()
+        .filter_map(|namespace| {
+            let labels = namespace.metadata.labels.clone().unwrap_or_default();
+            Some((namespace.metadata.name.clone()?, labels))
+        })
+        .collect();
     let state = State {
         pools: configuration.pool_set(),
-        services: services.collect(),
-        namespaces: namespaces.collect(),
+        services,
+        namespaces,
     };
-    let services = state.services.iter();
-    services
+
+    state
+        .services
+        .iter()
         .filter_map(|(key, service)| state.explain(key, service))
         .collect()
 }
 
-/// Cause and remedy.
-type Explained = (String, String);
+struct Explained {
+    cause: String,
+    remedy: String,
+}
+
+impl Explained {
+    fn about(self, service: &ObjectKey, family: Option<&'static str>) -> MissingAddress {
+        MissingAddress {
+            service: service.to_string(),
+            family,
+            cause: self.cause,
+            remedy: self.remedy,
+        }
+    }
+}
 
 fn explained(cause: impl Into<String>, remedy: impl Into<String>) -> Explained {
-    (cause.into(), remedy.into())
+    Explained {
+        cause: cause.into(),
+        remedy: remedy.into(),
+    }
 }
 
 struct State {
@@ -89,34 +119,39 @@ struct State {
 
 impl State {
     fn explain(&self, key: &ObjectKey, service: &LbService) -> Option<MissingAddress> {
-        let missing = |family, (cause, remedy)| {
-            Some(MissingAddress {
-                service: key.to_string(),
-                family,
-                cause,
-                remedy,
-            })
-        };
         let request = match &service.request {
             Request::Address(request) => request,
             Request::Invalid(why) if service.record.addresses.is_empty() => {
                 let remedy = "correct spec.loadBalancerIP or the annotation metallb.io/loadBalancerIPs";
-                return missing(None, explained(why, remedy));
+                return Some(explained(why, remedy).about(key, None));
             }
             Request::Invalid(_) | Request::Nothing | Request::OtherClass => return None,
         };
+
         let present = &service.record.addresses;
-        let lacks = |v6: &&bool| !present.iter().any(|address| address.is_ipv6() == **v6);
-        let lacking: Vec<bool> = request.v6.iter().filter(lacks).copied().collect();
+        let lacking: Vec<bool> = request
+            .v6
+            .iter()
+            .copied()
+            .filter(|v6| !present.iter().any(|address| address.is_ipv6() == *v6))
+            .collect();
         let first = *lacking.first()?;
+
         let why = if request.addresses.is_empty() {
-            self.any_address(key, service, request, &lacking)
+            self.any_address(key, service, request, &lacking)?
         } else {
-            let addresses = request.addresses.iter();
-            let mut addresses = addresses.filter(|address| !present.contains(address));
-            addresses.find_map(|address| self.requested(key, service, request, *address))
+            request
+                .addresses
+                .iter()
+                .filter(|address| !present.contains(address))
+                .find_map(|address| self.requested(key, service, request, *address))?
         };
-        missing((!present.is_empty()).then_some(family(first)), why?)
+        let missing_family = if present.is_empty() {
+            None
+        } else {
+            Some(family(first))
+        };
+        Some(why.about(key, missing_family))
     }
 
     fn requester<'a>(&'a self, key: &'a ObjectKey, service: &'a LbService) -> Requester<'a> {
@@ -139,6 +174,7 @@ impl State {
             let cause = format!("it requests {address}, which is in no IPAddressPool");
             return Some(explained(cause, "add the address to one, or request another"));
         };
+
         let pool = owner.pool.name();
         if let Some(holder) = self.pools.reserved_for(address) {
             let cause = format!("it requests {address}, which is the address of {holder}");
@@ -148,12 +184,14 @@ impl State {
             let cause = format!("it requests {address}, which is {range}");
             return Some(explained(cause, "request another address"));
         }
+
         if let Some(why) = &owner.idle {
             return Some(idle(pool, why));
         }
         if !owner.pool.admits(&self.requester(key, service)) {
             return Some(not_admitted(&[pool], &key.namespace));
         }
+
         if let Some(named) = request.pool.as_ref().filter(|named| *named != pool) {
             let cause = format!(
                 "it requests {address} from the pool {pool:?}, but its address-pool annotation specifies \
@@ -161,9 +199,11 @@ impl State {
             );
             return Some(explained(cause, "remove one of the two"));
         }
-        let mut others = self.services.iter();
-        let (other, holder) =
-            others.find(|(other, holder)| *other != key && holder.record.addresses.contains(&address))?;
+
+        let (other, holder) = self
+            .services
+            .iter()
+            .find(|(other, holder)| *other != key && holder.record.addresses.contains(&address))?;
         not_shared(address, (key, service), (other, holder))
     }
 
@@ -194,32 +234,39 @@ impl State {
             },
             None => self.pools.candidates(&requester).concat(),
         };
+
         if pools.is_empty() {
             return Some(self.no_candidate(key));
         }
+
         let with_all: Vec<&Pool> = pools
             .iter()
             .copied()
             .filter(|pool| v6.iter().all(|v6| pool.size(*v6) > 0))
             .collect();
-        let names = |pools: &[&Pool]| named(&pools.iter().map(|pool| pool.name()).collect::<Vec<_>>());
         if with_all.is_empty() {
             let families: Vec<&str> = v6.iter().map(|v6| family(*v6)).collect();
             let families = families.join(" and ");
-            let cause = format!(
-                "{} without {families} addresses",
-                has(&names(&pools), pools.len())
-            );
+            let verb = if pools.len() == 1 { "is" } else { "are" };
+            let cause = format!("{} {verb} without {families} addresses", named_pools(&pools));
             return Some(explained(
                 cause,
                 format!("add an {families} range to a pool that admits it"),
             ));
         }
-        let is_full = |pool: &&Pool| v6.iter().any(|v6| self.free(pool, *v6) == 0);
-        with_all.iter().all(is_full).then(|| {
-            let cause = format!("all addresses of {} are in use", names(&with_all));
-            explained(cause, "add addresses, or delete a Service that has one")
-        })
+
+        let are_all_full = with_all
+            .iter()
+            .all(|pool| v6.iter().any(|v6| self.free(pool, *v6) == 0));
+        if !are_all_full {
+            return None;
+        }
+
+        let cause = format!("all addresses of {} are in use", named_pools(&with_all));
+        Some(explained(
+            cause,
+            "add addresses, or delete a Service that has one",
+        ))
     }
 
     /// Why no pool is used for a Service without a specific request.
@@ -230,8 +277,10 @@ impl State {
                 "correct the pool",
             );
         }
+
         let all: Vec<&Pool> = self.pools.iter().map(|member| &member.pool).collect();
         let automatic: Vec<&str> = all.iter().filter(|p| p.auto_assign).map(|p| p.name()).collect();
+
         match (all.first(), automatic.is_empty()) {
             (None, _) => explained(
                 "there is no IPAddressPool",
@@ -249,13 +298,13 @@ impl State {
     }
 
     fn free(&self, pool: &Pool, v6: bool) -> u128 {
-        let records = self
+        let used: BTreeSet<&IpAddr> = self
             .services
             .values()
-            .flat_map(|service| &service.record.addresses);
-        let used: BTreeSet<&IpAddr> = records
+            .flat_map(|service| &service.record.addresses)
             .filter(|address| address.is_ipv6() == v6 && pool.offers(**address))
             .collect();
+
         let used = used.len() + self.pools.reserved_in(pool, v6);
         pool.size(v6)
             .saturating_sub(u128::try_from(used).unwrap_or(u128::MAX))
@@ -273,17 +322,19 @@ fn named(pools: &[&str]) -> String {
         .take(NAMED_MAX)
         .map(|name| format!("{name:?}"))
         .collect();
+
     let plural = if pools.len() == 1 { "" } else { "s" };
     let more = match pools.len().saturating_sub(NAMED_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
+
     format!("the IPAddressPool{plural} {}{more}", shown.join(", "))
 }
 
-fn has(subject: &str, number: usize) -> String {
-    let verb = if number == 1 { "is" } else { "are" };
-    format!("{subject} {verb}")
+fn named_pools(pools: &[&Pool]) -> String {
+    let names: Vec<&str> = pools.iter().map(|pool| pool.name()).collect();
+    named(&names)
 }
 
 fn idle(pool: &str, why: &str) -> Explained {
@@ -301,20 +352,25 @@ fn not_admitted(pools: &[&str], namespace: &str) -> Explained {
     )
 }
 
+/// The remedy that sets a Service's sharing key.
+fn annotate(service: &ObjectKey, sharing_key: &str) -> String {
+    format!(
+        "to share it: kubectl -n {} annotate service {} --overwrite metallb.io/allow-shared-ip={sharing_key}",
+        service.namespace, service.name
+    )
+}
+
 /// Why two Services do not share an address (MetalLB's rules).
 fn not_shared(
     address: IpAddr,
     (key, service): (&ObjectKey, &LbService),
     (other, holder): (&ObjectKey, &LbService),
 ) -> Option<Explained> {
-    let (new, old) = (&service.usage.key, &holder.usage.key);
-    let annotate = |service: &ObjectKey, value: &str| {
-        let (namespace, name) = (&service.namespace, &service.name);
-        format!(
-            "to share it: kubectl -n {namespace} annotate service {name} --overwrite metallb.io/allow-shared-ip={value}"
-        )
-    };
+    let new = &service.usage.key;
+    let old = &holder.usage.key;
+
     let held = format!("it requests {address}, which {other} uses");
+
     Some(match (new.sharing.as_str(), old.sharing.as_str()) {
         ("", "") => explained(
             held,

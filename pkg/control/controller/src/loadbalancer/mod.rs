@@ -5,6 +5,7 @@
 //! and whenever the pools change. A Service keeps its address as long as the configuration allows.
 
 mod addresses;
+mod allocation;
 mod apply;
 mod configuration;
 mod explain;
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use kube::api::DynamicObject;
-use svcnet_api::metallb::{IPAddressPool, SpecialRange};
+use svcnet_api::metallb::IPAddressPool;
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::{Recorder, reference};
@@ -31,16 +32,16 @@ use svcnet_runtime::{Change, Index, Informers, Scope, Update};
 
 use crate::versioned_index::{Version, VersionedIndex};
 
-use addresses::{Addresses, UnassignedReason, listed};
+use addresses::{Addresses, listed};
+use allocation::{allocate, may_keep};
 use configuration::{Configuration, config_map_key};
 pub use explain::{AddressObjects, MissingAddress, missing_addresses};
 pub(crate) use node_default::NodeDefault;
-use pool::{Pool, Requester};
+use pool::Requester;
 pub use pool_warnings::{Note, notes};
-use pools::{INVALID, Member, PoolSet, ReportedObject, Warning};
-use reservations::Holder;
+use pools::{PoolSet, ReportedObject, Warning, WarningReason};
 pub(crate) use service::ANNOTATION_POOL;
-use service::{AddressRequest, LbService, Record, Request};
+use service::{LbService, Record, Request};
 use svcnet_sort::CompactSort as _;
 use svcnet_text::terminal::printable;
 pub(crate) use usage::UsageController;
@@ -70,8 +71,9 @@ pub(crate) struct Plan {
 
 impl Plan {
     fn changes_addresses(&self) -> bool {
-        let new = self.record.as_ref();
-        new.is_some_and(|record| record.addresses != self.before.addresses || self.has_hostnames)
+        self.record
+            .as_ref()
+            .is_some_and(|record| record.addresses != self.before.addresses || self.has_hostnames)
     }
 }
 
@@ -86,8 +88,11 @@ impl fmt::Display for Plan {
             Some(record) => write!(f, "assign {}", listed(&record.addresses))?,
             None => f.write_str("keep the status")?,
         }
-        let failure = self.failure.as_ref();
-        failure.map_or(Ok(()), |why| write!(f, "; report: {why}"))
+
+        if let Some(why) = &self.failure {
+            write!(f, "; report: {why}")?;
+        }
+        Ok(())
     }
 }
 
@@ -153,14 +158,22 @@ impl LoadBalancerController {
         self.config_changed = false;
         self.pools = self.configuration.pool_set();
         self.restore();
+
         let mut warnings: HashSet<Warning> = self.pools.warnings().iter().cloned().collect();
         for (key, service) in self.services.iter() {
             warnings.extend(self.pools.warnings_for(key, service));
         }
-        let is_invalid = warnings.iter().any(|warning| warning.reason == INVALID);
+        let is_invalid = warnings
+            .iter()
+            .any(|warning| warning.reason == WarningReason::InvalidConfig);
         metrics::gauge!("svcnet_controller_pools_config_stale").set(f64::from(u8::from(is_invalid)));
+
         for warning in warnings.difference(&self.reported) {
-            tracing::warn!(source = %warning.about, reason = warning.message, "invalid LoadBalancer address configuration");
+            tracing::warn!(
+            source = %warning.about,
+            reason = warning.message,
+            "invalid LoadBalancer address configuration"
+            );
             let about = match &warning.about {
                 ReportedObject::Pool(key) => reference::<IPAddressPool>(key, self.configuration.uid(key)),
                 ReportedObject::ConfigMap => {
@@ -173,8 +186,9 @@ impl LoadBalancerController {
                 }
             };
             self.recorder
-                .warning(about, warning.reason, warning.message.as_str());
+                .warning(about, warning.reason.as_str(), warning.message.as_str());
         }
+
         self.reported = warnings;
     }
 
@@ -189,6 +203,7 @@ impl LoadBalancerController {
             .filter(|(_, _, present)| !present.is_empty())
             .collect();
         services.compact_sort_by_key(|(key, service, _)| (service.created, *key));
+
         for (key, service, present) in services {
             if may_keep(service, &self.requester(key, service), present, &self.pools) {
                 // A Service that cannot keep its address is planned later.
@@ -208,17 +223,21 @@ impl LoadBalancerController {
     /// Whether another controller wrote the status: it has addresses, but neither from our pools nor our
     /// annotation.
     fn is_foreign(&self, service: &LbService) -> bool {
-        let in_pool = |address: &IpAddr| self.pools.of(*address).is_some();
         self.is_guest
             && service.has_status
             && service.record.pool.is_none()
-            && !service.record.addresses.iter().any(in_pool)
+            && !service
+                .record
+                .addresses
+                .iter()
+                .any(|address| self.pools.of(*address).is_some())
     }
 
     fn decide(&mut self, key: &ObjectKey, service: &LbService) -> Decision {
         if self.is_foreign(service) {
             return Decision::Keep;
         }
+
         match &service.request {
             Request::Nothing if service.has_status || service.record != Record::default() => {
                 return Decision::Assign(Vec::new());
@@ -226,19 +245,22 @@ impl LoadBalancerController {
             Request::Nothing | Request::OtherClass => return Decision::Keep,
             Request::Invalid(_) | Request::Address(_) => {}
         }
+
         let namespace_labels = self.namespaces.get(&ObjectKey::new("", &key.namespace));
         let requester = Requester {
             namespace: &key.namespace,
             namespace_labels,
             labels: &service.labels,
         };
-        let (all, pools) = (&mut self.addresses, &self.pools);
-        let assigned = all.of(key).map(<[IpAddr]>::to_vec);
-        let present = assigned.unwrap_or_else(|| service.record.addresses.clone());
+        let all = &mut self.addresses;
+        let pools = &self.pools;
+
+        let mut present = all.of(key).unwrap_or(&service.record.addresses).to_vec();
         let keeps = !present.is_empty()
             && may_keep(service, &requester, &present, pools)
             && all.assign(key, &present, &service.usage, pools).is_ok();
         let is_undecided = !keeps && present.iter().any(|address| pools.may_hold(*address));
+
         let request = match &service.request {
             Request::Address(_) if is_undecided => return Decision::Keep,
             Request::Address(request) => request,
@@ -247,40 +269,53 @@ impl LoadBalancerController {
                 if !keeps {
                     all.release(key);
                 }
-                let why = why.clone();
-                return Decision::Refuse { why, keeps };
+                return Decision::Refuse {
+                    why: why.clone(),
+                    keeps,
+                };
             }
             Request::Nothing | Request::OtherClass => return Decision::Keep,
         };
+
         if keeps {
             let missing = request
                 .v6
                 .iter()
                 .find(|v6| present.iter().all(|ip| ip.is_ipv6() != **v6));
-            let added = missing.and_then(|v6| all.extend(key, *v6, pools));
-            return Decision::Assign(present.into_iter().chain(added).collect());
+            if let Some(v6) = missing
+                && let Some(added) = all.extend(key, *v6, pools)
+            {
+                present.push(added);
+            }
+            return Decision::Assign(present);
         }
+
         all.release(key);
         match allocate(all, key, service, request, &requester, pools) {
             Ok(addresses) => Decision::Assign(addresses),
-            Err(why) => Decision::Refuse { why, keeps: false },
+            Err(why) => Decision::Refuse {
+                why: why.to_string(),
+                keeps: false,
+            },
         }
     }
 
     fn observe_services(&mut self, change: Change<Service>, mark: Mark<'_, ObjectKey>) {
         let class = self.class.as_deref();
-        let read = |object: &Service| {
+        let updates = self.services.take(change, |object| {
             let mut service = LbService::from_object(object, class);
             if self.node_default.is_requested(object) {
                 service.request = Request::OtherClass;
             }
             Some(service)
-        };
-        for Update { key, old } in self.services.take(change, read) {
+        });
+
+        for Update { key, old } in updates {
             let new = self.services.get(&key).map(|(_, service)| service);
             if old.as_ref() == new {
                 continue;
             }
+
             if !new.is_some_and(LbService::is_candidate) {
                 self.waiting.remove(&key);
                 self.partial.remove(&key);
@@ -288,139 +323,6 @@ impl LoadBalancerController {
             }
             mark(key);
         }
-    }
-}
-
-/// Whether a Service may keep its addresses: they match its request, and a pool still provides them. The
-/// API takes its address from any Service, because administrators would lose their access otherwise.
-fn may_keep(service: &LbService, requester: &Requester<'_>, addresses: &[IpAddr], pools: &PoolSet) -> bool {
-    let is_open = |address: &IpAddr| {
-        pools
-            .of(*address)
-            .is_some_and(|member| member.pool.admits(requester))
-    };
-    let is_requested = match &service.request {
-        Request::Address(request) => fits(request, addresses, pools),
-        // The Service keeps its address until its request is valid.
-        Request::Invalid(_) => true,
-        Request::Nothing | Request::OtherClass => false,
-    };
-    let has_api_address = addresses
-        .iter()
-        .any(|address| pools.reserved_for(*address) == Some(&Holder::Api));
-    is_requested && !has_api_address && addresses.iter().all(is_open)
-}
-
-/// Whether addresses are what a Service requests.
-fn fits(request: &AddressRequest, addresses: &[IpAddr], pools: &PoolSet) -> bool {
-    let as_set = |addresses: &[IpAddr]| addresses.iter().copied().collect::<BTreeSet<IpAddr>>();
-    let present: BTreeSet<bool> = addresses.iter().map(IpAddr::is_ipv6).collect();
-    let requested: BTreeSet<bool> = request.v6.iter().copied().collect();
-    let in_pool = |address: &IpAddr| {
-        let owner = pools.of(*address).map(|member| member.pool.name());
-        request.pool.is_none() || owner == request.pool.as_deref()
-    };
-    (present == requested || (request.prefers && present.is_subset(&requested)))
-        && (request.addresses.is_empty() || as_set(&request.addresses) == as_set(addresses))
-        && addresses.iter().all(in_pool)
-}
-
-fn allocate(
-    all: &mut Addresses,
-    key: &ObjectKey,
-    service: &LbService,
-    request: &AddressRequest,
-    requester: &Requester<'_>,
-    pools: &PoolSet,
-) -> Result<Vec<IpAddr>, String> {
-    if !request.addresses.is_empty() {
-        return assign(all, key, service, request, requester, pools);
-    }
-    let mut from = |candidates: &[&Pool]| allocate_from(all, key, service, request, (candidates, pools));
-    let refusal = if let Some(name) = &request.pool {
-        let member = pools
-            .get(name)
-            .ok_or_else(|| UnassignedReason::UnknownPool(name.clone()));
-        let pool = member.and_then(|member| check(member, requester).map(|()| &member.pool));
-        match pool.map(|pool| from(&[pool])) {
-            Ok(Some(addresses)) => return Ok(addresses),
-            Ok(None) => UnassignedReason::PoolEmpty(name.clone()),
-            Err(refusal) => refusal,
-        }
-    } else {
-        let candidates = pools.candidates(requester);
-        if let Some(addresses) = candidates.iter().find_map(|group| from(group)) {
-            return Ok(addresses);
-        }
-        // Without candidates, the cause may be an invalid configuration.
-        let is_empty = candidates.iter().all(Vec::is_empty);
-        match pools.warnings().first().filter(|_| is_empty) {
-            Some(warning) => UnassignedReason::NoneUsable(format!("{}: {}", warning.about, warning.message)),
-            None => UnassignedReason::NoneLeft,
-        }
-    };
-    Err(refusal.to_string())
-}
-
-/// Allocates from the first pool that has an address of every family. A Service that only prefers two
-/// families gets one if no pool has both, of its first family if possible.
-fn allocate_from(
-    all: &mut Addresses,
-    key: &ObjectKey,
-    service: &LbService,
-    request: &AddressRequest,
-    (candidates, pools): (&[&Pool], &PoolSet),
-) -> Option<Vec<IpAddr>> {
-    let single = request.v6.chunks(1).filter(|_| request.prefers);
-    std::iter::once(request.v6.as_slice())
-        .chain(single)
-        .find_map(|families| {
-            let mut candidates = candidates.iter();
-            candidates.find_map(|pool| all.allocate(key, families, (pool, pools), &service.usage))
-        })
-}
-
-/// Assigns the addresses that a Service requests.
-fn assign(
-    all: &mut Addresses,
-    key: &ObjectKey,
-    service: &LbService,
-    request: &AddressRequest,
-    requester: &Requester<'_>,
-    pools: &PoolSet,
-) -> Result<Vec<IpAddr>, String> {
-    for address in request.addresses.iter().copied() {
-        let Some(owner) = pools.of(address) else { continue };
-        if let Some(holder) = pools.reserved_for(address).cloned() {
-            return Err(UnassignedReason::Reserved { address, holder }.to_string());
-        }
-        if let Some(range) = SpecialRange::of(address) {
-            return Err(UnassignedReason::Special { address, range }.to_string());
-        }
-        check(owner, requester).map_err(|refusal| refusal.to_string())?;
-    }
-    let text = |refusal: UnassignedReason| refusal.to_string();
-    all.check_all(key, &request.addresses, &service.usage, pools)
-        .map_err(text)?;
-    if fits(request, &request.addresses, pools) {
-        all.assign(key, &request.addresses, &service.usage, pools)
-            .map_err(text)?;
-        return Ok(request.addresses.clone());
-    }
-    let list = listed(&request.addresses);
-    let pool = request.pool.as_deref().unwrap_or_default();
-    Err(format!(
-        "requested loadBalancer IP(s) {list} is not compatible with requested address pool {pool}"
-    ))
-}
-
-/// Whether a Service may get a new address from the pool.
-fn check(member: &Member, requester: &Requester<'_>) -> Result<(), UnassignedReason> {
-    let name = || member.pool.name().to_string();
-    match &member.idle {
-        Some(why) => Err(UnassignedReason::PoolIdle(name(), why.clone())),
-        None if member.pool.admits(requester) => Ok(()),
-        None => Err(UnassignedReason::PoolNotAllowed(name())),
     }
 }
 
@@ -442,22 +344,28 @@ impl Controller for LoadBalancerController {
         match event {
             Event::Service(change) => self.observe_services(change, mark),
             Event::Namespace(change) => {
-                let labels = |namespace: &Namespace| namespace.metadata.labels.clone();
-                let updates = self.namespaces.take(change, labels);
+                let updates = self
+                    .namespaces
+                    .take(change, |namespace| namespace.metadata.labels.clone());
                 let changed: HashSet<String> = updates.into_iter().map(|update| update.key.name).collect();
+
                 // The namespace's new labels may change which pools its Services can use.
-                let services = self.services.iter().filter(|(key, service)| {
-                    !changed.is_empty() && service.is_candidate() && changed.contains(&key.namespace)
-                });
-                services.for_each(|(key, _)| mark(key.clone()));
+                for (key, service) in self.services.iter() {
+                    if !changed.is_empty() && service.is_candidate() && changed.contains(&key.namespace) {
+                        mark(key.clone());
+                    }
+                }
             }
             event => {
                 if self.configuration.observe(event) {
                     self.config_changed = true;
-                    self.services.iter().for_each(|(key, _)| mark(key.clone()));
+                    for (key, _) in self.services.iter() {
+                        mark(key.clone());
+                    }
                 }
             }
         }
+
         self.mark_dependents(mark);
     }
 
@@ -467,12 +375,18 @@ impl Controller for LoadBalancerController {
         if !self.addresses.take_vacated() {
             return;
         }
-        let waiting = self.waiting.keys().chain(&self.partial);
-        let mut waiting: Vec<(i64, &ObjectKey)> = waiting
+
+        let mut waiting: Vec<(i64, &ObjectKey)> = self
+            .waiting
+            .keys()
+            .chain(&self.partial)
             .filter_map(|key| Some((self.services.get(key)?.1.created, key)))
             .collect();
         waiting.compact_sort();
-        waiting.into_iter().for_each(|(_, key)| mark(key.clone()));
+
+        for (_, key) in waiting {
+            mark(key.clone());
+        }
     }
 
     fn is_synced(&self) -> bool {
@@ -483,8 +397,11 @@ impl Controller for LoadBalancerController {
         if self.config_changed {
             self.reconfigure();
         }
+
         let (version, service) = self.services.get(key)?;
-        let (version, service) = (version.clone(), service.clone());
+        let version = version.clone();
+        let service = service.clone();
+
         let decision = self.decide(key, &service);
         let before = service.record;
         let (desired, failure, keeps) = match decision {
@@ -498,6 +415,7 @@ impl Controller for LoadBalancerController {
                 } else {
                     self.partial.remove(key);
                 }
+
                 let owner = addresses.first().and_then(|address| self.pools.of(*address));
                 let record = Record {
                     pool: owner.map(|member| member.pool.name().to_string()),
@@ -509,18 +427,28 @@ impl Controller for LoadBalancerController {
             Decision::Refuse { why, keeps } => {
                 self.partial.remove(key);
                 let reported = self.waiting.insert(key.clone(), why.clone());
-                let failure = Some(why.clone()).filter(|_| reported.as_ref() != Some(&why));
+                let failure = if reported.as_ref() == Some(&why) {
+                    None
+                } else {
+                    Some(why.clone())
+                };
+
                 let kept = if keeps { before.clone() } else { Record::default() };
                 let refusal = Some(printable(&why).into_owned());
                 (Record { refusal, ..kept }, failure, keeps)
             }
         };
+
         let has_hostnames = service.has_status && before.addresses.is_empty() && !keeps;
         let is_right = desired == before && !has_hostnames;
-        (!is_right || failure.is_some()).then(|| Plan {
+        if is_right && failure.is_none() {
+            return None;
+        }
+
+        Some(Plan {
             service: key.clone(),
             version,
-            record: (!is_right).then_some(desired),
+            record: if is_right { None } else { Some(desired) },
             before,
             has_hostnames,
             failure,

@@ -1,11 +1,14 @@
 //! One pool: its addresses, and the Services that may use it.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use svcnet_api::metallb::{AddressRange, IPAddressPool, Rank, ServiceAllocation, SpecialRange};
-use svcnet_api::selector::LabelSelector;
+use svcnet_api::selector::{LabelSelector, SelectorError};
+
+use super::configuration::ConfigError;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Pool {
@@ -35,11 +38,13 @@ pub(super) struct Requester<'a> {
 }
 
 impl Pool {
-    pub(super) fn read(object: &IPAddressPool) -> Result<Self, String> {
-        let name = object.metadata.name.as_deref().unwrap_or_default();
-        let invalid = |error: String| format!("parsing address pool {name}: {error}");
-        let allocation = object.spec.service_allocation.as_ref();
-        let ranges = object.ranges().map_err(|(_, error)| invalid(error.to_string()))?;
+    pub(super) fn read(object: &IPAddressPool) -> Result<Self, ConfigError> {
+        let ranges = object.ranges().map_err(|(_, error)| invalid(object, &error))?;
+        let allocation = match &object.spec.service_allocation {
+            Some(spec) => Some(Allocation::read(spec).map_err(|error| invalid(object, &error))?),
+            None => None,
+        };
+
         Ok(Self {
             rank: Rank::of(&object.metadata),
             assignable: ranges
@@ -50,7 +55,7 @@ impl Pool {
             ranges,
             auto_assign: object.auto_assign(),
             avoid_buggy: object.avoid_buggy_ips(),
-            allocation: allocation.map(Allocation::read).transpose().map_err(invalid)?,
+            allocation,
         })
     }
 
@@ -69,10 +74,12 @@ impl Pool {
 
     /// Number of addresses of a family that the pool offers.
     pub(super) fn size(&self, v6: bool) -> u128 {
-        let ranges = self.assignable.iter().filter(|range| range.is_v6() == v6);
-        let buggy = |range: &AddressRange| if self.avoid_buggy { buggy_in(*range) } else { 0 };
-        let sizes = ranges.map(|range| range.size() - buggy(range));
-        sizes.fold(0, u128::saturating_add)
+        let mut size: u128 = 0;
+        for range in self.assignable.iter().filter(|range| range.is_v6() == v6) {
+            let avoided = if self.avoid_buggy { buggy_in(*range) } else { 0 };
+            size = size.saturating_add(range.size() - avoided);
+        }
+        size
     }
 
     pub(super) fn admits(&self, requester: &Requester<'_>) -> bool {
@@ -89,26 +96,25 @@ impl Pool {
     /// The rank of this pool for a Service that requests none, lowest first. Pools for all Services come
     /// last. `None` if the pool is not used automatically.
     pub(super) fn priority(&self, requester: &Requester<'_>) -> Option<u64> {
-        let priority = match &self.allocation {
-            None => u64::MAX,
-            Some(allocation) => allocation.admits(requester).then_some(allocation.priority)?,
-        };
-        self.auto_assign.then_some(priority)
+        if !self.auto_assign {
+            return None;
+        }
+
+        match &self.allocation {
+            None => Some(u64::MAX),
+            Some(allocation) if allocation.admits(requester) => Some(allocation.priority),
+            Some(_) => None,
+        }
     }
 }
 
 impl Allocation {
-    fn read(spec: &ServiceAllocation) -> Result<Self, String> {
-        let selectors = |list: &[meta::LabelSelector]| {
-            let parsed = list
-                .iter()
-                .map(|selector| LabelSelector::try_from(selector).map_err(|e| e.to_string()));
-            parsed.collect::<Result<Vec<_>, _>>()
-        };
+    fn read(spec: &ServiceAllocation) -> Result<Self, SelectorError> {
         let priority = spec
             .priority
             .and_then(|priority| u64::try_from(priority).ok())
             .filter(|p| *p > 0);
+
         Ok(Self {
             // Just before the pools for all Services.
             priority: priority.unwrap_or(u64::MAX - 1),
@@ -126,13 +132,24 @@ impl Allocation {
                 .namespace_selectors
                 .iter()
                 .any(|selector| selector.matches_labels(requester.namespace_labels));
+
         let service = self.service_selectors.is_empty()
             || self
                 .service_selectors
                 .iter()
                 .any(|selector| selector.matches_labels(Some(requester.labels)));
+
         namespace && service
     }
+}
+
+fn invalid(object: &IPAddressPool, error: &dyn fmt::Display) -> ConfigError {
+    let name = object.metadata.name.as_deref().unwrap_or_default();
+    ConfigError(format!("parsing address pool {name}: {error}"))
+}
+
+fn selectors(list: &[meta::LabelSelector]) -> Result<Vec<LabelSelector>, SelectorError> {
+    list.iter().map(LabelSelector::try_from).collect()
 }
 
 /// Addresses that some home routers treat as a network or broadcast address.
@@ -141,12 +158,18 @@ fn is_buggy(address: IpAddr) -> bool {
 }
 
 fn buggy_in(range: AddressRange) -> u128 {
-    let (IpAddr::V4(first), IpAddr::V4(last)) = (range.first(), range.last()) else {
-        return 0;
-    };
-    // Among the addresses below a given one, each started /24 has one .0, and each complete /24 one .255.
-    let below = |number: u64| number.div_ceil(256) + number / 256;
-    u128::from(below(u64::from(last.to_bits()) + 1) - below(u64::from(first.to_bits())))
+    match (range.first(), range.last()) {
+        (IpAddr::V4(first), IpAddr::V4(last)) => {
+            let end = u64::from(last.to_bits()) + 1;
+            u128::from(buggy_below(end) - buggy_below(first.to_bits().into()))
+        }
+        _ => 0,
+    }
+}
+
+/// Among the addresses below a given one, each started /24 has one .0, and each complete /24 one .255.
+fn buggy_below(address: u64) -> u64 {
+    address.div_ceil(256) + address / 256
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use svcnet_runtime::Change;
 
 use super::Event;
 use super::configuration::Configuration;
-use super::pools::{INVALID, ReportedObject};
+use super::pools::{ReportedObject, WarningReason};
 use super::service::LbService;
 
 /// A warning about a pool, the legacy ConfigMap, or a Service's address.
@@ -32,16 +32,20 @@ pub fn notes<'a>(
     configuration.observe(Event::ConfigMap(reset(config_map)));
     configuration.observe(Event::Node(reset(nodes)));
     let set = configuration.pool_set();
+
     let of_services = services.into_iter().flat_map(|service| {
         let key = ObjectKey::of(&service.metadata);
         set.warnings_for(&key, &LbService::from_object(service, None))
     });
-    let warnings = set.warnings().iter().cloned().chain(of_services);
-    warnings
+    set.warnings()
+        .iter()
+        .cloned()
+        .chain(of_services)
         .map(|warning| Note {
             text: format!("{}: {}", warning.about, warning.message),
             // A pool that contains a node's address works, without that address.
-            is_fault: warning.reason == INVALID || matches!(warning.about, ReportedObject::Service(_)),
+            is_fault: warning.reason == WarningReason::InvalidConfig
+                || matches!(warning.about, ReportedObject::Service(_)),
         })
         .collect()
 }

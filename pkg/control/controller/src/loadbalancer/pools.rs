@@ -29,18 +29,32 @@ pub(super) enum ReportedObject {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Warning {
     pub(super) about: ReportedObject,
-    /// The reason of its Event.
-    pub(super) reason: &'static str,
+    pub(super) reason: WarningReason,
     pub(super) message: String,
 }
 
-pub(super) const INVALID: &str = "InvalidConfig";
-/// The pool is not in `metallb-system`.
-pub(super) const WRONG_NAMESPACE: &str = "WrongNamespace";
-/// A node has the address.
-const NODE_ADDRESS: &str = "NodeAddress";
-/// The API or a server has the address, or it is a loopback, multicast or other special address.
-const RESERVED_ADDRESS: &str = "ReservedAddress";
+/// The reason of a warning's Event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum WarningReason {
+    InvalidConfig,
+    /// The pool is not in `metallb-system`.
+    WrongNamespace,
+    /// A node has the address.
+    NodeAddress,
+    /// The API or a server has the address, or it is a loopback, multicast or other special address.
+    ReservedAddress,
+}
+
+impl WarningReason {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::InvalidConfig => "InvalidConfig",
+            Self::WrongNamespace => "WrongNamespace",
+            Self::NodeAddress => "NodeAddress",
+            Self::ReservedAddress => "ReservedAddress",
+        }
+    }
+}
 
 /// All pools, in order of precedence.
 #[derive(Debug, Clone, Default)]
@@ -69,22 +83,28 @@ impl PoolSet {
             reservations,
             ..Self::default()
         };
+
         let mut pools: Vec<&Pool> = Vec::new();
         for (key, object) in objects.iter() {
             set.warn_of_error(object, ReportedObject::Pool(key.clone()));
-            pools.extend(&object.valid);
+            if let Some(pool) = &object.valid {
+                pools.push(pool);
+            }
         }
+
         pools.compact_sort_by(|a, b| a.rank.cmp(&b.rank));
         for pool in pools {
             let key = ObjectKey::new(pool.rank.namespace(), pool.rank.name());
             set.add(pool, ReportedObject::Pool(key));
         }
+
         if let Some(config_map) = config_map {
             set.warn_of_error(config_map, ReportedObject::ConfigMap);
             for pool in config_map.valid.iter().flatten() {
                 set.add(pool, ReportedObject::ConfigMap);
             }
         }
+
         // The first one is included in other messages, which must not depend on the order of the objects.
         set.warnings.compact_sort_by(|a, b| a.message.cmp(&b.message));
         set
@@ -93,6 +113,7 @@ impl PoolSet {
     fn warn_of_error<T>(&mut self, object: &Configured<T>, about: ReportedObject) {
         self.incomplete |= object.valid.is_none();
         let Some(error) = &object.error else { return };
+
         let effect = if object.valid.is_some() {
             "the last valid configuration stays in use"
         } else {
@@ -100,7 +121,7 @@ impl PoolSet {
         };
         self.warnings.push(Warning {
             about,
-            reason: INVALID,
+            reason: WarningReason::InvalidConfig,
             message: format!("{error}; {effect}"),
         });
     }
@@ -108,29 +129,34 @@ impl PoolSet {
     fn add(&mut self, pool: &Pool, about: ReportedObject) {
         let idle = self.conflict(pool).or_else(|| self.reservations.conflict(pool));
         let standing = pool.rank.standing();
-        let (reason, message) = match (standing, &idle) {
-            (NamespaceEffect::Ignored, _) => (WRONG_NAMESPACE, ignored()),
-            (NamespaceEffect::Older, None) => (WRONG_NAMESPACE, wrong_namespace_warning()),
-            (NamespaceEffect::Older, Some(why)) => (
-                WRONG_NAMESPACE,
+
+        let warning = match (standing, &idle) {
+            (NamespaceEffect::Ignored, _) => Some((WarningReason::WrongNamespace, ignored())),
+            (NamespaceEffect::Older, None) => {
+                Some((WarningReason::WrongNamespace, wrong_namespace_warning()))
+            }
+            (NamespaceEffect::Older, Some(why)) => Some((
+                WarningReason::WrongNamespace,
                 format!("{why}; delete this one once its Services work with the other"),
-            ),
+            )),
             (_, Some(why)) => {
                 let effect = "it assigns no new addresses, and Services keep those they already have from it";
-                (INVALID, format!("{why}; {effect}"))
+                Some((WarningReason::InvalidConfig, format!("{why}; {effect}")))
             }
-            (NamespaceEffect::Home, None) => ("", String::new()),
+            (NamespaceEffect::Home, None) => None,
         };
-        if !reason.is_empty() {
+        if let Some((reason, message)) = warning {
             self.warnings.push(Warning {
                 about: about.clone(),
                 reason,
                 message,
             });
         }
+
         if standing == NamespaceEffect::Ignored {
             return;
         }
+
         self.warn_of_reserved(pool, &about);
         self.pools.push(Member {
             pool: pool.clone(),
@@ -150,7 +176,7 @@ impl PoolSet {
         for (node, address) in self.reservations.excess_within(pool) {
             self.warnings.push(Warning {
                 about: about.clone(),
-                reason: NODE_ADDRESS,
+                reason: WarningReason::NodeAddress,
                 message: format!(
                     "node {node:?} has more than {POOLED_PER_NODE_MAX} addresses in pools, and the others, \
                      such as {address}, can be assigned to Services: remove them from the pool"
@@ -161,7 +187,7 @@ impl PoolSet {
         for message in SpecialRange::warnings(&pool.ranges) {
             self.warnings.push(Warning {
                 about: about.clone(),
-                reason: RESERVED_ADDRESS,
+                reason: WarningReason::ReservedAddress,
                 message,
             });
         }
@@ -173,23 +199,21 @@ impl PoolSet {
         if self.pools.iter().any(|member| member.pool.name() == name) {
             return Some(format!("duplicate definition of pool {name:?}"));
         }
-        let overlap = |range| {
-            self.pools.iter().find_map(|other| {
-                let ranges = other.pool.ranges.iter().copied();
-                let there = ranges.into_iter().find(|there| there.overlaps(range))?;
-                let (pool, other) = (name.to_string(), other.pool.name().to_string());
-                Some(
-                    Conflict::Pool {
+
+        for &range in &pool.ranges {
+            for other in &self.pools {
+                if let Some(&there) = other.pool.ranges.iter().find(|there| there.overlaps(range)) {
+                    let conflict = Conflict::Pool {
                         range,
-                        pool,
+                        pool: name.to_string(),
                         there,
-                        other,
-                    }
-                    .to_string(),
-                )
-            })
-        };
-        pool.ranges.iter().copied().find_map(overlap)
+                        other: other.pool.name().to_string(),
+                    };
+                    return Some(conflict.to_string());
+                }
+            }
+        }
+        None
     }
 
     pub(super) fn warnings(&self) -> &[Warning] {
@@ -203,13 +227,14 @@ impl PoolSet {
         if !matches!(service.request, Request::Address(_)) {
             return warnings;
         }
+
         for address in &service.record.addresses {
             if let Some(range) = SpecialRange::of(*address)
                 && self.of(*address).is_some()
             {
                 warnings.push(Warning {
                     about: ReportedObject::Service(key.clone()),
-                    reason: RESERVED_ADDRESS,
+                    reason: WarningReason::ReservedAddress,
                     message: format!(
                         "{address} is {range}, at which other hosts cannot reach this Service: remove it \
                          from the pool"
@@ -233,6 +258,7 @@ impl PoolSet {
                 message,
             });
         }
+
         warnings
     }
 
@@ -268,20 +294,26 @@ impl PoolSet {
     /// The pools for a Service that requests none, in order of preference: restricted pools, then
     /// unrestricted ones. The second group is used only if the first has no free address.
     pub(super) fn candidates(&self, requester: &Requester<'_>) -> [Vec<&Pool>; 2] {
-        let active = self.pools.iter().filter(|member| member.idle.is_none());
-        let mut found: Vec<(u64, &Pool)> = active
+        let mut found: Vec<(u64, &Pool)> = self
+            .pools
+            .iter()
+            .filter(|member| member.idle.is_none())
             .filter_map(|member| Some((member.pool.priority(requester)?, &member.pool)))
             .collect();
         found.compact_sort_by_key(|(priority, pool)| (*priority, pool.name()));
-        let (certain, all): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, pool)| pool.is_restricted());
-        [certain, all].map(|group| group.into_iter().map(|(_, pool)| pool).collect())
+
+        let (restricted, unrestricted) = found
+            .into_iter()
+            .map(|(_, pool)| pool)
+            .partition(|pool| pool.is_restricted());
+        [restricted, unrestricted]
     }
 }
 
-fn reason_of(holder: &Holder) -> &'static str {
+fn reason_of(holder: &Holder) -> WarningReason {
     match holder {
-        Holder::Node(_) => NODE_ADDRESS,
-        Holder::Api | Holder::Server => RESERVED_ADDRESS,
+        Holder::Node(_) => WarningReason::NodeAddress,
+        Holder::Api | Holder::Server => WarningReason::ReservedAddress,
     }
 }
 
@@ -429,8 +461,8 @@ mod tests {
         let set = set_of(&[older.clone(), marked]);
         assert_eq!(candidates(&set, &requester("a", &BTreeMap::new())), ["lan"]);
         assert_eq!(owner(&set, "10.0.1.1"), None);
-        let reasons: Vec<&str> = set.warnings().iter().map(|r| r.reason).collect();
-        assert_eq!(reasons, [WRONG_NAMESPACE, WRONG_NAMESPACE]);
+        let reasons: Vec<&str> = set.warnings().iter().map(|r| r.reason.as_str()).collect();
+        assert_eq!(reasons, ["WrongNamespace", "WrongNamespace"]);
         let moved = set_of(&[older, pool("lan", json!({"addresses": ["10.0.0.0/28"]}))]);
         assert_eq!(
             moved

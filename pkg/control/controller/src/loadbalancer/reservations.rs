@@ -9,6 +9,7 @@ use svcnet_api::metallb::Neighbours;
 use svcnet_api::reserved_addresses::Reserved;
 use svcnet_runtime::Index;
 
+use super::configuration::ConfigError;
 use super::pool::Pool;
 
 /// The number of addresses that one node can withhold from the pools. Nodes report their addresses
@@ -32,12 +33,12 @@ pub(super) struct Reservations {
     /// The Service and pod ranges.
     ranges: Neighbours,
     /// Why the servers' reservations are not known.
-    unknown: Option<String>,
+    unknown: Option<ConfigError>,
 }
 
 impl Reservations {
     pub(super) fn new(
-        of_servers: Result<Reserved, String>,
+        of_servers: Result<Reserved, ConfigError>,
         nodes: &Index<Vec<IpAddr>>,
         pools: &[&Pool],
     ) -> Self {
@@ -52,6 +53,7 @@ impl Reservations {
                 .into_iter()
                 .map(|address| (address, Holder::Server)),
         );
+
         let mut excess = BTreeMap::new();
         for (node, addresses) in nodes.iter() {
             let mut pooled = addresses.iter().copied().filter(|address| {
@@ -103,6 +105,7 @@ impl Reservations {
         if let Some(why) = &self.unknown {
             return Some(format!("the reserved addresses are unknown: {why}"));
         }
+
         let overlap = pool
             .ranges
             .iter()

@@ -69,6 +69,7 @@ impl LbService {
             protocol: port.protocol,
             port: port.number,
         });
+
         let key = SharingKey {
             sharing: annotation(&annotations, "allow-shared-ip")
                 .unwrap_or_default()
@@ -79,6 +80,7 @@ impl LbService {
                 String::new()
             },
         };
+
         Self {
             request: request(object, &annotations, class),
             record: Record {
@@ -116,36 +118,42 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
     if service::load_balancer_class(object) != class || svcnet_api::node_addresses::is_in_use(object) {
         return Request::OtherClass;
     }
+
     let mut v6: Vec<bool> = service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect();
     if v6.is_empty() {
         return Request::Nothing;
     }
+
     let named = service::requested_load_balancer_ip(object);
     let annotated = annotation(annotations, "loadBalancerIPs");
     if named.is_some() && annotated.is_some() {
         let why = "service can not have both metallb.io/loadBalancerIPs and svc.Spec.LoadBalancerIP";
         return Request::Invalid(why.to_string());
     }
-    let list = named.or(annotated);
-    let parsed: Option<Vec<IpAddr>> = list
-        .map(|list| list.split(',').map(|ip| ip.trim().parse().ok()).collect())
-        .unwrap_or(Some(Vec::new()));
-    let Some(addresses) = parsed else {
-        return Request::Invalid(format!("invalid loadBalancerIPs {:?}", list.unwrap_or_default()));
-    };
+
+    let mut addresses: Vec<IpAddr> = Vec::new();
+    if let Some(list) = named.or(annotated) {
+        for text in list.split(',') {
+            match text.trim().parse() {
+                Ok(address) => addresses.push(address),
+                Err(_) => return Request::Invalid(format!("invalid loadBalancerIPs {list:?}")),
+            }
+        }
+    }
+
     let families: Vec<bool> = addresses.iter().map(IpAddr::is_ipv6).collect();
     let prefers = service::prefers_dual_stack(object);
     // A Service that only prefers two families may request an address of either one.
     if prefers && matches!(families[..], [family] if v6.contains(&family)) {
         v6.clone_from(&families);
     }
-    let fits = addresses.is_empty() || same_set(&families, &v6);
-    if !fits {
+    if !addresses.is_empty() && !same_set(&families, &v6) {
         let list = super::addresses::listed(&addresses);
         return Request::Invalid(format!(
             "requested loadBalancer IP(s) {list} does not match the ipFamily of the service"
         ));
     }
+
     Request::Address(AddressRequest {
         v6,
         prefers,
@@ -159,15 +167,19 @@ fn same_set(a: &[bool], b: &[bool]) -> bool {
 }
 
 fn annotation<'a>(annotations: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
-    let mut found = PREFIXES
+    PREFIXES
         .iter()
-        .filter_map(|prefix| annotations.get(&format!("{prefix}/{name}")));
-    found.find(|value| !value.is_empty()).map(String::as_str)
+        .filter_map(|prefix| annotations.get(&format!("{prefix}/{name}")))
+        .find(|value| !value.is_empty())
+        .map(String::as_str)
 }
 
 fn selector_text(object: &core::Service) -> String {
-    let pairs = service::selector(object).into_iter().flatten();
-    let pairs: Vec<String> = pairs.map(|(key, value)| format!("{key}={value}")).collect();
+    let pairs: Vec<String> = service::selector(object)
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     pairs.join(",")
 }
 

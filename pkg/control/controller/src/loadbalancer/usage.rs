@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::Event;
 use super::configuration::Configuration;
 use super::pools::{Member, PoolSet};
-use super::service::{LbService, Request};
+use super::service::LbService;
 use crate::requests::{ignore_not_found, merge_status};
 
 /// Placeholder for a pool without a status. Real counts are never negative.
@@ -67,15 +67,16 @@ impl UsageController {
     fn count(&mut self) {
         let pools = self.configuration.pool_set();
         let addresses: BTreeSet<IpAddr> = self.services.iter().flat_map(|(_, all)| all).copied().collect();
+
         let mut gauges = BTreeMap::new();
         self.usage.clear();
         for (member, status) in usage(&pools, &addresses) {
-            let (rank, name) = (&member.pool.rank, member.pool.name().to_string());
+            let rank = &member.pool.rank;
             self.usage
                 .insert(ObjectKey::new(rank.namespace(), rank.name()), status);
             // If two pools have the same name, the addresses count for the first.
             gauges
-                .entry(name)
+                .entry(member.pool.name().to_string())
                 .or_insert_with_key(|name| measure(name, &status));
         }
         self.gauges = gauges;
@@ -87,32 +88,42 @@ fn usage<'a>(pools: &'a PoolSet, addresses: &BTreeSet<IpAddr>) -> Vec<(&'a Membe
         .iter()
         .filter_map(|address| Some((address.is_ipv6(), pools.of(*address)?)))
         .collect();
-    let counts = |member: &Member, v6: bool| {
-        let owned = owners
-            .iter()
-            .filter(|(family, owner)| *family == v6 && std::ptr::eq(*owner, member));
-        let assigned = owned.count();
-        let taken = assigned + pools.reserved_in(&member.pool, v6);
-        let size = if member.idle.is_some() {
-            0
-        } else {
-            member.pool.size(v6)
-        };
-        let left = size.saturating_sub(taken as u128);
-        let number = |count: u128| i64::try_from(count).unwrap_or(i64::MAX);
-        (number(assigned as u128), number(left))
-    };
-    let status = |member| {
-        let ((assigned_ipv4, available_ipv4), (assigned_ipv6, available_ipv6)) =
-            (counts(member, false), counts(member, true));
-        IPAddressPoolStatus {
+
+    let mut usage = Vec::new();
+    for member in pools.iter() {
+        let (assigned_ipv4, available_ipv4) = counts(pools, &owners, member, false);
+        let (assigned_ipv6, available_ipv6) = counts(pools, &owners, member, true);
+        let status = IPAddressPoolStatus {
             assigned_ipv4,
             assigned_ipv6,
             available_ipv4,
             available_ipv6,
-        }
+        };
+        usage.push((member, status));
+    }
+    usage
+}
+
+/// The numbers of assigned and of available addresses of one family in a pool. `owners` has the family and
+/// the pool of each address in use.
+fn counts(pools: &PoolSet, owners: &[(bool, &Member)], member: &Member, v6: bool) -> (i64, i64) {
+    let assigned = owners
+        .iter()
+        .filter(|(family, owner)| *family == v6 && std::ptr::eq(*owner, member))
+        .count();
+    let taken = assigned + pools.reserved_in(&member.pool, v6);
+
+    let size = if member.idle.is_some() {
+        0
+    } else {
+        member.pool.size(v6)
     };
-    pools.iter().map(|member| (member, status(member))).collect()
+    let available = size.saturating_sub(taken as u128);
+
+    (
+        i64::try_from(assigned).unwrap_or(i64::MAX),
+        i64::try_from(available).unwrap_or(i64::MAX),
+    )
 }
 
 fn measure(pool: &str, status: &IPAddressPoolStatus) -> [Gauge; 2] {
@@ -120,6 +131,7 @@ fn measure(pool: &str, status: &IPAddressPoolStatus) -> [Gauge; 2] {
     let available = status.available_ipv4.saturating_add(status.available_ipv6);
     let total = assigned.saturating_add(available);
     let labels = Labels::new(&[("pool", pool)]);
+
     [
         Gauge::open(
             "metallb_allocator_addresses_in_use_total",
@@ -141,8 +153,10 @@ fn float(number: i64) -> f64 {
 /// The LoadBalancer addresses of a Service, if svcnet assigned them.
 fn addresses(service: &Service, class: Option<&str>) -> Option<Vec<IpAddr>> {
     let service = LbService::from_object(service, class);
-    let is_ours = !matches!(service.request, Request::Nothing | Request::OtherClass);
-    Some(service.record.addresses).filter(|addresses| is_ours && !addresses.is_empty())
+    if !service.is_candidate() || service.record.addresses.is_empty() {
+        return None;
+    }
+    Some(service.record.addresses)
 }
 
 /// Watches pools and the objects that determine their use.
@@ -178,11 +192,14 @@ impl Controller for UsageController {
                 updates.len()
             }
             Event::Pool(change) => {
-                let status = |pool: &IPAddressPool| Some(pool.status.unwrap_or(UNKNOWN));
-                self.statuses.take(change.clone(), status).len()
+                let updates = self
+                    .statuses
+                    .take(change.clone(), |pool| Some(pool.status.unwrap_or(UNKNOWN)));
+                updates.len()
             }
             Event::ConfigMap(_) | Event::Namespace(_) | Event::Node(_) | Event::Reserved(_) => 0,
         };
+
         let is_configured = self.configuration.observe(event);
         self.is_current &= updates == 0 && !is_configured;
     }
@@ -192,8 +209,11 @@ impl Controller for UsageController {
     }
 
     fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
-        let (status, present) = (*self.usage.get(key)?, self.statuses.get(key)?);
-        (status != *present).then(|| Plan {
+        let status = *self.usage.get(key)?;
+        if status == *self.statuses.get(key)? {
+            return None;
+        }
+        Some(Plan {
             pool: key.clone(),
             status,
         })
@@ -206,9 +226,14 @@ impl Controller for UsageController {
     }
 
     fn tick(&mut self, _: Instant, mark: Mark<'_, ObjectKey>) {
-        if self.is_synced() && !std::mem::replace(&mut self.is_current, true) {
-            self.count();
-            self.usage.keys().cloned().for_each(mark);
+        if !self.is_synced() || self.is_current {
+            return;
+        }
+
+        self.is_current = true;
+        self.count();
+        for key in self.usage.keys() {
+            mark(key.clone());
         }
     }
 }

@@ -24,6 +24,7 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
         undiscovered: discovered.stale,
         ..RemainingContent::default()
     };
+
     for kind in discovered.kinds {
         if let Err(error) = empty(client, &plan.namespace, &kind, &mut remaining).await {
             // Continue with the other kinds.
@@ -42,17 +43,20 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
     if namespace.metadata.uid.as_ref() != Some(&plan.uid) {
         return Ok(());
     }
+
     if remaining.is_empty() {
         return finalize(&namespaces, namespace).await;
     }
+
     let status = namespace.status.unwrap_or_default();
     let present = status.conditions.unwrap_or_default();
     if let Some(conditions) = remaining.conditions(&present, Timestamp::now()) {
         // The patch replaces the whole list, which may have conditions of other controllers.
-        let metadata = Version::of(&namespace.metadata).precondition();
-        let patch = json!({"metadata": metadata, "status": {"conditions": conditions}});
+        let patch =
+            Version::of(&namespace.metadata).conditional(json!({"status": {"conditions": conditions}}));
         merge_status(&namespaces, &plan.namespace, patch).await?;
     }
+
     // Return an error so that the queue retries: the remaining objects have finalizers.
     let message = format!(
         "namespace {} still has content, see its conditions",
@@ -78,6 +82,7 @@ fn message(error: &kube::Error) -> String {
 async fn discover(client: &Client) -> Result<Discovered, kube::Error> {
     let core = client.list_core_api_versions_aggregated().await?;
     let others = client.list_api_groups_aggregated().await?;
+
     // A server without aggregated discovery returns a document without items. The namespace is not empty then.
     if core.items.is_empty() {
         let status = Status::failure(
@@ -86,6 +91,7 @@ async fn discover(client: &Client) -> Result<Discovered, kube::Error> {
         );
         return Err(kube::Error::Api(status.with_code(406).boxed()));
     }
+
     Ok(Discovered::new(core.items.into_iter().chain(others.items)))
 }
 
@@ -98,6 +104,7 @@ async fn empty(
 ) -> Result<(), kube::Error> {
     let content = Content::new(client, namespace, kind);
     let mut was_empty = true;
+
     let mut pages = content.pages();
     while let Some(objects) = pages.next().await? {
         for object in objects {
@@ -105,6 +112,7 @@ async fn empty(
             ignore_not_found(content.delete(&object).await)?;
         }
     }
+
     if was_empty {
         return Ok(());
     }
@@ -126,9 +134,13 @@ async fn finalize(namespaces: &Api<Namespace>, mut namespace: Namespace) -> Resu
     if let Some(finalizers) = namespace.spec.as_mut().and_then(|spec| spec.finalizers.as_mut()) {
         finalizers.retain(|finalizer| finalizer != FINALIZER);
     }
-    let (name, params) = (namespace.name_any(), PostParams::default());
-    let answer = namespaces.replace_subresource("finalize", &name, &params, &namespace);
-    ignore_not_found(answer.await)?;
+
+    let name = namespace.name_any();
+    let response = namespaces
+        .replace_subresource("finalize", &name, &PostParams::default(), &namespace)
+        .await;
+    ignore_not_found(response)?;
+
     tracing::info!(
         object.kind = "Namespace",
         object.name = name,

@@ -21,6 +21,31 @@ pub(super) struct RemainingContent {
     pub(super) undiscovered: Vec<String>,
 }
 
+/// The content of one condition.
+struct State {
+    is_problem: bool,
+    reason: &'static str,
+    message: String,
+}
+
+impl State {
+    fn ok(reason: &'static str, message: &str) -> Self {
+        Self {
+            is_problem: false,
+            reason,
+            message: message.to_string(),
+        }
+    }
+
+    fn problem(reason: &'static str, message: String) -> Self {
+        Self {
+            is_problem: true,
+            reason,
+            message,
+        }
+    }
+}
+
 impl RemainingContent {
     pub(super) fn is_empty(&self) -> bool {
         !self.has_content() && self.undiscovered.is_empty()
@@ -30,24 +55,6 @@ impl RemainingContent {
         !self.objects.is_empty() || !self.failures.is_empty()
     }
 
-    /// Reason and message.
-    fn discovery(&self) -> (&'static str, String) {
-        if self.undiscovered.is_empty() {
-            return (
-                "ResourcesDiscovered",
-                "All resources successfully discovered".to_string(),
-            );
-        }
-        let describe = |version| format!("{version}: stale GroupVersion discovery: {version}");
-        let failures: Vec<String> = self.undiscovered.iter().map(describe).collect();
-        let message = format!(
-            "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs: {}",
-            failures.len(),
-            failures.join(", ")
-        );
-        ("DiscoveryFailed", message)
-    }
-
     /// The conditions of the namespace, if they differ from the current ones. Those of other types are kept.
     pub(super) fn conditions(
         &self,
@@ -55,17 +62,19 @@ impl RemainingContent {
         now: Timestamp,
     ) -> Option<Vec<NamespaceCondition>> {
         let mut desired = present.to_vec();
-        for (type_, is_problem, (reason, message)) in self.states() {
-            let status = if is_problem { "True" } else { "False" };
+        for (type_, state) in self.states() {
+            let status = if state.is_problem { "True" } else { "False" };
             let before = present.iter().find(|c| c.type_ == type_ && c.status == status);
             let since = before.and_then(|before| before.last_transition_time.clone());
+
             let condition = NamespaceCondition {
                 type_: type_.to_string(),
                 status: status.to_string(),
-                reason: Some(reason.to_string()),
-                message: Some(printable(&message).into_owned()),
+                reason: Some(state.reason.to_string()),
+                message: Some(printable(&state.message).into_owned()),
                 last_transition_time: Some(since.unwrap_or(Time(now))),
             };
+
             match desired.iter_mut().find(|known| known.type_ == type_) {
                 Some(known) => *known = condition,
                 None => desired.push(condition),
@@ -75,68 +84,83 @@ impl RemainingContent {
         if desired == present { None } else { Some(desired) }
     }
 
-    /// Type, whether there is a problem, and reason and message of each condition.
-    fn states(&self) -> [(&'static str, bool, (&'static str, String)); 5] {
-        let has_objects = !self.objects.is_empty();
-        let has_finalizers = !self.finalizers.is_empty();
-        let removed = "All content successfully removed".to_string();
-        let finished = "All content-preserving finalizers finished".to_string();
-        let parsed = "All legacy kube types successfully parsed".to_string();
-        let content = match self.failures.len() {
-            0 => {
-                let text = "All content successfully deleted, may be waiting on finalization";
-                ("ContentDeleted", text.to_string())
-            }
-            count => {
-                let why = self.failures.join(", ");
-                let text = format!("Failed to delete all resource types, {count} remaining: {why}");
-                ("ContentDeletionFailed", text)
-            }
-        };
-        let objects = has_objects.then(|| {
-            let text = format!("Some resources are remaining: {}", counted(&self.objects, "has"));
-            ("SomeResourcesRemain", text)
-        });
-        let finalizers = has_finalizers.then(|| {
-            let text = counted(&self.finalizers, "in");
-            let text = format!("Some content in the namespace has finalizers remaining: {text}");
-            ("SomeFinalizersRemain", text)
-        });
+    /// The state of each condition, by type.
+    fn states(&self) -> [(&'static str, State); 5] {
+        let parsed = State::ok("ParsedGroupVersions", "All legacy kube types successfully parsed");
         [
-            (
-                "NamespaceDeletionDiscoveryFailure",
-                !self.undiscovered.is_empty(),
-                self.discovery(),
-            ),
-            (
-                "NamespaceDeletionGroupVersionParsingFailure",
-                false,
-                ("ParsedGroupVersions", parsed),
-            ),
-            (
-                "NamespaceDeletionContentFailure",
-                !self.failures.is_empty(),
-                content,
-            ),
-            (
-                "NamespaceContentRemaining",
-                has_objects,
-                objects.unwrap_or(("ContentRemoved", removed)),
-            ),
-            (
-                "NamespaceFinalizersRemaining",
-                has_finalizers,
-                finalizers.unwrap_or(("ContentHasNoFinalizers", finished)),
-            ),
+            ("NamespaceDeletionDiscoveryFailure", self.discovery_state()),
+            ("NamespaceDeletionGroupVersionParsingFailure", parsed),
+            ("NamespaceDeletionContentFailure", self.deletion_state()),
+            ("NamespaceContentRemaining", self.objects_state()),
+            ("NamespaceFinalizersRemaining", self.finalizers_state()),
         ]
+    }
+
+    fn discovery_state(&self) -> State {
+        if self.undiscovered.is_empty() {
+            return State::ok("ResourcesDiscovered", "All resources successfully discovered");
+        }
+
+        let failures: Vec<String> = self
+            .undiscovered
+            .iter()
+            .map(|version| format!("{version}: stale GroupVersion discovery: {version}"))
+            .collect();
+        let message = format!(
+            "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs: {}",
+            failures.len(),
+            failures.join(", ")
+        );
+        State::problem("DiscoveryFailed", message)
+    }
+
+    fn deletion_state(&self) -> State {
+        if self.failures.is_empty() {
+            return State::ok(
+                "ContentDeleted",
+                "All content successfully deleted, may be waiting on finalization",
+            );
+        }
+
+        let message = format!(
+            "Failed to delete all resource types, {} remaining: {}",
+            self.failures.len(),
+            self.failures.join(", ")
+        );
+        State::problem("ContentDeletionFailed", message)
+    }
+
+    fn objects_state(&self) -> State {
+        if self.objects.is_empty() {
+            return State::ok("ContentRemoved", "All content successfully removed");
+        }
+
+        let message = format!("Some resources are remaining: {}", counted(&self.objects, "has"));
+        State::problem("SomeResourcesRemain", message)
+    }
+
+    fn finalizers_state(&self) -> State {
+        if self.finalizers.is_empty() {
+            return State::ok(
+                "ContentHasNoFinalizers",
+                "All content-preserving finalizers finished",
+            );
+        }
+
+        let message = format!(
+            "Some content in the namespace has finalizers remaining: {}",
+            counted(&self.finalizers, "in")
+        );
+        State::problem("SomeFinalizersRemain", message)
     }
 }
 
 fn counted(counts: &BTreeMap<String, usize>, verb: &str) -> String {
-    let counts = counts
+    let counts: Vec<String> = counts
         .iter()
-        .map(|(name, count)| format!("{name} {verb} {count} resource instances"));
-    counts.collect::<Vec<String>>().join(", ")
+        .map(|(name, count)| format!("{name} {verb} {count} resource instances"))
+        .collect();
+    counts.join(", ")
 }
 
 #[cfg(test)]

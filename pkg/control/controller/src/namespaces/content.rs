@@ -79,13 +79,17 @@ impl<'a> Content<'a> {
             uid: object.metadata.uid.clone(),
             resource_version: None,
         });
-        let request = self.collection.delete(&object.metadata.name, &params);
-        let request = request.map_err(kube::Error::BuildRequest)?;
+        let request = self
+            .collection
+            .delete(&object.metadata.name, &params)
+            .map_err(kube::Error::BuildRequest)?;
 
         // The response may be the whole object. It is read, so that the connection can be reused.
         let response = self.client.request_stream(request).await?;
-        let read = io::copy(response.take(PAGE_BYTES_MAX), &mut io::sink()).await;
-        read.map(drop).map_err(kube::Error::ReadEvents)
+        io::copy(response.take(PAGE_BYTES_MAX), &mut io::sink())
+            .await
+            .map_err(kube::Error::ReadEvents)?;
+        Ok(())
     }
 
     /// Returns `None` if the page is too long.
@@ -128,6 +132,7 @@ impl Pages<'_> {
         let Some(mut params) = self.next.take() else {
             return Ok(None);
         };
+
         let page = loop {
             match self.content.page(&params).await {
                 Ok(Some(page)) => break page,

@@ -18,11 +18,14 @@ pub(super) struct Discovered {
 impl Discovered {
     pub(super) fn new(groups: impl IntoIterator<Item = APIGroupDiscovery>) -> Self {
         let mut discovered = Self::default();
-        groups.into_iter().for_each(|group| discovered.add(group));
+        for group in groups {
+            discovered.add(group);
+        }
 
         // Pods first. Events last, because deleting other objects may create some.
-        let order = |kind: &ApiResource| (!is_pod(kind), kind.kind == "Event");
-        discovered.kinds.compact_sort_by_key(order);
+        discovered
+            .kinds
+            .compact_sort_by_key(|kind| (!is_pod(kind), kind.kind == "Event"));
         discovered
     }
 
@@ -32,9 +35,11 @@ impl Discovered {
             .metadata
             .and_then(|metadata| metadata.name)
             .unwrap_or_default();
+
         let mut seen = BTreeSet::new();
         for served in group.versions {
             let version = served.version.unwrap_or_default();
+
             let api_version = match name.as_str() {
                 "" => version.clone(),
                 name => format!("{name}/{version}"),
@@ -64,8 +69,9 @@ impl Discovered {
 }
 
 fn is_deletable(resource: &APIResourceDiscovery) -> bool {
-    let has = |verb| resource.verbs.iter().any(|own| own == verb);
-    resource.scope.as_deref() == Some("Namespaced") && has(verbs::LIST) && has(verbs::DELETE)
+    resource.scope.as_deref() == Some("Namespaced")
+        && resource.verbs.iter().any(|verb| verb == verbs::LIST)
+        && resource.verbs.iter().any(|verb| verb == verbs::DELETE)
 }
 
 pub(super) fn is_pod(kind: &ApiResource) -> bool {

@@ -45,8 +45,10 @@ pub(crate) struct NamespaceController {
 fn deleting(namespace: &Namespace) -> Option<String> {
     namespace.metadata.deletion_timestamp.as_ref()?;
     let finalizers = namespace.spec.as_ref()?.finalizers.as_ref()?;
-    let is_ours = finalizers.iter().any(|finalizer| finalizer == FINALIZER);
-    namespace.metadata.uid.clone().filter(|_| is_ours)
+    if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
+        return None;
+    }
+    namespace.metadata.uid.clone()
 }
 
 impl Controller for NamespaceController {
@@ -90,11 +92,12 @@ impl Controller for NamespaceController {
     /// Objects with finalizers may take a while.
     fn tick(&mut self, now: Instant, mark: Mark<'_, ObjectKey>) {
         self.waiting.retain(|_, end| *end > now);
-        let due = self
-            .deleting
-            .iter()
-            .filter(|(key, _)| !self.waiting.contains_key(key));
-        due.for_each(|(key, _)| mark(key.clone()));
+
+        for (key, _) in self.deleting.iter() {
+            if !self.waiting.contains_key(key) {
+                mark(key.clone());
+            }
+        }
     }
 
     fn next_tick(&self) -> Option<Instant> {

@@ -34,12 +34,14 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 writer.stored(Event::Lease, lease);
                 return Ok(());
             }
+
             let (reason, message) = match verdict {
                 LeaseStatus::NeverRenewed => (REASON_NEVER_UPDATED, "Kubelet never posted node status."),
                 _ => (REASON_UNKNOWN, "Kubelet stopped posting node status."),
             };
             patch_node(writer, &node, &version, "Unknown", reason, message).await?;
             tracing::warn!(node, reason, "the node is down: its Lease has expired");
+
             delete_announcements(writer.client.clone(), &node).await;
             let about = reference::<Node>(&node_key(&node), version.uid);
             let message = format!("Node {node} status is now: NodeNotReady");
@@ -49,15 +51,19 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             let message = "the node's Lease is renewed again";
             patch_node(writer, &node, &version, "True", REASON_READY, message).await?;
             tracing::info!(node, "the node is up again");
+
             let about = reference::<Node>(&node_key(&node), version.uid);
             let message = format!("Node {node} status is now: NodeReady");
             writer.recorder.normal(about, "NodeReady", message);
         }
         Plan::PodNotReady { pod, version } => {
-            let (reason, message) = (REASON_NODE_NOT_READY, "the node is not responding");
-            let condition = condition("Ready", "False", Some(reason), Some(message));
+            let message = "the node is not responding";
+            let condition = condition("Ready", "False", Some(REASON_NODE_NOT_READY), Some(message));
+
             let about = reference::<Pod>(&pod, version.uid.as_str());
-            writer.recorder.warning(about, reason, "Node is not ready");
+            writer
+                .recorder
+                .warning(about, REASON_NODE_NOT_READY, "Node is not ready");
             patch_pod(writer, &pod, &version, condition).await?;
         }
         Plan::PodReady { pod, version } => {
@@ -78,7 +84,8 @@ async fn patch_node(
     let nodes: Api<Node> = Api::all(writer.client.clone());
     let condition = condition("Ready", status, Some(reason), Some(message));
     // A delayed write, for example from a paused server, must not undo a later leader's decision.
-    let patch = json!({"metadata": version.precondition(), "status": {"conditions": [condition]}});
+    let patch = version.conditional(json!({"status": {"conditions": [condition]}}));
+
     let stored = patch_status(&nodes, node, patch).await?;
     writer.stored(Event::Node, stored);
     Ok(())
@@ -92,7 +99,8 @@ async fn patch_pod(
 ) -> Result<(), kube::Error> {
     let pods: Api<Pod> = Api::namespaced(writer.client.clone(), &pod.namespace);
     // The pod's runtime may just have written its own condition.
-    let patch = json!({"metadata": version.precondition(), "status": {"conditions": [condition]}});
+    let patch = version.conditional(json!({"status": {"conditions": [condition]}}));
+
     let stored = patch_status(&pods, &pod.name, patch).await?;
     writer.stored(Event::Pod, stored);
     Ok(())
@@ -106,6 +114,7 @@ async fn delete_announcements(client: kube::Client, node: &str) {
     );
     let statuses: Api<DynamicObject> = Api::namespaced_with(client, NAMESPACE_METALLB, &kind);
     let own = ListParams::default().labels(&format!("{LABEL_L2_STATUS_NODE}={node}"));
+
     // Only users read them, so a failure does not justify a retry.
     if let Err(error) = statuses.delete_collection(&DeleteParams::default(), &own).await {
         tracing::debug!(node, reason = %error, "cannot delete the ServiceL2Statuses of a node that is down");

@@ -97,7 +97,11 @@ impl Record {
 
     fn extend_deadline(&mut self, now: Instant) {
         // A kubelet renews its Lease of 40 s every 10 s.
-        let of_lease = self.last.as_ref().map_or(Duration::ZERO, |_| self.duration() / 2);
+        let of_lease = if self.last.is_some() {
+            self.duration() / 2
+        } else {
+            Duration::ZERO
+        };
         self.excused_until = Some(now + RENEWED_WITHIN.max(of_lease));
     }
 }
@@ -165,6 +169,7 @@ impl Liveness {
         let since = record.last.as_ref().map_or(record.since, |last| last.at);
         let is_overdue = now.saturating_duration_since(since) > record.duration();
         let has_expired = is_overdue && record.excused_until.is_none_or(|until| now > until);
+
         match &record.last {
             None if has_expired => LeaseStatus::NeverRenewed,
             None => LeaseStatus::Undecided,
@@ -177,22 +182,26 @@ impl Liveness {
     /// Gives all nodes time to renew their Leases after a failure of the server. Nodes that are down stay
     /// down until they do.
     pub(super) fn server_failed(&mut self, now: Instant) {
-        self.nodes
-            .values_mut()
-            .for_each(|record| record.extend_deadline(now));
+        for record in self.nodes.values_mut() {
+            record.extend_deadline(now);
+        }
     }
 
     /// Extends the nodes' deadlines if their renewals may have been missed. Must precede each verdict that
     /// marks a node as down. `is_witness` selects the nodes whose renewals show that this host is connected.
     pub(super) fn check(&mut self, now: Instant, is_witness: impl Fn(&str) -> bool) {
-        let since = |at: Instant| now.saturating_duration_since(at);
-        let elapsed = self.last_check.replace(now).map_or(Duration::ZERO, since);
-        let is_blind =
-            elapsed > PAUSE_MIN || self.store_verified.is_some_and(|at| since(at) > STORE_STALL_MIN);
+        let elapsed = match self.last_check.replace(now) {
+            Some(last) => now.saturating_duration_since(last),
+            None => Duration::ZERO,
+        };
+        let is_store_stalled = self
+            .store_verified
+            .is_some_and(|at| now.saturating_duration_since(at) > STORE_STALL_MIN);
+        let is_blind = elapsed > PAUSE_MIN || is_store_stalled;
         if !is_blind {
-            self.nodes
-                .values_mut()
-                .for_each(|record| record.silence += elapsed);
+            for record in self.nodes.values_mut() {
+                record.silence += elapsed;
+            }
         }
 
         let are_all_silent = self.are_all_silent(is_witness);

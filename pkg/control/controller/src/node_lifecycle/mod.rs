@@ -123,11 +123,10 @@ impl NodeLifecycleController {
     /// Checks whether renewals of the nodes can be observed at present.
     fn check_liveness(&mut self) {
         self.liveness.store_verified = self.own_renewals.as_ref().and_then(|renewals| *renewals.borrow());
-        let is_witness = |name: &str| {
+        self.liveness.check(Instant::now(), |name| {
             let node = self.nodes.get(&node_key(name));
             name != self.own_node && node.is_some_and(|(_, ready)| *ready != Ready::Revoked)
-        };
-        self.liveness.check(Instant::now(), is_witness);
+        });
     }
 
     fn verdict(&self, node: &ObjectKey, now: Instant) -> Option<(LeaseStatus, Ready)> {
@@ -150,11 +149,14 @@ impl NodeLifecycleController {
                 self.deleted.insert(key, now);
                 continue;
             };
+
             self.deleted.remove(&key);
             self.liveness.node_seen(&key.name, now);
+
             if old != Some(*ready) {
-                let pods = self.pods_on.get(&key).into_iter().flatten();
-                pods.for_each(|pod| mark(Key::Pod(pod.to_value())));
+                for pod in self.pods_on.get(&key).into_iter().flatten() {
+                    mark(Key::Pod(pod.to_value()));
+                }
                 mark(Key::Node(key));
             }
         }
@@ -165,6 +167,7 @@ impl NodeLifecycleController {
             if let Some(old) = old {
                 remove_member(&mut self.pods_on, &old.node, &SharedKey::of(&key));
             }
+
             if let Some((_, pod)) = self.pods.get(&key) {
                 let pods = self.pods_on.entry(pod.node.to_value()).or_default();
                 pods.insert(SharedKey::of(&key));
@@ -182,7 +185,9 @@ impl NodeLifecycleController {
     fn plan_node(&self, node: &ObjectKey) -> Option<Plan> {
         let (verdict, ready) = self.verdict(node, Instant::now())?;
         let (version, _) = self.nodes.get(node)?;
-        let (node, version) = (node.name.clone(), version.clone());
+        let node = node.name.clone();
+        let version = version.clone();
+
         match (verdict, ready) {
             (LeaseStatus::LeaseExpired | LeaseStatus::NeverRenewed, Ready::Yes | Ready::No) => {
                 Some(Plan::NodeUnknown {
@@ -201,6 +206,7 @@ impl NodeLifecycleController {
         let now = Instant::now();
         let (version, state) = self.pods.get(key)?;
         let pod = key.clone();
+
         match (self.verdict(&state.node, now), state.ready) {
             (None, Ready::Yes) if self.is_deleted(&state.node, now) => Some(Plan::PodNotReady {
                 pod,
@@ -252,7 +258,9 @@ impl Controller for NodeLifecycleController {
             Event::Lease(Change::Delete(_)) => {}
             Event::Lease(Change::Reset(leases)) => {
                 self.leases_listed = true;
-                leases.iter().for_each(|lease| self.lease_seen(lease, false));
+                for lease in &leases {
+                    self.lease_seen(lease, false);
+                }
             }
         }
     }
@@ -281,19 +289,25 @@ impl Controller for NodeLifecycleController {
 
     fn tick(&mut self, now: Instant, mark: Mark<'_, Key>) {
         self.check_liveness();
-        let nodes = self
-            .nodes
-            .iter()
-            .filter(|(node, _)| self.plan_node(node).is_some());
-        nodes.for_each(|(node, _)| mark(Key::Node(node.clone())));
+        for (node, _) in self.nodes.iter() {
+            if self.plan_node(node).is_some() {
+                mark(Key::Node(node.clone()));
+            }
+        }
+
         self.deleted.retain(|node, _| self.pods_on.contains_key(node));
-        let deleted = self.deleted.keys().filter(|node| self.is_deleted(node, now));
-        let pods = deleted.filter_map(|node| self.pods_on.get(node)).flatten();
+        for node in self.deleted.keys().filter(|node| self.is_deleted(node, now)) {
+            for pod in self.pods_on.get(node).into_iter().flatten() {
+                mark(Key::Pod(pod.to_value()));
+            }
+        }
+
         // Pods whose node was still undecided when they were planned.
-        let revoked = self.pods.iter().filter(|(_, pod)| pod.ready == Ready::Revoked);
-        pods.map(|pod| &**pod)
-            .chain(revoked.map(|(pod, _)| pod))
-            .for_each(|pod| mark(Key::Pod(pod.clone())));
+        for (key, pod) in self.pods.iter() {
+            if pod.ready == Ready::Revoked {
+                mark(Key::Pod(key.clone()));
+            }
+        }
     }
 }
 
@@ -317,6 +331,7 @@ impl PodState {
             Some(condition) if condition.reason.as_deref() == Some(REASON_NODE_NOT_READY) => Ready::Revoked,
             _ => Ready::No,
         };
+
         Some(Self {
             node: node_of(pod)?,
             ready,

@@ -45,12 +45,16 @@ impl Reception {
 
 /// Sums the received packets in `/proc/net/dev`, the second number of each link (proc_pid_net(5)).
 fn packets(table: &str) -> Option<u64> {
-    let links = table.lines().filter_map(|line| line.trim_start().split_once(':'));
-    let is_local = |name: &str| name == "lo" || LOCAL_LINK_PREFIXES.iter().any(|p| name.starts_with(p));
-    let counts = links
-        .filter(|(name, _)| !is_local(name))
-        .map(|(_, numbers)| numbers.split_whitespace().nth(1)?.parse::<u64>().ok());
-    counts.reduce(|a, b| Some(a?.wrapping_add(b?)))?
+    let mut total: Option<u64> = None;
+    for (name, numbers) in table.lines().filter_map(|line| line.trim_start().split_once(':')) {
+        if name == "lo" || LOCAL_LINK_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+            continue;
+        }
+
+        let count: u64 = numbers.split_whitespace().nth(1)?.parse().ok()?;
+        total = Some(total.unwrap_or_default().wrapping_add(count));
+    }
+    total
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use ipnet::IpNet;
 use serde_json::Value;
 use svcnet_api::types::{CidrList, legacy};
-use svcnet_api::{Admission, ApiError, FieldError, FieldPath, Kind, Request, Reservation};
+use svcnet_api::{Admission, ApiError, FieldError, FieldPath, Fields as _, Kind, Request, Reservation};
 
 /// Rejects Nodes with a pod CIDR outside the cluster's.
 #[derive(Debug, Clone)]
@@ -20,40 +20,54 @@ impl PodNetworkAdmission {
 
     /// Validates the networks that the old Node did not have. Stored ones stay valid if the flag changes.
     fn errors(&self, old: Option<&Value>, new: &Value) -> Vec<FieldError> {
-        let path = FieldPath::new("spec");
-        let single = (path.child("podCIDR"), &new["spec"]["podCIDR"]);
-        let list = new["spec"]["podCIDRs"].as_array().into_iter().flatten();
-        let list: Vec<_> = list
-            .enumerate()
-            .map(|(index, net)| (path.child("podCIDRs").index(index), net))
-            .collect();
-        // `podCIDR` contains the first of `podCIDRs`.
-        let repeated = list.first().is_some_and(|(_, first)| *first == single.1);
-        let given = list.into_iter().chain((!repeated).then_some(single));
-        let had = |net: &Value| {
-            let spec = old.map(|old| &old["spec"]);
-            spec.is_some_and(|spec| {
-                spec["podCIDR"] == *net || spec["podCIDRs"].as_array().is_some_and(|all| all.contains(net))
-            })
+        let Some(spec) = new.get("spec") else {
+            return Vec::new();
         };
-        given
-            .filter(|(_, net)| !had(net))
+        let single = spec.text("podCIDR");
+        let list = spec.list("podCIDRs");
+
+        let path = FieldPath::new("spec");
+        let mut given = Vec::new();
+        for (index, net) in list.iter().enumerate() {
+            given.push((
+                path.child("podCIDRs").index(index),
+                net.as_str().unwrap_or_default(),
+            ));
+        }
+        // `podCIDR` contains the first of `podCIDRs`.
+        if list.first().is_none_or(|first| first != single) {
+            given.push((path.child("podCIDR"), single));
+        }
+
+        let mut errors = Vec::new();
+        for (path, text) in given {
+            if old.is_some_and(|old| has_network(old, text)) {
+                continue;
+            }
+
             // Validation rejects malformed networks.
-            .filter_map(|(path, net)| Some((path, legacy::network(net.as_str()?)?)))
-            .filter(|(_, net)| !self.contains(net))
-            .map(|(path, net)| {
+            if let Some(net) = legacy::network(text)
+                && !self.contains(&net)
+            {
                 let why = format!(
                     "must be within the cluster CIDR, {} (--cluster-cidr)",
                     self.cluster
                 );
-                FieldError::invalid(path, net.to_string(), why)
-            })
-            .collect()
+                errors.push(FieldError::invalid(path, net.to_string(), why));
+            }
+        }
+        errors
     }
 
     fn contains(&self, net: &IpNet) -> bool {
         self.cluster.iter().any(|cluster| cluster.contains(net))
     }
+}
+
+fn has_network(node: &Value, net: &str) -> bool {
+    node.get("spec").is_some_and(|spec| {
+        spec.text("podCIDR") == net || spec.list("podCIDRs").iter().any(|listed| listed == net)
+    })
 }
 
 impl Admission for PodNetworkAdmission {
@@ -62,9 +76,13 @@ impl Admission for PodNetworkAdmission {
         request: &Request<'_>,
         new: Option<&mut Value>,
     ) -> Result<Option<Box<dyn Reservation>>, ApiError> {
-        let Some(new) = new.filter(|_| (request.kind.group, request.kind.plural) == ("", "nodes")) else {
+        if !request.kind.group.is_empty() || request.kind.plural != "nodes" {
+            return Ok(None);
+        }
+        let Some(new) = new else {
             return Ok(None);
         };
+
         let errors = self.errors(request.old, new);
         if errors.is_empty() {
             Ok(None)

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
+use kube::{Api, ResourceExt as _};
 use serde_json::json;
 use svcnet_api::read::node;
 use svcnet_api::types::{CidrList, ObjectKey, PodCidr};
@@ -24,6 +24,7 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Informers, Scope, Update};
 
+use crate::family::join_networks;
 use crate::requests::{condition, merge, patch_status};
 use crate::versioned_index::{Version, VersionedIndex};
 
@@ -69,10 +70,7 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let node = &self.node;
         match &self.write {
-            Write::Assign { nets, .. } => {
-                let nets: Vec<String> = nets.iter().map(ToString::to_string).collect();
-                write!(f, "assign pod network {} to {node}", nets.join(","))
-            }
+            Write::Assign { nets, .. } => write!(f, "assign pod network {} to {node}", join_networks(nets)),
             Write::ClearCondition => write!(f, "clear condition {CONDITION} of {node}"),
             Write::SetCondition => write!(f, "set condition {CONDITION} of {node}"),
         }
@@ -97,26 +95,31 @@ impl NodeNetworkController {
         let Some(nets) = self.assigned.remove(node) else {
             return;
         };
+
         for net in nets {
             let is_shared = self.assigned.values().flatten().any(|other| *other == net);
             if !is_shared {
                 self.networks.free(net);
             }
         }
-        let without = self.nodes.iter().filter(|(_, node)| node.pod_cidrs.is_empty());
-        without.for_each(|(key, _)| mark(key.clone()));
+
+        for (key, node) in self.nodes.iter() {
+            if node.pod_cidrs.is_empty() {
+                mark(key.clone());
+            }
+        }
     }
 }
 
 impl Observed {
     fn of(object: &Node) -> Self {
-        let annotations = object.metadata.annotations.iter().flatten();
-        let requested = annotations.filter(|(name, _)| *name == ANNOTATION_POD_NETWORKS);
+        let requested = match object.annotations().get(ANNOTATION_POD_NETWORKS) {
+            Some(nets) => nets.split(',').filter_map(|net| net.parse().ok()).collect(),
+            None => Vec::new(),
+        };
+
         Self {
-            requested: requested
-                .flat_map(|(_, nets)| nets.split(','))
-                .filter_map(|net| net.parse().ok())
-                .collect(),
+            requested,
             pod_cidrs: node::pod_cidrs(object).into_iter().map(PodCidr::net).collect(),
             is_unavailable: node::condition(object, CONDITION)
                 .is_some_and(|c| c.status == "True" && c.reason.as_deref() == Some(REASON_EXHAUSTED)),
@@ -142,6 +145,7 @@ impl Controller for NodeNetworkController {
                 self.release(&key, mark);
                 continue;
             };
+
             let nets = node.pod_cidrs.clone();
             if !nets.is_empty() && self.assigned.get(&key) != Some(&nets) {
                 self.release(&key, mark);
@@ -152,6 +156,7 @@ impl Controller for NodeNetworkController {
                 }
                 self.assigned.insert(key.clone(), nets);
             }
+
             mark(key);
         }
     }
@@ -163,9 +168,13 @@ impl Controller for NodeNetworkController {
     fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
         let (version, node) = self.nodes.get(key)?;
         let write = if node.pod_cidrs.is_empty() {
-            let nets = self.assigned.get(key).cloned();
-            let nets = nets.or_else(|| self.networks.take_exact(&node.requested));
-            match nets.or_else(|| self.networks.take()) {
+            let nets = self
+                .assigned
+                .get(key)
+                .cloned()
+                .or_else(|| self.networks.take_exact(&node.requested))
+                .or_else(|| self.networks.take());
+            match nets {
                 Some(nets) => {
                     self.assigned.insert(key.clone(), nets.clone());
                     Write::Assign {
@@ -181,6 +190,7 @@ impl Controller for NodeNetworkController {
         } else {
             return None;
         };
+
         Some(Plan {
             node: key.name.clone(),
             version: version.clone(),
@@ -197,22 +207,26 @@ impl Controller for NodeNetworkController {
             Some(REASON_ASSIGNED),
             Some("assigned a pod network to the node"),
         );
+
         let condition = match write {
             Write::Assign {
                 nets,
                 clear_condition,
             } => {
                 let nets: Vec<String> = nets.iter().map(ToString::to_string).collect();
-                let mut metadata = version.precondition();
-                metadata["annotations"] = json!({ANNOTATION_POD_NETWORKS: null});
-                let spec = json!({"podCIDR": nets.first(), "podCIDRs": nets});
-                let stored = merge(&nodes, &node, json!({"metadata": metadata, "spec": spec})).await?;
+                let patch = version.conditional(json!({
+                    "metadata": {"annotations": {ANNOTATION_POD_NETWORKS: null}},
+                    "spec": {"podCIDR": nets.first(), "podCIDRs": nets},
+                }));
+                let stored = merge(&nodes, &node, patch).await?;
+
                 tracing::info!(
                     object.kind = "Node",
                     object.name = node,
                     nets = nets.join(","),
                     "assigned a pod network"
                 );
+
                 if !clear_condition {
                     writer.stored(|change| change, stored);
                     return Ok(());
@@ -227,13 +241,16 @@ impl Controller for NodeNetworkController {
                     reason = REASON_EXHAUSTED,
                     "no pod network is left"
                 );
+
                 let about = reference::<Node>(&ObjectKey::new("", &node), version.uid);
                 let message = format!("Node {node} status is now: {REASON_EXHAUSTED}");
                 writer.recorder.warning(about, REASON_EXHAUSTED, message);
+
                 let message = "no pod network is left in the cluster CIDR";
                 condition(CONDITION, "True", Some(REASON_EXHAUSTED), Some(message))
             }
         };
+
         let patch = json!({"status": {"conditions": [condition]}});
         let stored = patch_status(&nodes, &node, patch).await?;
         writer.stored(|change| change, stored);

@@ -47,25 +47,28 @@ impl NodeNetworks {
 
     /// One free network of each family, if all families have one.
     pub(super) fn take(&mut self) -> Option<Vec<IpNet>> {
-        let free = self.families.iter().map(FamilyNetworks::next_free);
-        let slots: Vec<u64> = free.collect::<Option<_>>()?;
-        let taken = self.families.iter_mut().zip(slots);
-        taken.map(|(family, slot)| family.take(slot)).collect()
+        let slots: Vec<u64> = self
+            .families
+            .iter()
+            .map(FamilyNetworks::next_free)
+            .collect::<Option<_>>()?;
+        self.families
+            .iter_mut()
+            .zip(slots)
+            .map(|(family, slot)| family.take(slot))
+            .collect()
     }
 
     /// Allocates exactly these networks, if they are free and there is one per family.
     pub(super) fn take_exact(&mut self, nets: &[IpNet]) -> Option<Vec<IpNet>> {
         let mut taken = Vec::new();
         for family in &self.families {
-            let is_free = |net: &&IpNet| {
-                let slots = family.slots_of(**net);
-                family.network(slots.start) == Some(**net)
-                    && !slots.is_empty()
-                    && !family.slots.contains(slots.start)
-            };
-            taken.push(*nets.iter().find(is_free)?);
+            taken.push(*nets.iter().find(|net| family.is_free(**net))?);
         }
-        taken.iter().for_each(|net| _ = self.occupy(*net));
+
+        for net in &taken {
+            self.occupy(*net);
+        }
         Some(taken)
     }
 
@@ -97,6 +100,7 @@ impl FamilyNetworks {
         };
         let bits = prefix.checked_sub(net.prefix_len()).ok_or(NetworkTooSmall(net))?;
         let count = 1u64.checked_shl(u32::from(bits)).unwrap_or(u64::MAX);
+
         Ok(Self {
             net,
             prefix,
@@ -104,6 +108,12 @@ impl FamilyNetworks {
             slots: Slots::new(count),
             next: 0,
         })
+    }
+
+    /// Whether `net` is exactly one of the node networks, and not in use.
+    fn is_free(&self, net: IpNet) -> bool {
+        let slots = self.slots_of(net);
+        self.network(slots.start) == Some(net) && !slots.is_empty() && !self.slots.contains(slots.start)
     }
 
     fn next_free(&self) -> Option<u64> {
@@ -131,11 +141,14 @@ impl FamilyNetworks {
         if !self.net.contains(&net) && !net.contains(&self.net) {
             return 0..0;
         }
-        let slot = |address: IpAddr| {
-            let offset = to_bits(address).saturating_sub(to_bits(self.net.network()));
-            u64::try_from(offset >> self.host_bits()).unwrap_or(u64::MAX)
-        };
-        slot(net.network())..slot(net.broadcast()).saturating_add(1).min(self.count)
+
+        let end = self.slot_of(net.broadcast()).saturating_add(1);
+        self.slot_of(net.network())..end.min(self.count)
+    }
+
+    fn slot_of(&self, address: IpAddr) -> u64 {
+        let offset = to_bits(address).saturating_sub(to_bits(self.net.network()));
+        u64::try_from(offset >> self.host_bits()).unwrap_or(u64::MAX)
     }
 }
 

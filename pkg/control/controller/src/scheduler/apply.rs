@@ -1,7 +1,7 @@
 //! Writes the scheduler's decisions.
 
 use k8s_openapi::api::core::v1::{Binding, ObjectReference};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::Status;
 use kube::{Api, Error};
@@ -14,6 +14,7 @@ use svcnet_text::terminal::printable;
 
 use super::volumes::Reservation;
 use super::{Event, Plan};
+use crate::requests::condition;
 
 /// As in kube-scheduler's Events.
 const SCHEDULED: &str = "Scheduled";
@@ -42,7 +43,8 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 /// Stops at the first object that has changed. The watch reports that change, and the pod is planned again.
 async fn reserve(client: &kube::Client, reservations: &[Reservation]) -> Result<(), Error> {
     for reservation in reservations {
-        let (key, resource) = (&reservation.key, reservation.resource.into());
+        let key = &reservation.key;
+        let resource = reservation.resource.into();
         let api: Api<WholeObject> = match key.namespace.as_str() {
             "" => Api::all_with(client.clone(), &resource),
             namespace => Api::namespaced_with(client.clone(), namespace, &resource),
@@ -65,14 +67,19 @@ async fn set_unschedulable(
     uid: &str,
     why: &str,
 ) -> Result<(), Error> {
-    let condition = json!({
-        "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": printable(why),
-        "lastTransitionTime": Time(jiff::Timestamp::now()),
-    });
-    let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
+    let condition = condition(
+        "PodScheduled",
+        "False",
+        Some("Unschedulable"),
+        Some(&printable(why)),
+    );
+    let patch = Patch::Strategic(json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}}));
+
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
-    let (parameters, patch) = (PatchParams::default(), Patch::Strategic(patch));
-    match pods.patch_status(&pod.name, &parameters, &patch).await {
+    match pods
+        .patch_status(&pod.name, &PatchParams::default(), &patch)
+        .await
+    {
         // The pod was deleted, and possibly recreated.
         Err(Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
         patched => patched.map(|_| ()),
@@ -95,6 +102,7 @@ async fn bind(client: &kube::Client, pod: &ObjectKey, uid: &str, node: &str) -> 
             ..ObjectReference::default()
         },
     };
+
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     let bound: Result<Status, Error> = pods
         .create_subresource("binding", &pod.name, &PostParams::default(), &binding)

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use k8s_openapi::api::core::v1::Taint;
-use svcnet_api::selector::tolerates;
 use svcnet_runtime::Index;
 use svcnet_sort::CompactSort as _;
 
@@ -81,6 +80,7 @@ pub(super) fn choose<'a>(
     if cluster.nodes.is_empty() {
         return Err(UnschedulableReason::NoKubelet);
     }
+
     let topology = Topology::new(pod, constraints, cluster);
     let mut siblings: BTreeMap<&str, usize> = BTreeMap::new();
     for (node, other) in &cluster.pods {
@@ -88,17 +88,22 @@ pub(super) fn choose<'a>(
             *siblings.entry(node).or_default() += 1;
         }
     }
+
     let mut misfits: BTreeMap<UnfitReason, usize> = BTreeMap::new();
     let mut best: Option<((usize, usize, usize), &str)> = None;
     for (name, node, usage) in &cluster.nodes {
         let mut found = node_unfit_reasons(pod, constraints, (name, node, usage));
-        if found.is_empty() {
-            found.extend(topology.unfit_reason(node));
+        if found.is_empty()
+            && let Some(reason) = topology.unfit_reason(node)
+        {
+            found.push(reason);
         }
-        if found.is_empty() {
-            let conflict = volumes.reservations_on(name, &node.labels).err();
-            found.extend(conflict.map(UnfitReason::Volume));
+        if found.is_empty()
+            && let Err(conflict) = volumes.reservations_on(name, &node.labels)
+        {
+            found.push(UnfitReason::Volume(conflict));
         }
+
         if found.is_empty() {
             let rank = (
                 node.soft_taints,
@@ -109,13 +114,16 @@ pub(super) fn choose<'a>(
                 best = Some((rank, name));
             }
         }
+
         for misfit in found {
             *misfits.entry(misfit).or_default() += 1;
         }
     }
-    let all = cluster.nodes.len();
-    best.map(|(_, name)| name)
-        .ok_or(UnschedulableReason::NoneFits(all, misfits))
+
+    match best {
+        Some((_, name)) => Ok(name),
+        None => Err(UnschedulableReason::NoneFits(cluster.nodes.len(), misfits)),
+    }
 }
 
 /// The reasons why the node itself does not fit. As in kube-scheduler, only insufficient resources are listed
@@ -125,32 +133,34 @@ fn node_unfit_reasons(
     constraints: &Constraints,
     (name, node, usage): (&str, &Candidate, &Usage),
 ) -> Vec<UnfitReason> {
-    let is_tolerated = |taint: &Taint| {
-        constraints
-            .tolerations
-            .iter()
-            .any(|toleration| tolerates(toleration, taint))
-    };
     let cordon = Taint {
         key: "node.kubernetes.io/unschedulable".to_string(),
         effect: "NoSchedule".to_string(),
         ..Taint::default()
     };
-    if node.is_unschedulable && !is_tolerated(&cordon) {
+    if node.is_unschedulable && !constraints.tolerates(&cordon) {
         return vec![UnfitReason::Unschedulable];
     }
-    if !node.taints.iter().all(is_tolerated) {
+    if !node.taints.iter().all(|taint| constraints.tolerates(taint)) {
         return vec![UnfitReason::Taint];
     }
     if !constraints.selector.matches(name, &node.labels) {
         return vec![UnfitReason::Selector];
     }
-    let mut features = constraints.features.iter();
-    if !features.all(|feature| node.declared_features.iter().any(|declared| declared == feature)) {
+
+    let has_features = constraints
+        .features
+        .iter()
+        .all(|feature| node.declared_features.iter().any(|declared| declared == feature));
+    if !has_features {
         return vec![UnfitReason::Features];
     }
-    let mut ports = pod.host_ports.iter();
-    if ports.any(|port| usage.host_ports.iter().any(|used| used.conflicts(port))) {
+
+    let has_port_conflict = pod
+        .host_ports
+        .iter()
+        .any(|port| usage.host_ports.iter().any(|used| used.conflicts(port)));
+    if has_port_conflict {
         return vec![UnfitReason::Ports];
     }
 
@@ -191,32 +201,40 @@ impl<'a> Topology<'a> {
             .iter()
             .map(|(name, node, _)| (*name, *node))
             .collect();
-        let domain = |node: &str, key: &'a str| -> Option<Domain<'a>> {
-            Some((key, nodes.get(node)?.labels.get(key)?.as_str()))
-        };
-        let with = |term: &'a PodTerm| -> BTreeSet<Domain<'a>> {
-            let matching = cluster.pods.iter();
-            matching
-                .filter(|(_, other)| term.matches(other, cluster.namespaces))
-                .filter_map(|(node, _)| domain(node, &term.topology_key))
-                .collect()
-        };
-        let avoiding = cluster.pods.iter().flat_map(|(node, other)| {
-            let terms = other.anti_affinity.iter();
-            let terms = terms.filter(|term| term.matches(pod, cluster.namespaces));
-            terms.filter_map(|term| domain(node, &term.topology_key))
-        });
-        let joined = constraints.together_with.iter().map(|term| {
-            let domains = with(term);
+
+        let mut avoided = BTreeSet::new();
+        for term in &pod.anti_affinity {
+            avoided.extend(matching_domains(term, cluster, &nodes));
+        }
+
+        let mut avoiding = BTreeSet::new();
+        for (node, other) in &cluster.pods {
+            for term in &other.anti_affinity {
+                if term.matches(pod, cluster.namespaces)
+                    && let Some(domain) = domain_of(node, term, &nodes)
+                {
+                    avoiding.insert(domain);
+                }
+            }
+        }
+
+        let mut joined = Vec::new();
+        for term in &constraints.together_with {
+            let domains = matching_domains(term, cluster, &nodes);
             // The first pod of a group with affinity to itself can run anywhere.
-            (!domains.is_empty() || !term.matches(pod, cluster.namespaces)).then_some(domains)
-        });
+            if domains.is_empty() && term.matches(pod, cluster.namespaces) {
+                joined.push(None);
+            } else {
+                joined.push(Some(domains));
+            }
+        }
+
         Self {
             constraints,
             pod,
-            avoided: pod.anti_affinity.iter().flat_map(with).collect(),
-            avoiding: avoiding.collect(),
-            joined: joined.collect(),
+            avoided,
+            avoiding,
+            joined,
             spread: constraints
                 .spreading
                 .iter()
@@ -227,11 +245,6 @@ impl<'a> Topology<'a> {
 
     /// Why the pod cannot be in the domains of a node.
     fn unfit_reason(&self, node: &Candidate) -> Option<UnfitReason> {
-        let is_in = |domains: &BTreeSet<Domain<'a>>| {
-            domains
-                .iter()
-                .any(|(key, value)| node.labels.get(*key).is_some_and(|is| is == value))
-        };
         for (rule, (counts, fewest)) in self.constraints.spreading.iter().zip(&self.spread) {
             let Some(domain) = node.labels.get(&rule.topology_key) else {
                 return Some(UnfitReason::SpreadingLabel);
@@ -242,18 +255,50 @@ impl<'a> Topology<'a> {
                 return Some(UnfitReason::SpreadConstraint);
             }
         }
-        let terms = self.constraints.together_with.iter().zip(&self.joined);
-        let mut terms = terms.map(|(term, domains)| match domains {
-            Some(domains) => is_in(domains),
-            None => node.labels.contains_key(&term.topology_key),
-        });
-        match () {
-            () if !terms.all(|is_met| is_met) => Some(UnfitReason::Affinity),
-            () if is_in(&self.avoided) => Some(UnfitReason::AntiAffinity),
-            () if is_in(&self.avoiding) => Some(UnfitReason::OthersAntiAffinity),
-            () => None,
+
+        for (term, domains) in self.constraints.together_with.iter().zip(&self.joined) {
+            let is_met = match domains {
+                Some(domains) => is_in(node, domains),
+                None => node.labels.contains_key(&term.topology_key),
+            };
+            if !is_met {
+                return Some(UnfitReason::Affinity);
+            }
+        }
+
+        if is_in(node, &self.avoided) {
+            Some(UnfitReason::AntiAffinity)
+        } else if is_in(node, &self.avoiding) {
+            Some(UnfitReason::OthersAntiAffinity)
+        } else {
+            None
         }
     }
+}
+
+fn domain_of<'a>(node: &str, term: &'a PodTerm, nodes: &BTreeMap<&str, &'a Candidate>) -> Option<Domain<'a>> {
+    let value = nodes.get(node)?.labels.get(&term.topology_key)?;
+    Some((&term.topology_key, value))
+}
+
+/// The domains with a pod that the term selects.
+fn matching_domains<'a>(
+    term: &'a PodTerm,
+    cluster: &Cluster<'a>,
+    nodes: &BTreeMap<&str, &'a Candidate>,
+) -> BTreeSet<Domain<'a>> {
+    cluster
+        .pods
+        .iter()
+        .filter(|(_, pod)| term.matches(pod, cluster.namespaces))
+        .filter_map(|(node, _)| domain_of(node, term, nodes))
+        .collect()
+}
+
+fn is_in(node: &Candidate, domains: &BTreeSet<Domain<'_>>) -> bool {
+    domains
+        .iter()
+        .any(|(key, value)| node.labels.get(*key).is_some_and(|label| label == value))
 }
 
 /// The number of matching pods in each domain, and the minimum among the domains that the pod could run in.
@@ -273,6 +318,7 @@ fn spread<'a>(
             counts.entry(domain).or_default();
         }
     }
+
     for (node, other) in &cluster.pods {
         if let Some(domain) = domains.get(node)
             && rule.counts(&pod.namespace, other)
@@ -280,12 +326,12 @@ fn spread<'a>(
             *counts.entry(domain).or_default() += 1;
         }
     }
+
     let fewest = if counts.len() < rule.domains_min {
-        None
+        0
     } else {
-        counts.values().min().copied()
+        counts.values().min().copied().unwrap_or_default()
     };
-    let fewest = fewest.unwrap_or_default();
     (counts, fewest)
 }
 
@@ -299,7 +345,10 @@ impl fmt::Display for UnschedulableReason {
             ),
             Self::Claim(nodes, problem) => write!(f, "0/{nodes} nodes are available: {problem}."),
             Self::NoneFits(nodes, misfits) => {
-                let mut reasons: Vec<String> = misfits.iter().map(|(misfit, count)| format!("{count} {misfit}")).collect();
+                let mut reasons: Vec<String> = misfits
+                    .iter()
+                    .map(|(misfit, count)| format!("{count} {misfit}"))
+                    .collect();
                 reasons.compact_sort();
                 write!(f, "0/{nodes} nodes are available: {}.", reasons.join(", "))
             }

@@ -4,9 +4,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 
-use k8s_openapi::api::core::v1::Toleration;
+use k8s_openapi::api::core::v1::{Taint, Toleration};
 use serde_json::{Value, json};
-use svcnet_api::selector::{LabelSelector, NodeSelector};
+use svcnet_api::Fields as _;
+use svcnet_api::selector::{LabelSelector, NodeSelector, tolerates};
 use svcnet_api::types::pod::PodSpec;
 use svcnet_api::types::{ObjectKey, Pod, PodWithRequests, ResourceAmounts};
 use svcnet_runtime::{Index, SharedLabels};
@@ -97,20 +98,53 @@ pub(super) struct SpreadConstraint {
 impl HostPort {
     /// Whether two pods with these ports cannot share a node.
     pub(super) fn conflicts(&self, other: &Self) -> bool {
-        let is_any = |address: &str| matches!(address, "" | "0.0.0.0" | "::");
-        (self.port, &self.protocol) == (other.port, &other.protocol)
-            && (self.address == other.address || is_any(&self.address) || is_any(&other.address))
+        self.port == other.port
+            && self.protocol == other.protocol
+            && (self.address == other.address || self.is_wildcard() || other.is_wildcard())
+    }
+
+    fn is_wildcard(&self) -> bool {
+        matches!(self.address.as_str(), "" | "0.0.0.0" | "::")
     }
 }
 
 impl PodTerm {
+    /// `namespace` and `labels` are those of the pod that has the term.
+    fn of(term: &Value, namespace: &str, labels: &Labels) -> Self {
+        let mut namespaces: Vec<String> = term
+            .list("namespaces")
+            .iter()
+            .filter_map(Value::as_str)
+            .map(str::to_string)
+            .collect();
+        let by_labels = term
+            .get("namespaceSelector")
+            .filter(|selector| selector.is_object());
+        if namespaces.is_empty() && by_labels.is_none() {
+            namespaces.push(namespace.to_string());
+        }
+
+        Self {
+            topology_key: term.text("topologyKey").to_string(),
+            namespaces,
+            namespace_selector: by_labels.and_then(|selector| LabelSelector::from_json(selector).ok()),
+            selector: selector(term, labels),
+        }
+    }
+
     /// `namespaces` has the labels of each namespace.
     pub(super) fn matches(&self, pod: &PodFacts, namespaces: &Index<Labels>) -> bool {
-        let labels = || namespaces.get(&ObjectKey::new("", &pod.namespace));
-        let selects_namespace = |selector: &LabelSelector| selector.matches_labels(labels());
-        (self.namespaces.contains(&pod.namespace)
-            || self.namespace_selector.as_ref().is_some_and(selects_namespace))
-            && selects(self.selector.as_ref(), &pod.labels)
+        self.selects_namespace(&pod.namespace, namespaces) && selects(self.selector.as_ref(), &pod.labels)
+    }
+
+    fn selects_namespace(&self, name: &str, namespaces: &Index<Labels>) -> bool {
+        if self.namespaces.iter().any(|listed| listed == name) {
+            return true;
+        }
+
+        self.namespace_selector
+            .as_ref()
+            .is_some_and(|selector| selector.matches_labels(namespaces.get(&ObjectKey::new("", name))))
     }
 }
 
@@ -130,9 +164,14 @@ impl PodFacts {
         let spec = pod.spec.clone().unwrap_or_default();
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let labels = SharedLabels::new(pod.metadata.labels.as_ref());
-        let mut owners = pod.metadata.owner_references.iter().flatten();
-        let owner = owners.find(|owner| owner.controller == Some(true));
+        let owner = pod
+            .metadata
+            .owner_references
+            .iter()
+            .flatten()
+            .find(|owner| owner.controller == Some(true));
         let anti_affinity = terms(&spec, "podAntiAffinity", &namespace, &labels);
+
         Self {
             owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(),
             requests: requests.clone(),
@@ -169,96 +208,91 @@ pub(super) fn is_schedulable(pod: &Pod) -> bool {
 impl Constraints {
     pub(super) fn of(watched: &PodWithRequests, facts: &PodFacts) -> Self {
         let spec = watched.pod.spec.clone().unwrap_or_default();
-        let (namespace, labels) = (&facts.namespace, &facts.labels);
         Self {
             selector: NodeSelector::new(
                 &spec.node_selector.clone().unwrap_or_default(),
                 spec.affinity.as_ref(),
             ),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
-            together_with: terms(&spec, "podAffinity", namespace, labels),
-            spreading: spreading(&spec, labels),
+            together_with: terms(&spec, "podAffinity", &facts.namespace, &facts.labels),
+            spreading: spreading(&spec, &facts.labels),
             features: watched.node_features.clone(),
         }
+    }
+
+    pub(super) fn tolerates(&self, taint: &Taint) -> bool {
+        self.tolerations
+            .iter()
+            .any(|toleration| tolerates(toleration, taint))
     }
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let sidecars = spec.init_containers.iter().flatten();
-    let sidecars = sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always"));
-    let ports = spec
-        .containers
+    let sidecars = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .filter(|container| container.restart_policy.as_deref() == Some("Always"));
+
+    spec.containers
         .iter()
         .chain(sidecars)
-        .flat_map(|container| container.ports.iter().flatten());
-    let host_port = |port: &k8s_openapi::api::core::v1::ContainerPort| {
-        Some(HostPort {
-            protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_string()),
-            address: port.host_ip.clone().unwrap_or_default(),
-            port: port.host_port.filter(|port| *port != 0)?,
+        .flat_map(|container| container.ports.iter().flatten())
+        .filter_map(|port| {
+            Some(HostPort {
+                protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_string()),
+                address: port.host_ip.clone().unwrap_or_default(),
+                port: port.host_port.filter(|port| *port != 0)?,
+            })
         })
-    };
-    ports.filter_map(host_port).collect()
+        .collect()
 }
 
 /// The required terms of an affinity.
 fn terms(spec: &PodSpec, affinity: &str, namespace: &str, labels: &Labels) -> Vec<PodTerm> {
-    let required = spec
-        .affinity
-        .as_ref()
-        .and_then(|all| all.get(affinity)?.get(REQUIRED)?.as_array());
-    let term = |term: &Value| {
-        let given = term["namespaces"].as_array().into_iter().flatten();
-        let mut namespaces: Vec<String> = given
-            .filter_map(|name| Some(name.as_str()?.to_string()))
-            .collect();
-        let by_labels = Some(&term["namespaceSelector"]).filter(|selector| selector.is_object());
-        if namespaces.is_empty() && by_labels.is_none() {
-            namespaces.push(namespace.to_string());
-        }
-        PodTerm {
-            topology_key: term["topologyKey"].as_str().unwrap_or_default().to_string(),
-            namespaces,
-            namespace_selector: by_labels.and_then(|selector| LabelSelector::from_json(selector).ok()),
-            selector: selector(term, labels),
-        }
+    let Some(affinity) = spec.affinity.as_ref().and_then(|all| all.get(affinity)) else {
+        return Vec::new();
     };
-    required.into_iter().flatten().map(term).collect()
+
+    affinity
+        .list(REQUIRED)
+        .iter()
+        .map(|term| PodTerm::of(term, namespace, labels))
+        .collect()
 }
 
 fn spreading(spec: &PodSpec, labels: &Labels) -> Vec<SpreadConstraint> {
-    let constraints = spec.topology_spread_constraints.iter().flatten();
-    let required = constraints.filter(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule");
-    let number = |value: &Value| value.as_u64().and_then(|number| usize::try_from(number).ok());
-    required
+    spec.topology_spread_constraints
+        .iter()
+        .flatten()
+        .filter(|constraint| constraint.text("whenUnsatisfiable") == "DoNotSchedule")
         .map(|constraint| SpreadConstraint {
-            topology_key: constraint["topologyKey"].as_str().unwrap_or_default().to_string(),
-            skew_max: number(&constraint["maxSkew"]).unwrap_or(1),
-            domains_min: number(&constraint["minDomains"]).unwrap_or(1),
+            topology_key: constraint.text("topologyKey").to_string(),
+            skew_max: count(constraint, "maxSkew").unwrap_or(1),
+            domains_min: count(constraint, "minDomains").unwrap_or(1),
             selector: selector(constraint, labels),
         })
         .collect()
 }
 
+fn count(constraint: &Value, field: &str) -> Option<usize> {
+    constraint.get(field)?.as_u64()?.try_into().ok()
+}
+
 /// Combines `labelSelector` with `matchLabelKeys`: labels whose values other pods must share with this one,
 /// such as the template hash.
 fn selector(term: &Value, labels: &Labels) -> Option<LabelSelector> {
-    let mut selector = term["labelSelector"].clone();
-    selector.as_object()?;
-    for key in term["matchLabelKeys"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-    {
-        if let Some(value) = labels.get(key) {
-            if !selector["matchLabels"].is_object() {
-                selector["matchLabels"] = json!({});
-            }
-            selector["matchLabels"][key] = value.as_str().into();
-        }
+    let mut selector = term.get("labelSelector")?.as_object()?.clone();
+
+    for key in term.list("matchLabelKeys").iter().filter_map(Value::as_str) {
+        let Some(value) = labels.get(key) else { continue };
+        match selector.get_mut("matchLabels") {
+            Some(Value::Object(required)) => required.insert(key.to_string(), json!(value)),
+            _ => selector.insert("matchLabels".to_string(), json!({key: value})),
+        };
     }
-    LabelSelector::from_json(&selector).ok()
+
+    LabelSelector::from_json(&Value::Object(selector)).ok()
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, PodWithRequests};
 use svcnet_api::wellknown::NAMESPACE_SYSTEM;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
-use svcnet_runtime::{Change, Index, Informers, Scope, SharedKey, Update, WholeObject};
+use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, SharedKey, Update, WholeObject};
 use tokio::time::Instant;
 
 use self::choice::{Cluster, UnschedulableReason, choose};
@@ -131,11 +131,13 @@ impl PodState {
         if pod::has_finished(pod) {
             return None;
         }
+
         let facts = Arc::new(PodFacts::of(watched));
         let place = match node_of(pod) {
             Some(node) => Placement::On(node),
+            None if !is_schedulable(pod) => return None,
             None => Placement::Waits {
-                uid: pod.metadata.uid.clone().filter(|_| is_schedulable(pod))?,
+                uid: pod.metadata.uid.clone()?,
                 constraints: Box::new(Constraints::of(watched, &facts)),
             },
         };
@@ -154,7 +156,10 @@ impl SchedulerController {
         let Some(node) = self.assignments.remove(pod) else {
             return false;
         };
-        if let (Some(usage), Some(facts)) = (self.usage.get_mut(&*node), facts) {
+
+        if let Some(facts) = facts
+            && let Some(usage) = self.usage.get_mut(&*node)
+        {
             usage.remove(facts);
             if usage.pods == 0 {
                 self.usage.remove(&*node);
@@ -173,6 +178,7 @@ impl SchedulerController {
             };
             Some(state)
         });
+
         for Update { key, old } in updates {
             self.storage.cancel(&key);
             is_room |= self.unassign(&key, old.as_ref().map(|old| &*old.facts));
@@ -193,8 +199,9 @@ impl SchedulerController {
             }
             self.waiting.remove(&key);
         }
+
         if is_room {
-            self.waiting.keys().for_each(|pod| mark(pod.clone()));
+            self.mark_waiting(mark);
         }
     }
 
@@ -214,11 +221,22 @@ impl SchedulerController {
         self.waiting.remove(pod);
     }
 
+    fn mark_waiting(&self, mark: Mark<'_, ObjectKey>) {
+        for pod in self.waiting.keys() {
+            mark(pod.clone());
+        }
+    }
+
     /// Marks the waiting pods that have a claim for which `is_affected` holds.
     fn mark_consumers(&self, is_affected: impl Fn(&ObjectKey) -> bool, mark: Mark<'_, ObjectKey>) {
         for key in self.waiting.keys() {
-            let mut claims = self.pods.get(key).into_iter().flat_map(|pod| &pod.facts.claims);
-            if claims.any(|claim| is_affected(&ObjectKey::new(&key.namespace, claim))) {
+            let Some(pod) = self.pods.get(key) else { continue };
+            if pod
+                .facts
+                .claims
+                .iter()
+                .any(|claim| is_affected(&ObjectKey::new(&key.namespace, claim)))
+            {
                 mark(key.clone());
             }
         }
@@ -234,12 +252,13 @@ impl SchedulerController {
         let others = self
             .assignments
             .keys()
-            .filter(|other| ***other != *pod && other.namespace == pod.namespace);
-        let others = others.filter_map(|other| Some(&*self.pods.get(other)?.facts));
-        let volumes = self.storage.volumes_of(pod, facts, others);
-        let volumes = volumes.map_err(|problem| UnschedulableReason::Claim(self.nodes.len(), problem));
+            .filter(|other| ***other != *pod && other.namespace == pod.namespace)
+            .filter_map(|other| Some(&*self.pods.get(other)?.facts));
+        let chosen = match self.storage.volumes_of(pod, facts, others) {
+            Ok(volumes) => self.choose(pod, facts, constraints, &volumes),
+            Err(problem) => Err(UnschedulableReason::Claim(self.nodes.len(), problem)),
+        };
 
-        let chosen = volumes.and_then(|volumes| self.choose(pod, facts, constraints, &volumes));
         // While its volumes are being bound, the pod keeps its assumed node: no other node fits afterwards.
         let (node, reservations) = match chosen {
             Err(why @ UnschedulableReason::Claim(_, ClaimProblem::Binding(_))) => return Err(why),
@@ -259,16 +278,20 @@ impl SchedulerController {
         self.assume(pod, SharedKey::of(&node_key(&node)), facts);
         self.storage.reserve(pod, &node, &reservations);
 
-        let (pod, uid) = (pod.clone(), uid.to_string());
-        Ok(if reservations.is_empty() {
-            Plan::Bind { pod, uid, node }
+        let pod = pod.clone();
+        if reservations.is_empty() {
+            Ok(Plan::Bind {
+                pod,
+                uid: uid.to_string(),
+                node,
+            })
         } else {
-            Plan::Reserve {
+            Ok(Plan::Reserve {
                 pod,
                 node,
                 reservations,
-            }
-        })
+            })
+        }
     }
 
     /// The node for a pod, and the writes that tie its unbound claims to that node.
@@ -287,18 +310,15 @@ impl SchedulerController {
             .cloned()
             .unwrap_or_default();
         beside.remove(facts);
-        let usage = |node| {
-            if own_node == Some(node) {
+
+        let nodes = self.nodes.iter().map(|(key, node)| {
+            let usage = if own_node == Some(key) {
                 &beside
             } else {
-                self.usage.get(node).unwrap_or(&unused)
-            }
-        };
-
-        let nodes = self
-            .nodes
-            .iter()
-            .map(|(key, node)| (key.name.as_str(), node, usage(key)));
+                self.usage.get(key).unwrap_or(&unused)
+            };
+            (key.name.as_str(), node, usage)
+        });
         let pods = self
             .pods
             .iter()
@@ -331,17 +351,14 @@ impl Controller for SchedulerController {
             fields: Some(format!("metadata.name={KUBE_SCHEDULER}")),
             ..Scope::default()
         };
-        let all = |resource| Scope {
-            resource: Some(resource),
-            ..Scope::default()
-        };
+
         Events::from_iter([
             changes(informers, Scope::default(), Event::Node),
             changes(informers, Scope::default(), Event::Pod),
             changes(informers, kube_scheduler, Event::Lease),
-            changes(informers, all(CLAIMS), Event::Claim),
-            changes(informers, all(VOLUMES), Event::Volume),
-            changes(informers, all(CLASSES), Event::Class),
+            changes(informers, scope_of(CLAIMS), Event::Claim),
+            changes(informers, scope_of(VOLUMES), Event::Volume),
+            changes(informers, scope_of(CLASSES), Event::Class),
             changes(informers, Scope::default(), Event::Namespace),
         ])
     }
@@ -350,7 +367,7 @@ impl Controller for SchedulerController {
         match event {
             Event::Node(change) => {
                 if !self.nodes.take(change, Candidate::of).is_empty() {
-                    self.waiting.keys().for_each(|pod| mark(pod.clone()));
+                    self.mark_waiting(mark);
                 }
             }
             Event::Claim(change) => {
@@ -366,10 +383,11 @@ impl Controller for SchedulerController {
                 self.mark_consumers(|_| true, mark);
             }
             Event::Namespace(change) => {
-                let labels =
-                    |namespace: &Namespace| Some(namespace.metadata.labels.clone().unwrap_or_default());
-                if !self.namespaces.take(change, labels).is_empty() {
-                    self.waiting.keys().for_each(|pod| mark(pod.clone()));
+                let updates = self.namespaces.take(change, |namespace| {
+                    Some(namespace.metadata.labels.clone().unwrap_or_default())
+                });
+                if !updates.is_empty() {
+                    self.mark_waiting(mark);
                 }
             }
             Event::Pod(change) => self.observe_pods(change, mark),
@@ -395,10 +413,12 @@ impl Controller for SchedulerController {
         if !self.waiting.contains_key(pod) {
             return None;
         }
+
         let PodState { facts, place } = self.pods.get(pod)?.clone();
         let Placement::Waits { uid, constraints } = place else {
             return None;
         };
+
         if self
             .kube_scheduler
             .is_some_and(|renewed| renewed.elapsed() < KUBE_SCHEDULER_ALIVE)
@@ -410,25 +430,33 @@ impl Controller for SchedulerController {
             Ok(plan) => return Some(plan),
             Err(why) => why,
         };
+
         let grace = match why {
             UnschedulableReason::Claim(_, ClaimProblem::Binding(_)) => GRACE_BINDING,
             _ => GRACE,
         };
+
         let waiting = self.waiting.get_mut(pod)?;
         if waiting.reported.as_ref() == Some(&why) {
             return None;
         }
+
         waiting.reported = None;
         if waiting.since.elapsed() < grace {
             return None;
         }
 
-        let (pod, text) = (pod.clone(), why.to_string());
+        let text = why.to_string();
         waiting.reported = Some(why);
+
         // A volume that is never provisioned must not keep resources reserved on a node.
-        self.storage.cancel(&pod);
-        self.has_freed_room |= self.unassign(&pod, Some(&facts));
-        Some(Plan::Report { pod, uid, why: text })
+        self.storage.cancel(pod);
+        self.has_freed_room |= self.unassign(pod, Some(&facts));
+        Some(Plan::Report {
+            pod: pod.clone(),
+            uid,
+            why: text,
+        })
     }
 
     async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
@@ -436,29 +464,42 @@ impl Controller for SchedulerController {
     }
 
     fn mark_dependents(&mut self, mark: Mark<'_, ObjectKey>) {
-        if std::mem::take(&mut self.has_freed_room) {
-            let unplaced = self
-                .waiting
-                .keys()
-                .filter(|pod| !self.assignments.contains_key(*pod));
-            unplaced.for_each(|pod| mark(pod.clone()));
+        if !std::mem::take(&mut self.has_freed_room) {
+            return;
+        }
+
+        for pod in self.waiting.keys() {
+            if !self.assignments.contains_key(pod) {
+                mark(pod.clone());
+            }
         }
     }
 
     /// Pods with an Event are scheduled again when the cluster changes.
     fn tick(&mut self, _: Instant, mark: Mark<'_, ObjectKey>) {
-        let unreported = self
-            .waiting
-            .iter()
-            .filter(|(_, waiting)| waiting.reported.is_none());
-        unreported.for_each(|(pod, _)| mark(pod.clone()));
+        for (pod, waiting) in &self.waiting {
+            if waiting.reported.is_none() {
+                mark(pod.clone());
+            }
+        }
+    }
+}
+
+fn scope_of(resource: ResourceName) -> Scope {
+    Scope {
+        resource: Some(resource),
+        ..Scope::default()
     }
 }
 
 /// The current time, if the Lease has a holder.
 fn renewed(lease: &Lease) -> Option<Instant> {
     let holder = lease.spec.as_ref()?.holder_identity.as_ref()?;
-    (!holder.is_empty()).then(Instant::now)
+    if holder.is_empty() {
+        None
+    } else {
+        Some(Instant::now())
+    }
 }
 
 #[cfg(test)]

@@ -39,18 +39,21 @@ impl Candidate {
         if !node::has_kubelet(node) {
             return None;
         }
-        let all = node::taints(node).iter().cloned();
-        let (soft, mut taints): (Vec<Taint>, Vec<Taint>) =
-            all.partition(|taint| taint.effect == "PreferNoSchedule");
+
+        let (soft, mut taints): (Vec<Taint>, Vec<Taint>) = node::taints(node)
+            .iter()
+            .cloned()
+            .partition(|taint| taint.effect == "PreferNoSchedule");
+
         // Covers the time until a controller has set the taint.
-        let is_ready = node::is_ready(node);
-        if !is_ready && taints.is_empty() {
+        if !node::is_ready(node) && taints.is_empty() {
             taints.push(Taint {
                 key: NOT_READY.to_string(),
                 effect: "NoSchedule".to_string(),
                 ..Taint::default()
             });
         }
+
         let quantities = node::allocatable(node).into_iter().flatten();
         Some(Self {
             labels: node.metadata.labels.clone().unwrap_or_default(),

@@ -93,10 +93,7 @@ struct UnboundClaim<'a> {
 
 impl Reservation {
     pub(super) fn conditional_patch(&self) -> Value {
-        let mut patch = self.patch.clone();
-        patch["metadata"]["uid"] = json!(self.version.uid);
-        patch["metadata"]["resourceVersion"] = json!(self.version.revision);
-        patch
+        self.version.conditional(self.patch.clone())
     }
 }
 
@@ -145,30 +142,33 @@ impl Storage {
         facts: &PodFacts,
         others: impl Iterator<Item = &'a PodFacts> + Clone,
     ) -> Result<PodVolumes<'_>, ClaimProblem> {
-        let own = self.reserving.get(pod);
-        let own = own.filter(|(_, writes)| writes.iter().any(|write| self.is_in_flight(write)));
+        let own = self
+            .reserving
+            .get(pod)
+            .filter(|(_, writes)| writes.iter().any(|write| self.is_in_flight(write)));
         let mut volumes = PodVolumes {
             reserved_on: own.map(|(node, _)| node.as_str()),
             ..PodVolumes::default()
         };
 
         for name in &facts.claims {
-            let found = self.claims.get(&ObjectKey::new(&facts.namespace, name));
-            let (version, claim) = found.ok_or_else(|| ClaimProblem::Missing(name.clone()))?;
-            let is_shared = || others.clone().any(|other| other.claims.contains(name));
+            let Some((version, claim)) = self.claims.get(&ObjectKey::new(&facts.namespace, name)) else {
+                return Err(ClaimProblem::Missing(name.clone()));
+            };
             if claim.is_terminating {
                 return Err(ClaimProblem::Terminating(name.clone()));
             }
-            if claim.storage.is_exclusive() && is_shared() {
+            if claim.storage.is_exclusive() && is_used(name, others.clone()) {
                 return Err(ClaimProblem::InExclusiveUse(name.clone()));
             }
 
             if !claim.volume_name.is_empty() {
                 volumes.bound.push(self.volume_of(claim)?);
             } else {
+                let is_shared = is_used(name, others.clone());
                 volumes
                     .unbound
-                    .push(self.unbound(pod, (version, claim), is_shared())?);
+                    .push(self.unbound(pod, (version, claim), is_shared)?);
             }
         }
         Ok(volumes)
@@ -176,10 +176,12 @@ impl Storage {
 
     fn volume_of(&self, claim: &Claim) -> Result<&Volume, ClaimProblem> {
         let name = claim.key.name.clone();
-        let volume = self.volumes.get(&ObjectKey::new("", &claim.volume_name));
-        let volume = volume
+        let volume = self
+            .volumes
+            .get(&ObjectKey::new("", &claim.volume_name))
             .map(|(_, volume)| volume)
             .filter(|volume| volume.is_for(claim));
+
         match (claim.phase, volume) {
             (Phase::Bound, Some(volume)) => Ok(volume),
             (Phase::Lost, _) => Err(ClaimProblem::Lost {
@@ -199,26 +201,32 @@ impl Storage {
         is_shared: bool,
     ) -> Result<UnboundClaim<'a>, ClaimProblem> {
         let classes: Vec<&Class> = self.classes.iter().map(|(_, class)| class).collect();
-        let class = claim.class_among(classes.into_iter());
-        let class = class
+        let class = claim
+            .class_among(classes.into_iter())
             .filter(|class| class.waits_for_consumer)
             .ok_or(ClaimProblem::Unbound)?;
 
-        let of_others = self.reserving.iter().filter(|(other, _)| *other != pod);
-        let of_others = of_others.flat_map(|(_, (_, reservations))| reservations);
-        let in_flight: Vec<&Reservation> = of_others.filter(|write| self.is_in_flight(write)).collect();
-        let volumes = || self.volumes.iter();
+        let in_flight: Vec<&Reservation> = self
+            .reserving
+            .iter()
+            .filter(|(other, _)| *other != pod)
+            .flat_map(|(_, (_, reservations))| reservations)
+            .filter(|write| self.is_in_flight(write))
+            .collect();
 
         // The first bound or assumed pod determines the node. If it was created with a node name, the binder
         // uses that.
         let is_decided = is_shared
             || claim.selected_node.is_some()
-            || volumes().any(|(_, (_, volume))| claim.accepts_reserved(volume));
+            || self
+                .volumes
+                .iter()
+                .any(|(_, (_, volume))| claim.accepts_reserved(volume));
         if is_decided {
             return Err(ClaimProblem::Binding(claim.key.name.clone()));
         }
 
-        let candidates = volumes().filter(|(key, (_, volume))| {
+        let candidates = self.volumes.iter().filter(|(key, (_, volume))| {
             volume.claim.is_none()
                 && claim.mismatch(volume).is_none()
                 && in_flight.iter().all(|write| write.key != **key)
@@ -242,6 +250,10 @@ impl Storage {
     }
 }
 
+fn is_used<'a>(claim: &str, mut pods: impl Iterator<Item = &'a PodFacts>) -> bool {
+    pods.any(|pod| pod.claims.contains(claim))
+}
+
 impl PodVolumes<'_> {
     /// The writes that give the pod all of its volumes on a node; none if its claims are bound.
     pub(super) fn reservations_on(
@@ -250,20 +262,24 @@ impl PodVolumes<'_> {
         labels: &Labels,
     ) -> Result<Vec<Reservation>, VolumeConflict> {
         let is_reserved_elsewhere = self.reserved_on.is_some_and(|reserved| reserved != node);
-        if is_reserved_elsewhere
-            || !self
-                .bound
-                .iter()
-                .all(|volume| volume.is_reachable_from(node, labels))
+        if is_reserved_elsewhere {
+            return Err(VolumeConflict::Affinity);
+        }
+        if !self
+            .bound
+            .iter()
+            .all(|volume| volume.is_reachable_from(node, labels))
         {
             return Err(VolumeConflict::Affinity);
         }
 
         let mut reservations = Vec::new();
         for claim in &self.unbound {
-            let reservation = claim.static_volume(node, labels, &reservations);
-            let reservation = reservation.or_else(|| claim.new_volume(node, labels));
-            reservations.push(reservation.ok_or(VolumeConflict::NoneAvailable)?);
+            let reservation = claim
+                .static_volume(node, labels, &reservations)
+                .or_else(|| claim.new_volume(node, labels))
+                .ok_or(VolumeConflict::NoneAvailable)?;
+            reservations.push(reservation);
         }
         Ok(reservations)
     }
@@ -272,13 +288,16 @@ impl PodVolumes<'_> {
 impl UnboundClaim<'_> {
     /// `taken` are the reservations for the pod's other claims.
     fn static_volume(&self, node: &str, labels: &Labels, taken: &[Reservation]) -> Option<Reservation> {
-        let is_taken = |volume: &Volume| {
-            taken
-                .iter()
-                .any(|write| write.resource == VOLUMES && write.key.name == volume.name)
-        };
-        let volumes = self.candidates.iter().map(|(_, volume)| volume);
-        let volumes = volumes.filter(|volume| volume.is_reachable_from(node, labels) && !is_taken(volume));
+        let volumes = self
+            .candidates
+            .iter()
+            .map(|(_, volume)| volume)
+            .filter(|volume| volume.is_reachable_from(node, labels))
+            .filter(|volume| {
+                !taken
+                    .iter()
+                    .any(|write| write.resource == VOLUMES && write.key.name == volume.name)
+            });
         let best = self.claim.best_match(volumes)?;
 
         let (version, _) = self
@@ -294,7 +313,11 @@ impl UnboundClaim<'_> {
     }
 
     fn new_volume(&self, node: &str, labels: &Labels) -> Option<Reservation> {
-        self.class.provisions_on(node, labels).then(|| Reservation {
+        if !self.class.provisions_on(node, labels) {
+            return None;
+        }
+
+        Some(Reservation {
             resource: CLAIMS,
             key: self.claim.key.clone(),
             version: self.version.clone(),

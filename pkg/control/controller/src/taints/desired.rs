@@ -5,6 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt as _;
 use svcnet_api::read::node;
 use svcnet_api::selector::tolerates;
 use svcnet_api::types::Pod;
@@ -53,11 +54,12 @@ impl NodeState {
             Some("Unknown") => Some(UNREACHABLE),
             _ => None,
         };
-        let label = |name: &str| node.metadata.labels.as_ref()?.get(name).cloned();
+
+        let labels = node.labels();
         let taints = node::taints(node);
         let health = NodeHealth {
             zone: (
-                label(LABEL_REGION).unwrap_or_default(),
+                labels.get(LABEL_REGION).cloned().unwrap_or_default(),
                 node::zone(node).unwrap_or_default().to_string(),
             ),
             is_ready: node::is_ready(node),
@@ -65,8 +67,9 @@ impl NodeState {
             is_tainted: taints
                 .iter()
                 .any(|taint| is_managed(taint) && taint.effect == NO_EXECUTE),
-            is_counted: label(LABEL_EXCLUDE_DISRUPTION).is_none(),
+            is_counted: !labels.contains_key(LABEL_EXCLUDE_DISRUPTION),
         };
+
         Self {
             version: Version::of(&node.metadata),
             health,
@@ -80,14 +83,16 @@ impl NodeState {
     /// The taints that the node should have, if they differ from the current ones. `may_evict` is the rate
     /// limiter's decision.
     pub(super) fn desired_taints(&self, may_evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
-        let is_desired = |(key, effect): &&(&str, &str)| {
-            (Some(*key) == self.failure && (may_evict || *effect != NO_EXECUTE))
-                || (self.is_cordoned && *key == UNSCHEDULABLE)
-        };
         let present = &self.taints;
 
         let mut desired: Vec<Taint> = present.iter().filter(|t| !is_managed(t)).cloned().collect();
-        for (key, effect) in MANAGED.iter().filter(is_desired) {
+        for (key, effect) in &MANAGED {
+            let is_desired = (Some(*key) == self.failure && (may_evict || *effect != NO_EXECUTE))
+                || (self.is_cordoned && *key == UNSCHEDULABLE);
+            if !is_desired {
+                continue;
+            }
+
             let kept = present.iter().find(|t| t.key == *key && t.effect == *effect);
             desired.push(kept.cloned().unwrap_or_else(|| Taint {
                 key: (*key).to_string(),
@@ -98,7 +103,7 @@ impl NodeState {
         }
 
         let is_same = desired.len() == present.len() && desired.iter().all(|taint| present.contains(taint));
-        (!is_same).then_some(desired)
+        if is_same { None } else { Some(desired) }
     }
 
     pub(super) fn no_execute_taints(&self) -> impl Iterator<Item = &Taint> {
@@ -110,23 +115,21 @@ impl NodeState {
 /// `svcnet pod run`, or a container that a runtime started. Deleting that Pod would stop nothing.
 pub(super) fn is_evictable(pod: &Pod) -> bool {
     let meta = &pod.metadata;
-    let is_annotated = |name: &str| {
-        meta.annotations
-            .as_ref()
-            .is_some_and(|all| all.contains_key(name))
-    };
+    let is_annotated = meta.annotations.as_ref().is_some_and(|all| {
+        all.contains_key(ANNOTATION_MIRROR) || all.contains_key(ANNOTATION_NOT_FOR_KUBELETS)
+    });
     let creator = meta
         .labels
         .as_ref()
         .and_then(|labels| labels.get(LABEL_CREATED_BY));
-    let mut owners = meta.owner_references.iter().flatten();
+    let is_owned_by_node = meta
+        .owner_references
+        .iter()
+        .flatten()
+        .any(|owner| owner.controller == Some(true) && owner.api_version == "v1" && owner.kind == "Node");
 
-    let is_description = is_annotated(ANNOTATION_MIRROR)
-        || is_annotated(ANNOTATION_NOT_FOR_KUBELETS)
-        || creator.is_some_and(|creator| creator == "cni")
-        || owners
-            .any(|owner| owner.controller == Some(true) && owner.api_version == "v1" && owner.kind == "Node");
-    meta.deletion_timestamp.is_none() && !is_description
+    let is_mirror = is_annotated || creator.is_some_and(|creator| creator == "cni") || is_owned_by_node;
+    meta.deletion_timestamp.is_none() && !is_mirror
 }
 
 /// How long a pod may stay on a node with these taints; `None` means forever. As in Kubernetes, the first
@@ -135,15 +138,18 @@ pub(super) fn tolerated_for<'a>(
     tolerations: &[Toleration],
     taints: impl Iterator<Item = &'a Taint>,
 ) -> Option<Duration> {
-    let limit = |taint: &Taint| match tolerations.iter().find(|toleration| tolerates(toleration, taint)) {
+    taints.filter_map(|taint| time_limit(tolerations, taint)).min()
+}
+
+fn time_limit(tolerations: &[Toleration], taint: &Taint) -> Option<Duration> {
+    match tolerations.iter().find(|toleration| tolerates(toleration, taint)) {
         Some(toleration) => {
             let seconds = toleration.toleration_seconds?;
             Some(Duration::from_secs(seconds.try_into().unwrap_or_default()))
         }
         None if is_managed(taint) => Some(TOLERATED_FOR),
         None => Some(Duration::ZERO),
-    };
-    taints.filter_map(limit).min()
+    }
 }
 
 #[cfg(test)]

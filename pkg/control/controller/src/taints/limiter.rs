@@ -86,17 +86,18 @@ impl EvictionLimiter {
                 zone.failed.push((key, health));
             }
         }
+
         let counted: usize = zones.values().map(|zone| zone.counted).sum();
         let not_ready: usize = zones.values().map(|zone| zone.not_ready).sum();
         self.is_total_outage = counted > 0 && not_ready == counted;
         self.is_engaged = false;
         self.last_tainted.retain(|zone, _| zones.contains_key(zone));
 
-        let (mut evicting, mut queued) = (BTreeSet::new(), BTreeMap::new());
+        let is_mass_failure = self.is_total_outage && not_ready >= FAILED_MIN;
+        let mut evicting = BTreeSet::new();
+        let mut queued = BTreeMap::new();
         for (name, zone) in zones {
-            let interval = zone
-                .interval()
-                .filter(|_| !self.is_total_outage || not_ready < FAILED_MIN);
+            let interval = if is_mass_failure { None } else { zone.interval() };
             let Some(interval) = interval else {
                 self.is_engaged = true;
                 continue;
@@ -124,7 +125,10 @@ impl EvictionLimiter {
             }
             queued.extend(waiting.into_iter().map(|(since, key)| (key.clone(), since)));
         }
-        (self.evicting, self.queued, self.has_run) = (evicting, queued, true);
+
+        self.evicting = evicting;
+        self.queued = queued;
+        self.has_run = true;
     }
 }
 
@@ -134,10 +138,13 @@ impl Zone<'_> {
         // A whole zone that fails beside working ones is a real outage.
         let is_partly_disrupted = (FAILED_MIN..self.counted).contains(&self.not_ready)
             && self.not_ready * 100 >= self.counted * FAILED_PERCENT;
-        if is_partly_disrupted {
-            (self.counted > SMALL_ZONE_NODES_MAX).then_some(INTERVAL_DISRUPTED)
-        } else {
+
+        if !is_partly_disrupted {
             Some(INTERVAL)
+        } else if self.counted > SMALL_ZONE_NODES_MAX {
+            Some(INTERVAL_DISRUPTED)
+        } else {
+            None
         }
     }
 }

@@ -81,13 +81,20 @@ struct Timer {
 
 impl EvictablePod {
     fn of(pod: &Pod) -> Option<Self> {
-        desired::is_evictable(pod).then_some(())?;
-        let mut owners = pod.metadata.owner_references.iter().flatten();
+        if !desired::is_evictable(pod) {
+            return None;
+        }
+
         Some(Self {
             uid: pod.metadata.uid.clone()?,
             node: node_of(pod)?,
             tolerations: pod::tolerations(pod).to_vec(),
-            has_controller: owners.any(|owner| owner.controller == Some(true)),
+            has_controller: pod
+                .metadata
+                .owner_references
+                .iter()
+                .flatten()
+                .any(|owner| owner.controller == Some(true)),
         })
     }
 }
@@ -102,18 +109,21 @@ impl TaintController {
             && !self.limiter.is_total_outage()
             && (pod.has_controller || node.has_kubelet);
 
-        let taints = node.no_execute_taints();
-        let taints = taints.filter(|taint| failure_evicts || !desired::is_managed(taint));
+        let taints = node
+            .no_execute_taints()
+            .filter(|taint| failure_evicts || !desired::is_managed(taint));
         desired::tolerated_for(&pod.tolerations, taints)
     }
 
     fn update_limiter(&mut self, now: Instant, mark: Mark<'_, Key>) {
         let was_engaged = self.limiter.is_engaged();
-        let nodes = || self.nodes.iter().map(|(key, node)| (key, &node.health));
-        let before: Vec<bool> = nodes()
-            .map(|(key, health)| self.limiter.allows(key, health))
+        let before: Vec<bool> = self
+            .nodes
+            .iter()
+            .map(|(key, node)| self.limiter.allows(key, &node.health))
             .collect();
-        self.limiter.update(nodes(), now);
+        let nodes = self.nodes.iter().map(|(key, node)| (key, &node.health));
+        self.limiter.update(nodes, now);
 
         match (was_engaged, self.limiter.is_engaged()) {
             (false, true) => tracing::warn!(
@@ -174,8 +184,9 @@ impl Controller for TaintController {
     fn observe(&mut self, event: Event, mark: Mark<'_, Key>) {
         match event {
             Event::Node(change) => {
-                let updates = self.nodes.take(change, |node| Some(NodeState::of(node)));
-                updates.into_iter().for_each(|update| mark(Key::Node(update.key)));
+                for update in self.nodes.take(change, |node| Some(NodeState::of(node))) {
+                    mark(Key::Node(update.key));
+                }
             }
             Event::Pod(change) => _ = self.pods.take(change, EvictablePod::of),
         }
@@ -202,9 +213,14 @@ impl Controller for TaintController {
                     self.timers.remove(&pod.uid);
                     return None;
                 };
+
                 let timer = self.timers.get_mut(&pod.uid)?;
                 timer.is_due = timer.since.elapsed() >= limit;
-                timer.is_due.then(|| Plan::Evict {
+                if !timer.is_due {
+                    return None;
+                }
+
+                Some(Plan::Evict {
                     pod: key.clone(),
                     uid: pod.uid.clone(),
                     node: pod.node.to_value(),
@@ -223,7 +239,7 @@ impl Controller for TaintController {
             } => {
                 // The patch replaces the whole list, so it must apply to the state that the list was computed
                 // from.
-                let patch = json!({"metadata": version.precondition(), "spec": {"taints": taints}});
+                let patch = version.conditional(json!({"spec": {"taints": taints}}));
                 ignore_not_found(merge::<Node>(&Api::all(client), &node.name, patch).await)
             }
             Plan::Evict { pod, uid, node } => {
@@ -234,18 +250,21 @@ impl Controller for TaintController {
                     node = node.name,
                     "evicting a pod that does not tolerate a taint of its node"
                 );
+
+                let pods: Api<Pod> = Api::namespaced(client, &pod.namespace);
+                let message = "Taint manager: deleting due to NoExecute taint";
+                let condition = condition(
+                    "DisruptionTarget",
+                    "True",
+                    Some("DeletionByTaintManager"),
+                    Some(message),
+                );
+                let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
+                ignore_not_found(patch_status(&pods, &pod.name, patch).await)?;
+                delete(&pods, &pod.name, &uid, DeleteParams::default()).await?;
+
                 let about = reference::<Pod>(&pod, uid.as_str());
                 let text = format!("Marking for deletion Pod {pod}");
-                let pods: Api<Pod> = Api::namespaced(client, &pod.namespace);
-                let name = pod.name;
-                let (reason, message) = (
-                    "DeletionByTaintManager",
-                    "Taint manager: deleting due to NoExecute taint",
-                );
-                let condition = condition("DisruptionTarget", "True", Some(reason), Some(message));
-                let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
-                ignore_not_found(patch_status(&pods, &name, patch).await)?;
-                delete(&pods, &name, &uid, DeleteParams::default()).await?;
                 writer.recorder.normal(about, "TaintManagerEviction", text);
                 Ok(())
             }
