@@ -5,7 +5,8 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Resource;
 use kube::api::{ApiResource, DeleteParams, GetParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::Request;
-use serde_json::{Value, json};
+use serde_json::Value;
+use svcnet_api::meta;
 use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::{ResourceName, WholeObject, lenient};
@@ -27,55 +28,66 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         writer.stored.push(newer);
         return Ok(());
     }
+
     let mut parallel = 1;
     let mut rest = plan.operations.as_slice();
     while let Some(first) = rest.first() {
         // Includes at least the first operation.
-        let alike = rest
+        let alike = 1 + rest
             .iter()
             .skip(1)
             .take(PARALLEL_MAX)
             .take_while(|next| is_same_batch(first, next))
-            .count()
-            + 1;
+            .count();
         let (batch, later) = rest.split_at(alike.min(parallel));
         rest = later;
+
         // Slow start begins again for each run of similar requests.
         parallel = if batch.len() < alike {
             (parallel * 2).min(PARALLEL_MAX)
         } else {
             1
         };
-        let client = &writer.client;
-        let answers = join_all(batch.iter().map(|operation| execute(client, operation))).await;
-        let mut failure = None;
-        for (operation, answer) in batch.iter().zip(answers) {
-            match answer {
-                Ok(stored) => {
-                    report(operation, stored.as_ref(), &about, writer);
-                    writer.stored.extend(stored);
-                }
-                Err(error) => {
-                    if let Operation::Create { resource, .. } = operation {
-                        let message = message(&error);
-                        let text = format!("Error creating: {message}");
-                        writer.recorder.warning(about.clone(), "FailedCreate", text);
-                        if resource.kind == "Pod" {
-                            writer
-                                .stored
-                                .push(Event::Refused(plan.key.clone(), Some(message)));
-                        }
-                    }
-                    failure = Some(error);
-                }
-            }
-        }
-        if let Some(error) = failure {
-            return Err(error);
-        }
+
+        apply_batch(batch, &plan.key, &about, writer).await?;
     }
+
     writer.stored.push(Event::Refused(plan.key, None));
     Ok(())
+}
+
+/// Performs operations concurrently, and returns the last error.
+async fn apply_batch(
+    batch: &[Operation],
+    owner: &Key,
+    about: &ObjectReference,
+    writer: &mut Writer<Event>,
+) -> Result<(), kube::Error> {
+    let responses = join_all(batch.iter().map(|operation| execute(&writer.client, operation))).await;
+
+    let mut result = Ok(());
+    for (operation, response) in batch.iter().zip(responses) {
+        match response {
+            Ok(stored) => {
+                report(operation, stored.as_ref(), about, writer);
+                if let Some(stored) = stored {
+                    writer.stored.push(stored);
+                }
+            }
+            Err(error) => {
+                if let Operation::Create { resource, .. } = operation {
+                    let message = message(&error);
+                    let text = format!("Error creating: {message}");
+                    writer.recorder.warning(about.clone(), "FailedCreate", text);
+                    if *resource == POD {
+                        writer.stored.push(Event::Refused(owner.clone(), Some(message)));
+                    }
+                }
+                result = Err(error);
+            }
+        }
+    }
+    result
 }
 
 /// The watches may report that the garbage collector has deleted a dependent before they report the deletion of
@@ -90,15 +102,22 @@ fn needs_live_owner(operation: &Operation) -> bool {
 
 /// Reads the owner again, and returns an event if it is deleted or terminating.
 async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Event>, kube::Error> {
-    let (resource, ObjectKey { namespace, name }) = (plan.key.kind.resource(), &plan.key.object);
-    let request = Request::new(path(resource, namespace)).get(name, &GetParams::default());
-    let request = request.map_err(kube::Error::BuildRequest)?;
+    let resource = plan.key.kind.resource();
+    let key = &plan.key.object;
+    let request = collection(resource, &key.namespace)
+        .get(&key.name, &GetParams::default())
+        .map_err(kube::Error::BuildRequest)?;
+
     match client.request::<Value>(request).await {
-        Ok(object) if object["metadata"]["uid"] == plan.uid.as_str() => {
-            let is_terminating = object["metadata"]["deletionTimestamp"].is_string();
-            is_terminating
-                .then(|| decode(resource, &object.to_string()))
-                .transpose()
+        Ok(object)
+            if object
+                .pointer("/metadata/uid")
+                .is_some_and(|uid| *uid == plan.uid) =>
+        {
+            if !is_terminating(&object) {
+                return Ok(None);
+            }
+            decode(resource, &object.to_string()).map(Some)
         }
         Err(kube::Error::Api(status)) if status.code != 404 => Err(kube::Error::Api(status)),
         Ok(_) | Err(kube::Error::Api(_)) => Ok(Some(Event::Gone(
@@ -108,6 +127,12 @@ async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Eve
         ))),
         Err(error) => Err(error),
     }
+}
+
+fn is_terminating(object: &Value) -> bool {
+    object
+        .pointer("/metadata/deletionTimestamp")
+        .is_some_and(Value::is_string)
 }
 
 fn is_same_batch(a: &Operation, b: &Operation) -> bool {
@@ -122,38 +147,19 @@ fn is_same_batch(a: &Operation, b: &Operation) -> bool {
 /// Performs one operation, and returns what the server stored.
 async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<Event>, kube::Error> {
     match operation {
-        Operation::Create { resource, object, .. } => {
-            let mut object = object.clone();
-            object["apiVersion"] = json!(api_version(*resource));
-            object["kind"] = json!(resource.kind);
-            let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
-            let path = path(*resource, namespace);
-            let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
-            let request = Request::new(path).create(&PostParams::default(), body);
-            match send(client, *resource, request).await {
-                Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => {
-                    let name = object["metadata"]["name"].as_str().unwrap_or_default();
-                    let request =
-                        Request::new(self::path(*resource, namespace)).get(name, &GetParams::default());
-                    ignore_not_found(send(client, *resource, request).await)
-                }
-                created => created.map(|created| Some(created.into_created())),
-            }
-        }
+        Operation::Create { resource, object, .. } => create(client, *resource, object.clone()).await,
         Operation::Patch {
             resource,
             key,
             is_status,
             patch,
         } => {
-            let (path, params) = (
-                Request::new(path(*resource, &key.namespace)),
-                PatchParams::default(),
-            );
+            let collection = collection(*resource, &key.namespace);
+            let params = PatchParams::default();
             let request = if *is_status {
-                path.patch_subresource("status", &key.name, &params, &Patch::Merge(patch))
+                collection.patch_subresource("status", &key.name, &params, &Patch::Merge(patch))
             } else {
-                path.patch(&key.name, &params, &Patch::Strategic(patch))
+                collection.patch(&key.name, &params, &Patch::Strategic(patch))
             };
             ignore_not_found(send(client, *resource, request).await)
         }
@@ -164,13 +170,14 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
                 uid: Some(uid.clone()),
                 resource_version: None,
             });
-            let request = Request::new(path(*resource, &key.namespace))
+            let request = collection(*resource, &key.namespace)
                 .delete(&key.name, &params)
                 .map_err(kube::Error::BuildRequest)?;
+
             // While the object is terminating, the response contains it with its deletion timestamp.
             match client.request::<Value>(request).await {
-                Ok(answer) if answer["metadata"]["deletionTimestamp"].is_string() => {
-                    decode(*resource, &answer.to_string()).map(Some)
+                Ok(response) if is_terminating(&response) => {
+                    decode(*resource, &response.to_string()).map(Some)
                 }
                 Ok(_) => Ok(Some(Event::Gone(*resource, key.clone(), uid.clone()))),
                 Err(kube::Error::Api(status)) if status.code == 404 => {
@@ -185,6 +192,29 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
         }
         // These write nothing: `apply` confirms first, and `report` records Events.
         Operation::Confirm | Operation::Event { .. } => Ok(None),
+    }
+}
+
+/// Creates an object, or reads the existing one with its name.
+async fn create(
+    client: &kube::Client,
+    resource: ResourceName,
+    mut object: Value,
+) -> Result<Option<Event>, kube::Error> {
+    if let Some(fields) = object.as_object_mut() {
+        fields.insert("apiVersion".to_string(), api_version(resource).into());
+        fields.insert("kind".to_string(), resource.kind.into());
+    }
+    let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
+
+    let collection = collection(resource, meta::namespace(&object));
+    let request = collection.create(&PostParams::default(), body);
+    match send(client, resource, request).await {
+        Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => {
+            let request = collection.get(meta::name(&object), &GetParams::default());
+            ignore_not_found(send(client, resource, request).await)
+        }
+        created => created.map(|created| Some(created.into_created())),
     }
 }
 
@@ -208,18 +238,20 @@ fn decode(resource: ResourceName, json: &str) -> Result<Event, kube::Error> {
     Ok(event)
 }
 
-fn ignore_not_found(answer: Result<Event, kube::Error>) -> Result<Option<Event>, kube::Error> {
-    match answer {
+fn ignore_not_found(response: Result<Event, kube::Error>) -> Result<Option<Event>, kube::Error> {
+    match response {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }
 
-fn path(resource: ResourceName, namespace: &str) -> String {
-    WholeObject::url_path(
-        &ApiResource::from(resource),
-        Some(namespace).filter(|name| !name.is_empty()),
-    )
+fn collection(resource: ResourceName, namespace: &str) -> Request {
+    let namespace = if namespace.is_empty() {
+        None
+    } else {
+        Some(namespace)
+    };
+    Request::new(WholeObject::url_path(&ApiResource::from(resource), namespace))
 }
 
 fn report(operation: &Operation, stored: Option<&Event>, about: &ObjectReference, writer: &Writer<Event>) {
@@ -263,6 +295,7 @@ mod tests {
     use std::convert::Infallible;
 
     use kube::client::Body;
+    use serde_json::json;
     use svcnet_runtime::events::Recorder;
 
     use super::*;

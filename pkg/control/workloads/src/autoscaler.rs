@@ -20,14 +20,36 @@ const RESCALE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 const NO_METRICS: &str =
     "svcnet does not scale by metrics: the number of pods stays between minReplicas and maxReplicas";
 
+/// The object that an autoscaler resizes.
+enum Workload<'a> {
+    Watched(Kind, &'a Meta),
+    /// Only known through its `scale` subresource.
+    Custom(&'a scale::Target, &'a Scale),
+}
+
+impl Workload<'_> {
+    fn resize(&self, replicas: i32) -> Operation {
+        match *self {
+            Self::Watched(kind, meta) => {
+                Operation::patch(kind.resource(), meta, json!({"spec": {"replicas": replicas}}))
+            }
+            Self::Custom(target, scale) => Operation::Scale(
+                target.clone(),
+                Scale {
+                    replicas,
+                    ..scale.clone()
+                },
+            ),
+        }
+    }
+}
+
 pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     let reference = &autoscaler.spec.scale_target_ref;
     if let Some(kind) = scalable_kind(reference) {
         if let Some((meta, size)) = target(view, autoscaler, kind) {
-            let resize =
-                |replicas| Operation::patch(kind.resource(), meta, json!({"spec": {"replicas": replicas}}));
-            enforce_limits(autoscaler, size, resize, now, &mut outcome);
+            enforce_limits(autoscaler, size, Workload::Watched(kind, meta), now, &mut outcome);
         }
         return outcome;
     }
@@ -40,16 +62,8 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
     };
     match view.scales.get(&target) {
         Some(Ok(scale)) => {
-            let resize = |replicas| {
-                Operation::Scale(
-                    target.clone(),
-                    Scale {
-                        replicas,
-                        ..scale.clone()
-                    },
-                )
-            };
-            enforce_limits(autoscaler, scale.replicas, resize, now, &mut outcome);
+            let workload = Workload::Custom(&target, scale);
+            enforce_limits(autoscaler, scale.replicas, workload, now, &mut outcome);
         }
         Some(Err(why)) => {
             let message = format!("the HPA controller was unable to get the target's current scale: {why}");
@@ -60,19 +74,20 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
         }
         None => {}
     }
+
     outcome.scales.insert(target);
     outcome
 }
 
-/// `resize` returns the operation that gives the target another size.
 fn enforce_limits(
     autoscaler: &Autoscaler,
     size: i32,
-    resize: impl FnOnce(i32) -> Operation,
+    workload: Workload<'_>,
     now: Timestamp,
     outcome: &mut Outcome,
 ) {
     let spec = &autoscaler.spec;
+
     let (wanted, reason) = match size {
         // A user has scaled the workload to zero, which disables autoscaling.
         0 => (0, None),
@@ -80,21 +95,27 @@ fn enforce_limits(
         size if size < spec.min_replicas => (spec.min_replicas, Some("below Spec.MinReplicas")),
         size => (size, None),
     };
+
     let mut status = Status {
         current_replicas: size,
         desired_replicas: wanted,
         ..autoscaler.status.clone()
     };
+
     let last = status.last_scale_time.as_ref().filter(|last| last.0 <= now);
     let earliest = last.and_then(|last| last.0.checked_add(RESCALE_INTERVAL).ok());
-    if let Some(earliest) = earliest.filter(|at| reason.is_some() && *at > now) {
+    if reason.is_some()
+        && let Some(earliest) = earliest
+        && earliest > now
+    {
         outcome.again_at(earliest);
     } else if let Some(reason) = reason {
-        outcome.add(resize(wanted));
+        outcome.add(workload.resize(wanted));
         let message = format!("New size: {wanted}; reason: Current number of replicas {reason}");
         outcome.add(Operation::normal("SuccessfulRescale", message));
         status.last_scale_time = Some(Time(now));
     }
+
     let condition = Condition::new("ScalingActive", false, "NoMetrics", NO_METRICS, now);
     status::set(&mut status.conditions, condition);
     status::remove(&mut status.conditions, "AbleToScale");
@@ -113,38 +134,18 @@ fn update_status(autoscaler: &Autoscaler, status: &Status, outcome: &mut Outcome
 
 /// The kind of a target that the controllers watch.
 fn scalable_kind(target: &Target) -> Option<Kind> {
-    Kind::referenced(&target.api_version, &target.kind).filter(|kind| {
-        matches!(
-            kind,
-            Kind::Deployment | Kind::ReplicaSet | Kind::ReplicationController | Kind::StatefulSet
-        )
-    })
+    Kind::referenced(&target.api_version, &target.kind).filter(|kind| kind.is_scalable())
 }
 
 /// The workload to scale, and its current size.
 fn target<'a>(view: &'a View, autoscaler: &Autoscaler, kind: Kind) -> Option<(&'a Meta, i32)> {
     let target = &autoscaler.spec.scale_target_ref;
     let key = ObjectKey::new(&autoscaler.meta.key.namespace, &target.name);
-    let (meta, size) = match kind {
-        Kind::Deployment => view
-            .deployments
-            .get(&key)
-            .map(|one| (&one.meta, one.spec.replicas))?,
-        Kind::ReplicaSet => view
-            .replica_sets
-            .get(&key)
-            .map(|one| (&one.meta, one.spec.replicas))?,
-        Kind::ReplicationController => {
-            let found = view.replication_controllers.get(&key);
-            found.map(|one| (&one.meta, one.spec.replicas))?
-        }
-        Kind::StatefulSet => view
-            .stateful_sets
-            .get(&key)
-            .map(|one| (&one.meta, one.spec.replicas))?,
-        _ => return None,
-    };
-    meta.undecodable.is_none().then_some((meta, size))
+    let (meta, size) = view.scale_of(kind, &key)?;
+    if meta.undecodable.is_some() {
+        return None;
+    }
+    Some((meta, size))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use svcnet_text::terminal::printable;
 
 use crate::kind::Kind;
 use crate::object::budget::{Budget, BudgetCondition, Status};
-use crate::object::count::{IntOrPercent, Rounding, sum};
+use crate::object::count::{self, IntOrPercent, Rounding};
 use crate::object::meta::Owner;
 use crate::object::pod::PodView;
 use crate::object::status::difference;
@@ -30,20 +30,24 @@ enum UnknownScale {
 
 pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
-    let pods = view.pods.in_namespace(&budget.meta.key.namespace);
-    let pods: Vec<&PodView> = pods
+    let pods: Vec<&PodView> = view
+        .pods
+        .in_namespace(&budget.meta.key.namespace)
         .filter(|pod| budget.spec.selector.matches(&pod.meta.labels))
         .collect();
+
     let disrupted_pods = disrupted(budget, &pods, now, &mut outcome);
     let healthy = pods.iter().filter(|pod| {
         !pod.meta.is_terminating && !disrupted_pods.contains_key(&pod.meta.key.name) && pod.is_ready()
     });
-    let current_healthy = count(healthy.count());
+    let current_healthy = count::from_len(healthy.count());
+
     let (expected_pods, desired_healthy, failure) = match expected(view, budget, &pods, &mut outcome) {
         Ok((expected, desired)) => (expected, desired, None),
         Err(UnknownScale::NotReadYet) => return outcome,
         Err(UnknownScale::Failed(why)) => (0, 0, Some(why)),
     };
+
     let surplus = if expected_pods > 0 {
         current_healthy.saturating_sub(desired_healthy).max(0)
     } else {
@@ -58,6 +62,7 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
         disrupted_pods,
         conditions: conditions(budget, surplus > 0, failure.clone(), now),
     };
+
     if let Some(patch) = difference(&budget.status, &status) {
         // Evictions change the same status, so a plan based on a stale one must not undo them.
         outcome.add(Operation::exact_status(
@@ -70,11 +75,8 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
             outcome.add(Operation::warning("CalculateExpectedPodCountFailed", message));
         }
     }
-    outcome
-}
 
-fn count(pods: usize) -> i32 {
-    i32::try_from(pods).unwrap_or(i32::MAX)
+    outcome
 }
 
 /// The evicted pods that have not been deleted yet.
@@ -85,11 +87,15 @@ fn disrupted(
     outcome: &mut Outcome,
 ) -> BTreeMap<String, Time> {
     let mut disrupted = budget.status.disrupted_pods.clone();
-    let remaining = pods.iter().filter(|pod| !pod.meta.is_terminating);
-    let remaining: HashSet<&String> = remaining.map(|pod| &pod.meta.key.name).collect();
+    let remaining: HashSet<&String> = pods
+        .iter()
+        .filter(|pod| !pod.meta.is_terminating)
+        .map(|pod| &pod.meta.key.name)
+        .collect();
     disrupted.retain(|name, at| {
         remaining.contains(name) && at.0.saturating_add(EVICTION_MAX).is_ok_and(|end| end > now)
     });
+
     if let Some(end) = disrupted
         .values()
         .filter_map(|at| at.0.checked_add(EVICTION_MAX).ok())
@@ -112,8 +118,9 @@ fn expected(
         let scale = scale(view, pods, outcome)?;
         return Ok((scale, (scale - most.of(scale, Rounding::Up)).max(0)));
     }
+
     match &spec.min_available {
-        Some(IntOrPercent::Int(least)) => Ok((count(pods.len()), *least)),
+        Some(IntOrPercent::Int(least)) => Ok((count::from_len(pods.len()), *least)),
         Some(least) => {
             let scale = scale(view, pods, outcome)?;
             Ok((scale, least.of(scale, Rounding::Up)))
@@ -138,7 +145,7 @@ fn scale(view: &View, pods: &[&PodView], outcome: &mut Outcome) -> Result<i32, U
 
     match unknown {
         Some(why) => Err(why),
-        None => Ok(sum(sizes.into_values())),
+        None => Ok(count::sum(sizes.into_values())),
     }
 }
 
@@ -149,21 +156,11 @@ fn controller_scale<'a>(
     owner: &Owner,
     outcome: &mut Outcome,
 ) -> Result<(&'a str, i32), UnknownScale> {
-    let not_found = || UnknownScale::Failed(format!("found no controllers for pod {:?}", pod.meta.key.name));
     let key = ObjectKey::new(&pod.meta.key.namespace, &owner.name);
     let found = match owner.built_in_kind() {
-        Some(Kind::ReplicaSet) => view
-            .replica_sets
-            .get(&key)
-            .map(|set| (&set.meta, set.spec.replicas)),
-        Some(Kind::ReplicationController) => {
-            let found = view.replication_controllers.get(&key);
-            found.map(|controller| (&controller.meta, controller.spec.replicas))
+        Some(kind @ (Kind::ReplicaSet | Kind::ReplicationController | Kind::StatefulSet)) => {
+            view.scale_of(kind, &key)
         }
-        Some(Kind::StatefulSet) => view
-            .stateful_sets
-            .get(&key)
-            .map(|set| (&set.meta, set.spec.replicas)),
         _ => {
             let target = Target {
                 namespace: key.namespace,
@@ -175,15 +172,17 @@ fn controller_scale<'a>(
             outcome.scales.insert(target);
             return match reading {
                 Some(Ok(scale)) if scale.uid == owner.uid => Ok((&scale.uid, scale.replicas)),
-                Some(Ok(_)) => Err(not_found()),
-                Some(Err(why)) => Err(UnknownScale::Failed(why.clone())),
+                Some(Ok(_)) => Err(no_controller(pod)),
+                Some(Err(why)) => Err(UnknownScale::Failed(why.to_string())),
                 None => Err(UnknownScale::NotReadYet),
             };
         }
     };
 
-    let found = found.filter(|(controller, _)| controller.uid == owner.uid);
-    let (mut controller, mut size) = found.ok_or_else(not_found)?;
+    let (mut controller, mut size) = match found {
+        Some((controller, size)) if controller.uid == owner.uid => (controller, size),
+        _ => return Err(no_controller(pod)),
+    };
     if let Some(parent) = &controller.owner
         && let Some(deployment) = view
             .deployments
@@ -193,10 +192,15 @@ fn controller_scale<'a>(
         controller = &deployment.meta;
         size = deployment.spec.replicas;
     }
+
     if controller.undecodable.is_some() {
-        return Err(not_found());
+        return Err(no_controller(pod));
     }
     Ok((&controller.uid, size))
+}
+
+fn no_controller(pod: &PodView) -> UnknownScale {
+    UnknownScale::Failed(format!("found no controllers for pod {:?}", pod.meta.key.name))
 }
 
 /// The budget's conditions with the current `DisruptionAllowed`. Those of other controllers are kept.

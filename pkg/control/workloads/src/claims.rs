@@ -1,7 +1,7 @@
 //! Which dependents belong to a controller: it adopts orphans that its selector matches, and releases
 //! dependents that it no longer matches, as `ControllerRefManager` of kube-controller-manager does.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use svcnet_api::wellknown::ANNOTATION_MIRROR;
 use svcnet_runtime::ResourceName;
 
@@ -18,43 +18,58 @@ impl Controller<'_> {
         resource: ResourceName,
         objects: &'v Objects<V>,
     ) -> (Vec<&'v V>, Vec<Operation>) {
-        let (mut claimed, mut operations) = (Vec::new(), Vec::new());
+        let mut claimed = Vec::new();
+        let mut operations = Vec::new();
         for object in objects.owned_by(&self.meta.uid) {
             let meta = object.meta();
             // A terminating controller releases nothing.
             if self.selector.matches(&meta.labels) || self.meta.is_terminating {
                 claimed.push(object);
             } else {
-                let owner = json!({"$patch": "delete", "uid": self.meta.uid});
-                let mut release = json!({"metadata": {"ownerReferences": [owner]}});
-                if self.kind == Kind::Job {
-                    release["metadata"]["$deleteFromPrimitiveList/finalizers"] = json!([FINALIZER]);
-                }
-                operations.push(Operation::patch(resource, meta, release));
+                operations.push(Operation::patch(resource, meta, self.release_patch()));
             }
         }
+
         if self.meta.is_terminating {
             return (claimed, operations);
         }
+
         let mut adoptions = Vec::new();
         for object in objects.orphans_in(&self.meta.key.namespace) {
             let meta = object.meta();
             // The Pods of the built-in ingress match the selector of a suspended ingress-nginx DaemonSet.
             let is_agent = meta.annotation(ANNOTATION_MIRROR) == Some("svcnet");
             if !meta.is_terminating && !is_agent && self.selector.matches(&meta.labels) {
-                let mut adopt = json!({"metadata": {"ownerReferences": [self.reference()]}});
-                if self.kind == Kind::Job {
-                    // A Job only counts pods that have its finalizer.
-                    adopt["metadata"]["finalizers"] = json!([FINALIZER]);
-                }
-                adoptions.push(Operation::patch(resource, meta, adopt));
+                adoptions.push(Operation::patch(resource, meta, self.adoption_patch()));
                 claimed.push(object);
             }
         }
+
         if !adoptions.is_empty() {
             operations.push(Operation::Confirm);
             operations.append(&mut adoptions);
         }
+
         (claimed, operations)
+    }
+
+    fn release_patch(&self) -> Value {
+        let owner = json!({"$patch": "delete", "uid": self.meta.uid});
+        if self.kind == Kind::Job {
+            json!({"metadata": {
+                "ownerReferences": [owner], "$deleteFromPrimitiveList/finalizers": [FINALIZER],
+            }})
+        } else {
+            json!({"metadata": {"ownerReferences": [owner]}})
+        }
+    }
+
+    fn adoption_patch(&self) -> Value {
+        if self.kind == Kind::Job {
+            // A Job only counts pods that have its finalizer.
+            json!({"metadata": {"ownerReferences": [self.reference()], "finalizers": [FINALIZER]}})
+        } else {
+            json!({"metadata": {"ownerReferences": [self.reference()]}})
+        }
     }
 }

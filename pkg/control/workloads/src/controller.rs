@@ -43,18 +43,19 @@ impl WorkloadController {
     /// Plans an object. `None` if there is nothing to do.
     pub(crate) fn plan_at(&mut self, key: &Key, now: Timestamp) -> Option<Plan> {
         self.due.set(key, None);
+
         let meta = self.view.meta(key);
-        let (uid, mut outcome) =
-            match meta.and_then(|meta| Some((meta.uid.clone(), meta.undecodable.clone()?))) {
-                Some((uid, error)) => (uid, self.report_undecodable(key, error.into())),
-                None => {
-                    if meta.is_none() {
-                        self.view.refusals.remove(key);
-                    }
-                    self.reported.remove(key);
-                    outcome(&self.view, key, now)?
-                }
-            };
+        let (uid, mut outcome) = if let Some(meta) = meta
+            && let Some(error) = &meta.undecodable
+        {
+            (meta.uid.clone(), self.report_undecodable(key, error.to_string()))
+        } else {
+            if meta.is_none() {
+                self.view.refusals.remove(key);
+            }
+            self.reported.remove(key);
+            outcome(&self.view, key, now)?
+        };
 
         for target in std::mem::take(&mut outcome.scales) {
             let refresh = self.view.scales.refresh(&target, now);
@@ -67,7 +68,11 @@ impl WorkloadController {
 
         // A time that has passed would produce the same plan again, in a busy loop.
         self.due.set(key, outcome.again_at.filter(|at| *at > now));
-        (!outcome.operations.is_empty()).then(|| Plan {
+
+        if outcome.operations.is_empty() {
+            return None;
+        }
+        Some(Plan {
             key: key.clone(),
             uid,
             operations: outcome.operations,
@@ -154,16 +159,20 @@ impl Controller for WorkloadController {
     const PERIOD: Duration = Duration::from_secs(30);
 
     fn watch(informers: &Informers) -> Events<Event> {
-        let kinds = Kind::ALL.into_iter().map(|kind| {
+        let mut events = Events::new();
+        for kind in Kind::ALL {
             let scope = Scope {
                 resource: Some(kind.resource()),
                 ..Scope::default()
             };
-            changes(informers, scope, move |change| Event::Watched(kind, change))
-        });
-        let pods = changes(informers, Scope::default(), Event::WatchedPod);
-        let nodes = changes(informers, Scope::default(), Event::WatchedNode);
-        kinds.chain([pods, nodes]).collect()
+            events.push(changes(informers, scope, move |change| {
+                Event::Watched(kind, change)
+            }));
+        }
+
+        events.push(changes(informers, Scope::default(), Event::WatchedPod));
+        events.push(changes(informers, Scope::default(), Event::WatchedNode));
+        events
     }
 
     fn observe(&mut self, event: Event, mark: Mark<'_, Key>) {

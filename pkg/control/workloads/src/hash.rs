@@ -20,8 +20,8 @@ pub(crate) fn revision_hash(data: &str, collisions: i32) -> String {
 }
 
 fn encode(hash: u32) -> String {
-    let digits = hash.to_string().into_bytes().into_iter();
-    digits
+    hash.to_string()
+        .bytes()
         .map(|digit| char::from(ALPHABET[usize::from(digit) % ALPHABET.len()]))
         .collect()
 }

@@ -9,10 +9,13 @@ use svcnet_sort::CompactSort as _;
 
 use crate::kind::Kind;
 use crate::object::Controller;
+use crate::object::meta::Labels;
 use crate::object::revision::Revision;
 use crate::object::template::Template;
 use crate::operation::{Operation, Outcome};
 use crate::view::objects::Objects;
+
+const REVISION_HISTORY_LIMIT_DEFAULT: i32 = 10;
 
 /// The stored form of a template: a patch that restores it. Go clients such as `kubectl rollout` find the
 /// current revision by comparing this with their own encoding of the template, byte by byte.
@@ -35,7 +38,12 @@ fn patch(mut template: Value) -> Value {
 fn as_go_encodes(template: &Template) -> Value {
     fn add_empty_fields(name: &str, value: &mut Value) {
         let fields = match value {
-            Value::Array(items) => return items.iter_mut().for_each(|item| add_empty_fields(name, item)),
+            Value::Array(items) => {
+                for item in items {
+                    add_empty_fields(name, item);
+                }
+                return;
+            }
             Value::Object(fields) => fields,
             _ => return,
         };
@@ -83,6 +91,7 @@ impl<'a> History<'a> {
     ) -> Self {
         let (mut revisions, operations) = controller.claim(Kind::ControllerRevision.resource(), objects);
         outcome.operations.extend(operations);
+
         revisions.retain(|revision| revision.meta.undecodable.is_none());
         revisions.compact_sort_by_key(|revision| {
             (revision.number, revision.meta.created, &revision.meta.key.name)
@@ -103,23 +112,25 @@ impl<'a> History<'a> {
         &self,
         controller: &Controller<'_>,
         template: &Template,
-        (name, labels): (String, Value),
+        (name, labels): (String, Labels),
         objects: &Objects<Revision>,
         outcome: &mut Outcome,
     ) -> CurrentRevision<'a> {
         let last = self.revisions.last().map_or(0, |revision| revision.number);
         let next = last.saturating_add(1);
+
         let Some(revision) = self.with_template(template).next_back() else {
             let meta = controller.meta;
             if objects.get(&ObjectKey::new(&meta.key.namespace, &name)).is_some() {
                 return CurrentRevision::Collision;
             }
+
             let mut annotations = meta.annotations.to_value();
             annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
-            let metadata = json!({"name": name, "labels": labels, "annotations": annotations});
-            outcome.add(create(controller, metadata, template, next));
+            outcome.add(create(controller, &name, &labels, &annotations, template, next));
             return CurrentRevision::Pending;
         };
+
         if revision.number < last {
             let patch = json!({"revision": next});
             outcome.add(Operation::patch(
@@ -138,9 +149,15 @@ impl<'a> History<'a> {
             && meta.finalizers.is_empty()
             && !controller.meta.is_terminating
         {
-            let metadata = json!({"name": name, "labels": *meta.labels, "annotations": *meta.annotations});
             outcome.add(Operation::delete(Kind::ControllerRevision, meta));
-            outcome.add(create(controller, metadata, template, revision.number));
+            outcome.add(create(
+                controller,
+                &name,
+                &meta.labels,
+                &meta.annotations,
+                template,
+                revision.number,
+            ));
         }
         CurrentRevision::Stored(revision)
     }
@@ -162,17 +179,23 @@ impl<'a> History<'a> {
     }
 
     /// Deletes the oldest revisions beyond the limit. Revisions in use, by name or by hash, do not count.
-    pub(crate) fn truncate(&self, limit: usize, used: &BTreeSet<&str>, label: &str, outcome: &mut Outcome) {
-        let is_unused = |revision: &&&Revision| {
-            let hash = revision
-                .meta
-                .labels
-                .get(label)
-                .map(String::as_str)
-                .unwrap_or_default();
-            !used.contains(revision.meta.key.name.as_str()) && !used.contains(hash)
-        };
-        let unused: Vec<_> = self.revisions.iter().filter(is_unused).collect();
+    pub(crate) fn truncate(
+        &self,
+        limit: Option<i32>,
+        used: &BTreeSet<&str>,
+        label: &str,
+        outcome: &mut Outcome,
+    ) {
+        let unused: Vec<_> = self
+            .revisions
+            .iter()
+            .filter(|revision| {
+                let hash = revision.meta.labels.get(label).map_or("", String::as_str);
+                !used.contains(revision.meta.key.name.as_str()) && !used.contains(hash)
+            })
+            .collect();
+
+        let limit = usize::try_from(limit.unwrap_or(REVISION_HISTORY_LIMIT_DEFAULT)).unwrap_or(usize::MAX);
         let surplus = unused.len().saturating_sub(limit);
         for revision in unused.into_iter().take(surplus) {
             outcome.add(Operation::delete(Kind::ControllerRevision, &revision.meta));
@@ -180,9 +203,21 @@ impl<'a> History<'a> {
     }
 }
 
-fn create(controller: &Controller<'_>, mut metadata: Value, template: &Template, number: i64) -> Operation {
-    metadata["namespace"] = json!(controller.meta.key.namespace);
-    metadata["ownerReferences"] = json!([controller.reference()]);
-    let object = json!({"metadata": metadata, "data": data(template), "revision": number});
+fn create(
+    controller: &Controller<'_>,
+    name: &str,
+    labels: &Labels,
+    annotations: &Labels,
+    template: &Template,
+    number: i64,
+) -> Operation {
+    let object = json!({
+        "metadata": {
+            "name": name, "namespace": controller.meta.key.namespace,
+            "labels": labels, "annotations": annotations, "ownerReferences": [controller.reference()],
+        },
+        "data": data(template),
+        "revision": number,
+    });
     Operation::create(Kind::ControllerRevision, object)
 }

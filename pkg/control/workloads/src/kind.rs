@@ -82,6 +82,14 @@ impl Kind {
         }
     }
 
+    /// Whether the kind has the `scale` subresource.
+    pub(crate) fn is_scalable(self) -> bool {
+        matches!(
+            self,
+            Self::Deployment | Self::ReplicaSet | Self::ReplicationController | Self::StatefulSet
+        )
+    }
+
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.resource().kind == name)
     }

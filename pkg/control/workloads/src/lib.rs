@@ -60,28 +60,31 @@ pub fn start_with(context: &Context, storage_path: Option<String>) -> BoxFuture<
             .map(|(target, reading)| Event::Scale(target, reading))
             .boxed(),
     );
-    let (client, shutdown, health) = (
-        context.client.clone(),
-        context.shutdown.clone(),
-        context.health.clone(),
-    );
+
+    let client = context.client.clone();
+    let shutdown = context.shutdown.clone();
+    let health = context.health.clone();
     Box::pin(async move {
         let health = health.component("workloads");
         health.not_ready("waiting for the initial lists");
+
         let (recorder, notices) = Recorder::new(COMPONENT);
         let write = shutdown
             .clone()
             .run_until_cancelled_owned(notices.write(client.clone(), None));
+
         let (synced, mut is_synced) = mpsc::channel(1);
         let mut controller = WorkloadController::new(scale_reads);
         controller.view.storage_path = storage_path;
         let work = run(controller, events, (client.clone(), recorder), synced, shutdown);
+
         let ready = async {
             if is_synced.recv().await.is_some() {
                 health.ready();
                 volumes::create_class(&client).await;
             }
         };
+
         tokio::join!(work, write, ready);
     })
 }

@@ -10,6 +10,7 @@ use svcnet_runtime::ResourceName;
 
 use crate::kind::{Key, Kind, POD};
 use crate::object::meta::Meta;
+use crate::object::pod::PodView;
 use crate::scale::{Scale, Target};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -84,51 +85,48 @@ impl Operation {
     }
 
     /// A patch that is conditional on the observed state: the server rejects it if the object has changed.
-    pub(crate) fn patch(resource: ResourceName, meta: &Meta, mut patch: Value) -> Self {
-        patch["metadata"]["uid"] = json!(meta.uid);
-        patch["metadata"]["resourceVersion"] = json!(meta.revision.to_string());
+    pub(crate) fn patch(resource: ResourceName, meta: &Meta, patch: Value) -> Self {
         Self::Patch {
             resource,
             key: meta.key.to_value(),
             is_status: false,
-            patch,
+            patch: conditional(meta, patch),
         }
     }
 
     /// A conditional patch of annotations through `status`, which does not increment the generation.
     pub(crate) fn annotate_through_status(kind: Kind, meta: &Meta, annotations: Value) -> Self {
-        let mut patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.revision.to_string()}});
-        patch["metadata"]["annotations"] = annotations;
         Self::Patch {
             resource: kind.resource(),
             key: meta.key.to_value(),
             is_status: true,
-            patch,
+            patch: conditional(meta, json!({"metadata": {"annotations": annotations}})),
         }
     }
 
     /// A write of the status fields that only one controller writes. It is conditional only if it replaces the
     /// conditions, to which any controller may have added one.
     pub(crate) fn status(kind: Kind, meta: &Meta, status: Value) -> Self {
-        let mut metadata = json!({"uid": meta.uid});
         if status.get("conditions").is_some() {
-            metadata["resourceVersion"] = json!(meta.revision.to_string());
+            return Self::exact_status(kind, meta, status);
         }
+
         Self::Patch {
             resource: kind.resource(),
             key: meta.key.to_value(),
             is_status: true,
-            patch: json!({"metadata": metadata, "status": status}),
+            patch: json!({"metadata": {"uid": meta.uid}, "status": status}),
         }
     }
 
     /// A conditional status write, for a status that others also write.
     pub(crate) fn exact_status(kind: Kind, meta: &Meta, status: Value) -> Self {
-        let mut operation = Self::status(kind, meta, status);
-        if let Self::Patch { patch, .. } = &mut operation {
-            patch["metadata"]["resourceVersion"] = json!(meta.revision.to_string());
+        Self::Patch {
+            resource: kind.resource(),
+            key: meta.key.to_value(),
+            is_status: true,
+            patch: conditional(meta, json!({"status": status})),
         }
-        operation
     }
 
     pub(crate) fn normal(reason: &'static str, message: String) -> Self {
@@ -148,29 +146,42 @@ impl Operation {
     }
 }
 
+/// Adds preconditions to a patch, so that the server rejects it if the object has changed.
+fn conditional(meta: &Meta, mut patch: Value) -> Value {
+    let metadata = &mut patch["metadata"];
+    metadata["uid"] = json!(meta.uid);
+    metadata["resourceVersion"] = json!(meta.revision.to_string());
+    patch
+}
+
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Create { resource, object, .. } => {
-                let metadata = &object["metadata"];
-                let name = metadata["name"].as_str().or(metadata["generateName"].as_str());
+                let name = object
+                    .pointer("/metadata/name")
+                    .or_else(|| object.pointer("/metadata/generateName"))
+                    .and_then(Value::as_str);
                 write!(f, "create {} {}", resource.kind, name.unwrap_or_default())
             }
             Self::Patch {
                 resource,
                 key,
-                is_status,
+                is_status: true,
                 patch,
             } => {
+                let status = patch.get("status").unwrap_or(&Value::Null);
+                write!(f, "patch {} {} status {status}", resource.kind, key.name)
+            }
+            Self::Patch {
+                resource, key, patch, ..
+            } => {
                 let mut patch = patch.clone();
-                for field in ["uid", "resourceVersion"] {
-                    patch["metadata"]
-                        .as_object_mut()
-                        .and_then(|metadata| metadata.remove(field));
+                if let Some(Value::Object(metadata)) = patch.get_mut("metadata") {
+                    metadata.remove("uid");
+                    metadata.remove("resourceVersion");
                 }
-                let patch = if *is_status { &patch["status"] } else { &patch };
-                let status = if *is_status { " status" } else { "" };
-                write!(f, "patch {} {}{status} {patch}", resource.kind, key.name)
+                write!(f, "patch {} {} {patch}", resource.kind, key.name)
             }
             Self::Delete { resource, key, .. } => write!(f, "delete {} {}", resource.kind, key.name),
             Self::Scale(target, scale) => {
@@ -199,6 +210,17 @@ impl Outcome {
 
     pub(crate) fn again_at(&mut self, at: Timestamp) {
         self.again_at = Some(self.again_at.map_or(at, |known| known.min(at)));
+    }
+
+    /// Requeues the object for when the next of these pods has been ready for `minReadySeconds`.
+    pub(crate) fn again_when_available(&mut self, pods: &[&PodView], min_ready_seconds: i32, now: Timestamp) {
+        for pod in pods {
+            if let Some(at) = pod.available_at(min_ready_seconds)
+                && at > now
+            {
+                self.again_at(at);
+            }
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! the work queue, so that an extension that hangs delays no workload.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use futures::channel::mpsc::UnboundedReceiver;
@@ -12,6 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use kube::api::{Patch, PatchParams};
 use kube::core::{Request, Status};
 use serde_json::{Value, json};
+use svcnet_api::Fields as _;
 use svcnet_runtime::reason;
 
 /// How often a scale is read if nothing else changes: the resync period of Kubernetes' disruption controller.
@@ -40,7 +42,17 @@ pub(crate) struct Scale {
 }
 
 /// A scale, or why it is unknown.
-pub(crate) type Reading = Result<Scale, String>;
+pub(crate) type Reading = Result<Scale, ReadError>;
+
+/// Why a scale cannot be read, as a message for users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ReadError(pub(crate) String);
+
+impl fmt::Display for ReadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Scales {
@@ -98,6 +110,7 @@ impl Scales {
             (Some(Err(_)), Err(_)) => true,
             _ => false,
         };
+
         entry.reading = Some(reading);
         entry.is_in_flight = false;
         !is_same
@@ -118,7 +131,7 @@ pub(crate) fn readings(
         let client = client.clone();
         async move {
             let reading = exchange(&client, &target, None).await;
-            (target, reading.map_err(|error| message(&error)))
+            (target, reading.map_err(|error| ReadError(message(&error))))
         }
     });
     reads.buffer_unordered(PARALLEL_MAX)
@@ -163,6 +176,7 @@ async fn exchange(
             .request::<Value>(request.map_err(kube::Error::BuildRequest)?)
             .await
     };
+
     let Ok(scale) = tokio::time::timeout(TIMEOUT, exchanging).await else {
         let why = format!(
             "no response for the scale of {} {:?} within {} s",
@@ -175,30 +189,25 @@ async fn exchange(
 
     let scale = scale?;
     // A Scale omits zero replicas.
-    let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
+    let replicas = scale.get("spec").map_or(0, |spec| spec.number("replicas"));
+    let metadata = scale.get("metadata").unwrap_or(&Value::Null);
     Ok(Scale {
-        uid: text(&scale["metadata"]["uid"]).to_string(),
-        revision: text(&scale["metadata"]["resourceVersion"]).to_string(),
+        uid: metadata.text("uid").to_string(),
+        revision: metadata.text("resourceVersion").to_string(),
         replicas: i32::try_from(replicas.max(0)).unwrap_or(i32::MAX),
     })
 }
 
 /// The path of the target's collection. It always has the namespace, so that a tenant reaches no other object.
 async fn collection(client: &kube::Client, target: &Target) -> Result<String, kube::Error> {
-    let no_match = || {
-        let why = format!(
-            "no matches for kind {:?} in version {:?}",
-            target.kind, target.api_version
-        );
-        failure(404, &why)
-    };
     let (group, mut prefix) = match target.api_version.split_once('/') {
         Some((group, version)) if is_segment(group) && is_segment(version) => {
             (group, format!("/apis/{group}/{version}"))
         }
         None if is_segment(&target.api_version) => ("", format!("/api/{}", target.api_version)),
-        _ => return Err(no_match()),
+        _ => return Err(no_match(target)),
     };
+
     if !is_segment(&target.name) {
         return Err(failure(
             400,
@@ -210,23 +219,26 @@ async fn collection(client: &kube::Client, target: &Target) -> Result<String, ku
     // A reference outlives the version that it was written with.
     if list.is_null() && !group.is_empty() {
         let versions = discover(client, &format!("/apis/{group}")).await?;
-        let preferred = versions["preferredVersion"]["version"]
-            .as_str()
-            .ok_or_else(no_match)?;
+        let preferred = versions
+            .pointer("/preferredVersion/version")
+            .and_then(Value::as_str)
+            .ok_or_else(|| no_match(target))?;
         prefix = format!("/apis/{group}/{preferred}");
         list = discover(client, &prefix).await?;
     }
 
-    let resources = list["resources"].as_array().map_or(&[][..], Vec::as_slice);
-    let mut of_kind = resources
+    let resources = list.list("resources");
+    let plural = resources
         .iter()
-        .filter(|resource| text(&resource["kind"]) == target.kind);
-    let found = of_kind.find(|resource| is_segment(text(&resource["name"])));
-    let plural = text(&found.ok_or_else(no_match)?["name"]);
+        .filter(|resource| resource.text("kind") == target.kind)
+        .map(|resource| resource.text("name"))
+        .find(|name| is_segment(name))
+        .ok_or_else(|| no_match(target))?;
+
     let subresource = format!("{plural}/scale");
     if !resources
         .iter()
-        .any(|resource| text(&resource["name"]) == subresource)
+        .any(|resource| resource.text("name") == subresource)
     {
         let resource = format!("{plural}.{group}");
         let why = format!(
@@ -235,6 +247,7 @@ async fn collection(client: &kube::Client, target: &Target) -> Result<String, ku
         );
         return Err(failure(404, &why));
     }
+
     Ok(format!("{prefix}/namespaces/{}/{plural}", target.namespace))
 }
 
@@ -255,8 +268,12 @@ fn is_segment(text: &str) -> bool {
     is_plain && !matches!(text, "" | "." | "..")
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+fn no_match(target: &Target) -> kube::Error {
+    let why = format!(
+        "no matches for kind {:?} in version {:?}",
+        target.kind, target.api_version
+    );
+    failure(404, &why)
 }
 
 fn failure(code: u16, message: &str) -> kube::Error {
@@ -280,9 +297,9 @@ mod tests {
 
         assert!(scales.refresh(&target, at(0)).reads_now);
         assert!(!scales.refresh(&target, at(3)).reads_now);
-        assert!(scales.store(target.clone(), Err("down".to_string())));
+        assert!(scales.store(target.clone(), Err(ReadError("down".to_string()))));
         assert_eq!(scales.refresh(&target, at(4)).again_at, at(34));
-        assert!(!scales.store(target.clone(), Err("still down".to_string())));
+        assert!(!scales.store(target.clone(), Err(ReadError("still down".to_string()))));
         assert_eq!(scales.refresh(&target, at(4)).again_at, at(5));
 
         scales.expire(at(4) + RETENTION);

@@ -1,21 +1,32 @@
 //! An in-memory cluster for tests: an API that stores what the controllers write, and kubelets that start and
 //! stop pods. Its watch reports changes late, but in order.
+//!
+//! Plans go through the real [`apply`], whose client sends its requests to a channel instead of a socket.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+use futures::channel::oneshot;
 use futures::{FutureExt as _, StreamExt as _};
+use http::{Method, Request, Response};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
+use kube::client::Body;
 use serde_json::{Value, json};
+use svcnet_api::meta;
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::controller::Writer;
+use svcnet_runtime::events::Recorder;
 use svcnet_runtime::{Change, ResourceName};
+use tokio::runtime::Runtime;
 
+use crate::apply::apply;
 use crate::controller::WorkloadController;
 use crate::kind::{Key, Kind, POD};
-use crate::operation::Operation;
-use crate::scale::Target;
+use crate::operation::{Operation, Plan};
+use crate::scale::{ReadError, Target};
 use crate::view::Event;
 
 const OWNER_ORDER: &str = "$setElementOrder/ownerReferences";
@@ -31,9 +42,12 @@ pub(crate) struct Simulation {
     marked: BTreeSet<Key>,
     watch: VecDeque<Event>,
     scale_reads: UnboundedReceiver<Target>,
+    client: kube::Client,
+    requests: UnboundedReceiver<(Request<Body>, oneshot::Sender<Response<Body>>)>,
+    runtime: Rc<Runtime>,
     revision: u64,
     pub(crate) now: Timestamp,
-    /// What the controllers wrote.
+    /// The operations of all plans.
     pub(crate) log: Vec<String>,
     /// The API refuses new pods.
     pub(crate) refuses_pods: bool,
@@ -43,12 +57,58 @@ fn path(resource: ResourceName, key: &ObjectKey) -> (&'static str, ObjectKey) {
     (resource.plural, key.clone())
 }
 
+/// The status code and the body of a response.
+type Reply = (u16, Value);
+
+fn failure(code: u16, reason: &str, message: &str) -> Reply {
+    let status =
+        json!({"kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": message});
+    (code, status)
+}
+
+/// Parses a URL path into the resource, the object (without a name for a collection), and whether it has a
+/// subresource.
+fn route(url_path: &str) -> Option<(ResourceName, ObjectKey, bool)> {
+    let segments: Vec<&str> = url_path.split('/').collect();
+    let (["", "api", _, rest @ ..] | ["", "apis", _, _, rest @ ..]) = segments.as_slice() else {
+        return None;
+    };
+    let (namespace, rest) = match rest {
+        ["namespaces", namespace, rest @ ..] => (*namespace, rest),
+        _ => ("", rest),
+    };
+
+    let plural = *rest.first()?;
+    let resource = Kind::ALL
+        .into_iter()
+        .map(Kind::resource)
+        .chain([POD])
+        .find(|resource| resource.plural == plural)?;
+    let name = rest.get(1).copied().unwrap_or_default();
+    Some((resource, ObjectKey::new(namespace, name), rest.len() > 2))
+}
+
 impl Simulation {
     pub(crate) fn new() -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .unwrap();
+        let (request_sender, requests) = unbounded();
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let (reply, response) = oneshot::channel::<Response<Body>>();
+            request_sender.unbounded_send((request, reply)).unwrap();
+            response
+        });
+        let client = runtime.block_on(async { kube::Client::new(service, "default") });
+
         let (sender, scale_reads) = unbounded();
         let mut simulation = Self {
             controller: WorkloadController::new(sender),
             scale_reads,
+            client,
+            requests,
+            runtime: Rc::new(runtime),
             objects: BTreeMap::new(),
             marked: BTreeSet::new(),
             watch: VecDeque::new(),
@@ -88,19 +148,6 @@ impl Simulation {
         match Kind::named(resource.kind) {
             Some(kind) => Event::Watched(kind, change(object, is_deleted)),
             None => Event::WatchedPod(change(object, is_deleted)),
-        }
-    }
-
-    fn answer(resource: ResourceName, object: &Value, is_created: bool) -> Event {
-        match Kind::named(resource.kind) {
-            Some(kind) => {
-                let object = serde_json::from_value(object.clone()).unwrap();
-                Event::Stored(kind, Box::new(object), is_created)
-            }
-            None => Event::StoredPod(
-                Box::new(serde_json::from_value(object.clone()).unwrap()),
-                is_created,
-            ),
         }
     }
 
@@ -203,99 +250,136 @@ impl Simulation {
         while let Some(Some(target)) = self.scale_reads.next().now_or_never() {
             self.observe(Event::Scale(
                 target,
-                Err("this API has no custom kinds".to_string()),
+                Err(ReadError("this API has no custom kinds".to_string())),
             ));
         }
 
-        let (marked, now) = (&mut self.marked, self.now);
-        self.controller.tick_at(now, &mut |key| _ = marked.insert(key));
+        let marked = &mut self.marked;
+        self.controller
+            .tick_at(self.now, &mut |key| _ = marked.insert(key));
         let Some(key) = self.marked.pop_first() else {
             return false;
         };
-        let Some(plan) = self.controller.plan_at(&key, now) else {
+        let Some(plan) = self.controller.plan_at(&key, self.now) else {
             return true;
         };
-        for operation in plan.operations {
-            self.log.push(operation.to_string());
-            if !self.apply(&key, operation) {
-                self.marked.insert(key);
-                break;
-            }
+
+        self.log.extend(plan.operations.iter().map(Operation::to_string));
+        if !self.apply(plan) {
+            self.marked.insert(key);
         }
         true
     }
 
-    /// False if the API refuses it.
-    fn apply(&mut self, owner: &Key, operation: Operation) -> bool {
-        match operation {
-            Operation::Create { resource, object, .. } => {
-                if resource == POD && self.refuses_pods {
-                    self.observe(Event::Refused(owner.clone(), Some("no more pods".to_string())));
-                    return false;
-                }
-                let name = object["metadata"]["name"].as_str().unwrap_or_default();
-                let known = self
-                    .objects
-                    .get(&path(resource, &ObjectKey::new("default", name)));
-                let event = match known {
-                    Some(known) => Self::answer(resource, known, false),
-                    None => Self::answer(resource, &self.insert(resource, object), true),
-                };
-                self.observe(event);
-                if resource == POD {
-                    self.observe(Event::Refused(owner.clone(), None));
-                }
+    /// Applies a plan, and lets the controller observe the responses. False if a request failed.
+    fn apply(&mut self, plan: Plan) -> bool {
+        let mut writer = Writer {
+            client: self.client.clone(),
+            recorder: Recorder::new("test").0,
+            stored: Vec::new(),
+        };
+        let result = self.runtime.clone().block_on(async {
+            tokio::select! {
+                result = apply(plan, &mut writer) => result,
+                () = self.serve() => unreachable!("the client keeps the channel open"),
             }
-            Operation::Patch {
-                resource,
-                key,
-                is_status,
-                patch,
-            } => {
-                let Some(known) = self.objects.get(&path(resource, &key)) else {
-                    return true;
-                };
-                let revision = &patch["metadata"]["resourceVersion"];
-                if !revision.is_null() && *revision != known["metadata"]["resourceVersion"] {
-                    return false;
-                }
-                let mut object = known.clone();
-                merge(&mut object, &patch);
-                if !is_status && object["spec"] != known["spec"] {
-                    let generation = known["metadata"]["generation"].as_i64().unwrap();
-                    object["metadata"]["generation"] = json!(generation + 1);
-                }
-                if object != *known {
-                    let object = self.store(resource, object);
-                    self.observe(Self::answer(resource, &object, false));
-                }
-            }
-            Operation::Delete {
-                resource, key, uid, ..
-            } => {
-                let now = self.now.to_string();
-                let known = self.objects.get(&path(resource, &key));
-                if let Some(mut object) = known
-                    .filter(|known| known["metadata"]["uid"] == uid.as_str())
-                    .cloned()
-                {
-                    object["metadata"]["deletionTimestamp"] = json!(now);
-                    let object = self.store(resource, object);
-                    if self.objects.contains_key(&path(resource, &key)) {
-                        self.observe(Self::answer(resource, &object, false));
-                        return true;
-                    }
-                }
-                self.observe(Event::Gone(resource, key, uid));
-            }
-            Operation::Confirm => {
-                let known = self.objects.get(&path(owner.kind.resource(), &owner.object));
-                return known.is_some_and(|known| known["metadata"]["deletionTimestamp"].is_null());
-            }
-            Operation::Scale(..) => return false,
-            Operation::Event { .. } => {}
+        });
+
+        for event in writer.stored {
+            self.observe(event);
         }
-        true
+        result.is_ok()
+    }
+
+    async fn serve(&mut self) {
+        while let Some((request, reply)) = self.requests.next().await {
+            let (head, body) = request.into_parts();
+            let body = body.collect_bytes().await.unwrap();
+            let body = serde_json::from_slice(&body).unwrap_or_default();
+
+            let (code, body) = self.handle(&head.method, head.uri.path(), body);
+            let body = Body::from(body.to_string().into_bytes());
+            _ = reply.send(Response::builder().status(code).body(body).unwrap());
+        }
+    }
+
+    fn handle(&mut self, method: &Method, url_path: &str, body: Value) -> Reply {
+        let Some((resource, key, is_status)) = route(url_path) else {
+            return failure(404, "NotFound", "no such resource");
+        };
+        if method == Method::POST {
+            return self.handle_create(resource, body);
+        }
+
+        let Some(known) = self.objects.get(&path(resource, &key)).cloned() else {
+            return failure(404, "NotFound", "no such object");
+        };
+        match *method {
+            Method::PATCH => self.handle_patch(resource, known, &body, is_status),
+            Method::DELETE => self.handle_delete(resource, &key, known, &body),
+            _ => (200, known),
+        }
+    }
+
+    fn handle_create(&mut self, resource: ResourceName, mut object: Value) -> Reply {
+        if resource == POD && self.refuses_pods {
+            return failure(403, "Forbidden", "no more pods");
+        }
+        let key = ObjectKey::new(meta::namespace(&object), meta::name(&object));
+        if self.objects.contains_key(&path(resource, &key)) {
+            return failure(409, "AlreadyExists", "the name is taken");
+        }
+
+        // The objects that tests create and compare have neither field.
+        let fields = object.as_object_mut().unwrap();
+        fields.remove("apiVersion");
+        fields.remove("kind");
+        (201, self.insert(resource, object))
+    }
+
+    fn handle_patch(
+        &mut self,
+        resource: ResourceName,
+        known: Value,
+        patch: &Value,
+        is_status: bool,
+    ) -> Reply {
+        let revision = &patch["metadata"]["resourceVersion"];
+        if !revision.is_null() && *revision != known["metadata"]["resourceVersion"] {
+            return failure(409, "Conflict", "the object has been modified");
+        }
+
+        let mut object = known.clone();
+        merge(&mut object, patch);
+        if object == known {
+            return (200, known);
+        }
+
+        if !is_status && object["spec"] != known["spec"] {
+            let generation = known["metadata"]["generation"].as_i64().unwrap();
+            object["metadata"]["generation"] = json!(generation + 1);
+        }
+        (200, self.store(resource, object))
+    }
+
+    fn handle_delete(
+        &mut self,
+        resource: ResourceName,
+        key: &ObjectKey,
+        mut object: Value,
+        options: &Value,
+    ) -> Reply {
+        if options["preconditions"]["uid"] != object["metadata"]["uid"] {
+            return failure(409, "Conflict", "the object has another uid");
+        }
+
+        object["metadata"]["deletionTimestamp"] = json!(self.now.to_string());
+        let object = self.store(resource, object);
+        if self.objects.contains_key(&path(resource, key)) {
+            (200, object)
+        } else {
+            (200, json!({"kind": "Status", "status": "Success"}))
+        }
     }
 
     /// Runs the controllers until nothing is left to do, without advancing pods.

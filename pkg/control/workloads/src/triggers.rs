@@ -4,10 +4,9 @@ use svcnet_api::types::ObjectKey;
 
 use crate::job;
 use crate::kind::{Key, Kind};
-use crate::object::Entry;
+use crate::object::Controller;
 use crate::object::meta::{Labels, Meta, Owner};
 use crate::object::pod::PodView;
-use crate::object::selector::Selector;
 use crate::view::{ObjectChange, View};
 use crate::volumes;
 
@@ -15,9 +14,11 @@ pub(crate) fn affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(
     match changed {
         ObjectChange::Object(key, old_owner) => object(view, key, old_owner, mark),
         ObjectChange::Pod(key, old) => {
-            let new = view.pods.get(&key);
-            for pod in [old.as_deref(), new].into_iter().flatten() {
-                changed_pod(view, pod, mark);
+            if let Some(old) = &old {
+                changed_pod(view, old, mark);
+            }
+            if let Some(new) = view.pods.get(&key) {
+                changed_pod(view, new, mark);
             }
         }
         ObjectChange::Scale(target) => {
@@ -43,28 +44,28 @@ fn object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(
         Kind::ControllerRevision => view.revisions.get(&key.object).map(|revision| &revision.meta),
         _ => None,
     };
-    for owner in [old_owner.as_ref(), new.and_then(|meta| meta.owner.as_deref())]
-        .into_iter()
-        .flatten()
-    {
+
+    if let Some(owner) = &old_owner {
         mark_owner(namespace, owner, mark);
     }
-    if let Some(orphan) = new.filter(|meta| meta.owner.is_none()) {
-        adopters(view, key.kind, orphan, mark);
+    if let Some(meta) = new {
+        match &meta.owner {
+            Some(owner) => mark_owner(namespace, owner, mark),
+            None => adopters(view, key.kind, meta, mark),
+        }
     }
+
     // The Job was deleted, or may have been replaced by a new one with its name.
     if key.kind == Kind::Job && new.is_none_or(|job| view.pods.owned_by(&job.uid).next().is_none()) {
         mark_abandoned_pods(namespace, mark);
     }
-    if matches!(
-        key.kind,
-        Kind::Deployment | Kind::ReplicaSet | Kind::ReplicationController | Kind::StatefulSet
-    ) {
+    if key.kind.is_scalable() {
         mark_users_of_scale(view, namespace, key.kind.resource().kind, &key.object.name, mark);
     }
     if key.kind == Kind::PersistentVolumeClaim {
         mark_sets_of_claim(view, &key.object, mark);
     }
+
     volumes::mark_affected(view, &key, mark);
     if key.kind != Kind::ControllerRevision {
         mark(key);
@@ -121,12 +122,14 @@ fn changed_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
             }
         }
     }
+
     for claim in &pod.details().claims {
         mark(Key {
             kind: Kind::PersistentVolumeClaim,
             object: ObjectKey::new(namespace, claim),
         });
     }
+
     if job::is_abandoned(view, pod) {
         mark_abandoned_pods(namespace, mark);
     }
@@ -167,38 +170,44 @@ fn adopters(view: &View, kind: Kind, orphan: &Meta, mark: &mut dyn FnMut(Key)) {
 
 /// The controllers of a kind whose selector matches.
 fn selecting(view: &View, kind: Kind, namespace: &str, labels: &Labels, mark: &mut dyn FnMut(Key)) {
-    let mut check = |meta: &Meta, selector: &Selector| {
-        if selector.matches(labels) {
-            mark(key_of(kind, meta));
-        }
-    };
     match kind {
-        Kind::DaemonSet => view
-            .daemon_sets
-            .in_namespace(namespace)
-            .for_each(|set| check(&set.meta, &set.spec.selector)),
-        Kind::Deployment => {
-            let deployments = view.deployments.in_namespace(namespace);
-            deployments.for_each(|deployment| check(deployment.meta(), deployment.controller().selector));
+        Kind::DaemonSet => {
+            for set in view.daemon_sets.in_namespace(namespace) {
+                mark_if_selecting(kind, set.controller(), labels, mark);
+            }
         }
-        Kind::Job => view
-            .jobs
-            .in_namespace(namespace)
-            .for_each(|job| check(&job.meta, &job.spec.selector)),
-        Kind::ReplicaSet => view
-            .replica_sets
-            .in_namespace(namespace)
-            .for_each(|set| check(&set.meta, &set.spec.selector)),
+        Kind::Deployment => {
+            for deployment in view.deployments.in_namespace(namespace) {
+                mark_if_selecting(kind, deployment.controller(), labels, mark);
+            }
+        }
+        Kind::Job => {
+            for job in view.jobs.in_namespace(namespace) {
+                mark_if_selecting(kind, job.controller(), labels, mark);
+            }
+        }
+        Kind::ReplicaSet => {
+            for set in view.replica_sets.in_namespace(namespace) {
+                mark_if_selecting(kind, set.controller(), labels, mark);
+            }
+        }
         Kind::ReplicationController => {
-            let controllers = view.replication_controllers.in_namespace(namespace);
-            controllers.for_each(|controller| check(&controller.meta, &controller.spec.selector));
+            for set in view.replication_controllers.in_namespace(namespace) {
+                mark_if_selecting(kind, set.controller(), labels, mark);
+            }
         }
         Kind::StatefulSet => {
-            view.stateful_sets
-                .in_namespace(namespace)
-                .for_each(|set| check(&set.meta, &set.spec.selector));
+            for set in view.stateful_sets.in_namespace(namespace) {
+                mark_if_selecting(kind, set.controller(), labels, mark);
+            }
         }
         _ => {}
+    }
+}
+
+fn mark_if_selecting(kind: Kind, controller: Controller<'_>, labels: &Labels, mark: &mut dyn FnMut(Key)) {
+    if controller.selector.matches(labels) {
+        mark(key_of(kind, controller.meta));
     }
 }
 

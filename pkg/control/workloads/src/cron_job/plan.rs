@@ -5,13 +5,13 @@ use std::cmp::Reverse;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use serde_json::json;
 use svcnet_api::types::{CronSchedule, ObjectKey};
 use svcnet_sort::CompactSort as _;
 
 use crate::kind::{Kind, api_version};
-use crate::object::cron_job::{CronJob, Reference, Status};
+use crate::object::cron_job::{ConcurrencyPolicy, CronJob, Reference, Status};
 use crate::object::job::Job;
+use crate::object::manifest::Manifest;
 use crate::object::meta::controller_reference;
 use crate::object::status::difference;
 use crate::operation::{Operation, Outcome};
@@ -31,6 +31,7 @@ pub(crate) fn plan(view: &View, cron: &CronJob, now: Timestamp) -> Outcome {
         clean_up(cron, &jobs, &mut outcome);
         start(view, cron, &jobs, &mut status, now, &mut outcome);
     }
+
     if let Some(patch) = difference(&cron.status, &status) {
         outcome.add(Operation::status(Kind::CronJob, &cron.meta, patch));
     }
@@ -52,16 +53,14 @@ fn reference(job: &Job) -> Reference {
 /// The status with the currently active Jobs.
 fn observed(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) -> Status {
     let mut status = cron.status.clone();
-    let is_running = |uid: &str| {
-        jobs.iter()
-            .any(|job| job.meta.uid == uid && job.result().is_none())
-    };
-    for known in status.active.extract_if(.., |known| !is_running(&known.uid)) {
-        match jobs
+    let finished = status.active.extract_if(.., |known| {
+        !jobs
             .iter()
-            .find(|job| job.meta.uid == known.uid)
-            .and_then(|job| job.result())
-        {
+            .any(|job| job.meta.uid == known.uid && job.result().is_none())
+    });
+    for known in finished {
+        let job = jobs.iter().find(|job| job.meta.uid == known.uid);
+        match job.and_then(|job| job.result()) {
             Some(result) => {
                 let message = format!("Saw completed job: {}, condition: {result}", known.name);
                 outcome.add(Operation::normal("SawCompletedJob", message));
@@ -72,13 +71,19 @@ fn observed(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) -> Status {
             }
         }
     }
+
     for job in jobs.iter().filter(|job| job.result().is_none()) {
         if status.active.iter().all(|known| known.uid != job.meta.uid) {
             status.active.push(reference(job));
         }
     }
-    let succeeded = jobs.iter().filter(|job| job.has_succeeded());
-    let last = succeeded.filter_map(|job| job.completed_at()).max().map(Time);
+
+    let last = jobs
+        .iter()
+        .filter(|job| job.has_succeeded())
+        .filter_map(|job| job.completed_at())
+        .max()
+        .map(Time);
     status.last_successful_time = status.last_successful_time.max(last);
     status
 }
@@ -91,10 +96,11 @@ fn clean_up(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) {
     ];
     for (succeeded, limit) in limits {
         let Some(limit) = limit else { continue };
-        let finished = jobs
+        let mut finished: Vec<_> = jobs
             .iter()
-            .filter(|job| job.result().is_some() && job.has_succeeded() == succeeded);
-        let mut finished: Vec<_> = finished.filter(|job| !job.meta.is_terminating).collect();
+            .filter(|job| job.result().is_some() && job.has_succeeded() == succeeded)
+            .filter(|job| !job.meta.is_terminating)
+            .collect();
         finished.compact_sort_by_key(|job| Reverse((job.started_at(), &job.meta.key.name)));
         for job in finished.into_iter().skip(limit) {
             delete(job, outcome);
@@ -124,12 +130,14 @@ fn start(
     if spec.suspend {
         return;
     }
+
     let Some((schedule, zone)) = schedule(cron, outcome) else {
         return;
     };
     if let Some(next) = schedule.next(now, &zone) {
         outcome.again_at(next);
     }
+
     let last = status
         .last_schedule_time
         .as_ref()
@@ -139,6 +147,7 @@ fn start(
     let Some(due) = schedule.last(earliest.map_or(last, |earliest| earliest.max(last)), now, &zone) else {
         return;
     };
+
     let name = format!("{}-{}", cron.meta.key.name, due.as_second() / 60);
     if view
         .jobs
@@ -148,55 +157,64 @@ fn start(
         status.last_schedule_time = Some(Time(due));
         return;
     }
+
     let running: Vec<_> = jobs.iter().filter(|job| job.result().is_none()).collect();
-    match spec.concurrency_policy.as_str() {
-        "Forbid" if !running.is_empty() => {
+    match spec.concurrency_policy {
+        ConcurrencyPolicy::Forbid if !running.is_empty() => {
             let message =
                 "Not starting job because prior execution is running and concurrency policy is Forbid";
             outcome.add(Operation::normal("JobAlreadyActive", message.to_string()));
             return;
         }
-        "Replace" => running.into_iter().for_each(|job| delete(job, outcome)),
-        _ => {}
+        ConcurrencyPolicy::Replace => {
+            for job in running {
+                delete(job, outcome);
+            }
+        }
+        ConcurrencyPolicy::Allow | ConcurrencyPolicy::Forbid => {}
     }
+
     outcome.add(create(cron, name, due, &zone));
     status.last_schedule_time = Some(Time(due));
 }
 
 fn schedule(cron: &CronJob, outcome: &mut Outcome) -> Option<(CronSchedule, TimeZone)> {
     let name = cron.spec.time_zone.as_deref().unwrap_or("UTC");
-    let zone = svcnet_api::types::time_zone(name).ok_or_else(|| {
+    let zone = svcnet_api::types::time_zone(name);
+    if zone.is_none() {
         let message = format!("invalid timeZone: {name:?}: unknown time zone {name}");
         outcome.add(Operation::warning("UnknownTimeZone", message));
-    });
-    let schedule = cron.spec.schedule.parse().map_err(|error| {
-        let message = format!("unparseable schedule: {:?}: {error}", cron.spec.schedule);
-        outcome.add(Operation::warning("UnparseableSchedule", message));
-    });
-    Some((schedule.ok()?, zone.ok()?))
+    }
+
+    match cron.spec.schedule.parse::<CronSchedule>() {
+        Ok(schedule) => Some((schedule, zone?)),
+        Err(error) => {
+            let message = format!("unparseable schedule: {:?}: {error}", cron.spec.schedule);
+            outcome.add(Operation::warning("UnparseableSchedule", message));
+            None
+        }
+    }
 }
 
 fn create(cron: &CronJob, name: String, due: Timestamp, zone: &TimeZone) -> Operation {
-    let template = &cron.spec.job_template;
     let resource = Kind::CronJob.resource();
-    let owner = controller_reference(&api_version(resource), resource.kind, &cron.meta);
-    let mut job = json!({
-        "metadata": {"name": name, "namespace": cron.meta.key.namespace, "ownerReferences": [owner]},
-        "spec": template["spec"],
-    });
-    for field in ["labels", "annotations"] {
-        if !template["metadata"][field].is_null() {
-            job["metadata"][field] = template["metadata"][field].clone();
-        }
-    }
     let scheduled = due
         .to_zoned(zone.clone())
         .strftime("%Y-%m-%dT%H:%M:%S%:z")
         .to_string();
-    job["metadata"]["annotations"][ANNOTATION_SCHEDULED] = json!(scheduled.replace("+00:00", "Z"));
+
+    let mut job = Manifest::new(cron.spec.job_template.clone(), &cron.meta.key.namespace);
+    job.set_name(&name);
+    job.set_owner(controller_reference(
+        &api_version(resource),
+        resource.kind,
+        &cron.meta,
+    ));
+    job.set_annotation(ANNOTATION_SCHEDULED, &scheduled.replace("+00:00", "Z"));
+
     Operation::Create {
         resource: Kind::Job.resource(),
-        object: job,
+        object: job.into_value(),
         event: "Created job ",
     }
 }

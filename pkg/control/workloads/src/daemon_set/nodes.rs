@@ -1,10 +1,12 @@
 //! Which nodes a DaemonSet runs on.
 
-use k8s_openapi::api::core::v1::{Taint, Toleration};
+use k8s_openapi::api::core::v1::Toleration;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use svcnet_api::Fields as _;
 use svcnet_api::selector::{NodeSelector, tolerates};
 
+use crate::object::manifest::Manifest;
 use crate::object::meta::Labels;
 use crate::object::node::NodeView;
 use crate::object::template::Template;
@@ -32,37 +34,44 @@ pub(super) enum Placement {
 
 /// A template's requirements for a node.
 pub(super) struct NodeConstraints {
-    node_name: Option<String>,
+    /// Empty for any node.
+    node_name: String,
     selector: NodeSelector,
     tolerations: Vec<Toleration>,
 }
 
 impl NodeConstraints {
     pub(super) fn of(template: &Template) -> Self {
-        let spec = with_tolerations(template.value()["spec"].take());
-        let labels = Labels::deserialize(&spec["nodeSelector"]).unwrap_or_default();
+        let spec = with_tolerations(template.spec());
+        let labels = spec
+            .get("nodeSelector")
+            .and_then(|labels| Labels::deserialize(labels).ok());
+        let tolerations = spec
+            .get("tolerations")
+            .and_then(|list| Vec::deserialize(list).ok());
+
         Self {
-            node_name: spec["nodeName"]
-                .as_str()
-                .filter(|name| !name.is_empty())
-                .map(str::to_string),
-            selector: NodeSelector::new(&labels, spec.get("affinity")),
-            tolerations: Vec::deserialize(&spec["tolerations"]).unwrap_or_default(),
+            node_name: spec.text("nodeName").to_string(),
+            selector: NodeSelector::new(&labels.unwrap_or_default(), spec.get("affinity")),
+            tolerations: tolerations.unwrap_or_default(),
         }
     }
 
     pub(super) fn placement(&self, name: &str, node: &NodeView) -> Placement {
-        let is_other = self.node_name.as_ref().is_some_and(|only| only != name);
+        let is_other = !self.node_name.is_empty() && self.node_name != name;
         if is_other || !self.selector.matches(name, &node.labels) {
             return Placement::Remove;
         }
-        let is_tolerated = |taint: &&Taint| {
-            self.tolerations
+
+        let mut placement = Placement::Run;
+        for taint in &node.taints {
+            if self
+                .tolerations
                 .iter()
                 .any(|toleration| tolerates(toleration, taint))
-        };
-        let mut placement = Placement::Run;
-        for taint in node.taints.iter().filter(|taint| !is_tolerated(taint)) {
+            {
+                continue;
+            }
             match taint.effect.as_str() {
                 "NoExecute" => return Placement::Remove,
                 "NoSchedule" => placement = Placement::Keep,
@@ -76,25 +85,27 @@ impl NodeConstraints {
 /// A `PodSpec` with the tolerations that DaemonSet pods get.
 fn with_tolerations(mut spec: Value) -> Value {
     let mut tolerated = TOLERATED.to_vec();
-    if spec["hostNetwork"] == true {
+    if spec.flag("hostNetwork") {
         tolerated.push(NETWORK_UNAVAILABLE);
     }
-    let mut tolerations = spec["tolerations"].as_array().cloned().unwrap_or_default();
+
+    let mut tolerations = spec.list("tolerations").to_vec();
     for (key, effect) in tolerated {
         let toleration = json!({"key": key, "operator": "Exists", "effect": effect});
         if !tolerations.contains(&toleration) {
             tolerations.push(toleration);
         }
     }
+
     spec["tolerations"] = json!(tolerations);
     spec
 }
 
 /// Pins a pod to this node through its node affinity.
-pub(super) fn bind(pod: &mut Value, node: &str) {
-    let spec = &mut pod["spec"];
-    *spec = with_tolerations(spec.take());
+pub(super) fn bind(pod: &mut Manifest, node: &str) {
+    pod.spec = with_tolerations(pod.spec.take());
+
     let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
-    spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+    pod.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
         json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
 }

@@ -10,7 +10,8 @@ use super::nodes::{NodeConstraints, Placement, bind};
 use crate::hash::name_hash;
 use crate::history::{CurrentRevision, History};
 use crate::kind::{Kind, POD};
-use crate::object::count::Rounding;
+use crate::object::UpdateStrategyType;
+use crate::object::count::{self, Rounding};
 use crate::object::daemon_set::{DaemonSet, Status};
 use crate::object::pod::{Phase, PodView};
 use crate::object::status::difference;
@@ -27,19 +28,28 @@ struct NodePods<'a> {
     pods: Vec<&'a PodView>,
 }
 
+impl<'a> NodePods<'a> {
+    /// The pods that are not being deleted.
+    fn alive(&self) -> impl Iterator<Item = &'a PodView> {
+        self.pods.iter().copied().filter(|pod| !pod.meta.is_terminating)
+    }
+}
+
 pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     if set.meta.is_terminating {
         return outcome;
     }
+
     let controller = set.controller();
     let (claimed, operations) = controller.claim(POD, &view.pods);
     outcome.operations = operations;
+
     let history = History::of(&controller, &view.revisions, &mut outcome);
     let hash = name_hash(set.spec.template.text(), set.status.collision_count);
     let mut labels = set.spec.template.labels();
     labels.insert(LABEL_HASH.to_string(), hash.clone());
-    let identity = (format!("{}-{hash}", set.meta.key.name), json!(labels));
+    let identity = (format!("{}-{hash}", set.meta.key.name), labels);
     let revision = match history.current(
         &controller,
         &set.spec.template,
@@ -57,11 +67,7 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
         }
     };
     let hash = revision.meta.labels.get(LABEL_HASH).cloned().unwrap_or(hash);
-    let used: BTreeSet<&str> = claimed
-        .iter()
-        .filter_map(|pod| pod.meta.labels.get(LABEL_HASH))
-        .map(String::as_str)
-        .collect();
+
     let rollout = Rollout {
         view,
         set,
@@ -70,25 +76,27 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
         now,
     };
     let by_node = rollout.by_node(&claimed, &mut outcome);
+
     let status = rollout.status(&by_node);
     if let Some(patch) = difference(&set.status, &status) {
         outcome.add(Operation::status(Kind::DaemonSet, &set.meta, patch));
     }
+
     let before = outcome.operations.len();
     rollout.complete(&by_node, &mut outcome);
-    if outcome.operations.len() == before && set.spec.update_strategy.type_ != "OnDelete" {
+    if outcome.operations.len() == before && set.spec.update_strategy.type_ != UpdateStrategyType::OnDelete {
         rollout.update(&by_node, &mut outcome);
     }
-    let limit = usize::try_from(set.spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
-    let mut used = used;
-    used.insert(&revision.meta.key.name);
-    history.truncate(limit, &used, LABEL_HASH, &mut outcome);
-    let available = claimed
+
+    let mut used: BTreeSet<&str> = claimed
         .iter()
-        .filter_map(|pod| pod.available_at(set.spec.min_ready_seconds));
-    if let Some(at) = available.filter(|at| *at > now).min() {
-        outcome.again_at(at);
-    }
+        .filter_map(|pod| pod.meta.labels.get(LABEL_HASH))
+        .map(String::as_str)
+        .collect();
+    used.insert(&revision.meta.key.name);
+    history.truncate(set.spec.revision_history_limit, &used, LABEL_HASH, &mut outcome);
+
+    outcome.again_when_available(&claimed, set.spec.min_ready_seconds, now);
     outcome
 }
 
@@ -106,17 +114,15 @@ impl<'a> Rollout<'a> {
     /// exists.
     fn by_node(&self, claimed: &[&'a PodView], outcome: &mut Outcome) -> BTreeMap<&'a str, NodePods<'a>> {
         let constraints = NodeConstraints::of(&self.set.spec.template);
-        let nodes = self.view.nodes.iter().map(|(key, node)| {
-            let placement = constraints.placement(&key.name, node);
-            (
-                key.name.as_str(),
-                NodePods {
-                    placement,
-                    pods: Vec::new(),
-                },
-            )
-        });
-        let mut by_node: BTreeMap<&str, NodePods<'_>> = nodes.collect();
+        let mut by_node = BTreeMap::new();
+        for (key, node) in self.view.nodes.iter() {
+            let on_node = NodePods {
+                placement: constraints.placement(&key.name, node),
+                pods: Vec::new(),
+            };
+            by_node.insert(key.name.as_str(), on_node);
+        }
+
         for pod in claimed {
             match by_node.get_mut(pod.node_or_target()) {
                 Some(on_node) => on_node.pods.push(pod),
@@ -126,6 +132,7 @@ impl<'a> Rollout<'a> {
                 None => {}
             }
         }
+
         for on_node in by_node.values_mut() {
             on_node
                 .pods
@@ -139,38 +146,41 @@ impl<'a> Rollout<'a> {
         let mut missing = Vec::new();
         let may_surge = self.limits(by_node).0 > 0;
         for (node, on_node) in by_node {
-            let alive = || on_node.pods.iter().filter(|pod| !pod.meta.is_terminating);
             match on_node.placement {
                 Placement::Run if on_node.pods.is_empty() => missing.push(*node),
                 Placement::Remove => {
-                    outcome
-                        .operations
-                        .extend(alive().map(|pod| Operation::delete_pod(&pod.meta)));
+                    for pod in on_node.alive() {
+                        outcome.add(Operation::delete_pod(&pod.meta));
+                    }
                 }
                 Placement::Run | Placement::Keep => {
-                    for pod in alive().filter(|pod| pod.is_finished()) {
+                    for pod in on_node.alive().filter(|pod| pod.is_finished()) {
                         self.replace_finished(node, pod, outcome);
                     }
-                    let running: Vec<_> = alive().filter(|pod| !pod.is_finished()).collect();
-                    let old = running.iter().find(|pod| !self.is_updated(pod));
-                    let new = running.iter().find(|pod| self.is_updated(pod));
-                    // During a surge, a node has an old pod and a new one.
-                    let kept = if may_surge {
-                        [old, new]
-                    } else {
-                        [running.first(), None]
-                    };
-                    let is_surplus =
-                        |pod: &&&&PodView| !kept.iter().flatten().any(|kept| kept.meta.uid == pod.meta.uid);
-                    let surplus = running.iter().filter(is_surplus);
-                    outcome
-                        .operations
-                        .extend(surplus.map(|pod| Operation::delete_pod(&pod.meta)));
+                    self.delete_surplus(on_node, may_surge, outcome);
                 }
             }
         }
+
         for node in missing.into_iter().take(self.set.spec.template.burst(0)) {
             outcome.add(self.new_pod(node));
+        }
+    }
+
+    /// Keeps one pod on a node, or an old one and a new one if the update may surge.
+    fn delete_surplus(&self, on_node: &NodePods<'_>, may_surge: bool, outcome: &mut Outcome) {
+        let mut has_old = false;
+        let mut has_new = false;
+        for pod in on_node.alive().filter(|pod| !pod.is_finished()) {
+            let is_taken = if may_surge && self.is_updated(pod) {
+                &mut has_new
+            } else {
+                &mut has_old
+            };
+            if *is_taken {
+                outcome.add(Operation::delete_pod(&pod.meta));
+            }
+            *is_taken = true;
         }
     }
 
@@ -181,6 +191,7 @@ impl<'a> Rollout<'a> {
             outcome.again_at(at);
             return;
         }
+
         if pod.phase == Phase::Failed {
             let namespace = &pod.meta.key.namespace;
             let name = &pod.meta.key.name;
@@ -197,13 +208,14 @@ impl<'a> Rollout<'a> {
             .spec
             .template
             .pod(&set.meta.key.namespace, set.controller().reference());
-        pod["metadata"]["generateName"] = json!(format!("{}-", set.meta.key.name));
-        pod["metadata"]["labels"][LABEL_HASH] = json!(self.hash);
+        pod.set_name_prefix(&set.meta.key.name);
+        pod.set_label(LABEL_HASH, self.hash);
         if let Some(generation) = set.meta.annotation(ANNOTATION_GENERATION) {
-            pod["metadata"]["labels"][LABEL_GENERATION] = json!(generation);
+            pod.set_label(LABEL_GENERATION, generation);
         }
         bind(&mut pod, node);
-        Operation::create_pod(pod)
+
+        Operation::create_pod(pod.into_value())
     }
 
     fn is_updated(&self, pod: &PodView) -> bool {
@@ -223,20 +235,16 @@ impl<'a> Rollout<'a> {
             .values()
             .filter(|on_node| on_node.placement == Placement::Run)
             .count();
-        let nodes = i32::try_from(nodes).unwrap_or(i32::MAX);
+        let nodes = count::from_len(nodes);
+
         let update = &self.set.spec.update_strategy.rolling_update;
-        let (surge, unavailable) = (
-            update.max_surge.of(nodes, Rounding::Up),
-            update.max_unavailable.of(nodes, Rounding::Up),
-        );
-        (
-            surge,
-            if surge == 0 {
-                unavailable.max(1)
-            } else {
-                unavailable
-            },
-        )
+        let surge = update.max_surge.of(nodes, Rounding::Up);
+        let unavailable = update.max_unavailable.of(nodes, Rounding::Up);
+        if surge == 0 {
+            (0, unavailable.max(1))
+        } else {
+            (surge, unavailable)
+        }
     }
 
     fn update(&self, by_node: &BTreeMap<&str, NodePods<'_>>, outcome: &mut Outcome) {
@@ -245,12 +253,14 @@ impl<'a> Rollout<'a> {
             self.surge(by_node, surge, outcome);
             return;
         }
-        let (mut missing, mut candidates) = (0, Vec::new());
+
+        let mut missing = 0;
+        let mut candidates = Vec::new();
         for on_node in by_node
             .values()
             .filter(|on_node| on_node.placement == Placement::Run || !on_node.pods.is_empty())
         {
-            match on_node.pods.iter().find(|pod| !pod.meta.is_terminating) {
+            match on_node.alive().next() {
                 None => missing += 1,
                 Some(pod) if !self.is_available(pod) => {
                     missing += 1;
@@ -262,22 +272,22 @@ impl<'a> Rollout<'a> {
                 Some(_) => {}
             }
         }
+
         let count = usize::try_from(unavailable - missing).unwrap_or_default();
-        let deleted = candidates.into_iter().take(count);
-        outcome
-            .operations
-            .extend(deleted.map(|pod| Operation::delete_pod(&pod.meta)));
+        for pod in candidates.into_iter().take(count) {
+            outcome.add(Operation::delete_pod(&pod.meta));
+        }
     }
 
     /// Starts new pods alongside old ones, and deletes an old one when its replacement is available.
     fn surge(&self, by_node: &BTreeMap<&str, NodePods<'_>>, surge: i32, outcome: &mut Outcome) {
-        let (mut starting, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
+        let mut starting = 0;
+        let mut broken = Vec::new();
+        let mut candidates = Vec::new();
+
         for (node, on_node) in by_node {
-            let alive = || on_node.pods.iter().filter(|pod| !pod.meta.is_terminating);
-            let (old, new) = (
-                alive().find(|pod| !self.is_updated(pod)),
-                alive().find(|pod| self.is_updated(pod)),
-            );
+            let old = on_node.alive().find(|pod| !self.is_updated(pod));
+            let new = on_node.alive().find(|pod| self.is_updated(pod));
             match (old, new) {
                 (Some(old), Some(new)) if self.is_available(new) => {
                     outcome.add(Operation::delete_pod(&old.meta))
@@ -293,6 +303,7 @@ impl<'a> Rollout<'a> {
                 _ => {}
             }
         }
+
         let count = usize::try_from(surge - starting).unwrap_or_default();
         let nodes = broken.into_iter().chain(candidates.into_iter().take(count));
         for node in nodes.take(self.set.spec.template.burst(0)) {
@@ -307,6 +318,7 @@ impl<'a> Rollout<'a> {
             conditions: self.set.status.conditions.clone(),
             ..Status::default()
         };
+
         for on_node in by_node.values() {
             let pod = on_node.pods.first();
             if on_node.placement != Placement::Run {
@@ -320,6 +332,7 @@ impl<'a> Rollout<'a> {
             status.number_available += i32::from(self.is_available(pod));
             status.updated_number_scheduled += i32::from(self.is_updated(pod));
         }
+
         status.number_unavailable = status.desired_number_scheduled - status.number_available;
         status
     }

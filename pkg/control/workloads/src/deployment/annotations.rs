@@ -31,18 +31,22 @@ pub(super) fn revision(set: &ReplicaSet) -> i64 {
 /// The desired annotations of the newest ReplicaSet that differ from those of `known`, which is `None` for a
 /// new one.
 pub(super) fn copied(deployment: &Deployment, known: Option<&Meta>, revision: i64) -> Map<String, Value> {
-    let at = |name: &str| known.and_then(|meta| meta.annotation(name));
-    let inherited = deployment.meta.annotations.iter();
-    let mut changed: Map<String, Value> = inherited
-        .filter(|(name, value)| !NOT_COPIED.contains(&name.as_str()) && at(name) != Some(value))
-        .map(|(name, value)| (name.clone(), json!(value)))
-        .collect();
+    let mut changed = Map::new();
+    for (name, value) in deployment.meta.annotations.iter() {
+        let current = known.and_then(|meta| meta.annotation(name));
+        if !NOT_COPIED.contains(&name.as_str()) && current != Some(value) {
+            changed.insert(name.clone(), json!(value));
+        }
+    }
+
     let before = known.and_then(|meta| meta.number(REVISION));
     if before.is_none_or(|before| before < revision) {
         changed.insert(REVISION.to_string(), json!(revision.to_string()));
         // The Deployment was rolled back to this ReplicaSet.
         if let Some(before) = before {
-            let history = at(REVISION_HISTORY).filter(|history| !history.is_empty());
+            let history = known
+                .and_then(|meta| meta.annotation(REVISION_HISTORY))
+                .filter(|history| !history.is_empty());
             changed.insert(REVISION_HISTORY.to_string(), json!(history_with(history, before)));
         }
     }
@@ -53,6 +57,7 @@ fn history_with(history: Option<&str>, revision: i64) -> String {
     let Some(mut history) = history else {
         return revision.to_string();
     };
+
     while history.len() + 20 > HISTORY_LENGTH_MAX
         && let Some((_, later)) = history.split_once(',')
     {

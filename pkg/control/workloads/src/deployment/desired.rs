@@ -30,6 +30,7 @@ pub(super) fn limits(spec: &Spec) -> (i32, i32) {
     if spec.recreates() {
         return (0, 0);
     }
+
     let update = &spec.strategy.rolling_update;
     let surge = update.max_surge.of(spec.replicas, Rounding::Up);
     let unavailable = update.max_unavailable.of(spec.replicas, Rounding::Down);
@@ -59,6 +60,7 @@ pub(super) fn scaled_up(spec: &Spec, new: Size, old: &[Size]) -> i32 {
     if spec.recreates() || new.replicas >= spec.replicas {
         return spec.replicas;
     }
+
     let permitted = i64::from(spec.replicas) + i64::from(limits(spec).0) - total(old);
     saturated(permitted).clamp(new.replicas, spec.replicas)
 }
@@ -69,6 +71,7 @@ pub(super) fn scaled_down(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
     let available_min = i64::from(spec.replicas) - i64::from(limits(spec).1);
     let mut sizes = replicas(old);
     let mut surplus = total(old) + new.available() - available_min;
+
     if surplus > 0 {
         for (size, known) in sizes.iter_mut().zip(old) {
             let broken = (*size - known.available()).min(*size).clamp(0, surplus);
@@ -84,6 +87,7 @@ pub(super) fn scaled_down(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
             surplus -= removed;
         }
     }
+
     sizes.into_iter().map(saturated).collect()
 }
 
@@ -116,6 +120,7 @@ pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
         scaled[*index] += share;
         left -= share;
     }
+
     if let Some(first) = order.first() {
         scaled[*first] = (scaled[*first] + left).max(0);
     }

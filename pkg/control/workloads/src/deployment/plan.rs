@@ -28,14 +28,10 @@ pub(super) struct Sets<'a> {
 impl<'a> Sets<'a> {
     fn of(deployment: &Deployment, mut sets: Vec<&'a ReplicaSet>) -> Self {
         sets.compact_sort_by_key(|set| (set.meta.created, &set.meta.key.name));
-        let is_new = |set: &&ReplicaSet| {
-            let template = &set.spec.template;
-            match template.labels().get(LABEL_HASH) {
-                Some(hash) => deployment.spec.template.with_label(LABEL_HASH, hash) == *template,
-                None => deployment.spec.template == *template,
-            }
-        };
-        let new = sets.iter().position(is_new).map(|index| sets.remove(index));
+        let new = sets
+            .iter()
+            .position(|set| has_template_of(set, deployment))
+            .map(|index| sets.remove(index));
         Self { new, old: sets }
     }
 
@@ -53,6 +49,14 @@ impl<'a> Sets<'a> {
         let mut active: Vec<_> = self.all().filter(|set| set.spec.replicas > 0).collect();
         active.compact_sort_by_key(|set| (set.meta.created, &set.meta.key.name));
         active
+    }
+}
+
+fn has_template_of(set: &ReplicaSet, deployment: &Deployment) -> bool {
+    let template = &set.spec.template;
+    match template.labels().get(LABEL_HASH) {
+        Some(hash) => deployment.spec.template.with_label(LABEL_HASH, hash) == *template,
+        None => deployment.spec.template == *template,
     }
 }
 
@@ -80,14 +84,17 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
 
     outcome.operations = operations;
     let sets = Sets::of(deployment, sets);
+
     let mut progress = Progress::new(deployment, now);
     if deployment.meta.is_terminating {
         progress.write(&sets, false, &mut outcome);
         return outcome;
     }
+
     if !revise(deployment, &sets, &mut progress, &mut outcome) {
         return outcome;
     }
+
     let spec = &deployment.spec;
     let active = sets.active();
     let is_scaled = active
@@ -101,6 +108,7 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
         progress.write(&sets, false, &mut outcome);
         return outcome;
     }
+
     let before = outcome.operations.len();
     if spec.recreates() {
         recreate(view, deployment, &sets, &mut progress, &mut outcome);
@@ -109,6 +117,7 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     } else {
         create(view, deployment, &sets, &mut progress, &mut outcome);
     }
+
     if outcome.operations.len() == before && status::is_complete(deployment, &deployment.status) {
         clean_up(deployment, &sets, &mut outcome);
     }
@@ -135,6 +144,7 @@ fn revise(
         outcome.add(Operation::patch(Kind::ReplicaSet.resource(), &new.meta, patch));
         return false;
     }
+
     let revision = new.meta.annotation(REVISION);
     if deployment.meta.annotation(REVISION) != revision {
         let changed = json!({REVISION: revision});
@@ -156,7 +166,9 @@ fn create(
     progress: &mut Progress<'_>,
     outcome: &mut Outcome,
 ) {
-    let (spec, meta) = (&deployment.spec, &deployment.meta);
+    let spec = &deployment.spec;
+    let meta = &deployment.meta;
+
     let hash = name_hash(spec.template.text(), deployment.status.collision_count);
     let name = format!("{}-{hash}", meta.key.name);
     if view
@@ -168,6 +180,7 @@ fn create(
         progress.collided();
         return;
     }
+
     let template = spec.template.with_label(LABEL_HASH, &hash);
     let mut selector = spec.given_selector();
     selector["matchLabels"][LABEL_HASH] = json!(hash);
@@ -175,9 +188,11 @@ fn create(
     let revision = sets.next_revision();
     let mut annotations = annotations::copied(deployment, None, revision);
     annotations.extend(annotations::sizes(deployment));
+
     let object = json!({
         "metadata": {
-            "name": name, "namespace": meta.key.namespace, "labels": template.labels(), "annotations": annotations,
+            "name": name, "namespace": meta.key.namespace,
+            "labels": template.labels(), "annotations": annotations,
             "ownerReferences": [deployment.controller().reference()],
         },
         "spec": {
@@ -185,6 +200,7 @@ fn create(
             "template": template.value(),
         },
     });
+
     outcome.add(Operation::create(Kind::ReplicaSet, object));
     if replicas > 0 {
         outcome.add(scaled_event(&name, 0, replicas));
@@ -194,12 +210,15 @@ fn create(
 
 /// One step of a rolling update: first the new ReplicaSet grows, then the old ones shrink.
 fn roll(deployment: &Deployment, new: &ReplicaSet, old: &[&ReplicaSet], outcome: &mut Outcome) {
-    let (spec, old_sizes) = (&deployment.spec, sizes(old));
+    let spec = &deployment.spec;
+    let old_sizes = sizes(old);
+
     let scaled_up = desired::scaled_up(spec, size(new), &old_sizes);
     if scaled_up != new.spec.replicas {
         resize(deployment, new, scaled_up, outcome);
         return;
     }
+
     for (set, replicas) in old.iter().zip(desired::scaled_down(spec, size(new), &old_sizes)) {
         if replicas != set.spec.replicas {
             resize(deployment, set, replicas, outcome);
@@ -215,16 +234,19 @@ fn recreate(
     progress: &mut Progress<'_>,
     outcome: &mut Outcome,
 ) {
-    let mut is_ending = false;
+    let mut has_old_pods = false;
     for set in &sets.old {
         if set.spec.replicas > 0 {
             resize(deployment, set, 0, outcome);
-            is_ending = true;
+            has_old_pods = true;
         }
-        is_ending |= view.pods.owned_by(&set.meta.uid).any(|pod| !pod.is_finished());
+        has_old_pods |= view.pods.owned_by(&set.meta.uid).any(|pod| !pod.is_finished());
     }
+    if has_old_pods {
+        return;
+    }
+
     match sets.new {
-        _ if is_ending => {}
         Some(new) if new.spec.replicas != deployment.spec.replicas => {
             resize(deployment, new, deployment.spec.replicas, outcome);
         }
@@ -242,6 +264,7 @@ fn scale(deployment: &Deployment, sets: &Sets<'_>, active: &[&ReplicaSet], outco
         [only] => Some(*only),
         _ => None,
     };
+
     if let Some(set) = only {
         // A change of `maxSurge` alone is recorded with the next resize.
         if set.spec.replicas != spec.replicas || desired_replicas(set) != Some(spec.replicas) {
@@ -249,6 +272,7 @@ fn scale(deployment: &Deployment, sets: &Sets<'_>, active: &[&ReplicaSet], outco
         }
         return;
     }
+
     let is_saturated = sets.new.is_some_and(|new| {
         desired_replicas(new) == Some(spec.replicas)
             && new.spec.replicas == spec.replicas
@@ -276,6 +300,7 @@ fn resize(deployment: &Deployment, set: &ReplicaSet, replicas: i32, outcome: &mu
     if before == replicas && recorded.is_empty() {
         return;
     }
+
     let patch = json!({"metadata": {"annotations": recorded}, "spec": {"replicas": replicas}});
     outcome.add(Operation::patch(Kind::ReplicaSet.resource(), &set.meta, patch));
     if before != replicas {
@@ -294,8 +319,10 @@ fn clean_up(deployment: &Deployment, sets: &Sets<'_>, outcome: &mut Outcome) {
     let Some(limit) = deployment.spec.revision_history_limit() else {
         return;
     };
+
     let mut old: Vec<_> = sets.old.iter().filter(|set| !set.meta.is_terminating).collect();
     old.compact_sort_by_key(|set| Reverse((revision(set), set.meta.created)));
+
     for set in old.into_iter().skip(limit) {
         let is_empty = set.spec.replicas == 0 && set.status.replicas == 0;
         if is_empty && set.status.observed_generation >= set.meta.generation {

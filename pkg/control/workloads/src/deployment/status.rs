@@ -20,9 +20,16 @@ const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
 /// `None` while a ReplicaSet has a status without the count, which an earlier release wrote.
 fn terminating(sets: &Sets<'_>) -> Option<i32> {
-    let observed = sets.all().filter(|set| set.status.observed_generation != 0);
-    let counts: Option<Vec<i32>> = observed.map(|set| set.status.terminating_replicas).collect();
+    let counts: Option<Vec<i32>> = sets
+        .all()
+        .filter(|set| set.status.observed_generation != 0)
+        .map(|set| set.status.terminating_replicas)
+        .collect();
     Some(count::sum(counts?))
+}
+
+fn sum(sets: &Sets<'_>, field: fn(&ReplicaSet) -> i32) -> i32 {
+    count::sum(sets.all().map(field))
 }
 
 /// The conditions that a plan changes before it counts the pods.
@@ -56,6 +63,7 @@ impl<'a> Progress<'a> {
         if self.deployment.spec.progress_deadline_seconds().is_none() || reason == Some(TIMED_OUT) {
             return;
         }
+
         let is_paused = reason == Some("DeploymentPaused");
         match (self.deployment.spec.paused, is_paused) {
             (true, false) => self.set("Unknown", "DeploymentPaused", "Deployment is paused".to_string()),
@@ -107,6 +115,7 @@ impl<'a> Progress<'a> {
     pub(super) fn write(mut self, sets: &Sets<'_>, is_rollout: bool, outcome: &mut Outcome) {
         let deployment = self.deployment;
         let mut new = self.counted(sets);
+
         if is_rollout {
             self.conditions = std::mem::take(&mut new.conditions);
             self.evaluate(&new, sets);
@@ -116,16 +125,17 @@ impl<'a> Progress<'a> {
                 outcome.again_at(at);
             }
         }
+
         if let Some(patch) = difference(&deployment.status, &new) {
             outcome.add(Operation::status(Kind::Deployment, &deployment.meta, patch));
         }
     }
 
     fn counted(&mut self, sets: &Sets<'_>) -> Status {
-        let sum = |field: fn(&ReplicaSet) -> i32| count::sum(sets.all().map(field));
-        let available = sum(|set| set.status.available_replicas);
+        let available = sum(sets, |set| set.status.available_replicas);
         let spec = &self.deployment.spec;
         let has_minimum = available >= spec.replicas - desired::limits(spec).1;
+
         let (reason, message) = if has_minimum {
             ("MinimumReplicasAvailable", "Deployment has minimum availability.")
         } else {
@@ -139,13 +149,16 @@ impl<'a> Progress<'a> {
             ..Condition::new(AVAILABLE, has_minimum, reason, message, self.now)
         };
         status::set(&mut self.conditions, condition);
+
         Status {
             observed_generation: self.deployment.meta.generation,
-            replicas: sum(|set| set.status.replicas),
+            replicas: sum(sets, |set| set.status.replicas),
             updated_replicas: sets.new.map_or(0, |new| new.status.replicas),
-            ready_replicas: sum(|set| set.status.ready_replicas),
+            ready_replicas: sum(sets, |set| set.status.ready_replicas),
             available_replicas: available,
-            unavailable_replicas: sum(|set| set.spec.replicas).saturating_sub(available).max(0),
+            unavailable_replicas: sum(sets, |set| set.spec.replicas)
+                .saturating_sub(available)
+                .max(0),
             terminating_replicas: terminating(sets),
             conditions: std::mem::take(&mut self.conditions),
             collision_count: self.collision_count,
@@ -153,21 +166,24 @@ impl<'a> Progress<'a> {
     }
 
     fn evaluate(&mut self, new: &Status, sets: &Sets<'_>) {
-        let (deployment, now) = (self.deployment, self.now);
+        let deployment = self.deployment;
         let Some(deadline) = deployment.spec.progress_deadline_seconds() else {
             status::remove(&mut self.conditions, PROGRESSING);
             return;
         };
+
         let current = status::find(&self.conditions, PROGRESSING).cloned();
         let reason = current.as_ref().map(|condition| condition.reason.as_str());
         if new.replicas == new.updated_replicas && reason == Some(NEW_SET_AVAILABLE) {
             return;
         }
+
         let set = sets.new.map(|set| &set.meta.key.name).or(self.created.as_ref());
         let subject = match set {
             Some(name) => format!("ReplicaSet \"{name}\""),
             None => format!("Deployment \"{}\"", deployment.meta.key.name),
         };
+
         if is_complete(deployment, new) {
             self.set(
                 "True",
@@ -188,7 +204,7 @@ impl<'a> Progress<'a> {
             && current.reason != TIMED_OUT
             && last_progress(&current)
                 .saturating_add(seconds(deadline))
-                .is_ok_and(|end| end < now)
+                .is_ok_and(|end| end < self.now)
         {
             self.set(
                 "False",
@@ -200,54 +216,52 @@ impl<'a> Progress<'a> {
 
     /// Copies the failure of a ReplicaSet that cannot create pods, preferring the newest one.
     fn report_failures(&mut self, sets: &Sets<'_>) {
-        let failure = |set: &ReplicaSet| status::find(&set.status.conditions, REPLICA_FAILURE).cloned();
-        match sets
+        let failure = sets
             .new
-            .into_iter()
-            .chain(sets.old.iter().copied())
-            .find_map(failure)
-        {
-            Some(failure) => {
-                let last_update_time = failure.last_transition_time.clone();
-                status::set(
-                    &mut self.conditions,
-                    Condition {
-                        last_update_time,
-                        ..failure
-                    },
-                );
-            }
-            None => status::remove(&mut self.conditions, REPLICA_FAILURE),
-        }
+            .iter()
+            .chain(&sets.old)
+            .find_map(|set| status::find(&set.status.conditions, REPLICA_FAILURE));
+        let Some(failure) = failure else {
+            status::remove(&mut self.conditions, REPLICA_FAILURE);
+            return;
+        };
+
+        let condition = Condition {
+            last_update_time: failure.last_transition_time.clone(),
+            ..failure.clone()
+        };
+        status::set(&mut self.conditions, condition);
     }
 }
 
 pub(super) fn is_complete(deployment: &Deployment, status: &Status) -> bool {
     let replicas = deployment.spec.replicas;
-    let counts = [
-        status.updated_replicas,
-        status.replicas,
-        status.available_replicas,
-    ];
-    counts == [replicas; 3] && status.observed_generation >= deployment.meta.generation
+    status.updated_replicas == replicas
+        && status.replicas == replicas
+        && status.available_replicas == replicas
+        && status.observed_generation >= deployment.meta.generation
 }
 
 fn has_progressed(old: &Status, new: &Status) -> bool {
-    let outdated = |status: &Status| status.replicas.saturating_sub(status.updated_replicas);
     new.updated_replicas > old.updated_replicas
-        || outdated(new) < outdated(old)
+        || outdated_replicas(new) < outdated_replicas(old)
         || new.ready_replicas > old.ready_replicas
         || new.available_replicas > old.available_replicas
+}
+
+fn outdated_replicas(status: &Status) -> i32 {
+    status.replicas.saturating_sub(status.updated_replicas)
 }
 
 /// The progress deadline: when the rollout fails unless it progresses.
 fn deadline(deployment: &Deployment, status: &Status) -> Option<Timestamp> {
     let deadline = deployment.spec.progress_deadline_seconds()?;
     let current = status::find(&status.conditions, PROGRESSING)?;
-    let is_over =
-        is_complete(deployment, status) || [NEW_SET_AVAILABLE, TIMED_OUT].contains(&current.reason.as_str());
-    let end = last_progress(current).saturating_add(seconds(deadline + 1)).ok();
-    end.filter(|_| !is_over)
+    if is_complete(deployment, status) || [NEW_SET_AVAILABLE, TIMED_OUT].contains(&current.reason.as_str()) {
+        return None;
+    }
+
+    last_progress(current).saturating_add(seconds(deadline + 1)).ok()
 }
 
 fn last_progress(condition: &Condition) -> Timestamp {

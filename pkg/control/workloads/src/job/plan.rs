@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use svcnet_api::Fields as _;
 use svcnet_api::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
@@ -12,7 +13,6 @@ use super::pods::{self, has_failed, has_finalizer, index_of, remove_finalizer};
 use crate::kind::{Kind, POD};
 use crate::object::count;
 use crate::object::job::{COMPLETE, FAILED, FAILURE_TARGET, Job, SUCCESS_CRITERIA_MET, SUSPENDED, Status};
-use crate::object::meta::Owner;
 use crate::object::pod::{Phase, PodView};
 use crate::object::status::{self, Condition, difference};
 use crate::operation::{Operation, Outcome};
@@ -25,15 +25,25 @@ const BACKOFF_FIRST_SECONDS: i64 = 10;
 const BACKOFF_MAX_SECONDS: i64 = 600;
 const OWN_CONTROLLER: &str = "kubernetes.io/job-controller";
 
+const REASON_POD_FAILURE_POLICY: &str = "PodFailurePolicy";
+const REASON_BACKOFF_LIMIT: &str = "BackoffLimitExceeded";
+const REASON_DEADLINE: &str = "DeadlineExceeded";
+const REASON_MAX_FAILED_INDEXES: &str = "MaxFailedIndexesExceeded";
+const REASON_FAILED_INDEXES: &str = "FailedIndexes";
+
 /// Whether a pod has the finalizer of a Job that no longer exists.
 pub(crate) fn is_abandoned(view: &View, pod: &PodView) -> bool {
-    let is_existing_job = |owner: &Owner| {
-        let job = view
-            .jobs
-            .get(&ObjectKey::new(&pod.meta.key.namespace, &owner.name));
-        job.is_some_and(|job| job.meta.uid == owner.uid)
+    if !has_finalizer(pod) {
+        return false;
+    }
+    let Some(owner) = &pod.meta.owner else {
+        return true;
     };
-    has_finalizer(pod) && !pod.meta.owner.as_deref().is_some_and(is_existing_job)
+
+    let job = view
+        .jobs
+        .get(&ObjectKey::new(&pod.meta.key.namespace, &owner.name));
+    job.is_none_or(|job| job.meta.uid != owner.uid)
 }
 
 /// Removes the finalizers of pods whose Job no longer exists.
@@ -53,52 +63,52 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
     if !["", OWN_CONTROLLER].contains(&job.spec.managed_by.as_str()) {
         return outcome;
     }
+
     let (claimed, operations) = job.controller().claim(POD, &view.pods);
     outcome.operations = operations;
+
     if let Some(end) = job.end() {
         let held = claimed.into_iter().filter(|pod| has_finalizer(pod));
         outcome.operations.extend(held.map(remove_finalizer));
         expire(job, end, now, &mut outcome);
         return outcome;
     }
+
     let target = verdict(job, &claimed, now, &mut outcome);
     let counts = PodCounts::of(job, &claimed, target.is_some() || job.meta.is_terminating);
     let mut status = job.status.clone();
     if !job.spec.suspend && status.start_time.is_none() {
         status.start_time = Some(Time(now));
     }
+
     let mut work = Outcome::default();
     if let Some(target) = &target {
         status::set(&mut status.conditions, target.clone());
-        let active = claimed.iter().filter(|pod| pod.is_active());
-        work.operations
-            .extend(active.map(|pod| Operation::delete_pod(&pod.meta)));
+        for pod in claimed.iter().filter(|pod| pod.is_active()) {
+            work.add(Operation::delete_pod(&pod.meta));
+        }
     } else if !job.meta.is_terminating {
-        suspend_or_resume(
-            job,
-            &mut status.conditions,
-            &mut status.start_time,
-            now,
-            &mut outcome,
-        );
+        suspend_or_resume(job, &mut status, now, &mut outcome);
         manage(job, &claimed, &counts, now, &mut work);
     }
+
     counts.write(job, &mut status);
-    count(&mut status, &claimed);
-    let is_ending = claimed.iter().any(|pod| !pod.is_finished());
+    count_pods(&mut status, &claimed);
+    let are_all_finished = claimed.iter().all(|pod| pod.is_finished());
     if let Some(target) = target
         && counts.is_counted()
-        && !is_ending
+        && are_all_finished
     {
         finish(&target, &mut status, now, &mut outcome);
     }
+
     // Write the counts first, then remove finalizers, then create pods.
     if let Some(patch) = difference(&job.status, &status) {
         outcome.add(Operation::status(Kind::Job, &job.meta, patch));
     }
-    outcome
-        .operations
-        .extend(counts.counted.iter().map(|pod| remove_finalizer(pod)));
+    for pod in &counts.counted {
+        outcome.add(remove_finalizer(pod));
+    }
     outcome.operations.append(&mut work.operations);
     if let Some(at) = work.again_at {
         outcome.again_at(at);
@@ -110,6 +120,7 @@ fn expire(job: &Job, end: &Condition, now: Timestamp, outcome: &mut Outcome) {
     let Some(ttl) = job.spec.ttl_seconds_after_finished else {
         return;
     };
+
     let ended = end
         .last_transition_time
         .as_ref()
@@ -118,6 +129,7 @@ fn expire(job: &Job, end: &Condition, now: Timestamp, outcome: &mut Outcome) {
     let Ok(at) = ended.saturating_add(SignedDuration::from_secs(ttl)) else {
         return;
     };
+
     if at <= now && !job.meta.is_terminating {
         outcome.add(Operation::delete(Kind::Job, &job.meta));
     } else {
@@ -132,70 +144,82 @@ fn condition(type_: &str, reason: &str, message: impl Into<String>, now: Timesta
     }
 }
 
+fn failure(reason: &str, message: &str, now: Timestamp) -> Condition {
+    condition(FAILURE_TARGET, reason, message, now)
+}
+
 /// Whether the Job has to finish, and with which condition.
 fn verdict(job: &Job, pods: &[&PodView], now: Timestamp, outcome: &mut Outcome) -> Option<Condition> {
     let spec = &job.spec;
-    let known = [SUCCESS_CRITERIA_MET, FAILURE_TARGET].into_iter();
-    let mut known = known.filter_map(|type_| status::find(&job.status.conditions, type_));
-    if let Some(known) = known.find(|condition| condition.is_true()) {
+    if let Some(known) = job.first_true_condition([SUCCESS_CRITERIA_MET, FAILURE_TARGET]) {
         return Some(known.clone());
     }
+
     let counts = PodCounts::of(job, pods, false);
-    let failure = |reason: &str, message: &str| Some(condition(FAILURE_TARGET, reason, message, now));
     if let Some(message) = &counts.policy_failure {
-        return failure("PodFailurePolicy", message);
+        return Some(failure(REASON_POD_FAILURE_POLICY, message, now));
     }
     if counts.failed > spec.backoff_limit || restarts_exceed_limit(job, pods) {
-        return failure(
-            "BackoffLimitExceeded",
-            "Job has reached the specified backoff limit",
-        );
+        let message = "Job has reached the specified backoff limit";
+        return Some(failure(REASON_BACKOFF_LIMIT, message, now));
     }
-    if let Some(deadline) = spec.active_deadline_seconds.filter(|_| !spec.suspend) {
+
+    if !spec.suspend
+        && let Some(deadline) = spec.active_deadline_seconds
+    {
         let started = job.started_at().unwrap_or(now);
         if let Ok(end) = started.saturating_add(SignedDuration::from_secs(deadline)) {
             if end <= now {
-                return failure(
-                    "DeadlineExceeded",
-                    "Job was active longer than specified deadline",
-                );
+                let message = "Job was active longer than specified deadline";
+                return Some(failure(REASON_DEADLINE, message, now));
             }
             outcome.again_at(end);
         }
     }
+
     let completions = spec.completions.unwrap_or_default();
     if spec.is_indexed() && spec.backoff_limit_per_index.is_some() {
         let failed = counts.failed_indexes.len();
         if spec.max_failed_indexes.is_some_and(|most| failed > most) {
             let message = "Job has exceeded the specified maximal number of failed indexes";
-            return failure("MaxFailedIndexesExceeded", message);
+            return Some(failure(REASON_MAX_FAILED_INDEXES, message, now));
         }
         if failed > 0 && failed.saturating_add(counts.succeeded_indexes.len()) >= completions {
-            return failure("FailedIndexes", "Job has failed indexes");
+            return Some(failure(REASON_FAILED_INDEXES, "Job has failed indexes", now));
         }
     }
+
     if spec.is_indexed()
         && let Some(rule) = spec.success_policy.met_by(&counts.succeeded_indexes, completions)
     {
         let message = format!("Matched rules at index {rule}");
         return Some(condition(SUCCESS_CRITERIA_MET, "SuccessPolicy", message, now));
     }
+
     let is_active = pods.iter().any(|pod| pod.is_active());
     let is_complete = match spec.completions {
         None => counts.succeeded > 0,
         Some(completions) => counts.succeeded >= completions,
     };
-    (is_complete && !is_active).then(|| {
-        let message = "Reached expected number of succeeded pods";
-        condition(SUCCESS_CRITERIA_MET, "CompletionsReached", message, now)
-    })
+    if !is_complete || is_active {
+        return None;
+    }
+
+    let message = "Reached expected number of succeeded pods";
+    Some(condition(
+        SUCCESS_CRITERIA_MET,
+        "CompletionsReached",
+        message,
+        now,
+    ))
 }
 
 /// Containers that a kubelet restarts (`restartPolicy: OnFailure`) count too.
 fn restarts_exceed_limit(job: &Job, pods: &[&PodView]) -> bool {
-    if job.spec.template.value()["spec"]["restartPolicy"] != "OnFailure" {
+    if job.spec.template.spec().text("restartPolicy") != "OnFailure" {
         return false;
     }
+
     let alive = pods
         .iter()
         .filter(|pod| matches!(pod.phase, Phase::Running | Phase::Pending));
@@ -203,28 +227,21 @@ fn restarts_exceed_limit(job: &Job, pods: &[&PodView]) -> bool {
     restarts >= job.spec.backoff_limit.max(1)
 }
 
-fn suspend_or_resume(
-    job: &Job,
-    conditions: &mut Vec<Condition>,
-    start_time: &mut Option<Time>,
-    now: Timestamp,
-    outcome: &mut Outcome,
-) {
-    let is_suspended = status::find(conditions, SUSPENDED).is_some_and(Condition::is_true);
+fn suspend_or_resume(job: &Job, status: &mut Status, now: Timestamp, outcome: &mut Outcome) {
+    let is_suspended = status::find(&status.conditions, SUSPENDED).is_some_and(Condition::is_true);
+
     if job.spec.suspend && !is_suspended {
-        status::set(
-            conditions,
-            condition(SUSPENDED, "JobSuspended", "Job suspended", now),
-        );
-        *start_time = None;
+        let suspended = condition(SUSPENDED, "JobSuspended", "Job suspended", now);
+        status::set(&mut status.conditions, suspended);
+        status.start_time = None;
         outcome.add(Operation::normal("Suspended", "Job suspended".to_string()));
     } else if !job.spec.suspend && is_suspended {
         let resumed = Condition {
             status: "False".to_string(),
             ..condition(SUSPENDED, "JobResumed", "Job resumed", now)
         };
-        status::set(conditions, resumed);
-        *start_time = Some(Time(now));
+        status::set(&mut status.conditions, resumed);
+        status.start_time = Some(Time(now));
         outcome.add(Operation::normal("Resumed", "Job resumed".to_string()));
     }
 }
@@ -232,8 +249,8 @@ fn suspend_or_resume(
 /// Creates and deletes pods to reach the desired number.
 fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, outcome: &mut Outcome) {
     let spec = &job.spec;
-    let mut active: Vec<&PodView> = pods.iter().copied().filter(|pod| pod.is_active()).collect();
-    let count = i32::try_from(active.len()).unwrap_or(i32::MAX);
+    let active: Vec<&PodView> = pods.iter().copied().filter(|pod| pod.is_active()).collect();
+    let count = count::from_len(active.len());
     let wanted = match spec.completions {
         _ if spec.suspend => 0,
         None if counts.succeeded > 0 => count,
@@ -243,13 +260,14 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
             .min(spec.parallelism)
             .max(0),
     };
+
     let mut used = BTreeSet::new();
-    let (doubled, rest): (Vec<_>, Vec<_>) = active
-        .iter()
+    let (duplicates, mut active): (Vec<_>, Vec<_>) = active
+        .into_iter()
         .partition(|pod| spec.is_indexed() && !index_of(job, pod).is_some_and(|index| used.insert(index)));
-    active = rest;
+
     let surplus = usize::try_from((count - wanted).min(BURST)).unwrap_or_default();
-    if surplus > 0 || !doubled.is_empty() {
+    if surplus > 0 || !duplicates.is_empty() {
         active.compact_sort_by_key(|pod| {
             (
                 !pod.node.is_empty(),
@@ -258,24 +276,21 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
                 std::cmp::Reverse(pod.meta.created),
             )
         });
-        let more = surplus.saturating_sub(doubled.len());
-        for pod in doubled.into_iter().chain(active.into_iter().take(more)) {
+        let more = surplus.saturating_sub(duplicates.len());
+        for pod in duplicates.into_iter().chain(active.into_iter().take(more)) {
             // Without the finalizer, the Job does not count it as failed.
             outcome.add(remove_finalizer(pod));
             outcome.add(Operation::delete_pod(&pod.meta));
         }
         return;
     }
-    let ending = pods
-        .iter()
-        .filter(|pod| pod.meta.is_terminating && !pod.is_finished())
-        .count();
-    let ending = if spec.replaces_failed_only() {
-        i32::try_from(ending).unwrap_or(i32::MAX)
+
+    let stopping = if spec.replaces_failed_only() {
+        count::of_pods(pods, &PodView::is_stopping)
     } else {
         0
     };
-    let missing = wanted - count - ending;
+    let missing = wanted - count - stopping;
     if missing <= 0 {
         return;
     }
@@ -288,11 +303,12 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
         .unwrap_or_default()
         .min(spec.template.burst(0));
     if !spec.is_indexed() {
-        outcome
-            .operations
-            .extend((0..missing).map(|_| pods::create(job, None)));
+        for _ in 0..missing {
+            outcome.add(pods::create(job, None));
+        }
         return;
     }
+
     let finished = counts.succeeded_indexes.union(&counts.failed_indexes);
     let unfinished = finished.complement(spec.completions.unwrap_or_default());
     for index in unfinished.filter(|index| !used.contains(index)).take(missing) {
@@ -303,38 +319,41 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
 
 /// When the next pod may start after consecutive failures.
 fn backoff(job: &Job, pods: &[&PodView]) -> Option<Timestamp> {
-    let end = |pod: &PodView| pod.details().finished.unwrap_or(pod.meta.created);
     let success = pods
         .iter()
         .filter(|pod| pod.phase == Phase::Succeeded)
-        .map(|pod| end(pod))
+        .map(|pod| finished_at(pod))
         .max();
+
     // Surplus pods lost their finalizer before they were deleted.
-    let is_failure =
-        |pod: &&&PodView| pod.phase == Phase::Failed || has_finalizer(pod) && has_failed(job, pod);
-    let failed = pods.iter().filter(is_failure).map(|pod| end(pod));
-    let failed: Vec<Timestamp> = failed
+    let failed: Vec<Timestamp> = pods
+        .iter()
+        .filter(|pod| pod.phase == Phase::Failed || has_finalizer(pod) && has_failed(job, pod))
+        .map(|pod| finished_at(pod))
         .filter(|at| success.is_none_or(|success| *at > success))
         .collect();
+
     let last = failed.iter().max()?;
     let doubled = BACKOFF_FIRST_SECONDS << (failed.len() - 1).min(10);
     last.saturating_add(SignedDuration::from_secs(doubled.min(BACKOFF_MAX_SECONDS)))
         .ok()
 }
 
-fn count(status: &mut Status, pods: &[&PodView]) {
-    let count = |counts: &dyn Fn(&PodView) -> bool| {
-        let counted = pods.iter().filter(|pod| counts(pod)).count();
-        i32::try_from(counted).unwrap_or(i32::MAX)
-    };
-    status.active = count(&PodView::is_active);
-    status.ready = Some(count(&|pod| pod.is_active() && pod.is_ready()));
-    status.terminating = Some(count(&|pod| pod.meta.is_terminating && !pod.is_finished()));
+fn finished_at(pod: &PodView) -> Timestamp {
+    pod.details().finished.unwrap_or(pod.meta.created)
+}
+
+fn count_pods(status: &mut Status, pods: &[&PodView]) {
+    status.active = count::of_pods(pods, &PodView::is_active);
+    status.ready = Some(count::of_pods(pods, &|pod| pod.is_active() && pod.is_ready()));
+    status.terminating = Some(count::of_pods(pods, &PodView::is_stopping));
 }
 
 /// Finishes the Job, once all pods have terminated and are counted.
 fn finish(target: &Condition, status: &mut Status, now: Timestamp, outcome: &mut Outcome) {
-    let (reason, message) = (target.reason.as_str(), target.message.clone());
+    let reason = target.reason.as_str();
+    let message = target.message.clone();
+
     if target.type_ == SUCCESS_CRITERIA_MET {
         status::set(&mut status.conditions, condition(COMPLETE, reason, message, now));
         status.completion_time = Some(Time(now));
@@ -350,11 +369,14 @@ fn finish(target: &Condition, status: &mut Status, now: Timestamp, outcome: &mut
 
 /// Maps a reason to a static string, as Events require.
 fn failure_reason(reason: &str) -> &'static str {
-    match reason {
-        "PodFailurePolicy" => "PodFailurePolicy",
-        "BackoffLimitExceeded" => "BackoffLimitExceeded",
-        "DeadlineExceeded" => "DeadlineExceeded",
-        "MaxFailedIndexesExceeded" => "MaxFailedIndexesExceeded",
-        _ => "FailedIndexes",
-    }
+    let known = [
+        REASON_POD_FAILURE_POLICY,
+        REASON_BACKOFF_LIMIT,
+        REASON_DEADLINE,
+        REASON_MAX_FAILED_INDEXES,
+    ];
+    known
+        .into_iter()
+        .find(|known| *known == reason)
+        .unwrap_or(REASON_FAILED_INDEXES)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::pods::{failures, has_failed, has_finalizer, index_of};
-use crate::object::count::sum;
+use crate::object::count::{self, sum};
 use crate::object::job::{Failure, Indexes, Job, Status, Uncounted};
 use crate::object::pod::{Phase, PodView};
 
@@ -23,27 +23,29 @@ pub(super) struct PodCounts<'a> {
     /// Terminated pods, whose finalizer can be removed once they are in `uncounted`.
     pub(super) counted: Vec<&'a PodView>,
     uncounted: Uncounted,
-    /// Succeeded and failed pods that are added to the counts now, because their finalizers are gone.
-    added: (i32, i32),
+    /// The numbers of pods that are added to the counts now, because their finalizers are gone.
+    newly_succeeded: i32,
+    newly_failed: i32,
 }
 
 impl<'a> PodCounts<'a> {
     /// Counts a Job's pods. With `is_over`, running pods count as failed.
     pub(super) fn of(job: &Job, pods: &[&'a PodView], is_over: bool) -> Self {
-        let (spec, status) = (&job.spec, &job.status);
+        let spec = &job.spec;
+        let status = &job.status;
         let completions = spec.completions.unwrap_or_default();
         let held: HashSet<&str> = pods
             .iter()
             .filter(|pod| has_finalizer(pod))
             .map(|pod| pod.meta.uid.as_str())
             .collect();
-        let before = status.uncounted_terminated_pods.clone().unwrap_or_default();
-        let split = |uids: Vec<String>| -> (Vec<String>, Vec<String>) {
-            uids.into_iter().partition(|uid| held.contains(uid.as_str()))
-        };
-        let ((succeeded, newly_succeeded), (failed, newly_failed)) =
-            (split(before.succeeded), split(before.failed));
-        let count = |uids: &[String]| i32::try_from(uids.len()).unwrap_or(i32::MAX);
+
+        let mut uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
+        let listed_succeeded = uncounted.succeeded.len();
+        let listed_failed = uncounted.failed.len();
+        uncounted.succeeded.retain(|uid| held.contains(uid.as_str()));
+        uncounted.failed.retain(|uid| held.contains(uid.as_str()));
+
         let mut counts = Self {
             succeeded: 0,
             failed: 0,
@@ -52,21 +54,21 @@ impl<'a> PodCounts<'a> {
             index_failures: BTreeMap::new(),
             policy_failure: None,
             counted: Vec::new(),
-            uncounted: Uncounted { succeeded, failed },
-            added: (count(&newly_succeeded), count(&newly_failed)),
+            newly_succeeded: count::from_len(listed_succeeded - uncounted.succeeded.len()),
+            newly_failed: count::from_len(listed_failed - uncounted.failed.len()),
+            uncounted,
         };
         for pod in pods {
             counts.add(job, pod, is_over);
         }
-        counts.failed = sum([status.failed, counts.added.1, count(&counts.uncounted.failed)]);
+
+        let uncounted_failed = count::from_len(counts.uncounted.failed.len());
+        counts.failed = sum([status.failed, counts.newly_failed, uncounted_failed]);
         counts.succeeded = if spec.is_indexed() {
             counts.succeeded_indexes.len()
         } else {
-            sum([
-                status.succeeded,
-                counts.added.0,
-                count(&counts.uncounted.succeeded),
-            ])
+            let uncounted_succeeded = count::from_len(counts.uncounted.succeeded.len());
+            sum([status.succeeded, counts.newly_succeeded, uncounted_succeeded])
         };
         counts
     }
@@ -74,23 +76,31 @@ impl<'a> PodCounts<'a> {
     fn add(&mut self, job: &Job, pod: &'a PodView, is_over: bool) {
         let index = index_of(job, pod);
         let is_valid = !job.spec.is_indexed() || index.is_some();
-        let failure = (has_failed(job, pod)).then(|| job.spec.pod_failure_policy.evaluate(pod));
+        let failure = if has_failed(job, pod) {
+            Some(job.spec.pod_failure_policy.evaluate(pod))
+        } else {
+            None
+        };
+
         if let Some(index) = index {
             self.add_index(job, pod, index, failure.as_ref());
         }
         if let Some(Failure::FailsJob(message)) = &failure {
             self.policy_failure.get_or_insert_with(|| message.clone());
         }
+
         let has_succeeded = pod.phase == Phase::Succeeded;
         let has_ended = has_succeeded || failure.is_some() || is_over;
         if !has_finalizer(pod) || !has_ended || self.counted.len() >= UNCOUNTED_MAX {
             return;
         }
         self.counted.push(pod);
-        let is_known = |uids: &[String]| uids.contains(&pod.meta.uid);
-        if !is_valid || is_known(&self.uncounted.succeeded) || is_known(&self.uncounted.failed) {
+
+        let uid = &pod.meta.uid;
+        if !is_valid || self.uncounted.succeeded.contains(uid) || self.uncounted.failed.contains(uid) {
             return;
         }
+
         if has_succeeded {
             // An indexed Job counts successes by index instead.
             if !job.spec.is_indexed() {
@@ -106,6 +116,7 @@ impl<'a> PodCounts<'a> {
         if pod.phase == Phase::Succeeded && !self.failed_indexes.contains(index) {
             self.succeeded_indexes.insert(index);
         }
+
         let count = if failure == Some(&Failure::Ignored) {
             0
         } else {
@@ -113,6 +124,7 @@ impl<'a> PodCounts<'a> {
         };
         let most = self.index_failures.entry(index).or_default();
         *most = (*most).max(count);
+
         if let Some(limit) = job.spec.backoff_limit_per_index
             && (*most > limit || failure == Some(&Failure::FailsIndex))
             && !self.succeeded_indexes.contains(index)
@@ -128,7 +140,7 @@ impl<'a> PodCounts<'a> {
 
     /// Writes the counts to a status.
     pub(super) fn write(&self, job: &Job, status: &mut Status) {
-        status.failed = status.failed.saturating_add(self.added.1);
+        status.failed = status.failed.saturating_add(self.newly_failed);
         if job.spec.is_indexed() {
             status.succeeded = self.succeeded_indexes.len();
             status.completed_indexes = self.succeeded_indexes.to_string();
@@ -136,7 +148,7 @@ impl<'a> PodCounts<'a> {
                 status.failed_indexes = Some(self.failed_indexes.to_string());
             }
         } else {
-            status.succeeded = status.succeeded.saturating_add(self.added.0);
+            status.succeeded = status.succeeded.saturating_add(self.newly_succeeded);
         }
         status.uncounted_terminated_pods = Some(self.uncounted.clone());
     }

@@ -1,9 +1,11 @@
 //! The pods of a Job.
 
 use serde_json::{Value, json};
+use svcnet_api::Fields as _;
 
 use crate::kind::POD;
 use crate::object::job::{FINALIZER, Job};
+use crate::object::manifest::Manifest;
 use crate::object::pod::{Phase, PodView};
 use crate::operation::Operation;
 
@@ -30,9 +32,10 @@ pub(super) fn has_failed(job: &Job, pod: &PodView) -> bool {
 /// The completion index, if it is valid for the Job.
 pub(super) fn index_of(job: &Job, pod: &PodView) -> Option<i32> {
     let index = i32::try_from(pod.meta.number(ANNOTATION_INDEX)?).ok()?;
-    (0..job.spec.completions.unwrap_or_default())
-        .contains(&index)
-        .then_some(index)
+    if index < 0 || index >= job.spec.completions.unwrap_or_default() {
+        return None;
+    }
+    Some(index)
 }
 
 /// How often the index has failed, including this pod.
@@ -49,29 +52,31 @@ pub(super) fn create(job: &Job, index: Option<(i32, i32)>) -> Operation {
         .spec
         .template
         .pod(&job.meta.key.namespace, job.controller().reference());
-    let mut finalizers = pod["metadata"]["finalizers"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    finalizers.push(json!(FINALIZER));
-    pod["metadata"]["finalizers"] = json!(finalizers);
-    let mut prefix = format!("{}-", job.meta.key.name);
-    if let Some((index, failures)) = index {
-        prefix = format!("{}-{index}-", job.meta.key.name);
-        pod["metadata"]["annotations"][ANNOTATION_INDEX] = json!(index.to_string());
-        pod["metadata"]["labels"][ANNOTATION_INDEX] = json!(index.to_string());
-        if job.spec.backoff_limit_per_index.is_some() {
-            pod["metadata"]["annotations"][ANNOTATION_FAILURES] = json!(failures.to_string());
-        }
-        pod["spec"]["hostname"] = json!(format!("{}-{index}", job.meta.key.name));
-        for containers in ["initContainers", "containers"] {
-            for container in pod["spec"][containers].as_array_mut().into_iter().flatten() {
-                add_variable(container);
-            }
+    pod.add_finalizer(FINALIZER);
+
+    match index {
+        Some((index, failures)) => set_index(&mut pod, job, index, failures),
+        None => pod.set_name_prefix(&job.meta.key.name),
+    }
+    Operation::create_pod(pod.into_value())
+}
+
+fn set_index(pod: &mut Manifest, job: &Job, index: i32, failures: i32) {
+    let hostname = format!("{}-{index}", job.meta.key.name);
+    pod.set_name_prefix(&hostname);
+    pod.set_spec_field("hostname", json!(hostname));
+
+    pod.set_annotation(ANNOTATION_INDEX, &index.to_string());
+    pod.set_label(ANNOTATION_INDEX, &index.to_string());
+    if job.spec.backoff_limit_per_index.is_some() {
+        pod.set_annotation(ANNOTATION_FAILURES, &failures.to_string());
+    }
+
+    for containers in ["initContainers", "containers"] {
+        for container in pod.spec[containers].as_array_mut().into_iter().flatten() {
+            add_variable(container);
         }
     }
-    pod["metadata"]["generateName"] = json!(prefix);
-    Operation::create_pod(pod)
 }
 
 fn add_variable(container: &mut Value) {
@@ -79,10 +84,11 @@ fn add_variable(container: &mut Value) {
     if variables.is_null() {
         *variables = json!([]);
     }
+
     if let Some(variables) = variables.as_array_mut()
         && variables
             .iter()
-            .all(|variable| variable["name"] != VARIABLE_INDEX)
+            .all(|variable| variable.text("name") != VARIABLE_INDEX)
     {
         let path = format!("metadata.labels['{ANNOTATION_INDEX}']");
         variables.push(json!({"name": VARIABLE_INDEX, "valueFrom": {"fieldRef": {"fieldPath": path}}}));

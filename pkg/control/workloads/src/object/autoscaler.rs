@@ -2,18 +2,11 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
-use svcnet_runtime::WholeObject;
 
-use super::meta::Meta;
 use super::status::Condition;
-use super::{Entry, FromObject, spec_and_status};
+use super::{Object, ObjectSpec};
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Autoscaler {
-    pub(crate) meta: Meta,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
-}
+pub(crate) type Autoscaler = Object<Spec>;
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -42,15 +35,6 @@ pub(crate) struct Status {
     pub(crate) conditions: Vec<Condition>,
 }
 
-impl Entry for Autoscaler {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-}
-
-impl FromObject for Autoscaler {
-    fn of(mut meta: Meta, object: &WholeObject) -> Self {
-        let (spec, status) = spec_and_status(&mut meta, object);
-        Self { meta, spec, status }
-    }
+impl ObjectSpec for Spec {
+    type Status = Status;
 }

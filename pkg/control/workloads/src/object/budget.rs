@@ -4,20 +4,13 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
-use svcnet_runtime::WholeObject;
 
 use super::count::IntOrPercent;
-use super::meta::Meta;
 use super::selector::Selector;
 use super::status::is_zero;
-use super::{Entry, FromObject, spec_and_status};
+use super::{Object, ObjectSpec};
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Budget {
-    pub(crate) meta: Meta,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
-}
+pub(crate) type Budget = Object<Spec>;
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -59,15 +52,6 @@ pub(crate) struct BudgetCondition {
     pub(crate) message: String,
 }
 
-impl Entry for Budget {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-}
-
-impl FromObject for Budget {
-    fn of(mut meta: Meta, object: &WholeObject) -> Self {
-        let (spec, status) = spec_and_status(&mut meta, object);
-        Self { meta, spec, status }
-    }
+impl ObjectSpec for Spec {
+    type Status = Status;
 }

@@ -2,6 +2,8 @@
 
 use serde::Deserialize;
 
+use super::pod::PodView;
+
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum IntOrPercent {
@@ -32,6 +34,16 @@ impl IntOrPercent {
         };
         i32::try_from(number.max(0)).unwrap_or(i32::MAX)
     }
+}
+
+/// A length as a count of the API.
+pub(crate) fn from_len(len: usize) -> i32 {
+    i32::try_from(len).unwrap_or(i32::MAX)
+}
+
+/// The number of pods for which `is_counted` holds.
+pub(crate) fn of_pods(pods: &[&PodView], is_counted: &dyn Fn(&PodView) -> bool) -> i32 {
+    from_len(pods.iter().filter(|pod| is_counted(pod)).count())
 }
 
 /// A saturating sum. Users and nodes can write any number into a spec or a status.

@@ -3,18 +3,10 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use svcnet_runtime::WholeObject;
 
-use crate::object::Entry;
-use crate::object::meta::Meta;
-use crate::object::{FromObject, spec_and_status};
+use super::{Object, ObjectSpec};
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct CronJob {
-    pub(crate) meta: Meta,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
-}
+pub(crate) type CronJob = Object<Spec>;
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -22,11 +14,19 @@ pub(crate) struct Spec {
     pub(crate) schedule: String,
     pub(crate) time_zone: Option<String>,
     pub(crate) starting_deadline_seconds: Option<i64>,
-    pub(crate) concurrency_policy: String,
+    pub(crate) concurrency_policy: ConcurrencyPolicy,
     pub(crate) suspend: bool,
     pub(crate) job_template: Value,
     pub(crate) successful_jobs_history_limit: Option<usize>,
     pub(crate) failed_jobs_history_limit: Option<usize>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+pub(crate) enum ConcurrencyPolicy {
+    Forbid,
+    Replace,
+    #[serde(other)]
+    Allow,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ impl Default for Spec {
             schedule: String::new(),
             time_zone: None,
             starting_deadline_seconds: None,
-            concurrency_policy: String::new(),
+            concurrency_policy: ConcurrencyPolicy::Allow,
             suspend: false,
             job_template: Value::Null,
             successful_jobs_history_limit: Some(3),
@@ -68,15 +68,6 @@ impl Default for Spec {
     }
 }
 
-impl Entry for CronJob {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-}
-
-impl FromObject for CronJob {
-    fn of(mut meta: Meta, object: &WholeObject) -> Self {
-        let (spec, status) = spec_and_status(&mut meta, object);
-        Self { meta, spec, status }
-    }
+impl ObjectSpec for Spec {
+    type Status = Status;
 }

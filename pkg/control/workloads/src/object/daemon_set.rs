@@ -1,24 +1,15 @@
 //! The fields of DaemonSets that the controllers read.
 
 use serde::{Deserialize, Serialize};
-use svcnet_runtime::WholeObject;
 
+use super::count::IntOrPercent;
+use super::selector::Selector;
+use super::status::{Condition, is_zero};
+use super::template::Template;
+use super::{Controller, Object, ObjectSpec, UpdateStrategyType};
 use crate::kind::Kind;
-use crate::object::Controller;
-use crate::object::Entry;
-use crate::object::count::IntOrPercent;
-use crate::object::meta::Meta;
-use crate::object::selector::Selector;
-use crate::object::status::{Condition, is_zero};
-use crate::object::template::Template;
-use crate::object::{FromObject, spec_and_status};
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct DaemonSet {
-    pub(crate) meta: Meta,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
-}
+pub(crate) type DaemonSet = Object<Spec>;
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -34,7 +25,7 @@ pub(crate) struct Spec {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct UpdateStrategy {
     #[serde(rename = "type")]
-    pub(crate) type_: String,
+    pub(crate) type_: UpdateStrategyType,
     pub(crate) rolling_update: RollingUpdate,
 }
 
@@ -76,17 +67,8 @@ impl Default for RollingUpdate {
     }
 }
 
-impl Entry for DaemonSet {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-}
-
-impl FromObject for DaemonSet {
-    fn of(mut meta: Meta, object: &WholeObject) -> Self {
-        let (spec, status) = spec_and_status(&mut meta, object);
-        Self { meta, spec, status }
-    }
+impl ObjectSpec for Spec {
+    type Status = Status;
 }
 
 impl DaemonSet {

@@ -4,25 +4,17 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use svcnet_runtime::WholeObject;
 
+use super::count::IntOrPercent;
+use super::selector::Selector;
+use super::status::{Condition, is_zero};
+use super::template::Template;
+use super::{Controller, Object, ObjectSpec, UpdateStrategyType, decode};
 use crate::kind::Kind;
-use crate::object::Controller;
-use crate::object::Entry;
-use crate::object::count::IntOrPercent;
-use crate::object::meta::Meta;
-use crate::object::selector::Selector;
-use crate::object::status::{Condition, is_zero};
-use crate::object::template::Template;
-use crate::object::{FromObject, decode, spec_and_status};
 
 /// The label that distinguishes the pods of different templates.
 pub(crate) const LABEL_HASH: &str = "pod-template-hash";
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Deployment {
-    pub(crate) meta: Meta,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
-}
+pub(crate) type Deployment = Object<Spec>;
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -45,7 +37,7 @@ pub(crate) struct Spec {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Strategy {
     #[serde(rename = "type")]
-    pub(crate) type_: String,
+    pub(crate) type_: UpdateStrategyType,
     pub(crate) rolling_update: RollingUpdate,
 }
 
@@ -98,10 +90,9 @@ impl Default for Spec {
 
 impl Default for RollingUpdate {
     fn default() -> Self {
-        let quarter = || IntOrPercent::Percent("25%".to_string());
         Self {
-            max_surge: quarter(),
-            max_unavailable: quarter(),
+            max_surge: IntOrPercent::Percent("25%".to_string()),
+            max_unavailable: IntOrPercent::Percent("25%".to_string()),
         }
     }
 }
@@ -112,7 +103,7 @@ impl Spec {
     }
 
     pub(crate) fn recreates(&self) -> bool {
-        self.strategy.type_ == "Recreate"
+        self.strategy.type_ == UpdateStrategyType::Recreate
     }
 
     /// The progress deadline. As in Kubernetes, the maximum value means none.
@@ -131,20 +122,15 @@ fn json_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<str>, D::
     Value::deserialize(deserializer).map(|value| value.to_string().into())
 }
 
-impl Entry for Deployment {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-}
+impl ObjectSpec for Spec {
+    type Status = Status;
 
-impl FromObject for Deployment {
-    fn of(mut meta: Meta, object: &WholeObject) -> Self {
-        let (mut spec, mut status): (Spec, Status) = spec_and_status(&mut meta, object);
-        spec.selector = decode(&mut meta, "spec.selector", Some(&spec.given_selector()));
+    fn finish(deployment: &mut Deployment, _: &WholeObject) {
+        let selector = deployment.spec.given_selector();
+        deployment.spec.selector = decode(&mut deployment.meta, "spec.selector", Some(&selector));
 
         // Decoding may leave room for more conditions than there are.
-        status.conditions.shrink_to_fit();
-        Self { meta, spec, status }
+        deployment.status.conditions.shrink_to_fit();
     }
 }
 

@@ -44,7 +44,17 @@ pub(crate) struct Owner {
 
 impl Meta {
     pub(crate) fn of(meta: &ObjectMeta) -> Self {
-        let owners = meta.owner_references.iter().flatten();
+        let owner = meta
+            .owner_references
+            .iter()
+            .flatten()
+            .find(|owner| owner.controller == Some(true));
+        let undecodable = if is_placeholder(meta) {
+            Some("invalid metadata".into())
+        } else {
+            None
+        };
+
         Self {
             key: SharedKey::of(&ObjectKey::of(meta)),
             uid: meta.uid.clone().unwrap_or_default(),
@@ -58,12 +68,9 @@ impl Meta {
             is_terminating: meta.deletion_timestamp.is_some(),
             labels: SharedLabels::new(meta.labels.as_ref()),
             annotations: SharedLabels::new(meta.annotations.as_ref()),
-            owner: owners
-                .filter(|owner| owner.controller == Some(true))
-                .map(|owner| Interned::of(&Owner::of(owner)))
-                .next(),
+            owner: owner.map(|owner| Interned::of(&Owner::of(owner))),
             finalizers: meta.finalizers.as_deref().unwrap_or_default().into(),
-            undecodable: is_placeholder(meta).then(|| "invalid metadata".into()),
+            undecodable,
         }
     }
 

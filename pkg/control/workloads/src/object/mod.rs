@@ -7,6 +7,7 @@ pub(crate) mod cron_job;
 pub(crate) mod daemon_set;
 pub(crate) mod deployment;
 pub(crate) mod job;
+pub(crate) mod manifest;
 pub(crate) mod meta;
 pub(crate) mod node;
 pub(crate) mod pod;
@@ -19,6 +20,9 @@ pub(crate) mod status;
 pub(crate) mod template;
 pub(crate) mod volume;
 
+use std::fmt::Debug;
+
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use svcnet_runtime::{WholeObject, lenient};
@@ -36,27 +40,63 @@ pub(crate) trait FromObject: Entry {
     fn of(meta: Meta, object: &WholeObject) -> Self;
 }
 
+/// An object of a kind whose `spec` and `status` are decoded with serde.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Object<S: ObjectSpec> {
+    pub(crate) meta: Meta,
+    pub(crate) spec: S,
+    pub(crate) status: S::Status,
+}
+
+/// The `spec` of an [`Object`], which determines its kind.
+pub(crate) trait ObjectSpec: Clone + Default + PartialEq + DeserializeOwned {
+    type Status: Debug + Clone + Default + PartialEq + DeserializeOwned;
+
+    /// Fills in the fields that serde skips.
+    fn finish(_object: &mut Object<Self>, _source: &WholeObject) {}
+}
+
+impl<S: ObjectSpec> Entry for Object<S> {
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+}
+
+impl<S: ObjectSpec> FromObject for Object<S> {
+    fn of(mut meta: Meta, source: &WholeObject) -> Self {
+        let spec = decode(&mut meta, "spec", source.fields.get("spec"));
+        let status = decode(&mut meta, "status", source.fields.get("status"));
+
+        let mut object = Self { meta, spec, status };
+        S::finish(&mut object, source);
+        object
+    }
+}
+
+/// The `type` of a workload's update strategy.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
+pub(crate) enum UpdateStrategyType {
+    /// Only for Deployments.
+    Recreate,
+    /// Only for DaemonSets and StatefulSets.
+    OnDelete,
+    #[default]
+    #[serde(other)]
+    RollingUpdate,
+}
+
 /// Decodes a field of an object. A failure is recorded in `meta`, and yields the default.
 pub(crate) fn decode<T: DeserializeOwned + Default>(meta: &mut Meta, name: &str, value: Option<&Value>) -> T {
     let Some(value) = value.filter(|value| !value.is_null()) else {
         return T::default();
     };
+
     let decoded = T::deserialize(value).or_else(|_| T::deserialize(&lenient::normalized(value.clone())));
     decoded.unwrap_or_else(|error| {
         meta.undecodable
             .get_or_insert_with(|| format!("{name}: {error}").into());
         T::default()
     })
-}
-
-/// Decodes `spec` and `status`, as [`decode`] does.
-pub(crate) fn spec_and_status<Spec, Status>(meta: &mut Meta, object: &WholeObject) -> (Spec, Status)
-where
-    Spec: DeserializeOwned + Default,
-    Status: DeserializeOwned + Default,
-{
-    let spec = decode(meta, "spec", object.fields.get("spec"));
-    (spec, decode(meta, "status", object.fields.get("status")))
 }
 
 /// An object that owns others, and its selector.

@@ -18,8 +18,12 @@ pub(crate) struct NodeView {
 
 impl NodeView {
     pub(crate) fn of(node: &Node) -> Option<Self> {
+        if !read::node::has_kubelet(node) {
+            return None;
+        }
+
         let roles = node.annotations().get(ANNOTATION_ROLES);
-        read::node::has_kubelet(node).then(|| Self {
+        Some(Self {
             labels: node.metadata.labels.clone().unwrap_or_default(),
             taints: read::node::taints(node).to_vec(),
             creates_volumes: roles.is_some_and(|roles| roles.split(',').any(|role| role == ROLE_VOLUMES)),

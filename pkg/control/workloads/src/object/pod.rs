@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use svcnet_api::read;
 use svcnet_api::types::Pod;
 use svcnet_api::types::pod::{ContainerStatus, PodSpec};
+use svcnet_api::{Fields as _, read};
 
 use super::meta::Meta;
 use super::{Entry, count};
@@ -78,8 +78,8 @@ impl PodView {
             "Unknown" => Phase::Unknown,
             _ => Phase::Pending,
         };
-        let conditions = status.conditions.unwrap_or_default();
         let ready = read::pod::ready(pod).filter(|condition| condition.status == "True");
+
         let containers: Vec<ContainerStatus> = status
             .init_container_statuses
             .into_iter()
@@ -88,24 +88,35 @@ impl PodView {
             .collect();
         let restarts = containers.iter().map(|container| container.restart_count).max();
         let restarts_total = count::sum(containers.iter().map(|container| container.restart_count));
-        let ended = containers
-            .iter()
-            .filter_map(|container| container.state.as_ref()?.terminated.as_ref());
-        let ended = ended
-            .filter_map(|ended| ended.finished_at.as_ref().map(|time| time.0))
-            .max();
-        let is_finished = matches!(phase, Phase::Succeeded | Phase::Failed);
-        let (mut exit_codes, mut kept) = (BTreeMap::new(), BTreeMap::new());
+
+        let finished = match phase {
+            Phase::Succeeded | Phase::Failed => containers
+                .iter()
+                .filter_map(|container| {
+                    container
+                        .state
+                        .as_ref()?
+                        .terminated
+                        .as_ref()?
+                        .finished_at
+                        .as_ref()
+                })
+                .map(|time| time.0)
+                .max(),
+            Phase::Pending | Phase::Unknown | Phase::Running => None,
+        };
+
+        let mut exit_codes = BTreeMap::new();
+        let mut conditions = BTreeMap::new();
         if phase == Phase::Failed {
-            exit_codes.extend(containers.into_iter().filter_map(|container| {
-                let ended = container.state?.terminated?;
-                Some((container.name, ended.exit_code))
-            }));
-            kept.extend(
-                conditions
-                    .iter()
-                    .map(|condition| (condition.type_.clone(), condition.status.clone())),
-            );
+            for container in containers {
+                if let Some(terminated) = container.state.and_then(|state| state.terminated) {
+                    exit_codes.insert(container.name, terminated.exit_code);
+                }
+            }
+            for condition in status.conditions.into_iter().flatten() {
+                conditions.insert(condition.type_, condition.status);
+            }
         }
 
         let spec = pod.spec.as_ref();
@@ -116,9 +127,9 @@ impl PodView {
                 .flat_map(PodSpec::claims)
                 .map(str::to_string)
                 .collect(),
-            finished: ended.filter(|_| is_finished),
+            finished,
             exit_codes,
-            conditions: kept,
+            conditions,
         };
 
         Self {
@@ -131,7 +142,11 @@ impl PodView {
             }),
             restarts: restarts.unwrap_or_default(),
             restarts_total,
-            details: (details != NO_DETAILS).then(|| Box::new(details)),
+            details: if details == NO_DETAILS {
+                None
+            } else {
+                Some(Box::new(details))
+            },
         }
     }
 
@@ -155,6 +170,11 @@ impl PodView {
     /// Neither finished nor being deleted.
     pub(crate) fn is_active(&self) -> bool {
         !self.is_finished() && !self.meta.is_terminating
+    }
+
+    /// Being deleted, but not finished yet.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.meta.is_terminating && !self.is_finished()
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -182,8 +202,10 @@ pub(crate) fn target_node(spec: &PodSpec) -> Option<String> {
     let terms =
         "/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0";
     let field = spec.affinity.as_ref()?.pointer(terms)?;
-    let node = field["values"][0]
-        .as_str()
-        .filter(|_| field["key"] == "metadata.name")?;
+    if field.text("key") != "metadata.name" {
+        return None;
+    }
+
+    let node = field.list("values").first()?.as_str()?;
     Some(node.to_string())
 }

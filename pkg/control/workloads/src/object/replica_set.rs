@@ -3,26 +3,21 @@
 use serde::{Deserialize, Serialize};
 use svcnet_runtime::WholeObject;
 
+use super::meta::Labels;
+use super::selector::Selector;
+use super::status::{Condition, is_zero};
+use super::template::Template;
+use super::{Controller, Object, ObjectSpec, decode};
 use crate::kind::Kind;
-use crate::object::Controller;
-use crate::object::Entry;
-use crate::object::meta::{Labels, Meta};
-use crate::object::selector::Selector;
-use crate::object::status::{Condition, is_zero};
-use crate::object::template::Template;
-use crate::object::{FromObject, decode, spec_and_status};
 
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ReplicaSet {
-    pub(crate) kind: Kind,
-    pub(crate) meta: Meta,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
-}
+pub(crate) type ReplicaSet = Object<Spec>;
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Spec {
+    /// ReplicaSet or ReplicationController, as the form of the selector shows.
+    #[serde(skip)]
+    pub(crate) kind: Kind,
     pub(crate) replicas: i32,
     pub(crate) min_ready_seconds: i32,
     #[serde(skip)]
@@ -33,6 +28,7 @@ pub(crate) struct Spec {
 impl Default for Spec {
     fn default() -> Self {
         Self {
+            kind: Kind::ReplicaSet,
             replicas: 1,
             min_ready_seconds: 0,
             selector: Selector::default(),
@@ -60,31 +56,21 @@ pub(crate) struct Status {
     pub(crate) conditions: Vec<Condition>,
 }
 
-impl Entry for ReplicaSet {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-}
+impl ObjectSpec for Spec {
+    type Status = Status;
 
-impl FromObject for ReplicaSet {
-    fn of(mut meta: Meta, object: &WholeObject) -> Self {
-        let (mut spec, status): (Spec, _) = spec_and_status(&mut meta, object);
-        let selector = object.fields.get("spec").and_then(|spec| spec.get("selector"));
+    fn finish(set: &mut ReplicaSet, source: &WholeObject) {
+        let selector = source.fields.get("spec").and_then(|spec| spec.get("selector"));
 
         // A ReplicationController's selector is a plain map of labels.
-        let labels = selector.and_then(|selector| Labels::deserialize(selector).ok());
-        let kind = if let Some(labels) = labels.filter(|labels| !labels.is_empty()) {
-            spec.selector = Selector::of_labels(&labels);
-            Kind::ReplicationController
+        if let Some(Ok(labels)) = selector.map(Labels::deserialize)
+            && !labels.is_empty()
+        {
+            set.spec.kind = Kind::ReplicationController;
+            set.spec.selector = Selector::of_labels(&labels);
         } else {
-            spec.selector = decode(&mut meta, "spec.selector", selector);
-            Kind::ReplicaSet
-        };
-        Self {
-            kind,
-            meta,
-            spec,
-            status,
+            set.spec.kind = Kind::ReplicaSet;
+            set.spec.selector = decode(&mut set.meta, "spec.selector", selector);
         }
     }
 }
@@ -92,7 +78,7 @@ impl FromObject for ReplicaSet {
 impl ReplicaSet {
     pub(crate) fn controller(&self) -> Controller<'_> {
         Controller {
-            kind: self.kind,
+            kind: self.spec.kind,
             meta: &self.meta,
             selector: &self.spec.selector,
         }

@@ -27,42 +27,40 @@ impl Entry for Revision {
 impl FromObject for Revision {
     fn of(mut meta: Meta, object: &WholeObject) -> Self {
         let number = decode(&mut meta, "revision", object.fields.get("revision"));
-        let template = template_in(object).unwrap_or_else(|error| {
-            meta.undecodable = Some(format!("data.spec.template: {error}").into());
-            json!({})
+        let template = decode_template(&mut meta, object).unwrap_or_else(|| json!({}));
+        let is_abbreviated = template.get("spec").is_some_and(|spec| {
+            spec.list("containers")
+                .iter()
+                .any(|container| !container.has("resources"))
         });
 
-        let containers = template["spec"].list("containers");
         Self {
             meta,
             number,
-            is_abbreviated: containers
-                .iter()
-                .any(|container| container["resources"].is_null()),
+            is_abbreviated,
             template: Template::from(template),
         }
     }
 }
 
-/// The API server does not validate `data`, so it may be any JSON.
-fn template_in(object: &WholeObject) -> Result<Value, String> {
+/// The API server does not validate `data`, so it may be any JSON. A failure is recorded in `meta`.
+fn decode_template(meta: &mut Meta, object: &WholeObject) -> Option<Value> {
     let template = object
         .fields
         .get("data")
         .and_then(|data| data.pointer("/spec/template"));
-    let mut template = template
-        .and_then(Value::as_object)
-        .ok_or("not an object")?
-        .clone();
+    let Some(mut template) = template.and_then(Value::as_object).cloned() else {
+        meta.undecodable = Some("data.spec.template: not an object".into());
+        return None;
+    };
     template.remove("$patch");
 
     let mut wrapped = json!({"template": template});
-    let type_error = by_kind("v1", "PodTemplate").and_then(|kind| schema::check(kind, &wrapped).type_error);
-    type_error.map_or_else(|| Ok(wrapped["template"].take()), Err)
-}
-
-impl Revision {
-    pub(crate) fn template(&self) -> &Template {
-        &self.template
+    if let Some(kind) = by_kind("v1", "PodTemplate")
+        && let Some(error) = schema::check(kind, &wrapped).type_error
+    {
+        meta.undecodable = Some(format!("data.spec.template: {error}").into());
+        return None;
     }
+    wrapped.get_mut("template").map(Value::take)
 }

@@ -14,22 +14,27 @@ pub(crate) struct Selector(Option<LabelSelector>);
 impl Selector {
     /// The selector of a ReplicationController. An empty one selects nothing.
     pub(crate) fn of_labels(labels: &Labels) -> Self {
-        Self((!labels.is_empty()).then(|| LabelSelector::from_labels(labels)))
+        if labels.is_empty() {
+            return Self(None);
+        }
+        Self(Some(LabelSelector::from_labels(labels)))
     }
 
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
-        let selector = self.0.as_ref();
-        selector.is_some_and(|selector| selector.matches_labels(Some(labels)))
+        self.0
+            .as_ref()
+            .is_some_and(|selector| selector.matches_labels(Some(labels)))
     }
 }
 
 impl<'de> Deserialize<'de> for Selector {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let selector = Option::<meta::LabelSelector>::deserialize(deserializer)?;
-        let selector = selector.as_ref().map(LabelSelector::try_from).transpose();
-        let selector = selector.map_err(D::Error::custom)?;
+        let Some(given) = Option::<meta::LabelSelector>::deserialize(deserializer)? else {
+            return Ok(Self(None));
+        };
+        let selector = LabelSelector::try_from(&given).map_err(D::Error::custom)?;
 
         // A clone has no spare capacity, which is most of the original.
-        Ok(Self(selector.as_ref().cloned()))
+        Ok(Self(Some(selector.clone())))
     }
 }

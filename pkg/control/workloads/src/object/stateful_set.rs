@@ -4,22 +4,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use svcnet_runtime::WholeObject;
 
+use super::count::IntOrPercent;
+use super::meta::Labels;
+use super::selector::Selector;
+use super::status::{Condition, is_zero};
+use super::template::Template;
+use super::{Controller, Object, ObjectSpec, UpdateStrategyType, decode};
 use crate::kind::Kind;
-use crate::object::Controller;
-use crate::object::Entry;
-use crate::object::count::IntOrPercent;
-use crate::object::meta::{Labels, Meta};
-use crate::object::selector::Selector;
-use crate::object::status::{Condition, is_zero};
-use crate::object::template::Template;
-use crate::object::{FromObject, decode, spec_and_status};
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct StatefulSet {
-    pub(crate) meta: Meta,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
-}
+pub(crate) type StatefulSet = Object<Spec>;
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -28,7 +21,7 @@ pub(crate) struct Spec {
     pub(crate) selector: Selector,
     pub(crate) template: Template,
     pub(crate) service_name: String,
-    pub(crate) pod_management_policy: String,
+    pod_management_policy: PodManagementPolicy,
     pub(crate) update_strategy: UpdateStrategy,
     pub(crate) revision_history_limit: Option<i32>,
     pub(crate) min_ready_seconds: i32,
@@ -39,11 +32,18 @@ pub(crate) struct Spec {
     pub(crate) match_labels: Labels,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+enum PodManagementPolicy {
+    Parallel,
+    #[serde(other)]
+    OrderedReady,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct UpdateStrategy {
     #[serde(rename = "type")]
-    pub(crate) type_: String,
+    pub(crate) type_: UpdateStrategyType,
     pub(crate) rolling_update: RollingUpdate,
 }
 
@@ -64,8 +64,16 @@ pub(crate) struct Ordinals {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct RetentionPolicy {
-    pub(crate) when_deleted: String,
-    pub(crate) when_scaled: String,
+    pub(crate) when_deleted: Retention,
+    pub(crate) when_scaled: Retention,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
+pub(crate) enum Retention {
+    Delete,
+    #[default]
+    #[serde(other)]
+    Retain,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -99,7 +107,7 @@ impl Default for Spec {
             selector: Selector::default(),
             template: Template::default(),
             service_name: String::new(),
-            pod_management_policy: String::new(),
+            pod_management_policy: PodManagementPolicy::OrderedReady,
             update_strategy: UpdateStrategy::default(),
             revision_history_limit: None,
             min_ready_seconds: 0,
@@ -113,11 +121,11 @@ impl Default for Spec {
 
 impl Spec {
     pub(crate) fn is_parallel(&self) -> bool {
-        self.pod_management_policy == "Parallel"
+        self.pod_management_policy == PodManagementPolicy::Parallel
     }
 
     pub(crate) fn updates_on_delete(&self) -> bool {
-        self.update_strategy.type_ == "OnDelete"
+        self.update_strategy.type_ == UpdateStrategyType::OnDelete
     }
 
     /// The ordinals of the pods.
@@ -134,21 +142,15 @@ impl Spec {
     }
 }
 
-impl Entry for StatefulSet {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-}
+impl ObjectSpec for Spec {
+    type Status = Status;
 
-impl FromObject for StatefulSet {
-    fn of(mut meta: Meta, object: &WholeObject) -> Self {
-        let (mut spec, status): (Spec, _) = spec_and_status(&mut meta, object);
-        let labels = object
+    fn finish(set: &mut StatefulSet, source: &WholeObject) {
+        let labels = source
             .fields
             .get("spec")
             .and_then(|spec| spec.pointer("/selector/matchLabels"));
-        spec.match_labels = decode(&mut meta, "spec.selector.matchLabels", labels);
-        Self { meta, spec, status }
+        set.spec.match_labels = decode(&mut set.meta, "spec.selector.matchLabels", labels);
     }
 }
 
@@ -164,7 +166,9 @@ impl StatefulSet {
     /// The ordinal of a pod, if its name matches the set.
     pub(crate) fn ordinal(&self, pod: &str) -> Option<i32> {
         let digits = pod.strip_prefix(&self.meta.key.name)?.strip_prefix('-')?;
-        let is_number = !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
-        is_number.then(|| digits.parse().ok()).flatten()
+        if !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+            return None;
+        }
+        digits.parse().ok()
     }
 }

@@ -64,7 +64,8 @@ pub(crate) fn set(conditions: &mut Vec<Condition>, mut new: Condition) {
             new.last_transition_time = old.last_transition_time.clone();
         }
     }
-    remove(conditions, &new.type_.clone());
+
+    remove(conditions, &new.type_);
     conditions.push(new);
 }
 
@@ -77,20 +78,27 @@ pub(crate) fn difference<S: Serialize + PartialEq>(old: &S, new: &S) -> Option<V
     if old == new {
         return None;
     }
-    let fields = |status: &S| serde_json::to_value(status).unwrap_or_default();
-    Some(merge_patch(&fields(old), fields(new)))
+
+    let old = serde_json::to_value(old).unwrap_or_default();
+    let new = serde_json::to_value(new).unwrap_or_default();
+    Some(merge_patch(&old, new))
 }
 
 /// Sets removed fields to null: a merge patch keeps the fields that it omits, at any depth.
 pub(crate) fn merge_patch(old: &Value, new: Value) -> Value {
-    let (Value::Object(old), Value::Object(new)) = (old, &new) else {
-        return new;
-    };
-    let removed = old.keys().filter(|name| !new.contains_key(*name));
-    let mut patch: Map<String, Value> = removed.map(|name| (name.clone(), Value::Null)).collect();
-    for (name, value) in new.iter().filter(|(name, value)| old.get(*name) != Some(value)) {
-        let before = old.get(name).unwrap_or(&Value::Null);
-        patch.insert(name.clone(), merge_patch(before, value.clone()));
+    let Value::Object(old) = old else { return new };
+    let Value::Object(new) = new else { return new };
+
+    let mut patch = Map::new();
+    for name in old.keys().filter(|name| !new.contains_key(*name)) {
+        patch.insert(name.clone(), Value::Null);
+    }
+    for (name, value) in new {
+        match old.get(&name) {
+            Some(before) if *before == value => {}
+            Some(before) => _ = patch.insert(name, merge_patch(before, value)),
+            None => _ = patch.insert(name, value),
+        }
     }
     Value::Object(patch)
 }

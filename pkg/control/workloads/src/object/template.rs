@@ -7,6 +7,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use svcnet_api::read::pod_template::remove_unset;
 
+use super::manifest::Manifest;
 use super::meta::Labels;
 
 /// Maximum number of pods that one plan creates (`burstReplicas` and `MaxPodCreateDeletePerSync` in
@@ -37,8 +38,15 @@ impl Template {
     }
 
     pub(crate) fn labels(&self) -> Labels {
-        let labels = self.value()["metadata"]["labels"].take();
+        let Some(labels) = self.value().pointer_mut("/metadata/labels").map(Value::take) else {
+            return Labels::new();
+        };
         serde_json::from_value(labels).unwrap_or_default()
+    }
+
+    /// The `PodSpec`, or null.
+    pub(crate) fn spec(&self) -> Value {
+        self.value().get_mut("spec").map(Value::take).unwrap_or_default()
     }
 
     pub(crate) fn with_label(&self, name: &str, label: &str) -> Self {
@@ -48,18 +56,9 @@ impl Template {
     }
 
     /// A pod of this template, without a name.
-    pub(crate) fn pod(&self, namespace: &str, owner: Value) -> Value {
-        let mut template = self.value();
-        let mut pod = json!({
-            "metadata": {"namespace": namespace, "ownerReferences": [owner]},
-            "spec": template["spec"].take(),
-        });
-        for field in ["labels", "annotations", "finalizers"] {
-            let value = template["metadata"][field].take();
-            if !value.is_null() {
-                pod["metadata"][field] = value;
-            }
-        }
+    pub(crate) fn pod(&self, namespace: &str, owner: Value) -> Manifest {
+        let mut pod = Manifest::with_finalizers(self.value(), namespace);
+        pod.set_owner(owner);
         pod
     }
 }

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use svcnet_api::Fields as _;
 use svcnet_api::read::volume as read;
 use svcnet_runtime::WholeObject;
 
@@ -58,7 +59,7 @@ impl FromObject for Volume {
         Self {
             meta,
             spec: read::Volume::of(&object.metadata, &object.fields),
-            phase_since: status.and_then(|status| status["lastPhaseTransitionTime"].as_str()?.parse().ok()),
+            phase_since: status.and_then(|status| status.text("lastPhaseTransitionTime").parse().ok()),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Creates and deletes pods to reach the desired number, and counts them in the status.
 
 use jiff::Timestamp;
-use serde_json::json;
 
 use super::ranking::first_deleted;
 use crate::kind::{Key, Kind, POD};
+use crate::object::count;
 use crate::object::pod::PodView;
 use crate::object::replica_set::{ReplicaSet, Status};
 use crate::object::status::{self, Condition, difference};
@@ -20,40 +20,38 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
     let (claimed, operations) = set.controller().claim(POD, &view.pods);
     outcome.operations = operations;
     let active: Vec<&PodView> = claimed.iter().copied().filter(|pod| pod.is_active()).collect();
-    let refusal = view.refusals.get(&Key {
-        kind: set.kind,
-        object: set.meta.key.to_value(),
-    });
+
     // A creation failure is irrelevant once enough pods exist, for example after a scale-down.
-    let refusal = refusal.filter(|_| active.len() < desired_pods(set));
+    let refusal = if active.len() < desired_pods(set) {
+        view.refusals.get(&Key {
+            kind: set.spec.kind,
+            object: set.meta.key.to_value(),
+        })
+    } else {
+        None
+    };
     let desired = Status {
         terminating_replicas: terminating(set, &claimed),
         ..desired_status(set, &active, refusal.map(String::as_str), now)
     };
     if let Some(patch) = difference(&set.status, &desired) {
-        outcome.add(Operation::status(set.kind, &set.meta, patch));
+        outcome.add(Operation::status(set.spec.kind, &set.meta, patch));
     }
+
     // The status is written first, because it reports why pods cannot be created.
     if !set.meta.is_terminating {
         scale(view, set, &active, now, &mut outcome);
     }
-    let next = active
-        .iter()
-        .filter_map(|pod| pod.available_at(set.spec.min_ready_seconds));
-    if let Some(at) = next.filter(|at| *at > now).min() {
-        outcome.again_at(at);
-    }
+
+    outcome.again_when_available(&active, set.spec.min_ready_seconds, now);
     outcome
 }
 
 fn terminating(set: &ReplicaSet, pods: &[&PodView]) -> Option<i32> {
-    if set.kind != Kind::ReplicaSet {
+    if set.spec.kind != Kind::ReplicaSet {
         return None;
     }
-    let stopping = pods
-        .iter()
-        .filter(|pod| pod.meta.is_terminating && !pod.is_finished());
-    Some(i32::try_from(stopping.count()).unwrap_or(i32::MAX))
+    Some(count::of_pods(pods, &PodView::is_stopping))
 }
 
 fn desired_pods(set: &ReplicaSet) -> usize {
@@ -69,18 +67,18 @@ fn scale(view: &View, set: &ReplicaSet, active: &[&PodView], now: Timestamp, out
             Some(_) => 1,
             None => set.spec.template.burst(0),
         };
+
         let pod = new_pod(set);
         let missing = (desired - active.len()).min(burst);
-        outcome
-            .operations
-            .extend((0..missing).map(|_| Operation::create_pod(pod.clone())));
+        for _ in 0..missing {
+            outcome.add(Operation::create_pod(pod.clone()));
+        }
     } else if active.len() > desired {
         let surplus = (active.len() - desired).min(BURST);
         let related = related(view, set);
-        let deleted = first_deleted(active.to_vec(), &related, surplus, now);
-        outcome
-            .operations
-            .extend(deleted.into_iter().map(|pod| Operation::delete_pod(&pod.meta)));
+        for pod in first_deleted(active.to_vec(), &related, surplus, now) {
+            outcome.add(Operation::delete_pod(&pod.meta));
+        }
     }
 }
 
@@ -89,29 +87,29 @@ fn new_pod(set: &ReplicaSet) -> serde_json::Value {
         .spec
         .template
         .pod(&set.meta.key.namespace, set.controller().reference());
-    pod["metadata"]["generateName"] = json!(format!("{}-", set.meta.key.name));
-    pod
+    pod.set_name_prefix(&set.meta.key.name);
+    pod.into_value()
 }
 
 /// The active pods of all ReplicaSets of the same owner.
 fn related<'a>(view: &'a View, set: &ReplicaSet) -> Vec<&'a PodView> {
     let sets: Vec<&str> = match &set.meta.owner {
-        Some(owner) => {
-            let sets = view.replica_sets.owned_by(&owner.uid);
-            sets.map(|set| set.meta.uid.as_str()).collect()
-        }
+        Some(owner) => view
+            .replica_sets
+            .owned_by(&owner.uid)
+            .map(|set| set.meta.uid.as_str())
+            .collect(),
         None => vec![&set.meta.uid],
     };
-    let pods = sets.into_iter().flat_map(|uid| view.pods.owned_by(uid));
-    pods.filter(|pod| pod.is_active()).collect()
+
+    sets.into_iter()
+        .flat_map(|uid| view.pods.owned_by(uid))
+        .filter(|pod| pod.is_active())
+        .collect()
 }
 
 fn desired_status(set: &ReplicaSet, active: &[&PodView], refusal: Option<&str>, now: Timestamp) -> Status {
     let labels = set.spec.template.labels();
-    let count = |counts: &dyn Fn(&PodView) -> bool| {
-        let pods = active.iter().filter(|pod| counts(pod)).count();
-        i32::try_from(pods).unwrap_or(i32::MAX)
-    };
     let mut conditions = set.status.conditions.clone();
     match refusal {
         Some(refusal) => {
@@ -120,15 +118,16 @@ fn desired_status(set: &ReplicaSet, active: &[&PodView], refusal: Option<&str>, 
         }
         None => status::remove(&mut conditions, REPLICA_FAILURE),
     }
+
     Status {
-        replicas: count(&|_| true),
-        fully_labeled_replicas: count(&|pod| {
+        replicas: count::from_len(active.len()),
+        fully_labeled_replicas: count::of_pods(active, &|pod| {
             labels
                 .iter()
                 .all(|(name, value)| pod.meta.labels.get(name) == Some(value))
         }),
-        ready_replicas: count(&PodView::is_ready),
-        available_replicas: count(&|pod| pod.is_available(set.spec.min_ready_seconds, now)),
+        ready_replicas: count::of_pods(active, &PodView::is_ready),
+        available_replicas: count::of_pods(active, &|pod| pod.is_available(set.spec.min_ready_seconds, now)),
         terminating_replicas: None,
         observed_generation: set.meta.generation,
         conditions,

@@ -20,23 +20,24 @@ pub(super) fn first_deleted<'a>(
     for pod in related {
         *on_node.entry(&pod.node).or_default() += 1;
     }
-    let together = |pod: &PodView| on_node.get(pod.node.as_str()).copied().unwrap_or_default();
+
     if count < pods.len() {
-        pods.compact_sort_by(|a, b| order(a, b, &together, now));
+        pods.compact_sort_by(|a, b| order(a, b, &on_node, now));
         pods.truncate(count);
     }
     pods
 }
 
 /// Orders pods by deletion priority: lesser ones are deleted first.
-fn order(a: &PodView, b: &PodView, together: &dyn Fn(&PodView) -> usize, now: Timestamp) -> Ordering {
-    let has_node = |pod: &PodView| !pod.node.is_empty();
-    has_node(a)
-        .cmp(&has_node(b))
+fn order(a: &PodView, b: &PodView, on_node: &HashMap<&str, usize>, now: Timestamp) -> Ordering {
+    // Pods without a node come first.
+    b.node
+        .is_empty()
+        .cmp(&a.node.is_empty())
         .then_with(|| a.phase.cmp(&b.phase))
         .then_with(|| a.is_ready().cmp(&b.is_ready()))
         .then_with(|| a.deletion_cost().cmp(&b.deletion_cost()))
-        .then_with(|| together(b).cmp(&together(a)))
+        .then_with(|| pods_on_same_node(b, on_node).cmp(&pods_on_same_node(a, on_node)))
         .then_with(|| match (a.ready_since, b.ready_since) {
             (Some(a), Some(b)) => age(a, now).cmp(&age(b, now)),
             _ => Ordering::Equal,
@@ -45,6 +46,10 @@ fn order(a: &PodView, b: &PodView, together: &dyn Fn(&PodView) -> usize, now: Ti
         .then_with(|| age(a.meta.created, now).cmp(&age(b.meta.created, now)))
         // An arbitrary but stable tie-breaker.
         .then_with(|| a.meta.uid.cmp(&b.meta.uid))
+}
+
+fn pods_on_same_node(pod: &PodView, on_node: &HashMap<&str, usize>) -> usize {
+    on_node.get(pod.node.as_str()).copied().unwrap_or_default()
 }
 
 /// A pod's age on a logarithmic scale, so that pods of similar age are chosen at random.

@@ -10,7 +10,7 @@ use super::pods::{self, LABEL_REVISION};
 use crate::hash::revision_hash;
 use crate::history::{self, CurrentRevision, History};
 use crate::kind::{Kind, POD};
-use crate::object::count::Rounding;
+use crate::object::count::{self, Rounding};
 use crate::object::pod::{Phase, PodView};
 use crate::object::revision::Revision;
 use crate::object::stateful_set::{StatefulSet, Status};
@@ -31,12 +31,13 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
         .into_iter()
         .filter_map(|pod| Some((set.ordinal(&pod.meta.key.name)?, pod)))
         .collect();
+
     let history = History::of(&controller, &view.revisions, &mut outcome);
     let collisions = set.status.collision_count.unwrap_or_default();
     let hash = revision_hash(&history::hashed_data(&set.spec.template), collisions);
     let mut labels = set.spec.template.labels();
     labels.insert(LABEL_HASH.to_string(), hash.clone());
-    let identity = (format!("{}-{hash}", set.meta.key.name), serde_json::json!(labels));
+    let identity = (format!("{}-{hash}", set.meta.key.name), labels);
     let update = match history.current(
         &controller,
         &set.spec.template,
@@ -52,11 +53,14 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
             return outcome;
         }
     };
+
     let current = history.named(&set.status.current_revision).unwrap_or(update);
-    let status = status(set, &pods, (current, update), now);
+    let members: Vec<&PodView> = pods.values().copied().collect();
+    let status = status(set, &members, current, update, now);
     if let Some(patch) = difference(&set.status, &status) {
         outcome.add(Operation::status(Kind::StatefulSet, &set.meta, patch));
     }
+
     if !set.meta.is_terminating {
         let rollout = Rollout {
             view,
@@ -68,16 +72,13 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
         };
         rollout.take(&mut outcome);
     }
-    let mut used: BTreeSet<&str> = pods.values().filter_map(|pod| revision_of(pod)).collect();
-    used.extend([current.meta.key.name.as_str(), update.meta.key.name.as_str()]);
-    let limit = usize::try_from(set.spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
-    history.truncate(limit, &used, LABEL_HASH, &mut outcome);
-    let available = pods
-        .values()
-        .filter_map(|pod| pod.available_at(set.spec.min_ready_seconds));
-    if let Some(at) = available.filter(|at| *at > now).min() {
-        outcome.again_at(at);
-    }
+
+    let mut used: BTreeSet<&str> = members.iter().filter_map(|pod| revision_of(pod)).collect();
+    used.insert(&current.meta.key.name);
+    used.insert(&update.meta.key.name);
+    history.truncate(set.spec.revision_history_limit, &used, LABEL_HASH, &mut outcome);
+
+    outcome.again_when_available(&members, set.spec.min_ready_seconds, now);
     outcome
 }
 
@@ -110,6 +111,10 @@ impl Rollout<'_> {
         is_running(pod) && pod.is_available(self.set.spec.min_ready_seconds, self.now)
     }
 
+    fn is_down(&self, pod: &PodView) -> bool {
+        pod.meta.is_terminating || !self.is_available(pod)
+    }
+
     /// Creates missing pods, and replaces terminated ones. False while later steps have to wait.
     fn complete(&self, outcome: &mut Outcome) -> bool {
         let is_parallel = self.set.spec.is_parallel();
@@ -121,14 +126,15 @@ impl Rollout<'_> {
                     false
                 }
                 Some(pod) if pod.is_finished() => {
-                    match self
-                        .view
-                        .pod_failures
-                        .retry_at(&self.set.meta, &pod.meta.key.name)
-                    {
-                        _ if pod.meta.is_terminating => {}
-                        Some(at) if at > self.now => outcome.again_at(at),
-                        _ => pods::delete(self.set, &pod.meta, outcome),
+                    if !pod.meta.is_terminating {
+                        match self
+                            .view
+                            .pod_failures
+                            .retry_at(&self.set.meta, &pod.meta.key.name)
+                        {
+                            Some(at) if at > self.now => outcome.again_at(at),
+                            _ => pods::delete(self.set, &pod.meta, outcome),
+                        }
                     }
                     false
                 }
@@ -137,9 +143,10 @@ impl Rollout<'_> {
                         pods::create_claims(self.view, self.set, ordinal, outcome);
                     }
                     pods::own_claims(self.view, self.set, ordinal, &pod.meta, outcome);
-                    !pod.meta.is_terminating && self.is_available(pod)
+                    !self.is_down(pod)
                 }
             };
+
             is_complete &= is_good;
             if !is_good && !is_parallel {
                 return false;
@@ -152,8 +159,11 @@ impl Rollout<'_> {
     /// be 2^31.
     fn ordinals_to_check(&self) -> BTreeSet<i32> {
         let spec = &self.set.spec;
-        let claims = spec.volume_claim_templates.iter();
-        let claim_bytes = claims.map(|claim| claim.to_string().len()).sum();
+        let claim_bytes = spec
+            .volume_claim_templates
+            .iter()
+            .map(|claim| claim.to_string().len())
+            .sum();
         let burst = self
             .current
             .template
@@ -208,65 +218,67 @@ impl Rollout<'_> {
 
     /// Deletes pods of an old template, highest ordinal first, up to `maxUnavailable`.
     fn update(&self, outcome: &mut Outcome) {
-        let update = &self.set.spec.update_strategy.rolling_update;
-        let first = self.set.spec.partition();
-        let last_first = || {
-            let pods = self.pods.range(self.set.spec.ordinals()).rev();
-            pods.map(|(ordinal, pod)| (*ordinal, *pod))
+        let spec = &self.set.spec;
+        let max_unavailable = match &spec.update_strategy.rolling_update.max_unavailable {
+            Some(limit) => limit.of(spec.replicas, Rounding::Down).max(1),
+            None => 1,
         };
-        let most = update.max_unavailable.as_ref();
-        let most = most.map_or(1, |most| most.of(self.set.spec.replicas, Rounding::Down).max(1));
-        let is_broken = |pod: &PodView| pod.meta.is_terminating || !self.is_available(pod);
-        let missing = self.set.spec.replicas - i32::try_from(last_first().count()).unwrap_or(i32::MAX);
-        let mut unavailable = missing;
-        if most > 1 {
-            let broken = last_first().filter(|(_, pod)| is_broken(pod)).count();
-            unavailable += i32::try_from(broken).unwrap_or(i32::MAX);
+
+        let pods = self.pods.range(spec.ordinals());
+        let mut unavailable = spec.replicas - count::from_len(pods.clone().count());
+        if max_unavailable > 1 {
+            unavailable += count::from_len(pods.clone().filter(|(_, pod)| self.is_down(pod)).count());
         }
-        for (_, pod) in last_first().filter(|(ordinal, _)| *ordinal >= first) {
-            if unavailable >= most {
+
+        for (_, pod) in pods.rev().filter(|(ordinal, _)| **ordinal >= spec.partition()) {
+            if unavailable >= max_unavailable {
                 return;
             }
+
             let is_old = revision_of(pod) != Some(&self.update.meta.key.name);
             if is_old && !pod.meta.is_terminating {
                 pods::delete(self.set, &pod.meta, outcome);
                 unavailable += 1;
-            } else if most == 1 && is_broken(pod) {
+            } else if max_unavailable == 1 && self.is_down(pod) {
                 return;
             }
         }
     }
 }
 
+fn count_with_revision(pods: &[&PodView], revision: &Revision) -> i32 {
+    count::of_pods(pods, &|pod| {
+        !pod.meta.is_terminating && revision_of(pod) == Some(&revision.meta.key.name)
+    })
+}
+
 fn status(
     set: &StatefulSet,
-    pods: &Pods<'_>,
-    (current, update): (&Revision, &Revision),
+    pods: &[&PodView],
+    current: &Revision,
+    update: &Revision,
     now: Timestamp,
 ) -> Status {
-    let count = |counts: &dyn Fn(&PodView) -> bool| {
-        let counted = pods.values().filter(|pod| counts(pod)).count();
-        i32::try_from(counted).unwrap_or(i32::MAX)
-    };
-    let of = |revision: &Revision| {
-        count(&|pod| !pod.meta.is_terminating && revision_of(pod) == Some(&revision.meta.key.name))
-    };
     let mut status = Status {
         observed_generation: set.meta.generation,
-        replicas: count(&|_| true),
-        ready_replicas: count(&is_running),
-        available_replicas: count(&|pod| {
+        replicas: count::from_len(pods.len()),
+        ready_replicas: count::of_pods(pods, &is_running),
+        available_replicas: count::of_pods(pods, &|pod| {
             is_running(pod) && pod.is_available(set.spec.min_ready_seconds, now)
         }),
-        current_replicas: of(current),
-        updated_replicas: of(update),
+        current_replicas: count_with_revision(pods, current),
+        updated_replicas: count_with_revision(pods, update),
         current_revision: current.meta.key.name.clone(),
         update_revision: update.meta.key.name.clone(),
         collision_count: Some(set.status.collision_count.unwrap_or_default()),
         conditions: set.status.conditions.clone(),
     };
-    let counts = [status.updated_replicas, status.ready_replicas, status.replicas];
-    if !set.spec.updates_on_delete() && counts == [set.spec.replicas; 3] {
+
+    let replicas = set.spec.replicas;
+    let is_complete = status.updated_replicas == replicas
+        && status.ready_replicas == replicas
+        && status.replicas == replicas;
+    if is_complete && !set.spec.updates_on_delete() {
         status.current_replicas = status.updated_replicas;
         status.current_revision.clone_from(&status.update_revision);
     }

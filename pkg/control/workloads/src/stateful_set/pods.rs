@@ -4,9 +4,11 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
+use svcnet_api::{Fields as _, meta};
 
 use super::retention;
-use crate::kind::Kind;
+use crate::kind::{Kind, POD};
+use crate::object::manifest::Manifest;
 use crate::object::meta::Meta;
 use crate::object::revision::Revision;
 use crate::object::stateful_set::StatefulSet;
@@ -37,21 +39,23 @@ pub(super) fn create(
     }
 
     create_claims(view, set, ordinal, outcome);
+
     let mut pod = revision
-        .template()
+        .template
         .pod(&set.meta.key.namespace, set.controller().reference());
-    pod["metadata"]["name"] = json!(name);
-    pod["metadata"]["labels"][LABEL_REVISION] = json!(revision.meta.key.name);
-    pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"] = json!(name);
-    pod["metadata"]["labels"]["apps.kubernetes.io/pod-index"] = json!(ordinal.to_string());
-    pod["spec"]["hostname"] = json!(name);
+    pod.set_name(&name);
+    pod.set_label(LABEL_REVISION, &revision.meta.key.name);
+    pod.set_label("statefulset.kubernetes.io/pod-name", &name);
+    pod.set_label("apps.kubernetes.io/pod-index", &ordinal.to_string());
+    pod.set_spec_field("hostname", json!(name));
     if !set.spec.service_name.is_empty() {
-        pod["spec"]["subdomain"] = json!(set.spec.service_name);
+        pod.set_spec_field("subdomain", json!(set.spec.service_name));
     }
-    pod["spec"]["volumes"] = volumes(set, ordinal, pod["spec"]["volumes"].take());
+    pod.set_spec_field("volumes", volumes(set, ordinal, pod.spec.list("volumes")));
+
     outcome.add(Operation::Create {
-        resource: crate::kind::POD,
-        object: pod,
+        resource: POD,
+        object: pod.into_value(),
         event: "",
     });
     outcome.add(Operation::normal(
@@ -62,7 +66,7 @@ pub(super) fn create(
 
 pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
     outcome.add(Operation::Delete {
-        resource: crate::kind::POD,
+        resource: POD,
         key: pod.key.to_value(),
         uid: pod.uid.clone(),
         event: "",
@@ -79,21 +83,27 @@ pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
 /// Names of the templates and of the claims.
 fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = (&Value, &str, String)> {
     set.spec.volume_claim_templates.iter().map(move |template| {
-        let name = template["metadata"]["name"].as_str().unwrap_or_default();
+        let name = meta::name(template);
         (template, name, format!("{name}-{}-{ordinal}", set.meta.key.name))
     })
 }
 
 /// The template's volumes, with claim volumes replacing any of the same name.
-fn volumes(set: &StatefulSet, ordinal: i32, given: Value) -> Value {
-    let claims: Vec<_> = claims(set, ordinal).collect();
-    let own = claims
-        .iter()
-        .map(|(_, name, claim)| json!({"name": name, "persistentVolumeClaim": {"claimName": claim}}));
-    let given = given.as_array().cloned().unwrap_or_default();
-    let names: HashSet<&str> = claims.iter().map(|(_, name, _)| *name).collect();
-    let is_other = |volume: &Value| volume["name"].as_str().is_none_or(|name| !names.contains(name));
-    own.chain(given.into_iter().filter(is_other)).collect()
+fn volumes(set: &StatefulSet, ordinal: i32, given: &[Value]) -> Value {
+    let mut volumes = Vec::new();
+    let mut names = HashSet::new();
+    for (_, name, claim) in claims(set, ordinal) {
+        volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": claim}}));
+        names.insert(name);
+    }
+
+    for volume in given {
+        let name = volume.get("name").and_then(Value::as_str);
+        if name.is_none_or(|name| !names.contains(name)) {
+            volumes.push(volume.clone());
+        }
+    }
+    Value::Array(volumes)
 }
 
 pub(super) fn create_claims(view: &View, set: &StatefulSet, ordinal: i32, outcome: &mut Outcome) {
@@ -105,28 +115,24 @@ pub(super) fn create_claims(view: &View, set: &StatefulSet, ordinal: i32, outcom
         {
             continue;
         }
-        let mut claim = json!({
-            "metadata": {"name": name, "namespace": set.meta.key.namespace}, "spec": template["spec"],
-        });
-        for field in ["labels", "annotations"] {
-            if !template["metadata"][field].is_null() {
-                claim["metadata"][field] = template["metadata"][field].clone();
-            }
-        }
+
+        let mut claim = Manifest::new(template.clone(), &set.meta.key.namespace);
+        claim.set_name(&name);
         for (label, value) in &set.spec.match_labels {
-            claim["metadata"]["labels"][label] = json!(value);
+            claim.set_label(label, value);
         }
         if let Some(owner) = retention::set_reference(set) {
-            claim["metadata"]["ownerReferences"] = json!([owner]);
+            claim.set_owner(owner);
         }
-        outcome.add(Operation::create(Kind::PersistentVolumeClaim, claim));
+        outcome.add(Operation::create(Kind::PersistentVolumeClaim, claim.into_value()));
     }
 }
 
 /// The claims of a pod that exist.
 fn existing_claims<'a>(view: &'a View, set: &StatefulSet, ordinal: i32) -> Vec<&'a Claim> {
-    let keys = claims(set, ordinal).map(|(_, _, name)| ObjectKey::new(&set.meta.key.namespace, name));
-    keys.filter_map(|key| view.claims.get(&key)).collect()
+    claims(set, ordinal)
+        .filter_map(|(_, _, name)| view.claims.get(&ObjectKey::new(&set.meta.key.namespace, name)))
+        .collect()
 }
 
 /// Applies the retention policy to the claims of a pod.

@@ -6,18 +6,17 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
+use svcnet_api::Fields as _;
 
 use crate::kind::Kind;
 use crate::object::meta::{Meta, controller_reference};
-use crate::object::stateful_set::StatefulSet;
+use crate::object::stateful_set::{Retention, StatefulSet};
 use crate::object::volume::Claim;
 use crate::operation::{Operation, Outcome};
 
-const DELETE: &str = "Delete";
-
 /// The owner of a claim whose pod is not scaled down: the set, if its claims are deleted with it.
 pub(super) fn set_reference(set: &StatefulSet) -> Option<Value> {
-    if set.spec.persistent_volume_claim_retention_policy.when_deleted == DELETE {
+    if set.spec.persistent_volume_claim_retention_policy.when_deleted == Retention::Delete {
         Some(set.controller().reference())
     } else {
         None
@@ -27,8 +26,11 @@ pub(super) fn set_reference(set: &StatefulSet) -> Option<Value> {
 /// Brings the references of a pod's claim in line with the policy. `is_surplus` is true for a pod that is
 /// scaled down.
 pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Claim, outcome: &mut Outcome) {
-    let owners = claim.owners.iter();
-    let own: Vec<&OwnerReference> = owners.filter(|owner| is_own(owner, set, &pod.key.name)).collect();
+    let own: Vec<&OwnerReference> = claim
+        .owners
+        .iter()
+        .filter(|owner| is_own(owner, set, &pod.key.name))
+        .collect();
     // The claim belongs to an earlier set or pod with the same name, and is left to the garbage collector.
     let is_stale = own
         .iter()
@@ -39,7 +41,8 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
 
     let desired = if has_other_controller(set, &pod.key.name, claim) {
         None
-    } else if is_surplus && set.spec.persistent_volume_claim_retention_policy.when_scaled == DELETE {
+    } else if is_surplus && set.spec.persistent_volume_claim_retention_policy.when_scaled == Retention::Delete
+    {
         Some(controller_reference("v1", "Pod", pod))
     } else {
         set_reference(set)
@@ -51,26 +54,26 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
     for owner in own {
         if desired
             .as_ref()
-            .is_some_and(|desired| desired["uid"] == owner.uid.as_str())
+            .is_some_and(|desired| desired.text("uid") == owner.uid)
         {
             is_present = owner.controller == Some(true);
         } else {
             changes.push(json!({"$patch": "delete", "uid": owner.uid}));
         }
     }
-    let mut metadata = json!({});
-    if !is_present && let Some(desired) = desired {
+
+    let patch = if !is_present && let Some(desired) = desired {
         // The reference may be missing because the set is being deleted with the policy `Orphan`.
         outcome.add(Operation::Confirm);
-        metadata["$setElementOrder/ownerReferences"] = after_others(set, &pod.key.name, claim, &desired);
+        let order = after_others(set, &pod.key.name, claim, &desired);
         changes.push(desired);
-    }
-    if changes.is_empty() {
+        json!({"metadata": {"ownerReferences": changes, "$setElementOrder/ownerReferences": order}})
+    } else if !changes.is_empty() {
+        json!({"metadata": {"ownerReferences": changes}})
+    } else {
         return;
-    }
+    };
 
-    metadata["ownerReferences"] = changes.into();
-    let patch = json!({"metadata": metadata});
     let resource = Kind::PersistentVolumeClaim.resource();
     outcome.add(Operation::patch(resource, &claim.meta, patch));
     report_conflict(set, &pod.key.name, claim, outcome);
@@ -78,23 +81,27 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
 
 /// The order that appends a reference, as Kubernetes does. A patch without an order would prepend it.
 fn after_others(set: &StatefulSet, pod: &str, claim: &Claim, added: &Value) -> Value {
-    let others = claim.owners.iter().filter(|owner| !is_own(owner, set, pod));
-    let mut order: Vec<Value> = others.map(|owner| json!({"uid": owner.uid})).collect();
-    order.push(json!({"uid": added["uid"]}));
+    let mut order: Vec<Value> = claim
+        .owners
+        .iter()
+        .filter(|owner| !is_own(owner, set, pod))
+        .map(|owner| json!({"uid": owner.uid}))
+        .collect();
+    order.push(json!({"uid": added.text("uid")}));
     order.into()
 }
 
 /// Whether a claim is about to be deleted with the scaled-down predecessor of a missing pod. A new pod would
 /// lose its volume.
 pub(super) fn is_condemned(set: &StatefulSet, pod: &str, claim: &Claim) -> bool {
-    set.spec.persistent_volume_claim_retention_policy.when_scaled == DELETE
+    set.spec.persistent_volume_claim_retention_policy.when_scaled == Retention::Delete
         && claim.owners.iter().any(|owner| is_pod(owner, pod))
 }
 
 /// Warns if another controller keeps the policy from deleting a claim.
 pub(super) fn report_conflict(set: &StatefulSet, pod: &str, claim: &Claim, outcome: &mut Outcome) {
     let policy = &set.spec.persistent_volume_claim_retention_policy;
-    let deletes = policy.when_deleted == DELETE || policy.when_scaled == DELETE;
+    let deletes = policy.when_deleted == Retention::Delete || policy.when_scaled == Retention::Delete;
     if deletes && has_other_controller(set, pod, claim) {
         let message = format!(
             "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a managing controller, the \
@@ -106,8 +113,10 @@ pub(super) fn report_conflict(set: &StatefulSet, pod: &str, claim: &Claim, outco
 }
 
 fn has_other_controller(set: &StatefulSet, pod: &str, claim: &Claim) -> bool {
-    let mut owners = claim.owners.iter();
-    owners.any(|owner| owner.controller == Some(true) && !is_own(owner, set, pod))
+    claim
+        .owners
+        .iter()
+        .any(|owner| owner.controller == Some(true) && !is_own(owner, set, pod))
 }
 
 /// Whether a reference names the set or the pod, with any uid.

@@ -128,13 +128,10 @@ impl View {
                 let changes = take(objects, change, of_object, now);
                 changes.into_iter().map(|(key, old)| changed(kind, key, old)).collect()
             }),
-            Event::WatchedPod(change) => {
-                let changes = take(&mut self.pods, change, PodView::of, now);
-                changes
-                    .into_iter()
-                    .map(|(key, old)| ObjectChange::Pod(key, old.map(Box::new)))
-                    .collect()
-            }
+            Event::WatchedPod(change) => take(&mut self.pods, change, PodView::of, now)
+                .into_iter()
+                .map(|(key, old)| ObjectChange::Pod(key, old.map(Box::new)))
+                .collect(),
             Event::WatchedNode(change) => {
                 let changes = self.nodes.take(change, NodeView::of);
                 if changes.is_empty() {
@@ -145,27 +142,29 @@ impl View {
             }
             Event::Stored(kind, object, created) => with_objects!([&mut] self, kind, |objects| {
                 let key = ObjectKey::of(&object.metadata);
-                let old = store(objects, &key, of_object(&object), created, now);
-                old.map(|old| changed(kind, key, old)).into_iter().collect()
+                match store(objects, &key, of_object(&object), created, now) {
+                    Some(old) => vec![changed(kind, key, old)],
+                    None => Vec::new(),
+                }
             }),
             Event::StoredPod(pod, created) => {
                 let key = ObjectKey::of(&pod.metadata);
-                let old = store(&mut self.pods, &key, PodView::of(&pod), created, now);
-                old.map(|old| ObjectChange::Pod(key, old.map(Box::new)))
-                    .into_iter()
-                    .collect()
+                match store(&mut self.pods, &key, PodView::of(&pod), created, now) {
+                    Some(old) => vec![ObjectChange::Pod(key, old.map(Box::new))],
+                    None => Vec::new(),
+                }
             }
             Event::Gone(resource, key, uid) => match Kind::named(resource.kind) {
                 Some(kind) => with_objects!([&mut] self, kind, |objects| {
-                    let old = objects.delete(&key, &uid);
-                    old.map(|old| changed(kind, key, Some(old))).into_iter().collect()
+                    match objects.delete(&key, &uid) {
+                        Some(old) => vec![changed(kind, key, Some(old))],
+                        None => Vec::new(),
+                    }
                 }),
-                None => {
-                    let old = self.pods.delete(&key, &uid);
-                    old.map(|old| ObjectChange::Pod(key, Some(Box::new(old))))
-                        .into_iter()
-                        .collect()
-                }
+                None => match self.pods.delete(&key, &uid) {
+                    Some(old) => vec![ObjectChange::Pod(key, Some(Box::new(old)))],
+                    None => Vec::new(),
+                },
             },
             Event::Scale(target, reading) => self.take_scale(target, reading),
             Event::Refused(key, refusal) => {
@@ -174,10 +173,11 @@ impl View {
                     Some(refusal) => self.refusals.insert(key.clone(), refusal).is_none(),
                     None => self.refusals.remove(&key).is_some(),
                 };
-                differs
-                    .then_some(ObjectChange::Object(key, None))
-                    .into_iter()
-                    .collect()
+                if differs {
+                    vec![ObjectChange::Object(key, None)]
+                } else {
+                    Vec::new()
+                }
             }
         }
     }
@@ -194,6 +194,29 @@ impl View {
         with_objects!([&] self, key.kind, |objects| objects.get(&key.object).map(Entry::meta))
     }
 
+    /// The metadata and `spec.replicas` of a workload that has the `scale` subresource.
+    pub(crate) fn scale_of(&self, kind: Kind, key: &ObjectKey) -> Option<(&Meta, i32)> {
+        match kind {
+            Kind::Deployment => {
+                let deployment = self.deployments.get(key)?;
+                Some((&deployment.meta, deployment.spec.replicas))
+            }
+            Kind::ReplicaSet => {
+                let set = self.replica_sets.get(key)?;
+                Some((&set.meta, set.spec.replicas))
+            }
+            Kind::ReplicationController => {
+                let set = self.replication_controllers.get(key)?;
+                Some((&set.meta, set.spec.replicas))
+            }
+            Kind::StatefulSet => {
+                let set = self.stateful_sets.get(key)?;
+                Some((&set.meta, set.spec.replicas))
+            }
+            _ => None,
+        }
+    }
+
     /// Tracks which controllers have pods that keep failing.
     pub(crate) fn count_pod_failures(&mut self, changed: &ObjectChange, now: Timestamp) {
         // Pods that had already failed when they were first listed are not new failures.
@@ -201,11 +224,13 @@ impl View {
             return;
         };
         let Some(pod) = self.pods.get(key) else { return };
+        let Some(owner) = &pod.meta.owner else { return };
+
         let has_recovered = pod.is_ready() && !old.is_ready();
         let has_failed = pod.is_finished() && old.is_active() && !pod.meta.is_terminating;
-        let Some(owner) = pod.meta.owner.as_ref().filter(|_| has_recovered || has_failed) else {
+        if !has_recovered && !has_failed {
             return;
-        };
+        }
 
         let name = ObjectKey::new(&key.namespace, &owner.name);
         let (controller, slot) = match owner.built_in_kind() {
@@ -242,6 +267,7 @@ impl View {
                 }
             });
         }
+
         for key in self.pods.expired(now) {
             let old = self.pods.remove(&key).map(Box::new);
             all.push(ObjectChange::Pod(key, old));
@@ -250,10 +276,11 @@ impl View {
     }
 
     pub(crate) fn is_synced(&self) -> bool {
-        let mut kinds = Kind::ALL.into_iter();
         self.pods.is_synced()
             && self.nodes.is_synced()
-            && kinds.all(|kind| with_objects!([&] self, kind, |objects| objects.is_synced()))
+            && Kind::ALL
+                .into_iter()
+                .all(|kind| with_objects!([&] self, kind, |objects| objects.is_synced()))
     }
 }
 
@@ -288,23 +315,26 @@ fn take<K: kube::Resource, V: Entry>(
     match change {
         Change::Apply(object) => {
             let key = ObjectKey::of(object.meta());
-            let old = objects.apply(&key, reduce(&object));
-            old.map(|old| (key, old)).into_iter().collect()
+            match objects.apply(&key, reduce(&object)) {
+                Some(old) => vec![(key, old)],
+                None => Vec::new(),
+            }
         }
         Change::Delete(object) => {
             let key = ObjectKey::of(object.meta());
-            let old = objects.delete(&key, object.meta().uid.as_deref().unwrap_or_default());
-            old.map(|old| (key, Some(old))).into_iter().collect()
+            match objects.delete(&key, object.meta().uid.as_deref().unwrap_or_default()) {
+                Some(old) => vec![(key, Some(old))],
+                None => Vec::new(),
+            }
         }
         Change::Reset(all) => {
             let listed: BTreeSet<ObjectKey> = all.iter().map(|object| ObjectKey::of(object.meta())).collect();
-            let missing = objects.missing(&listed, now).into_iter();
-            let mut changes: Vec<_> = missing
-                .map(|key| {
-                    let old = objects.remove(&key);
-                    (key, old)
-                })
-                .collect();
+            let mut changes = Vec::new();
+            for key in objects.missing(&listed, now) {
+                let old = objects.remove(&key);
+                changes.push((key, old));
+            }
+
             for object in all {
                 let key = ObjectKey::of(object.meta());
                 if is_placeholder(object.meta()) && objects.get(&key).is_some() {

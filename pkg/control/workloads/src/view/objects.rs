@@ -53,6 +53,7 @@ impl<V: Entry> Objects<V> {
         if self.deleted.contains(&meta.uid) {
             return None;
         }
+
         self.unconfirmed.retain(|(_, unconfirmed)| unconfirmed != key);
         let known = self.get(key);
         if known.is_some_and(|known| known == &object || is_older(meta, known.meta())) {
@@ -70,11 +71,8 @@ impl<V: Entry> Objects<V> {
         let before = self.remove(key);
         match &meta.owner {
             Some(owner) => {
-                _ = self
-                    .by_owner
-                    .entry(owner.uid.clone())
-                    .or_default()
-                    .insert(shared.clone())
+                let owned = self.by_owner.entry(owner.uid.clone()).or_default();
+                owned.insert(shared.clone());
             }
             None => _ = self.orphans.insert(shared.clone()),
         }
@@ -90,18 +88,25 @@ impl<V: Entry> Objects<V> {
 
     pub(crate) fn delete(&mut self, key: &ObjectKey, uid: &str) -> Option<V> {
         self.deleted.insert(uid);
-        let is_same = self.entries.get(key).is_some_and(|known| known.meta().uid == uid);
-        is_same.then(|| self.remove(key)).flatten()
+        if self.entries.get(key)?.meta().uid != uid {
+            return None;
+        }
+        self.remove(key)
     }
 
     /// The objects that a complete list no longer has.
     pub(crate) fn missing(&mut self, listed: &BTreeSet<ObjectKey>, now: Timestamp) -> Vec<ObjectKey> {
         self.is_synced = true;
         self.created.retain(|(at, _)| now.duration_since(*at) < GRACE);
+
         let created: BTreeSet<&ObjectKey> = self.created.iter().map(|(_, key)| key).collect();
-        let missing = self.iter().map(|(key, _)| key);
-        let missing = missing.filter(|key| !listed.contains(key)).cloned();
-        let (new, missing): (Vec<_>, Vec<_>) = missing.partition(|key| created.contains(key));
+        let (new, missing): (Vec<_>, Vec<_>) = self
+            .iter()
+            .map(|(key, _)| key)
+            .filter(|key| !listed.contains(key))
+            .cloned()
+            .partition(|key| created.contains(key));
+
         self.unconfirmed.extend(new.into_iter().map(|key| (now, key)));
         missing
     }
@@ -110,10 +115,11 @@ impl<V: Entry> Objects<V> {
     pub(crate) fn expired(&mut self, now: Timestamp) -> Vec<ObjectKey> {
         self.created.retain(|(at, _)| now.duration_since(*at) < GRACE);
         self.created.shrink_to_fit();
-        let expired = self
-            .unconfirmed
-            .extract_if(.., |(since, _)| now.duration_since(*since) >= GRACE);
-        expired.map(|(_, key)| key).collect()
+
+        self.unconfirmed
+            .extract_if(.., |(since, _)| now.duration_since(*since) >= GRACE)
+            .map(|(_, key)| key)
+            .collect()
     }
 
     pub(crate) fn remove(&mut self, key: &ObjectKey) -> Option<V> {
@@ -143,32 +149,35 @@ impl<V: Entry> Objects<V> {
     }
 
     pub(crate) fn owned_by(&self, uid: &str) -> impl Iterator<Item = &V> {
-        let keys = self.by_owner.get(uid).into_iter().flatten();
-        keys.filter_map(|key| self.get(key))
+        self.by_owner
+            .get(uid)
+            .into_iter()
+            .flatten()
+            .filter_map(|key| self.get(key))
     }
 
     /// The objects of a namespace that no controller owns.
     pub(crate) fn orphans_in(&self, namespace: &str) -> impl Iterator<Item = &V> {
-        let keys = self
-            .orphans
-            .range::<ObjectKey, _>(ObjectKey::new(namespace, "")..);
-        keys.take_while(move |key| key.namespace == namespace)
+        self.orphans
+            .range::<ObjectKey, _>(ObjectKey::new(namespace, "")..)
+            .take_while(move |key| key.namespace == namespace)
             .filter_map(|key| self.get(key))
     }
 
     pub(crate) fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &V> {
-        let all = self
-            .entries
-            .range::<ObjectKey, _>(ObjectKey::new(namespace, "")..);
-        all.take_while(move |(key, _)| key.namespace == namespace)
+        self.entries
+            .range::<ObjectKey, _>(ObjectKey::new(namespace, "")..)
+            .take_while(move |(key, _)| key.namespace == namespace)
             .map(|(_, object)| &**object)
     }
 }
 
 /// Whether a state of the same object was written before another one.
 fn is_older(meta: &Meta, known: &Meta) -> bool {
-    let revisions = (meta.revision.number(), known.revision.number());
-    meta.uid == known.uid && matches!(revisions, (Some(new), Some(known)) if new < known)
+    match (meta.revision.number(), known.revision.number()) {
+        (Some(revision), Some(known_revision)) => meta.uid == known.uid && revision < known_revision,
+        _ => false,
+    }
 }
 
 #[cfg(test)]

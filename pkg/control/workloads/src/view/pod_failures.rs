@@ -69,7 +69,8 @@ impl PodFailures {
     }
 
     fn series(&self, controller: &Meta, slot: &str) -> Option<&Series> {
-        let series = self.0.get(&(controller.uid.clone(), slot.to_string()));
-        series.filter(|series| series.generation == controller.generation)
+        self.0
+            .get(&(controller.uid.clone(), slot.to_string()))
+            .filter(|series| series.generation == controller.generation)
     }
 }

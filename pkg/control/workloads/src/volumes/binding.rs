@@ -67,11 +67,19 @@ fn follow_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
 }
 
 fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
-    let volumes = || view.volumes.in_namespace("");
-    if let Some(volume) = volumes().find(|volume| claim.spec.accepts_reserved(&volume.spec)) {
+    if let Some(volume) = view
+        .volumes
+        .in_namespace("")
+        .find(|volume| claim.spec.accepts_reserved(&volume.spec))
+    {
         return bind(claim, volume, outcome);
     }
-    for volume in volumes().filter(|volume| volume.spec.is_for(&claim.spec)) {
+
+    for volume in view
+        .volumes
+        .in_namespace("")
+        .filter(|volume| volume.spec.is_for(&claim.spec))
+    {
         let message = format!(
             "Cannot bind to volume {:?}, which is reserved for this claim: it is too small, has another volumeMode, or is being deleted",
             volume.meta.key.name
@@ -135,8 +143,11 @@ fn static_volume<'a>(view: &'a View, claim: &Claim, waits: bool) -> Option<&'a V
         claim.spec.best_match(volumes)?
     } else if claim.spec.selected_node.is_none() {
         let name = consumer_node(view, &claim.spec.key)?;
-        let (node, unknown) = (view.nodes.get(&ObjectKey::new("", name)), Labels::new());
-        let labels = node.map_or(&unknown, |node| &node.labels);
+        let no_labels = Labels::new();
+        let labels = view
+            .nodes
+            .get(&ObjectKey::new("", name))
+            .map_or(&no_labels, |node| &node.labels);
         claim
             .spec
             .best_match(volumes.filter(|volume| volume.is_reachable_from(name, labels)))?
@@ -159,30 +170,33 @@ fn rejected_volumes(view: &View, claim: &Claim) -> String {
             examples.entry(mismatch).or_insert(&volume.meta.key.name);
         }
     }
-    let reasons = examples
+
+    examples
         .iter()
-        .map(|(mismatch, name)| format!("; volume {name:?}: {mismatch}"));
-    reasons.collect()
+        .map(|(mismatch, name)| format!("; volume {name:?}: {mismatch}"))
+        .collect()
 }
 
 fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
     if volume.spec.claim.as_ref().is_none_or(|to| to.uid.is_empty()) {
-        let (resource, patch) = (
+        let patch = claim.spec.reservation(&volume.spec);
+        return outcome.add(Operation::patch(
             Kind::PersistentVolume.resource(),
-            claim.spec.reservation(&volume.spec),
-        );
-        return outcome.add(Operation::patch(resource, &volume.meta, patch));
+            &volume.meta,
+            patch,
+        ));
     }
 
     if claim.spec.volume_name.is_empty() || claim.meta.annotation(ANNOTATION_BIND_COMPLETED).is_none() {
-        let mut annotations = json!({ANNOTATION_BIND_COMPLETED: "yes"});
+        let mut annotations = BTreeMap::from([(ANNOTATION_BIND_COMPLETED, "yes")]);
         if claim.spec.volume_name.is_empty() {
-            annotations[ANNOTATION_BOUND_BY_CONTROLLER] = json!("yes");
+            annotations.insert(ANNOTATION_BOUND_BY_CONTROLLER, "yes");
         }
         // Older servers schedule by this annotation alone.
         if let Some(node) = &volume.spec.provisioned_on {
-            annotations[ANNOTATION_SELECTED_NODE] = json!(node);
+            annotations.insert(ANNOTATION_SELECTED_NODE, node);
         }
+
         let patch =
             json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.meta.key.name}});
         return outcome.add(patch_claim(claim, patch));
@@ -190,7 +204,9 @@ fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
 
     if claim.spec.phase != Phase::Bound {
         let storage = &volume.spec.storage;
-        let mut status = json!({"phase": "Bound", "accessModes": storage.access_modes, "capacity": {"storage": storage.size}});
+        let mut status = json!({
+            "phase": "Bound", "accessModes": storage.access_modes, "capacity": {"storage": storage.size},
+        });
         if let Some(class) = storage.attributes_class() {
             status["currentVolumeAttributesClassName"] = class.into();
         }

@@ -14,7 +14,7 @@ use svcnet_api::types::ObjectKey;
 pub(crate) use self::binding::plan_claim;
 pub(crate) use self::provisioning::create_class;
 use crate::kind::{Key, Kind};
-use crate::object::volume::{Claim, Volume};
+use crate::object::volume::Volume;
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
@@ -27,11 +27,13 @@ const USAGE_CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 
 /// The node of an unfinished pod that mounts a claim.
 fn consumer_node<'a>(view: &'a View, claim: &ObjectKey) -> Option<&'a str> {
-    let mut pods = view.pods.in_namespace(&claim.namespace);
-    let pod = pods.find(|pod| {
-        !pod.node.is_empty() && pod.details().finished.is_none() && pod.details().claims.contains(&claim.name)
-    });
-    pod.map(|pod| pod.node.as_str())
+    view.pods
+        .in_namespace(&claim.namespace)
+        .find(|pod| {
+            let details = pod.details();
+            !pod.node.is_empty() && details.finished.is_none() && details.claims.contains(&claim.name)
+        })
+        .map(|pod| pod.node.as_str())
 }
 
 /// Plans a volume according to the state of its claim.
@@ -62,6 +64,7 @@ pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outco
         _ if volume.spec.phase == Phase::Failed => Phase::Failed,
         _ => Phase::Released,
     };
+
     if volume.spec.phase != phase {
         let status = json!({"phase": phase.as_str(), "lastPhaseTransitionTime": Time(now)});
         outcome.add(Operation::status(Kind::PersistentVolume, &volume.meta, status));
@@ -97,11 +100,18 @@ pub(crate) fn mark_affected(view: &View, changed: &Key, mark: &mut dyn FnMut(Key
     match changed.kind {
         Kind::PersistentVolume => {
             let volume = view.volumes.get(&changed.object).map(|volume| &volume.spec);
-            let is_affected = |claim: &Claim| match claim.spec.volume_name.as_str() {
-                "" => volume.is_some_and(|volume| volume.claim.is_none() || volume.is_for(&claim.spec)),
-                name => name == changed.object.name,
-            };
-            mark_claims(view, is_affected, mark);
+            for (object, claim) in view.claims.iter() {
+                let is_affected = match claim.spec.volume_name.as_str() {
+                    "" => volume.is_some_and(|volume| volume.claim.is_none() || volume.is_for(&claim.spec)),
+                    name => name == changed.object.name,
+                };
+                if is_affected {
+                    mark(Key {
+                        kind: Kind::PersistentVolumeClaim,
+                        object: object.clone(),
+                    });
+                }
+            }
         }
         Kind::PersistentVolumeClaim => {
             for (object, volume) in view.volumes.iter() {
@@ -111,8 +121,10 @@ pub(crate) fn mark_affected(view: &View, changed: &Key, mark: &mut dyn FnMut(Key
                     .as_ref()
                     .is_some_and(|to| to.key == changed.object)
                 {
-                    let (kind, object) = (Kind::PersistentVolume, object.clone());
-                    mark(Key { kind, object });
+                    mark(Key {
+                        kind: Kind::PersistentVolume,
+                        object: object.clone(),
+                    });
                 }
             }
         }
@@ -122,13 +134,13 @@ pub(crate) fn mark_affected(view: &View, changed: &Key, mark: &mut dyn FnMut(Key
 }
 
 pub(crate) fn mark_unbound_claims(view: &View, mark: &mut dyn FnMut(Key)) {
-    mark_claims(view, |claim| claim.spec.volume_name.is_empty(), mark);
-}
-
-fn mark_claims(view: &View, is_affected: impl Fn(&Claim) -> bool, mark: &mut dyn FnMut(Key)) {
-    for (object, _) in view.claims.iter().filter(|(_, claim)| is_affected(claim)) {
-        let (kind, object) = (Kind::PersistentVolumeClaim, object.clone());
-        mark(Key { kind, object });
+    for (object, claim) in view.claims.iter() {
+        if claim.spec.volume_name.is_empty() {
+            mark(Key {
+                kind: Kind::PersistentVolumeClaim,
+                object: object.clone(),
+            });
+        }
     }
 }
 

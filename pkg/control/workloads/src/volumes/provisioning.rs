@@ -46,19 +46,21 @@ pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outc
     // The node is stored in the claim first, so that the scheduler and this controller cannot choose
     // different ones.
     let consumer = consumer_node(view, &claim.spec.key);
-    let select = |node: Option<&str>| annotate(claim, json!({ANNOTATION_SELECTED_NODE: node}));
-    let exists = |node: &str| consumer == Some(node) || view.nodes.get(&ObjectKey::new("", node)).is_some();
-    match claim.spec.selected_node.as_deref() {
-        Some(node) if is_built_in && exists(node) => outcome.add(new_volume(view, claim, class, node)),
-        Some(_) if is_built_in => outcome.add(select(None)),
+    let operation = match claim.spec.selected_node.as_deref() {
+        Some(node) if is_built_in => {
+            let exists = consumer == Some(node) || view.nodes.get(&ObjectKey::new("", node)).is_some();
+            if exists {
+                new_volume(view, claim, class, node)
+            } else {
+                select_node(claim, None)
+            }
+        }
         None if consumer.is_some() && (is_built_in || class.waits_for_consumer) => {
-            outcome.add(select(consumer))
+            select_node(claim, consumer)
         }
-        None if class.waits_for_consumer => {
-            outcome.add(Operation::normal("WaitForFirstConsumer", WAITING.to_string()))
-        }
-        None if is_built_in => outcome.add(match emptiest_node(view, class) {
-            Some(node) => select(Some(node)),
+        None if class.waits_for_consumer => Operation::normal("WaitForFirstConsumer", WAITING.to_string()),
+        None if is_built_in => match emptiest_node(view, class) {
+            Some(node) => select_node(claim, Some(node)),
             None => {
                 let message = format!(
                     "no untainted node with a kubelet matches allowedTopologies of the class {}",
@@ -66,9 +68,14 @@ pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outc
                 );
                 Operation::warning("ProvisioningFailed", message)
             }
-        }),
-        _ => outcome.add(delegate(claim, &class.provisioner)),
-    }
+        },
+        _ => delegate(claim, &class.provisioner),
+    };
+    outcome.add(operation);
+}
+
+fn select_node(claim: &Claim, node: Option<&str>) -> Operation {
+    annotate(claim, json!({ANNOTATION_SELECTED_NODE: node}))
 }
 
 fn unsupported(claim: &Claim) -> Option<&'static str> {
@@ -85,17 +92,21 @@ fn unsupported(claim: &Claim) -> Option<&'static str> {
 
 /// For `volumeBindingMode: Immediate`: of the nodes that any pod may use, the one with the fewest claims.
 fn emptiest_node<'a>(view: &'a View, class: &Class) -> Option<&'a str> {
-    let nodes = view.nodes.iter().filter(|(key, node)| {
-        node.taints.iter().all(|taint| taint.effect == "PreferNoSchedule")
-            && class.provisions_on(&key.name, &node.labels)
-    });
-    let claims_on = |node: &&str| {
-        let claims = view.claims.iter();
-        claims
-            .filter(|(_, claim)| claim.spec.selected_node.as_deref() == Some(node))
-            .count()
-    };
-    nodes.map(|(key, _)| key.name.as_str()).min_by_key(claims_on)
+    view.nodes
+        .iter()
+        .filter(|(key, node)| {
+            node.taints.iter().all(|taint| taint.effect == "PreferNoSchedule")
+                && class.provisions_on(&key.name, &node.labels)
+        })
+        .map(|(key, _)| key.name.as_str())
+        .min_by_key(|node| claims_on(view, node))
+}
+
+fn claims_on(view: &View, node: &str) -> usize {
+    view.claims
+        .iter()
+        .filter(|(_, claim)| claim.spec.selected_node.as_deref() == Some(node))
+        .count()
 }
 
 fn delegate(claim: &Claim, provisioner: &str) -> Operation {
@@ -105,6 +116,7 @@ fn delegate(claim: &Claim, provisioner: &str) -> Operation {
             json!({ANNOTATION_PROVISIONER: provisioner, ANNOTATION_PROVISIONER_BETA: provisioner}),
         );
     }
+
     let message = format!(
         "waiting for the external provisioner {provisioner:?} to create a volume: check that it is running"
     );
@@ -118,7 +130,8 @@ fn annotate(claim: &Claim, annotations: Value) -> Operation {
 
 /// Creates a volume. Its name is derived from the claim's uid, so a claim never gets two.
 fn new_volume(view: &View, claim: &Claim, class: &Class, node: &str) -> Operation {
-    let (name, meta) = (format!("pvc-{}", claim.meta.uid), &claim.meta);
+    let meta = &claim.meta;
+    let name = format!("pvc-{}", meta.uid);
     if view.volumes.get(&ObjectKey::new("", &name)).is_some() {
         let message =
             format!("volume {name:?} already exists, but is being deleted or no longer refers to this claim");

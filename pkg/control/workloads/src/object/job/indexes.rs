@@ -15,7 +15,9 @@ impl Indexes {
         let mut indexes = Self::default();
         for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            if let (Ok(first), Ok(last)) = (first.parse::<i32>(), last.parse::<i32>()) {
+            if let Ok(first) = first.parse::<i32>()
+                && let Ok(last) = last.parse::<i32>()
+            {
                 indexes.insert_range(first.max(0)..last.saturating_add(1).min(completions));
             }
         }
@@ -35,6 +37,7 @@ impl Indexes {
         if new.is_empty() {
             return;
         }
+
         while let Some((&start, &end)) = self.0.range(..=new.end).next_back()
             && end >= new.start
         {

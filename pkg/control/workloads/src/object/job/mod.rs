@@ -9,16 +9,12 @@ pub(crate) use policy::{Failure, FailurePolicy, SuccessPolicy};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
-use svcnet_runtime::WholeObject;
 
+use super::selector::Selector;
+use super::status::{self, Condition, is_zero};
+use super::template::Template;
+use super::{Controller, Object, ObjectSpec};
 use crate::kind::Kind;
-use crate::object::Controller;
-use crate::object::Entry;
-use crate::object::meta::Meta;
-use crate::object::selector::Selector;
-use crate::object::status::{self, Condition, is_zero};
-use crate::object::template::Template;
-use crate::object::{FromObject, spec_and_status};
 
 /// Keeps a pod until its Job has counted it.
 pub(crate) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
@@ -31,12 +27,7 @@ pub(crate) const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";
 /// The Job will be marked as failed once its pods have terminated.
 pub(crate) const FAILURE_TARGET: &str = "FailureTarget";
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Job {
-    pub(crate) meta: Meta,
-    pub(crate) spec: Spec,
-    pub(crate) status: Status,
-}
+pub(crate) type Job = Object<Spec>;
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -45,7 +36,7 @@ pub(crate) struct Spec {
     pub(crate) template: Template,
     pub(crate) parallelism: i32,
     pub(crate) completions: Option<i32>,
-    pub(crate) completion_mode: String,
+    completion_mode: CompletionMode,
     pub(crate) backoff_limit: i32,
     pub(crate) backoff_limit_per_index: Option<i32>,
     pub(crate) max_failed_indexes: Option<i32>,
@@ -53,9 +44,23 @@ pub(crate) struct Spec {
     pub(crate) ttl_seconds_after_finished: Option<i64>,
     pub(crate) suspend: bool,
     pub(crate) managed_by: String,
-    pub(crate) pod_replacement_policy: String,
+    pod_replacement_policy: ReplacementPolicy,
     pub(crate) pod_failure_policy: FailurePolicy,
     pub(crate) success_policy: SuccessPolicy,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+enum CompletionMode {
+    Indexed,
+    #[serde(other)]
+    NonIndexed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+enum ReplacementPolicy {
+    Failed,
+    #[serde(other)]
+    TerminatingOrFailed,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -102,7 +107,7 @@ impl Default for Spec {
             template: Template::default(),
             parallelism: 1,
             completions: None,
-            completion_mode: String::new(),
+            completion_mode: CompletionMode::NonIndexed,
             backoff_limit: 6,
             backoff_limit_per_index: None,
             max_failed_indexes: None,
@@ -110,7 +115,7 @@ impl Default for Spec {
             ttl_seconds_after_finished: None,
             suspend: false,
             managed_by: String::new(),
-            pod_replacement_policy: String::new(),
+            pod_replacement_policy: ReplacementPolicy::TerminatingOrFailed,
             pod_failure_policy: FailurePolicy::default(),
             success_policy: SuccessPolicy::default(),
         }
@@ -119,26 +124,17 @@ impl Default for Spec {
 
 impl Spec {
     pub(crate) fn is_indexed(&self) -> bool {
-        self.completion_mode == "Indexed"
+        self.completion_mode == CompletionMode::Indexed
     }
 
     /// Whether a pod is replaced only once it has terminated, not while it is terminating.
     pub(crate) fn replaces_failed_only(&self) -> bool {
-        self.pod_replacement_policy == "Failed"
+        self.pod_replacement_policy == ReplacementPolicy::Failed
     }
 }
 
-impl Entry for Job {
-    fn meta(&self) -> &Meta {
-        &self.meta
-    }
-}
-
-impl FromObject for Job {
-    fn of(mut meta: Meta, object: &WholeObject) -> Self {
-        let (spec, status) = spec_and_status(&mut meta, object);
-        Self { meta, spec, status }
-    }
+impl ObjectSpec for Spec {
+    type Status = Status;
 }
 
 impl Job {
@@ -152,9 +148,14 @@ impl Job {
 
     /// The terminal condition of a finished Job.
     pub(crate) fn end(&self) -> Option<&Condition> {
-        let ends = [COMPLETE, FAILED].into_iter();
-        let mut found = ends.filter_map(|type_| status::find(&self.status.conditions, type_));
-        found.find(|condition| condition.is_true())
+        self.first_true_condition([COMPLETE, FAILED])
+    }
+
+    pub(crate) fn first_true_condition(&self, types: [&str; 2]) -> Option<&Condition> {
+        types
+            .into_iter()
+            .filter_map(|type_| status::find(&self.status.conditions, type_))
+            .find(|condition| condition.is_true())
     }
 
     /// `Complete` or `Failed`, if the Job has finished.

@@ -14,17 +14,35 @@ pub(crate) struct FailurePolicy {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct FailureRule {
-    pub(crate) action: String,
+    action: Action,
     pub(crate) on_exit_codes: Option<ExitCodes>,
     pub(crate) on_pod_conditions: Vec<PodCondition>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
+enum Action {
+    FailJob,
+    FailIndex,
+    Ignore,
+    #[default]
+    #[serde(other)]
+    Count,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ExitCodes {
     pub(crate) container_name: Option<String>,
-    pub(crate) operator: String,
+    operator: Operator,
     pub(crate) values: Vec<i32>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
+enum Operator {
+    In,
+    #[default]
+    #[serde(other)]
+    NotIn,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -51,11 +69,13 @@ impl FailurePolicy {
     pub(crate) fn evaluate(&self, pod: &PodView) -> Failure {
         for (index, rule) in self.rules.iter().enumerate() {
             let Some(reason) = rule.matches(pod) else { continue };
-            return match rule.action.as_str() {
-                "FailJob" => Failure::FailsJob(format!("{reason} matching FailJob rule at index {index}")),
-                "FailIndex" => Failure::FailsIndex,
-                "Ignore" => Failure::Ignored,
-                _ => Failure::Counts,
+            return match rule.action {
+                Action::FailJob => {
+                    Failure::FailsJob(format!("{reason} matching FailJob rule at index {index}"))
+                }
+                Action::FailIndex => Failure::FailsIndex,
+                Action::Ignore => Failure::Ignored,
+                Action::Count => Failure::Counts,
             };
         }
         Failure::Counts
@@ -75,24 +95,25 @@ impl FailureRule {
                 "Container {container} for pod {name} failed with exit code {code}"
             ));
         }
-        let has = |condition: &&PodCondition| {
-            pod.details().conditions.get(&condition.type_) == Some(&condition.status)
-        };
-        let condition = self.on_pod_conditions.iter().find(has)?;
+
+        let condition = self
+            .on_pod_conditions
+            .iter()
+            .find(|condition| pod.details().conditions.get(&condition.type_) == Some(&condition.status))?;
         Some(format!("Pod {name} has condition {}", condition.type_))
     }
 }
 
 impl ExitCodes {
     pub(crate) fn matches(&self, container: &str, code: i32) -> bool {
-        let is_listed = self.values.contains(&code);
-        code != 0
-            && self.container_name.as_ref().is_none_or(|name| name == container)
-            && if self.operator == "In" {
-                is_listed
-            } else {
-                !is_listed
-            }
+        if code == 0 || self.container_name.as_ref().is_some_and(|name| name != container) {
+            return false;
+        }
+
+        match self.operator {
+            Operator::In => self.values.contains(&code),
+            Operator::NotIn => !self.values.contains(&code),
+        }
     }
 }
 

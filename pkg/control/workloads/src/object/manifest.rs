@@ -1,0 +1,74 @@
+//! Objects that a controller creates from a template. Their `spec` stays JSON, so that all its fields are
+//! copied.
+
+use serde_json::{Map, Value, json};
+
+#[derive(Debug)]
+pub(crate) struct Manifest {
+    metadata: Map<String, Value>,
+    pub(crate) spec: Value,
+}
+
+impl Manifest {
+    /// An object with the labels, annotations and `spec` of a template.
+    pub(crate) fn new(template: Value, namespace: &str) -> Self {
+        Self::inheriting(template, namespace, &["labels", "annotations"])
+    }
+
+    /// Like [`Self::new`], with the template's finalizers.
+    pub(crate) fn with_finalizers(template: Value, namespace: &str) -> Self {
+        Self::inheriting(template, namespace, &["labels", "annotations", "finalizers"])
+    }
+
+    fn inheriting(mut template: Value, namespace: &str, fields: &[&str]) -> Self {
+        let mut metadata = match template.get_mut("metadata").map(Value::take) {
+            Some(Value::Object(metadata)) => metadata,
+            _ => Map::new(),
+        };
+        metadata.retain(|name, value| fields.contains(&name.as_str()) && !value.is_null());
+        metadata.insert("namespace".to_string(), json!(namespace));
+
+        let spec = template.get_mut("spec").map(Value::take).unwrap_or_default();
+        Self { metadata, spec }
+    }
+
+    pub(crate) fn set_name(&mut self, name: &str) {
+        *self.metadata_field("name") = json!(name);
+    }
+
+    /// Lets the server generate a name from this prefix, a hyphen and a random suffix.
+    pub(crate) fn set_name_prefix(&mut self, prefix: &str) {
+        *self.metadata_field("generateName") = json!(format!("{prefix}-"));
+    }
+
+    pub(crate) fn set_owner(&mut self, reference: Value) {
+        *self.metadata_field("ownerReferences") = Value::Array(vec![reference]);
+    }
+
+    pub(crate) fn set_label(&mut self, name: &str, value: &str) {
+        self.metadata_field("labels")[name] = json!(value);
+    }
+
+    pub(crate) fn set_annotation(&mut self, name: &str, value: &str) {
+        self.metadata_field("annotations")[name] = json!(value);
+    }
+
+    pub(crate) fn add_finalizer(&mut self, finalizer: &str) {
+        match self.metadata_field("finalizers") {
+            Value::Array(finalizers) => finalizers.push(json!(finalizer)),
+            other => *other = json!([finalizer]),
+        }
+    }
+
+    pub(crate) fn set_spec_field(&mut self, name: &str, value: Value) {
+        self.spec[name] = value;
+    }
+
+    pub(crate) fn into_value(self) -> Value {
+        Value::from_iter([("metadata", Value::Object(self.metadata)), ("spec", self.spec)])
+    }
+
+    fn metadata_field(&mut self, name: &str) -> &mut Value {
+        self.metadata.entry(name).or_insert(Value::Null)
+    }
+}
