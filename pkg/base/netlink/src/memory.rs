@@ -7,7 +7,8 @@ use std::ops::Range;
 
 pub use crate::compat::memory::*;
 
-/// Configures the allocator of a long-running process. Call it before any thread is started.
+/// Configures the C library's allocator, which serves the blocks that are too large for `svcnet_heap`, for a
+/// long-running process. Call it before any thread is started.
 ///
 /// By default, glibc raises both of its thresholds whenever a large block is freed, up to 32 and 64 MiB, and
 /// creates eight arenas per core, none of which reuses the free memory of another (mallopt(3)).
@@ -41,7 +42,7 @@ pub fn allocated_kib() -> Option<u64> {
     {
         // SAFETY: mallinfo2(3) takes no pointers, and reads each arena under its lock.
         let info = unsafe { libc::mallinfo2() };
-        u64::try_from(info.uordblks >> 10).ok()
+        u64::try_from((info.uordblks + svcnet_heap::allocated_bytes()) >> 10).ok()
     }
     #[cfg(not(target_env = "gnu"))]
     None
@@ -50,6 +51,8 @@ pub fn allocated_kib() -> Option<u64> {
 /// Returns free memory to the kernel. Call it after large and rare operations, such as a complete list or a
 /// full batch: it blocks allocations of all threads for some milliseconds.
 pub fn trim_heap() {
+    svcnet_heap::trim();
+
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim(3) is thread-safe and touches only free memory.
     unsafe {
@@ -77,7 +80,8 @@ pub fn drop_code_pages() {
 /// The read-only mappings of files in proc_pid_smaps(5) that have no modified pages. Relocations, for one,
 /// modify pages.
 fn unmodified_ranges(smaps: &str) -> Vec<Range<usize>> {
-    let (mut ranges, mut current) = (Vec::new(), None);
+    let mut ranges = Vec::new();
+    let mut current = None;
     for line in smaps.lines() {
         let mut words = line.split_ascii_whitespace();
         match (words.next(), words.next()) {
@@ -87,14 +91,17 @@ fn unmodified_ranges(smaps: &str) -> Vec<Range<usize>> {
             (Some(addresses), Some("r-xp" | "r--p"))
                 if words.nth(3).is_some_and(|path| path.starts_with('/')) =>
             {
-                let number = |hex| usize::from_str_radix(hex, 16).ok();
-                let range = addresses.split_once('-');
-                current = range.and_then(|(start, end)| Some(number(start)?..number(end)?));
+                current = parse_range(addresses);
             }
             _ => {}
         }
     }
     ranges
+}
+
+fn parse_range(addresses: &str) -> Option<Range<usize>> {
+    let (start, end) = addresses.split_once('-')?;
+    Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
 }
 
 /// Anonymous memory of this process, in KiB.

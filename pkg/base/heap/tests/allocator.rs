@@ -1,0 +1,131 @@
+//! Uses the allocator through `Vec`, as the global allocator of this test program.
+
+use std::sync::{Mutex, mpsc};
+use std::thread;
+
+use proptest::prelude::*;
+
+#[global_allocator]
+static ALLOCATOR: svcnet_heap::Allocator = svcnet_heap::Allocator::new();
+
+/// Some tests measure the whole process.
+static SERIAL: Mutex<()> = Mutex::new(());
+
+#[derive(Debug, Clone)]
+enum Operation {
+    Allocate(usize),
+    AllocateZeroed(usize),
+    Resize(prop::sample::Index, usize),
+    Free(prop::sample::Index),
+    Trim,
+}
+
+fn operation() -> impl Strategy<Value = Operation> {
+    let size = prop_oneof![4 => 1..100_usize, 2 => 1..1100_usize, 1 => 990..5000_usize];
+    prop_oneof![
+        40 => size.clone().prop_map(Operation::Allocate),
+        10 => size.clone().prop_map(Operation::AllocateZeroed),
+        20 => (any::<prop::sample::Index>(), size).prop_map(|(index, size)| Operation::Resize(index, size)),
+        30 => any::<prop::sample::Index>().prop_map(Operation::Free),
+        1 => Just(Operation::Trim),
+    ]
+}
+
+#[cfg(test)]
+fn anonymous_bytes() -> usize {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() << 10
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn blocks_keep_their_contents(operations in prop::collection::vec(operation(), 0..2000)) {
+        let _serial = SERIAL.lock().unwrap();
+        let mut blocks: Vec<(u8, Vec<u8>)> = Vec::new();
+
+        for (number, operation) in operations.into_iter().enumerate() {
+            let byte = number as u8 | 1;
+            match operation {
+                Operation::Allocate(size) => blocks.push((byte, vec![byte; size])),
+                Operation::AllocateZeroed(size) => blocks.push((0, vec![0; size])),
+                Operation::Trim => svcnet_heap::trim(),
+                _ if blocks.is_empty() => {}
+                Operation::Resize(index, size) => {
+                    let (byte, block) = index.get_mut(&mut blocks);
+                    block.resize(size, *byte);
+                    block.shrink_to_fit();
+                }
+                Operation::Free(index) => {
+                    let (byte, block) = blocks.swap_remove(index.index(blocks.len()));
+                    prop_assert!(block.iter().all(|found| *found == byte));
+                }
+            }
+        }
+
+        for (byte, block) in blocks {
+            prop_assert!(block.iter().all(|found| *found == byte));
+        }
+    }
+}
+
+#[test]
+fn blocks_are_aligned() {
+    #[derive(Clone)]
+    #[repr(align(128))]
+    struct Wide(#[expect(dead_code, reason = "only its layout matters")] u8);
+
+    let _serial = SERIAL.lock().unwrap();
+    for count in 1..80 {
+        assert!(std::hint::black_box(vec![1_u128; count].as_ptr()).is_aligned());
+        assert!(std::hint::black_box(vec![Wide(1); count].as_ptr()).is_aligned());
+    }
+}
+
+#[test]
+fn other_threads_free_blocks_while_the_heap_is_trimmed() {
+    let _serial = SERIAL.lock().unwrap();
+    svcnet_heap::trim();
+    let before = svcnet_heap::allocated_bytes();
+
+    thread::scope(|scope| {
+        for byte in 1..=4_u8 {
+            let (sender, receiver) = mpsc::sync_channel::<Vec<u8>>(2000);
+            scope.spawn(move || {
+                for number in 0..50_000 {
+                    sender.send(vec![byte; 1 + number * 7 % 1100]).unwrap();
+                    if number % 5000 == 0 {
+                        svcnet_heap::trim();
+                    }
+                }
+            });
+            scope.spawn(move || {
+                for block in receiver {
+                    assert_eq!(block, [byte; 1100][..block.len()]);
+                }
+            });
+        }
+    });
+
+    svcnet_heap::trim();
+    assert!(svcnet_heap::allocated_bytes() < before + (64 << 10));
+}
+
+#[test]
+fn the_pages_between_surviving_blocks_return_to_the_kernel() {
+    const MIB: usize = 1 << 20;
+
+    let _serial = SERIAL.lock().unwrap();
+    svcnet_heap::trim();
+    let before = anonymous_bytes();
+
+    let mut blocks: Vec<Box<[u8; 256]>> = (0..64 * MIB / 256).map(|_| Box::new([1; 256])).collect();
+    assert!(anonymous_bytes() > before + 60 * MIB);
+
+    let survivors: Vec<_> = blocks.drain(..).step_by(MIB / 256).collect();
+    svcnet_heap::trim();
+    assert!(anonymous_bytes() < before + 8 * MIB);
+    assert!(survivors.iter().all(|block| **block == [1; 256]));
+}
