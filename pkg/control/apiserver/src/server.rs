@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::aggregation::Aggregator;
 use crate::auth::{SigningKey, TokenSubjects, Tokens};
 use crate::config::{Config, Installer, Page};
+use crate::handlers::node_watches::NodeWatches;
 use crate::http::drain::VirtualConnections;
 use crate::http::measurements::Measurements;
 use crate::http::{Audit, InFlight};
@@ -31,6 +32,7 @@ pub(crate) struct Server {
     pub(crate) token_subjects: TokenSubjects,
     pub(crate) in_flight: InFlight,
     pub(crate) measurements: Measurements,
+    pub(crate) node_watches: NodeWatches,
     pub(crate) standbys: Standbys,
     /// The addresses in the certificates of kubelets.
     pub(crate) granted_addresses: GrantedAddresses,
@@ -74,6 +76,7 @@ impl Server {
             token_subjects: TokenSubjects::default(),
             in_flight: InFlight::new(config.limits),
             measurements: Measurements::new(),
+            node_watches: NodeWatches::default(),
             standbys: Standbys::default(),
             granted_addresses: GrantedAddresses::default(),
             registry: Arc::new(registry),

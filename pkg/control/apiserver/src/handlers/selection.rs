@@ -61,6 +61,13 @@ impl Selection {
         self.fields.required("metadata.name")
     }
 
+    /// The node that the selection requires, if its name is stored without escapes.
+    pub(crate) fn node(&self) -> Option<&str> {
+        // With this field, there is a required text only for such a name.
+        self.required_text.as_ref()?;
+        self.fields.required("spec.nodeName")
+    }
+
     /// False if a stored object certainly does not match. It is not parsed.
     pub(crate) fn may_select(&self, stored: &[u8]) -> bool {
         self.required_text.as_ref().is_none_or(|text| text.is_in(stored))

@@ -17,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::list::{self, Lister, Output, Window};
+use super::node_watches::Subscription;
 use super::selection::Selection;
 use super::watch_events::{Encoder, error_event};
 use super::{accounts, table};
@@ -42,6 +43,8 @@ const EVENT_BYTES: usize = 128;
 struct Watch {
     server: Arc<Server>,
     watcher: Watcher,
+    /// Set if the watch selects the pods of one node.
+    subscription: Option<Subscription>,
     kind: &'static Kind,
     custom: Option<CustomKind>,
     place: Place,
@@ -142,10 +145,23 @@ pub(crate) async fn watch(
         Err(error) => return Ok(response::events(Body::from(error_event(&gone(error))))),
     };
 
+    let mut subscription = None;
+    if info.kind.kind == "Pod"
+        && info.kind.defined.is_none()
+        && let Some(node) = selection.node()
+    {
+        subscription = Some(
+            server
+                .node_watches
+                .subscribe(&registry.store, place.collection, node),
+        );
+    }
+
     let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
     let mut watch = Watch {
         server: server.clone(),
         watcher,
+        subscription,
         kind: info.kind,
         custom,
         place,
@@ -297,7 +313,7 @@ impl Watch {
             tokio::select! {
                 // The deletions that preceded that of the definition are still sent.
                 () = &mut redefined => is_last = true,
-                changed = self.watcher.changed() => changed.map_err(|_| End::Closed)?,
+                result = changed(&mut self.watcher, self.subscription.as_ref()) => result?,
                 _ = bookmarks.tick(), if self.bookmarks => is_bookmark_due = true,
                 () = ended(&server, self.deadline, &self.sender) => return Ok(()),
             }
@@ -308,6 +324,10 @@ impl Watch {
     async fn next_batch(&mut self) -> Result<Batch, End> {
         let mut download = self.allowance.download();
         loop {
+            if let Some(subscription) = &mut self.subscription {
+                subscription.skip(&mut self.watcher);
+            }
+
             let position = self.watcher.position();
             let mut pending = self
                 .watcher
@@ -406,6 +426,17 @@ impl Watch {
         }
         download.settle(self.cost(&download, chunks.iter().map(Bytes::len).sum()));
         self.sender.send(chunks, &Arc::new(download)).await
+    }
+}
+
+/// Waits for changes that may concern a watch.
+async fn changed(watcher: &mut Watcher, subscription: Option<&Subscription>) -> Result<(), End> {
+    match subscription {
+        Some(subscription) if subscription.covers(watcher) => {
+            subscription.signalled().await;
+            Ok(())
+        }
+        _ => watcher.changed().await.map_err(|_| End::Closed),
     }
 }
 
