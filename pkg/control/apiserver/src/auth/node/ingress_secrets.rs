@@ -24,21 +24,34 @@ const ANNOTATIONS: [&str; 3] = ["auth-secret", "auth-tls-secret", "proxy-ssl-sec
 /// Whether one of these Ingresses is served by the nodes and refers to the Secret, which must be in the same
 /// namespace.
 pub(crate) fn is_needed_to_serve(
-    mut ingresses: impl Iterator<Item = Value>,
+    ingresses: impl Iterator<Item = Value>,
     classes: impl Iterator<Item = Value>,
     secret: &str,
 ) -> bool {
+    let mut referring = ingresses.filter(|ingress| refers_to(ingress, secret)).peekable();
+    if referring.peek().is_none() {
+        return false;
+    }
+
     let served: BTreeSet<String> = classes
         .filter(|class| CONTROLLERS.contains(&text(class, "/spec/controller")))
         .map(|class| text(&class, "/metadata/name").to_string())
         .collect();
 
-    ingresses.any(|ingress| {
+    referring.any(|ingress| {
         let class = text(&ingress, "/spec/ingressClassName");
         let annotated = text(&ingress, "/metadata/annotations/kubernetes.io~1ingress.class");
-        let is_served = served.contains(class) || class.is_empty() && annotated == CLASS;
-        is_served && refers_to(&ingress, secret)
+        served.contains(class) || class.is_empty() && annotated == CLASS
     })
+}
+
+/// False if a stored Ingress certainly does not refer to the Secret. It is not parsed.
+pub(super) fn may_refer_to(ingress: &[u8], secret: &str) -> bool {
+    // JSON may escape other characters.
+    let is_literal = secret
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+    !is_literal || memchr::memmem::find(ingress, secret.as_bytes()).is_some()
 }
 
 /// Whether one of these Gateways or ListenerSets uses the Secret, is served by the nodes, and may refer to
@@ -169,6 +182,22 @@ mod tests {
         };
         assert!(needed("None", ("d", "client")) && needed("All", ("e", "s")));
         assert!(!needed("None", ("e", "s")) && !needed("Same", ("e", "s")) && !needed("All", ("d", "s")));
+    }
+
+    #[test]
+    fn only_ingresses_without_the_name_are_ruled_out() {
+        let ingress = json!({
+            "metadata": {"namespace": "d", "annotations": {"nginx.ingress.kubernetes.io/auth-secret": "d/users"}},
+            "spec": {"tls": [{"secretName": "web.tls-1"}, {"secretName": "a\"b"}]},
+        });
+        let stored = ingress.to_string();
+        for secret in ["users", "web.tls-1", "a\"b", "web.tls-2"] {
+            assert_eq!(
+                may_refer_to(stored.as_bytes(), secret),
+                refers_to(&ingress, secret),
+                "{secret}"
+            );
+        }
     }
 
     #[test]

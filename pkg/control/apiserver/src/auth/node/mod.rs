@@ -22,7 +22,7 @@ use svcnet_api::wellknown::{
     NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM,
 };
 use svcnet_api::{Fields as _, metallb};
-use svcnet_store::{Key, Range, Store};
+use svcnet_store::{Entry, Key, Range, Store};
 
 pub(crate) use self::pod::MARKERS;
 pub(crate) use self::pod::has_identity;
@@ -207,19 +207,25 @@ impl NodeAuthorizer {
 
     fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
         let default = self.ingress.default_certificate.as_ref();
-        default.is_some_and(|key| key.namespace == namespace && key.name == name)
-            || ingress_secrets::is_needed_to_serve(
-                self.objects("ingresses.networking.k8s.io", Some(namespace)),
-                self.objects("ingressclasses.networking.k8s.io", None),
-                name,
-            )
-            || ingress_secrets::is_certificate(
-                self.gateway_objects("gateways", None),
-                self.gateway_objects("listenersets", None),
-                self.gateway_objects("gatewayclasses", None),
-                self.gateway_objects("referencegrants", Some(namespace)),
-                (namespace, name),
-            )
+        if default.is_some_and(|key| key.namespace == namespace && key.name == name) {
+            return true;
+        }
+
+        let ingresses = self
+            .entries("ingresses.networking.k8s.io", Some(namespace))
+            .filter(|entry| ingress_secrets::may_refer_to(&entry.value, name))
+            .filter_map(|entry| serde_json::from_slice(&entry.value).ok());
+        ingress_secrets::is_needed_to_serve(
+            ingresses,
+            self.objects("ingressclasses.networking.k8s.io", None),
+            name,
+        ) || ingress_secrets::is_certificate(
+            self.gateway_objects("gateways", None),
+            self.gateway_objects("listenersets", None),
+            self.gateway_objects("gatewayclasses", None),
+            self.gateway_objects("referencegrants", Some(namespace)),
+            (namespace, name),
+        )
     }
 
     /// Whether the proxy, the DNS server, the announcer, LAN names or the ingress read the ConfigMap.
@@ -263,6 +269,11 @@ impl NodeAuthorizer {
     }
 
     fn objects(&self, resource: &str, namespace: Option<&str>) -> impl Iterator<Item = Value> + use<> {
+        self.entries(resource, namespace)
+            .filter_map(|entry| serde_json::from_slice(&entry.value).ok())
+    }
+
+    fn entries(&self, resource: &str, namespace: Option<&str>) -> impl Iterator<Item = Entry> + use<> {
         let range = Range {
             namespace: namespace.map(str::to_string),
             ..Range::default()
@@ -272,7 +283,7 @@ impl NodeAuthorizer {
             .and_then(|collection| self.store.list(collection, &range, None).ok())
             .into_iter()
             .flat_map(|snapshot| snapshot.entries)
-            .filter_map(|(_, entry)| serde_json::from_slice(&entry.value).ok())
+            .map(|(_, entry)| entry)
     }
 
     fn gateway_objects(&self, plural: &str, namespace: Option<&str>) -> impl Iterator<Item = Value> + use<> {
