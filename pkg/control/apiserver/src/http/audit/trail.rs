@@ -33,7 +33,10 @@ const AUDIT_ID_MAX: usize = 64;
 pub(crate) fn request_id(headers: &HeaderMap) -> String {
     match headers.get(AUDIT_ID).and_then(|id| id.to_str().ok()) {
         Some(id) if (1..=AUDIT_ID_MAX).contains(&id.len()) => id.to_string(),
-        _ => uuid::Uuid::new_v4().to_string(),
+        // `Uuid::new_v4` would make a system call for each request.
+        _ => uuid::Builder::from_random_bytes(rand::random())
+            .into_uuid()
+            .to_string(),
     }
 }
 
