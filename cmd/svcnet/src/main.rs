@@ -19,7 +19,6 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
-use svcnet_runtime::connect::ConnectError;
 
 use settings::{ConfigError, FileRequirement, GivenSettings};
 
@@ -64,11 +63,7 @@ fn main() -> ExitCode {
             Err(error) => {
                 let text = chain(&error);
                 // Ignore a closed standard error, so that the exit status is preserved.
-                _ = writeln!(
-                    svcnet_text::terminal::stderr(),
-                    "svcnet: {text}{}",
-                    remedy(&error, &text)
-                );
+                _ = writeln!(svcnet_text::terminal::stderr(), "svcnet: {text}{}", remedy(&text));
                 ExitCode::from(if error.is::<ConfigError>() {
                     USAGE_ERROR
                 } else {
@@ -88,19 +83,15 @@ fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, GivenSettings)> {
 
 /// Suggests sudo to ordinary users when the kernel refused an operation, and a server when an agent lacks
 /// the admin kubeconfig.
-fn remedy(error: &anyhow::Error, text: &str) -> &'static str {
+fn remedy(text: &str) -> &'static str {
     // Netlink and file errors share no type, only the C library's wording.
     let refused = ["Operation not permitted", "Permission denied"]
         .iter()
         .any(|words| text.contains(words));
-    let lacks_kubeconfig = error.chain().any(|cause| match cause.downcast_ref() {
-        Some(ConnectError::Read { path, .. }) => path == Path::new(DEFAULT_KUBECONFIG),
-        _ => false,
-    });
 
     if refused && !nix::unistd::geteuid().is_root() {
         " (this needs root: try again with sudo)"
-    } else if lacks_kubeconfig && is_agent() {
+    } else if text.contains(DEFAULT_KUBECONFIG) && is_agent() {
         " (this host is an agent: run the command on a server)"
     } else {
         ""
