@@ -4,8 +4,7 @@ use serde_json::{Value, json};
 
 use super::{
     CONTAINERS, IMAGES, INVALID_SELECTOR, READY, SELECTOR, share_amount, validate_at_most_all,
-    validate_changed_template, validate_not_negative, validate_selector, validate_share,
-    validate_template_labels,
+    validate_not_negative, validate_selector, validate_share, validate_template, validate_template_labels,
 };
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
@@ -69,11 +68,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = validate_selector(&spec, "deployment", INVALID_SELECTOR);
     errors.extend(validate_template_labels(&spec));
-    errors.extend(validate_changed_template(
-        &spec.get("template"),
-        old,
-        "ReplicaSet",
-    ));
+    errors.extend(validate_template(&spec.get("template"), "ReplicaSet"));
     errors.extend(validate_strategy(&spec.get("strategy")));
 
     let counts = [

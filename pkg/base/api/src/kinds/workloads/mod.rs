@@ -129,21 +129,6 @@ fn validate_template(template: &Field<'_>, kind: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Like [`validate_template`], but skips a template that an update leaves unchanged: `Kind::validate` would
-/// drop its errors, because the stored object has them too.
-fn validate_changed_template(template: &Field<'_>, old: Option<&Value>, kind: &str) -> Vec<FieldError> {
-    if let Some(old) = old {
-        let stored = &old["spec"]["template"];
-        // `Kind::validate` finds the known errors by validating the stored object against itself.
-        let is_stored_object = std::ptr::eq(stored, template.value);
-        if !is_stored_object && stored == template.value {
-            return Vec::new();
-        }
-    }
-
-    validate_template(template, kind)
-}
-
 fn validate_not_negative(spec: &Field<'_>, names: &[&str]) -> Vec<FieldError> {
     names
         .iter()

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, INVALID_SELECTOR, SELECTOR, validate_changed_template, validate_not_negative,
-    validate_selector, validate_template_labels,
+    CONTAINERS, IMAGES, INVALID_SELECTOR, SELECTOR, validate_not_negative, validate_selector,
+    validate_template, validate_template_labels,
 };
 use crate::columns::{AGE, NAME, column, integer};
 use crate::field::FieldError;
@@ -57,11 +57,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     // kube-apiserver's message also says "deployment".
     errors.extend(validate_selector(&spec, "deployment", INVALID_SELECTOR));
     errors.extend(validate_template_labels(&spec));
-    errors.extend(validate_changed_template(
-        &spec.get("template"),
-        old,
-        "ReplicaSet",
-    ));
+    errors.extend(validate_template(&spec.get("template"), "ReplicaSet"));
 
     let selector = spec.get("selector");
     errors.extend(old.and_then(|old| selector.check_unchanged(&old["spec"]["selector"])));
