@@ -121,6 +121,11 @@ impl Policy {
         self.spec.list("mutations").len()
     }
 
+    /// Whether the next evaluation has to compile the expressions, or to wait for a thread that does.
+    pub fn needs_compilation(&self) -> bool {
+        self.compiled.get().is_none()
+    }
+
     /// Whether all match conditions hold.
     pub fn conditions_hold(&self, inputs: Inputs<'_>) -> Result<bool, String> {
         let request = inputs.request.to_json(inputs.objects);

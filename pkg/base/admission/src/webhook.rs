@@ -101,6 +101,11 @@ impl Webhook {
         }
     }
 
+    /// Whether the next evaluation has to compile `matchConditions`, or to wait for a thread that does.
+    pub fn needs_compilation(&self) -> bool {
+        self.conditions.get().is_none() && !self.source.list("matchConditions").is_empty()
+    }
+
     /// Evaluates `matchConditions`. Fails with the reason for rejecting the request.
     pub fn conditions_hold(&self, inputs: Inputs<'_>) -> Result<bool, String> {
         if self.source.list("matchConditions").is_empty() {

@@ -174,6 +174,11 @@ impl Job {
         self.state().is_committed = true;
     }
 
+    #[cfg(test)]
+    pub(crate) fn is_offloaded(&self) -> bool {
+        self.state().is_offloaded
+    }
+
     pub(crate) fn reserved(&self) -> usize {
         self.state().reservation.bytes()
     }

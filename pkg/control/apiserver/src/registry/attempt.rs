@@ -87,7 +87,8 @@ impl<'a> Attempt<'a> {
 
     /// Whether the write compiles or evaluates schemas, patterns or CEL, whose cost its size does not tell.
     fn evaluates_user_code(&self, request: &WriteRequest) -> bool {
-        // Heartbeats and elections never wait for other work, even if a policy matches them.
+        // Heartbeats and elections do not wait for other work, even if a policy matches them, unless it has
+        // yet to be compiled.
         let is_intercepted = self.chain.is_some() && !request.kind.volatile;
         is_intercepted || self.custom.is_some() || rules::is_definition(request.kind)
     }

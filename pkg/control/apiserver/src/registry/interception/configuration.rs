@@ -2,6 +2,7 @@
 //!
 //! Every lookup first checks the store for changes, so a configuration is effective as soon as its write is
 //! acknowledged. Only changed objects are parsed again: the others keep their compiled expressions.
+//! Expressions are compiled by their first evaluation, outside the lock.
 //!
 //! An object that cannot be read might intercept any request. As in Kubernetes, where it keeps the informer
 //! from syncing, all requests that it could apply to are refused.
@@ -320,4 +321,82 @@ fn parse_hooks(configuration: &Value, is_mutating: bool) -> Vec<Arc<Hook>> {
             })
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use serde_json::json;
+    use svcnet_api::registry::by_kind;
+
+    use crate::auth::User;
+    use crate::fuzzing::Bench;
+    use crate::registry::interception::{Chain, Operation};
+    use crate::registry::{Registry, WriteRequest};
+
+    /// Binds a policy that denies all Leases.
+    async fn deny_leases(registry: &Registry) {
+        let rule = json!({
+            "apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["leases"],
+        });
+        let policy = json!({
+            "matchConstraints": {"resourceRules": [rule]},
+            "validations": [{"expression": "false", "message": "no Leases"}],
+        });
+        let binding = json!({"policyName": "a", "validationActions": ["Deny"]});
+
+        for (kind, spec) in [
+            ("ValidatingAdmissionPolicy", policy),
+            ("ValidatingAdmissionPolicyBinding", binding),
+        ] {
+            let version = "admissionregistration.k8s.io/v1";
+            let object = json!({"apiVersion": version, "kind": kind, "spec": spec});
+            let request = WriteRequest::internal("create", by_kind(version, kind).unwrap(), "", "a");
+            registry.create(request, object).await.unwrap();
+        }
+    }
+
+    fn lease_request(user: User) -> WriteRequest {
+        let kind = by_kind("coordination.k8s.io/v1", "Lease").unwrap();
+        WriteRequest {
+            user,
+            dry_run: true,
+            ..WriteRequest::internal("create", kind, "kube-system", "a")
+        }
+    }
+
+    #[test]
+    fn a_lease_is_offloaded_only_to_compile_a_policy() {
+        let dir = tempfile::tempdir().unwrap();
+        let bench = Bench::new(dir.path());
+        let registry = &bench.server.registry;
+
+        bench.runtime.block_on(async {
+            deny_leases(registry).await;
+
+            for compiles in [true, false] {
+                let request = lease_request(User::new("admin", ["system:masters".to_string()]));
+                let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease"});
+                let job = registry.budget.job();
+                let result = job.run(pin!(registry.create(request, lease))).await;
+
+                let error = result.map(drop).unwrap_err();
+                assert!(error.message.contains("no Leases"), "{error}");
+                assert_eq!(job.is_offloaded(), compiles);
+            }
+        });
+    }
+
+    #[test]
+    fn a_heartbeat_does_not_load_the_configuration() {
+        let dir = tempfile::tempdir().unwrap();
+        let bench = Bench::new(dir.path());
+        let registry = &bench.server.registry;
+        bench.runtime.block_on(deny_leases(registry));
+
+        let request = lease_request(User::new("system:node:n1", ["system:nodes".to_string()]));
+        assert!(Chain::of(registry, &request, Operation::Update).is_none());
+        assert!(registry.interceptors.state.lock().unwrap().parsed.is_empty());
+    }
 }

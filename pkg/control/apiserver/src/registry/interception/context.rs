@@ -168,6 +168,12 @@ impl<'a> Context<'a> {
         object::metadata(&mut namespace).remove("managedFields");
         Some(namespace)
     }
+
+    /// Call before an evaluation that compiles. Unlike evaluation, compilation has no cost limit, so even the
+    /// write of a Lease must leave the runtime's threads. Other intercepted writes already have.
+    pub(super) async fn prepare_compilation(&self) {
+        self.registry.budget.job().offload().await;
+    }
 }
 
 impl Versioned<'_> {

@@ -50,12 +50,17 @@ impl Chain {
             });
         }
 
+        // Heartbeats must not wait for a reload of the configuration.
+        let exemption = Exemption::of(request, operation);
+        if exemption == Exemption::Full {
+            return None;
+        }
+
         let configuration = registry.interceptors.current();
         if configuration.is_empty() {
             return None;
         }
 
-        let exemption = Exemption::of(request, operation);
         let attributes = context::attributes(registry, request, operation);
         let calls = exemption.calls_webhooks()
             && configuration

@@ -160,6 +160,10 @@ impl<'a> Mutator<'a> {
             }
         };
 
+        if policy.needs_compilation() {
+            context.prepare_compilation().await;
+        }
+
         let seen = versioned.objects();
         let holds = policy.conditions_hold(context.policy_inputs(seen, &invocation.params));
         // Only one evaluation has a cost limit. Yielding lets other requests run, and this one time out.

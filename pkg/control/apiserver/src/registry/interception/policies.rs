@@ -111,6 +111,10 @@ impl Run<'_> {
         };
         let versioned = &*self.versioned.insert(versioned);
 
+        if self.policy.needs_compilation() {
+            context.prepare_compilation().await;
+        }
+
         for params in &all_params {
             let inputs = context.policy_inputs(versioned.objects(), params);
             let evaluation = self.policy.evaluate(inputs);

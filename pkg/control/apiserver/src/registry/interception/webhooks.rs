@@ -165,6 +165,10 @@ async fn select<'a>(
         None => context.versioned(version, old, new).await?,
     };
 
+    if hook.webhook.needs_compilation() {
+        context.prepare_compilation().await;
+    }
+
     let attributes = &context.request.attributes;
     let holds = hook
         .webhook
