@@ -218,7 +218,7 @@ pub(crate) struct NodeFlags {
     #[command(flatten)]
     pub(crate) name: NodeName,
     /// IP address at which other nodes reach this node; two, comma-separated, for dual stack [default: the
-    /// address of the interface with the default route]
+    /// address in the server's subnet when the node joined, otherwise that of the default route]
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) node_ip: Option<NodeIps>,
 }

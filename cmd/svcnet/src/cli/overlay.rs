@@ -28,7 +28,8 @@ pub(crate) struct NetworkFlags {
     #[arg(long, value_name = "MODE", default_value_t)]
     pub(super) overlay: Mode,
     /// Interface for traffic between nodes, by name or address; of a comma-separated list, the first that
-    /// exists [default: the one with --node-ip, otherwise the default route's]
+    /// exists [default: the one with --node-ip, otherwise the one in the server's subnet when the node
+    /// joined, otherwise the default route's]
     #[arg(long, value_name = "INTERFACES", default_value = "", hide_default_value = true,
           value_parser = list::<LinkSelector>)]
     iface: List<LinkSelector>,
