@@ -34,6 +34,7 @@ mod handlers;
 mod http;
 mod kubeconfigs;
 mod namespace_objects;
+mod node_watches;
 mod object;
 mod outbound;
 mod pki;

@@ -12,7 +12,6 @@ mod list;
 mod list_body;
 mod list_options;
 mod metrics;
-pub(crate) mod node_watches;
 mod objects;
 mod openapi;
 mod page;

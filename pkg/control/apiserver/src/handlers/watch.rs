@@ -17,13 +17,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::list::{self, Lister, Output, Window};
-use super::node_watches::Subscription;
 use super::selection::Selection;
 use super::watch_events::{Encoder, error_event};
 use super::{accounts, table};
 use crate::auth::User;
 use crate::budget::{Allowance, Download};
 use crate::http::{Form, Query, RequestInfo, response};
+use crate::node_watches::Subscription;
 use crate::registry::catalog::CustomKind;
 use crate::registry::{Place, Registry};
 use crate::server::Server;

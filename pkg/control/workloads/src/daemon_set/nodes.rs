@@ -102,10 +102,10 @@ fn with_tolerations(mut spec: Value) -> Value {
 }
 
 /// Pins a pod to this node through its node affinity.
-pub(super) fn bind(pod: &mut Manifest, node: &str) {
-    pod.spec = with_tolerations(pod.spec.take());
+pub(super) fn bind(manifest: &mut Manifest, node: &str) {
+    manifest.spec = with_tolerations(manifest.spec.take());
 
     let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
-    pod.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+    manifest.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
         json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
 }

@@ -61,19 +61,19 @@ pub(super) fn create(job: &Job, index: Option<(i32, i32)>) -> Operation {
     Operation::create_pod(pod.into_value())
 }
 
-fn set_index(pod: &mut Manifest, job: &Job, index: i32, failures: i32) {
+fn set_index(manifest: &mut Manifest, job: &Job, index: i32, failures: i32) {
     let hostname = format!("{}-{index}", job.meta.key.name);
-    pod.set_name_prefix(&hostname);
-    pod.set_spec_field("hostname", json!(hostname));
+    manifest.set_name_prefix(&hostname);
+    manifest.set_spec_field("hostname", json!(hostname));
 
-    pod.set_annotation(ANNOTATION_INDEX, &index.to_string());
-    pod.set_label(ANNOTATION_INDEX, &index.to_string());
+    manifest.set_annotation(ANNOTATION_INDEX, &index.to_string());
+    manifest.set_label(ANNOTATION_INDEX, &index.to_string());
     if job.spec.backoff_limit_per_index.is_some() {
-        pod.set_annotation(ANNOTATION_FAILURES, &failures.to_string());
+        manifest.set_annotation(ANNOTATION_FAILURES, &failures.to_string());
     }
 
     for containers in ["initContainers", "containers"] {
-        for container in pod.spec[containers].as_array_mut().into_iter().flatten() {
+        for container in manifest.spec[containers].as_array_mut().into_iter().flatten() {
             add_variable(container);
         }
     }

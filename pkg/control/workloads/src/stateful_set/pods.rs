@@ -40,22 +40,22 @@ pub(super) fn create(
 
     create_claims(view, set, ordinal, outcome);
 
-    let mut pod = revision
+    let mut manifest = revision
         .template
         .pod(&set.meta.key.namespace, set.controller().reference());
-    pod.set_name(&name);
-    pod.set_label(LABEL_REVISION, &revision.meta.key.name);
-    pod.set_label("statefulset.kubernetes.io/pod-name", &name);
-    pod.set_label("apps.kubernetes.io/pod-index", &ordinal.to_string());
-    pod.set_spec_field("hostname", json!(name));
+    manifest.set_name(&name);
+    manifest.set_label(LABEL_REVISION, &revision.meta.key.name);
+    manifest.set_label("statefulset.kubernetes.io/pod-name", &name);
+    manifest.set_label("apps.kubernetes.io/pod-index", &ordinal.to_string());
+    manifest.set_spec_field("hostname", json!(name));
     if !set.spec.service_name.is_empty() {
-        pod.set_spec_field("subdomain", json!(set.spec.service_name));
+        manifest.set_spec_field("subdomain", json!(set.spec.service_name));
     }
-    pod.set_spec_field("volumes", volumes(set, ordinal, pod.spec.list("volumes")));
+    manifest.set_spec_field("volumes", volumes(set, ordinal, manifest.spec.list("volumes")));
 
     outcome.add(Operation::Create {
         resource: POD,
-        object: pod.into_value(),
+        object: manifest.into_value(),
         event: "",
     });
     outcome.add(Operation::normal(

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Precedes the name of the node in a stored pod, which is compact JSON. A match elsewhere, such as in the
-/// labels, only wakes a watch in vain.
+/// labels, only causes a spurious wakeup.
 static NODE_NAME: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r#""nodeName":""#));
 
 /// The watches that select pods by `spec.nodeName`.
@@ -22,7 +22,7 @@ static NODE_NAME: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r#""n
 pub(crate) struct NodeWatches(Mutex<Weak<Dispatcher>>);
 
 /// The registration of one watch.
-pub(super) struct Subscription {
+pub(crate) struct Subscription {
     dispatcher: Arc<Dispatcher>,
     node: Vec<u8>,
     signal: Arc<Signal>,
@@ -56,7 +56,7 @@ struct Signal {
 
 impl NodeWatches {
     /// `node` must be a name that JSON does not escape.
-    pub(super) fn subscribe(&self, store: &Store, pods: Collection, node: &str) -> Subscription {
+    pub(crate) fn subscribe(&self, store: &Store, pods: Collection, node: &str) -> Subscription {
         let dispatcher = self.dispatcher(store, pods);
         let node = node.as_bytes().to_vec();
         let signal = Arc::new(Signal {
@@ -107,7 +107,7 @@ impl NodeWatches {
 
 impl Subscription {
     /// Moves a watcher past the changes that concern only other nodes, which may have left the history by now.
-    pub(super) fn skip(&mut self, watcher: &mut Watcher) {
+    pub(crate) fn skip(&mut self, watcher: &mut Watcher) {
         let covers_watcher = self.covers(watcher);
         let index = &self.dispatcher.index;
 
@@ -127,12 +127,12 @@ impl Subscription {
     }
 
     /// Whether all changes that concern the node and that the watcher has not taken are signalled.
-    pub(super) fn covers(&self, watcher: &Watcher) -> bool {
+    pub(crate) fn covers(&self, watcher: &Watcher) -> bool {
         watcher.position() >= self.since
     }
 
     /// Waits for a change that may concern the node.
-    pub(super) async fn signalled(&self) {
+    pub(crate) async fn signalled(&self) {
         self.signal.wake.notified().await;
     }
 }
