@@ -174,6 +174,7 @@ impl Disk {
             .map_err(|why| io(dir, io::Error::new(ErrorKind::StorageFull, why)))?;
 
         let format = directory::format(dir)?;
+        wait_until_released(dir);
         directory::drop_cache(dir, Access::Write)?;
         let mut verified = Verified::read(dir, format)?;
         let loaded = verified.load(dir, specs, keyring.as_deref())?;

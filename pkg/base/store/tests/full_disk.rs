@@ -87,7 +87,7 @@ async fn child_fills_the_disk() {
     let filled = std::fs::write(&rest, vec![1; 64 << 20]).unwrap_err();
     assert_eq!(filled.kind(), std::io::ErrorKind::StorageFull);
     let error = open(&dir).unwrap_err();
-    let text = format!("{error}: {:?}", std::error::Error::source(&error));
+    let text = format!("{error}: {}", std::error::Error::source(&error).unwrap());
     assert!(
         text.contains("no space left on the disk: 0 MB free, 4 MB required"),
         "{text}"
