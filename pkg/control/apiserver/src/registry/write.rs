@@ -183,6 +183,11 @@ impl Registry {
             return Ok(());
         }
 
+        // A pod is bound only once. One that was accepted just below a limit must still get a node.
+        if request.subresource == "binding" {
+            return Ok(());
+        }
+
         if request.applies || object::metadata(new).remove("managedFields").is_none() {
             return Err(too_large);
         }

@@ -170,6 +170,27 @@ async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pod_at_the_limit_can_be_bound() {
+    let server = Running::start().await;
+    let pods = "/api/v1/namespaces/default/pods";
+    let container = json!({"name": "a", "image": "a", "command": vec!["x"; 10_000]});
+    let pod = json!({"metadata": {"name": "big"}, "spec": {"containers": [container]}});
+    assert_eq!(server.post(pods, &pod).await.0, 201);
+
+    let dir = server.stop().await;
+    let restarted = ApiServer::start(config(dir.path())).await.unwrap();
+    let server = Running::run(dir, restarted.with_object_memory_max(2 * MIB));
+    let big = format!("{pods}/big");
+    let binding = json!({"metadata": {"name": "big"}, "target": {"name": "n1"}});
+    let (code, status) = server.post(&format!("{big}/binding"), &binding).await;
+    assert_eq!(code, 201, "{status}");
+
+    let (_, bound) = server.get(&big).await;
+    assert_eq!(bound["spec"]["nodeName"], "n1");
+    assert!(bound["metadata"]["managedFields"].is_array());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
     let server = Running::start().await;
     let admin = Client::of(&server, "etc/kubeconfig.yaml");
