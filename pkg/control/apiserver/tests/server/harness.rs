@@ -299,14 +299,9 @@ impl Running {
         );
         loop {
             let text = std::fs::read_to_string(self.path(AUDIT_LOG)).unwrap_or_default();
-            // Unlike a search of each line, this is fast in a debug build.
-            if let Some(position) = memchr::memmem::rfind(text.as_bytes(), field.as_bytes()) {
-                let line_start = text[..position].rfind('\n').map_or(0, |end| end + 1);
-                if let Some((line, _)) = text[line_start..].split_once('\n')
-                    && let Ok(line) = serde_json::from_str(line)
-                {
-                    return line;
-                }
+            let line = text.lines().rfind(|line| line.contains(&field));
+            if let Some(line) = line.and_then(|line| serde_json::from_str(line).ok()) {
+                return line;
             }
             assert!(
                 start.elapsed() < SOON,
