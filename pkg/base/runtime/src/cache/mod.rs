@@ -79,7 +79,9 @@ impl Cache {
         let layout = &cache.0.layout;
 
         let objection = match &recorded {
-            Some(recorded) if *recorded != owner => Some("it belongs to another cluster or node"),
+            Some(recorded) if *recorded != owner => {
+                Some("it is damaged, or belongs to another cluster or node")
+            }
             // The sweep has removed the files that were there at the first upgrade.
             Some(_) if layout.former().is_some_and(has_earlier_journal) => {
                 Some("an earlier release has run since it was written")
