@@ -61,7 +61,7 @@ impl Bound {
         }
     }
 
-    /// Its key in the claim [`OBJECTS`].
+    /// The key of this kind in the claim [`OBJECTS`].
     fn claim(self) -> &'static str {
         match self {
             Self::Pod => "pod",

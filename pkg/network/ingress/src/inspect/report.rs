@@ -52,7 +52,7 @@ impl Kind {
 enum Outcome {
     Complete,
     Partial,
-    /// Its paths return 503.
+    /// Requests for the paths of the Ingress get 503.
     Closed,
     /// No controller serves it.
     NotServed,
