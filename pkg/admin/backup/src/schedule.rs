@@ -19,7 +19,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use svcnet_api::types::CronSchedule;
+use svcnet_model::types::CronSchedule;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Context, task};

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use anyhow::anyhow;
-use svcnet_api::types::NodeIps;
+use svcnet_model::types::NodeIps;
 use svcnet_netlink::monitor::{ChangeKind, Event, Group, Monitor};
 use svcnet_netlink::route::PROTOCOL_SVCNET;
 use tokio_util::sync::CancellationToken;

@@ -5,11 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use svcnet_api::wellknown::{
+use svcnet_firewall::{Settings, leftovers};
+use svcnet_model::wellknown::{
     API_PORT, DEFAULT_DATA_DIR, DEFAULT_RUN_DIR, RELAYED_NAME, VPN_NAME, VXLAN_NAME, WIREGUARD_LINKS,
     WIREGUARD_NAME,
 };
-use svcnet_firewall::{Settings, leftovers};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::Kind;
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Context as _;
-use svcnet_api::wellknown::{VXLAN_PORT, VXLAN_VNI};
+use svcnet_model::wellknown::{VXLAN_PORT, VXLAN_VNI};
 use svcnet_netlink::link::{Port, VethEnd, Vxlan};
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{Batch, Chain, ChainKind, Family, Hook, PRIORITY_DSTNAT, Socket, Table};

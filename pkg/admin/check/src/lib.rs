@@ -17,8 +17,8 @@ mod kernel_features;
 mod pod_network;
 pub mod range_overlaps;
 
-use svcnet_api::wellknown::WIREGUARD_PORT;
 use svcnet_firewall::Settings;
+use svcnet_model::wellknown::WIREGUARD_PORT;
 use svcnet_overlay::Mode;
 use svcnet_runtime::Status;
 

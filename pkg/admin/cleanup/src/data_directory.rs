@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use svcnet_api::wellknown::DEFAULT_DATA_DIR;
+use svcnet_model::wellknown::DEFAULT_DATA_DIR;
 use svcnet_node::volumes;
 
 use crate::mounts;

@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_files::READABLE;
+use svcnet_model::wellknown::DEFAULT_DATA_DIR;
 
 use crate::data_directory::{self, RECORD_FILE as FILE, UNSHARED_KEY, was_unshared};
 use crate::running_processes::file_id;

@@ -10,11 +10,11 @@ use std::{fmt, fs, io, iter, thread};
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
-use svcnet_api::Fields as _;
-use svcnet_api::wellknown::CLAIMS_DIR;
 use svcnet_cni::cri::{Error, Runtime};
 use svcnet_host_kubelet::container_runtime::{self, Pod};
 use svcnet_host_kubelet::{Files, ROOT_DIR};
+use svcnet_model::Fields as _;
+use svcnet_model::wellknown::CLAIMS_DIR;
 use svcnet_netlink::nft::{Batch, Socket, Table};
 
 use crate::host_record::HostRecord;

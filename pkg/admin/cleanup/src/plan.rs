@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use svcnet_api::ingress_names::FILE_PREFIX;
-use svcnet_api::wellknown::{BRIDGE_NAME, DEFAULT_DATA_DIR, VXLAN_NAME, WIREGUARD_LINKS};
+use svcnet_model::ingress_names::FILE_PREFIX;
+use svcnet_model::wellknown::{BRIDGE_NAME, DEFAULT_DATA_DIR, VXLAN_NAME, WIREGUARD_LINKS};
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::network_rule::NetworkRule;

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use svcnet_api::wellknown::CLAIMS_DIR;
+use svcnet_model::wellknown::CLAIMS_DIR;
 use svcnet_node::volumes::{Origin, Record, location};
 
 /// What to do with a parent directory after its volumes are gone.

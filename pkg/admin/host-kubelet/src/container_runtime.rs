@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use prost::Message;
 use serde_json::Value;
-use svcnet_api::Fields as _;
 use svcnet_cni::cri::{Error, Runtime};
+use svcnet_model::Fields as _;
 use svcnet_sort::CompactSort as _;
 use tokio::task::JoinSet;
 

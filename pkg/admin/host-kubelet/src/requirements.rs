@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use svcnet_api::Fields as _;
 use svcnet_check::{Finding, Verdict};
 use svcnet_cni::cri::{Error, Runtime};
+use svcnet_model::Fields as _;
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 use svcnet_programs::Component;
 

@@ -6,8 +6,8 @@ use anyhow::{Context as _, bail, ensure};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use serde::Serialize;
-use svcnet_api::read::node;
-use svcnet_api::wireguard::{ANNOTATION_VPN_CLIENTS, Announcement, ClusterNetwork, PublicKey, VpnClient};
+use svcnet_model::read::node;
+use svcnet_model::wireguard::{ANNOTATION_VPN_CLIENTS, Announcement, ClusterNetwork, PublicKey, VpnClient};
 use svcnet_sort::CompactSort as _;
 
 use crate::NewClient;
@@ -172,7 +172,7 @@ fn free_address(pods: IpNet, nodes: &[Node], clients: &[Listed]) -> anyhow::Resu
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use svcnet_api::wireguard::ANNOTATION;
+    use svcnet_model::wireguard::ANNOTATION;
 
     use super::*;
 

@@ -7,8 +7,8 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use qrcodegen::{QrCode, QrCodeEcc};
-use svcnet_api::read::node;
-use svcnet_api::wireguard::{Announcement, ClusterNetwork, PublicKey};
+use svcnet_model::read::node;
+use svcnet_model::wireguard::{Announcement, ClusterNetwork, PublicKey};
 use svcnet_wireguard::PrivateKey;
 
 /// The light border that scanners need, in modules (ISO/IEC 18004).

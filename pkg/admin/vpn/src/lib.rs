@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
-use svcnet_api::wireguard::{ANNOTATION_VPN_CLIENTS, Announcement, PublicKey, VpnClient};
+use svcnet_model::wireguard::{ANNOTATION_VPN_CLIENTS, Announcement, PublicKey, VpnClient};
 use svcnet_wireguard::PrivateKey;
 
 pub use clients::{Listed, client_name};

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
+pub use svcnet_model::names::NameRule;
 
 use crate::field::FieldError;
 use crate::types::Usage;
@@ -136,21 +137,6 @@ pub struct ClassRule {
     pub field: &'static str,
     /// The older alternative to `field`.
     pub annotation: &'static str,
-}
-
-/// Rule for `metadata.name`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NameRule {
-    /// RFC 1035 label, which starts with a letter.
-    Label1035,
-    /// RFC 1123 label: Namespaces, and Services as since Kubernetes 1.34 (`RelaxedServiceNameValidation`).
-    Label1123,
-    /// RFC 1123 subdomain: nearly all kinds.
-    Subdomain,
-    /// Any valid URL path segment: roles and their bindings.
-    PathSegment,
-    /// An IP address in canonical form: IPAddresses.
-    Address,
 }
 
 impl Kind {

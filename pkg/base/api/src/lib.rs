@@ -1,46 +1,29 @@
-//! The object model: kinds, validation, selectors and columns, and the types that the other crates share. No
-//! I/O, no clock.
+//! The kinds that the API server serves, with their defaults, validation, schemas and columns. No I/O, no clock.
+//!
+//! It re-exports `svcnet-model`. A crate that needs nothing else depends on that one, which changes less often.
 
-pub mod acme;
 pub mod admission;
 pub mod columns;
-mod compat;
-pub mod connection_policy;
 pub mod error;
-pub mod field;
-pub mod flannel;
-pub mod forwarded_port;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-pub mod gateway;
-pub mod ingress_class;
-pub mod ingress_names;
-pub mod ingress_node;
 pub mod kind;
 mod kinds;
 pub mod manifest;
-pub mod meta;
 mod metadata;
-pub mod metallb;
-pub mod names;
-pub mod node_addresses;
-pub mod node_features;
-pub mod proxy_mode;
 pub mod quota;
-pub mod read;
 pub mod registry;
-pub mod reserved_addresses;
 mod rules;
 pub mod schema;
 pub mod selector;
 pub mod types;
-pub mod wellknown;
-pub mod wireguard;
-mod wireguard_key;
 
 pub use admission::{Admission, Claims, Operation, Request, Reservation};
 pub use error::{ApiError, Reason};
-pub use field::{FieldError, FieldPath};
 pub use kind::Kind;
 pub use kinds::unstored;
-pub use rules::Fields;
+pub use svcnet_model::{
+    FieldError, FieldPath, Fields, acme, connection_policy, field, flannel, forwarded_port, gateway,
+    ingress_class, ingress_names, ingress_node, kubernetes_version, meta, metallb, names, node_addresses,
+    node_features, proxy_mode, read, reserved_addresses, wellknown, wireguard,
+};

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::field::FieldError;
 use crate::kind::Kind;
 use crate::names;
-use crate::rules::{Field, Fields, check_text};
+use crate::rules::{Checks as _, Field, Fields, check_text};
 
 /// TotalAnnotationSizeLimitB: over all keys and values.
 const ANNOTATIONS_SIZE_MAX: usize = 256 * 1024;

@@ -1,9 +1,10 @@
-//! Validation rules that several kinds share, with kube-apiserver's messages, and accessors for JSON objects.
+//! Validation rules that several kinds share, with kube-apiserver's messages.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
 
 use serde_json::{Map, Value};
+pub(crate) use svcnet_model::{Field, Fields};
 
 use crate::field::{FieldError, FieldPath};
 use crate::names;
@@ -12,173 +13,72 @@ use crate::types::legacy;
 /// Values of `protocol`, as error messages list them.
 pub(crate) const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
 
-/// Reads fields that may be missing. Their types are correct, because validation runs after the schema check.
-pub trait Fields {
-    fn text(&self, name: &str) -> &str;
-    fn list(&self, name: &str) -> &[Value];
-    /// 0 for a missing field, like Go's zero value.
-    fn number(&self, name: &str) -> i64;
-    fn flag(&self, name: &str) -> bool;
-    /// Whether a field is present and not null.
-    fn has(&self, name: &str) -> bool;
-    /// The entries of a map of strings.
-    fn entries(&self, name: &str) -> impl Iterator<Item = (&String, &str)>;
-    /// The objects in a list.
-    fn objects_mut(&mut self, name: &str) -> impl Iterator<Item = &mut Map<String, Value>>;
-}
-
-impl Fields for Value {
-    fn text(&self, name: &str) -> &str {
-        self[name].as_str().unwrap_or_default()
-    }
-
-    fn list(&self, name: &str) -> &[Value] {
-        self[name].as_array().map(Vec::as_slice).unwrap_or_default()
-    }
-
-    fn number(&self, name: &str) -> i64 {
-        self[name].as_i64().unwrap_or_default()
-    }
-
-    fn flag(&self, name: &str) -> bool {
-        self[name] == true
-    }
-
-    fn has(&self, name: &str) -> bool {
-        !self[name].is_null()
-    }
-
-    fn entries(&self, name: &str) -> impl Iterator<Item = (&String, &str)> {
-        self[name]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(key, value)| (key, value.as_str().unwrap_or_default()))
-    }
-
-    fn objects_mut(&mut self, name: &str) -> impl Iterator<Item = &mut Map<String, Value>> {
-        objects(self.get_mut(name))
-    }
-}
-
-/// A value of an object together with its path, for validation. Missing values are null.
-#[derive(Debug, Clone)]
-pub(crate) struct Field<'a> {
-    pub(crate) path: FieldPath,
-    pub(crate) value: &'a Value,
-}
-
-impl<'a> Field<'a> {
-    /// A field at the top of an object.
-    pub(crate) fn of(object: &'a Value, name: &str) -> Self {
-        Self {
-            path: FieldPath::new(name),
-            value: &object[name],
-        }
-    }
-
-    pub(crate) fn get(&self, name: &str) -> Self {
-        Self {
-            path: self.path.child(name),
-            value: &self.value[name],
-        }
-    }
-
-    /// Like [`Self::get`], for a field whose errors kube-apiserver reports below another path.
-    pub(crate) fn get_below(&self, parent: &FieldPath, name: &str) -> Self {
-        Self {
-            path: parent.child(name),
-            value: &self.value[name],
-        }
-    }
-
-    pub(crate) fn items(&self) -> impl Iterator<Item = Self> {
-        self.value
-            .as_array()
-            .into_iter()
-            .flatten()
-            .enumerate()
-            .map(|(index, value)| Self {
-                path: self.path.index(index),
-                value,
-            })
-    }
-
-    pub(crate) fn text(&self) -> &'a str {
-        self.value.as_str().unwrap_or_default()
-    }
-
-    pub(crate) fn number(&self) -> i64 {
-        self.value.as_i64().unwrap_or_default()
-    }
-
-    pub(crate) fn is_set(&self) -> bool {
-        !self.value.is_null()
-    }
-
-    /// Whether the value is missing, or an empty text or list.
-    pub(crate) fn is_empty(&self) -> bool {
-        match self.value {
-            Value::Array(items) => items.is_empty(),
-            value => value.is_null() || value == "",
-        }
-    }
-
-    pub(crate) fn invalid(&self, detail: impl Into<String>) -> FieldError {
-        FieldError::invalid(self.path.clone(), self.value.clone(), detail)
-    }
-
-    /// Like [`Self::invalid`], but reports a missing value as an empty string.
-    pub(crate) fn invalid_text(&self, detail: impl Into<String>) -> FieldError {
-        FieldError::invalid(self.path.clone(), self.text(), detail)
-    }
-
-    /// Like [`Self::invalid`], where kube-apiserver reports an empty string in place of the value.
-    pub(crate) fn invalid_without_value(&self, detail: &str) -> FieldError {
-        FieldError::invalid(self.path.clone(), "", detail)
-    }
-
-    /// Like [`Self::invalid`], for a list that Go prints as JSON.
-    pub(crate) fn invalid_json(&self, detail: &str) -> FieldError {
-        FieldError::invalid_struct(self.path.clone(), self.value.to_string(), detail)
-    }
-
-    pub(crate) fn required(&self, detail: &str) -> FieldError {
-        FieldError::required(self.path.clone(), detail)
-    }
-
-    pub(crate) fn forbidden(&self, detail: &str) -> FieldError {
-        FieldError::forbidden(self.path.clone(), detail)
-    }
-
-    pub(crate) fn duplicate(&self) -> FieldError {
-        FieldError::duplicate(self.path.clone(), self.value.clone())
-    }
-
-    /// An error for each item of a list that equals an earlier one.
-    pub(crate) fn duplicates(&self) -> Vec<FieldError> {
-        let mut seen = HashSet::new();
-        self.items()
-            .filter(|item| !seen.insert(item.value))
-            .map(|item| item.duplicate())
-            .collect()
-    }
-
-    pub(crate) fn check_count(&self, max: usize) -> Option<FieldError> {
-        let count = self.value.as_array().map_or(0, Vec::len);
-        if count <= max {
-            return None;
-        }
-        Some(FieldError::too_many(self.path.clone(), count, max))
-    }
-
+/// The rules that apply to one field.
+pub(crate) trait Checks {
     /// Applies a rule of [`names`] to the text.
-    pub(crate) fn check(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
+    fn check(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError>;
+
+    /// Like [`Self::check`], but accepts a missing or empty string.
+    fn check_optional(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError>;
+
+    /// Like [`Self::check`], but accepts a missing string. For Go's pointer fields, where an empty string is
+    /// a value.
+    fn check_if_set(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError>;
+
+    /// Like [`Self::check`], for a string that must not be empty.
+    fn check_required(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError>;
+
+    /// Requires a valid port number.
+    fn check_port(&self) -> Option<FieldError>;
+
+    /// Requires one of the known strings.
+    fn check_known(&self, known: &[&str]) -> Option<FieldError>;
+
+    /// Like [`Self::check_known`], but reports a missing value as an unsupported one.
+    fn check_one_of(&self, known: &[&str]) -> Option<FieldError>;
+
+    /// Requires one of the known strings, if the field is set.
+    fn check_supported(&self, known: &[&str]) -> Option<FieldError>;
+
+    /// `ValidateImmutableField`
+    fn check_unchanged(&self, old: &Value) -> Option<FieldError>;
+
+    /// `IsDomainPrefixedPath`
+    fn check_domain_prefixed_path(&self) -> Vec<FieldError>;
+
+    /// An address that identifies one endpoint from any host: not loopback, link-local or similar
+    /// (`ValidateNonSpecialIP`).
+    fn check_endpoint_address(&self) -> Vec<FieldError>;
+
+    /// Like [`Self::check_endpoint_address`], but with the message that older kinds use for an invalid
+    /// address.
+    fn check_any_endpoint_address(&self) -> Vec<FieldError>;
+
+    /// Labels, or a selector made of them.
+    fn check_labels(&self) -> Vec<FieldError>;
+
+    /// `ValidateLabelSelector` (k8s.io/apimachinery, pkg/apis/meta/v1/validation)
+    fn check_label_selector(&self) -> Vec<FieldError>;
+
+    /// `ValidateNonnegativeField`
+    fn check_not_negative(&self) -> Option<FieldError>;
+
+    /// A reference to an object of any kind: group, kind and name
+    /// (`validateIngressTypedLocalObjectReference`).
+    fn check_reference(&self) -> Vec<FieldError>;
+
+    /// The addresses of a load balancer (`ValidateLoadBalancerStatus`).
+    fn check_load_balancer(&self) -> Vec<FieldError>;
+
+    fn check_no_address(&self) -> Option<FieldError>;
+}
+
+impl Checks for Field<'_> {
+    fn check(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
         check_text(&self.path, self.text(), rule)
     }
 
-    /// Like [`Self::check`], but accepts a missing or empty string.
-    pub(crate) fn check_optional(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
+    fn check_optional(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
         if self.text().is_empty() {
             Vec::new()
         } else {
@@ -186,9 +86,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Like [`Self::check`], but accepts a missing string. For Go's pointer fields, where an empty string is
-    /// a value.
-    pub(crate) fn check_if_set(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
+    fn check_if_set(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
         if self.is_set() {
             self.check(rule)
         } else {
@@ -196,8 +94,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Like [`Self::check`], for a string that must not be empty.
-    pub(crate) fn check_required(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
+    fn check_required(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
         if self.text().is_empty() {
             vec![self.required("")]
         } else {
@@ -205,8 +102,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Requires a valid port number.
-    pub(crate) fn check_port(&self) -> Option<FieldError> {
+    fn check_port(&self) -> Option<FieldError> {
         let number = self.number();
         if (1..=65535).contains(&number) {
             return None;
@@ -216,40 +112,35 @@ impl<'a> Field<'a> {
         Some(FieldError::invalid(self.path.clone(), number, detail))
     }
 
-    /// Requires one of the known strings.
-    pub(crate) fn check_known(&self, known: &[&str]) -> Option<FieldError> {
+    fn check_known(&self, known: &[&str]) -> Option<FieldError> {
         if self.text().is_empty() {
             return Some(self.required(""));
         }
         self.check_one_of(known)
     }
 
-    /// Like [`Self::check_known`], but reports a missing value as an unsupported one.
-    pub(crate) fn check_one_of(&self, known: &[&str]) -> Option<FieldError> {
+    fn check_one_of(&self, known: &[&str]) -> Option<FieldError> {
         if known.contains(&self.text()) {
             return None;
         }
         Some(FieldError::not_supported(self.path.clone(), self.text(), known))
     }
 
-    /// Requires one of the known strings, if the field is set.
-    pub(crate) fn check_supported(&self, known: &[&str]) -> Option<FieldError> {
+    fn check_supported(&self, known: &[&str]) -> Option<FieldError> {
         if !self.is_set() {
             return None;
         }
         self.check_one_of(known)
     }
 
-    /// `ValidateImmutableField`
-    pub(crate) fn check_unchanged(&self, old: &Value) -> Option<FieldError> {
+    fn check_unchanged(&self, old: &Value) -> Option<FieldError> {
         if self.value == old {
             return None;
         }
         Some(self.invalid("field is immutable"))
     }
 
-    /// `IsDomainPrefixedPath`
-    pub(crate) fn check_domain_prefixed_path(&self) -> Vec<FieldError> {
+    fn check_domain_prefixed_path(&self) -> Vec<FieldError> {
         if self.is_empty() {
             return vec![self.required("")];
         }
@@ -264,9 +155,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// An address that identifies one endpoint from any host: not loopback, link-local or similar
-    /// (`ValidateNonSpecialIP`).
-    pub(crate) fn check_endpoint_address(&self) -> Vec<FieldError> {
+    fn check_endpoint_address(&self) -> Vec<FieldError> {
         let value = self.text();
         let Some(address) = legacy::address(value) else {
             return vec![self.invalid("must be a valid IP address")];
@@ -295,9 +184,7 @@ impl<'a> Field<'a> {
         errors
     }
 
-    /// Like [`Self::check_endpoint_address`], but with the message that older kinds use for an invalid
-    /// address.
-    pub(crate) fn check_any_endpoint_address(&self) -> Vec<FieldError> {
+    fn check_any_endpoint_address(&self) -> Vec<FieldError> {
         let malformed = self.check(names::ip_address);
         if malformed.is_empty() {
             self.check_endpoint_address()
@@ -306,8 +193,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Labels, or a selector made of them.
-    pub(crate) fn check_labels(&self) -> Vec<FieldError> {
+    fn check_labels(&self) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for (key, value) in self.value.as_object().into_iter().flatten() {
             errors.extend(check_text(&self.path, key, names::qualified_name));
@@ -321,8 +207,7 @@ impl<'a> Field<'a> {
         errors
     }
 
-    /// `ValidateLabelSelector` (k8s.io/apimachinery, pkg/apis/meta/v1/validation)
-    pub(crate) fn check_label_selector(&self) -> Vec<FieldError> {
+    fn check_label_selector(&self) -> Vec<FieldError> {
         let mut errors = self.get("matchLabels").check_labels();
         for expression in self.get("matchExpressions").items() {
             let operator = expression.get("operator");
@@ -349,17 +234,14 @@ impl<'a> Field<'a> {
         errors
     }
 
-    /// `ValidateNonnegativeField`
-    pub(crate) fn check_not_negative(&self) -> Option<FieldError> {
+    fn check_not_negative(&self) -> Option<FieldError> {
         if self.number() >= 0 {
             return None;
         }
         Some(self.invalid("must be greater than or equal to 0"))
     }
 
-    /// A reference to an object of any kind: group, kind and name
-    /// (`validateIngressTypedLocalObjectReference`).
-    pub(crate) fn check_reference(&self) -> Vec<FieldError> {
+    fn check_reference(&self) -> Vec<FieldError> {
         let mut errors = self.get("apiGroup").check_if_set(names::dns_subdomain);
         for field in ["kind", "name"] {
             errors.extend(self.get(field).check_required(names::path_segment));
@@ -367,8 +249,7 @@ impl<'a> Field<'a> {
         errors
     }
 
-    /// The addresses of a load balancer (`ValidateLoadBalancerStatus`).
-    pub(crate) fn check_load_balancer(&self) -> Vec<FieldError> {
+    fn check_load_balancer(&self) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for ingress in self.get("ingress").items() {
             errors.extend(ingress.get("ip").check_optional(names::ip_address));
@@ -380,7 +261,7 @@ impl<'a> Field<'a> {
         errors
     }
 
-    pub(crate) fn check_no_address(&self) -> Option<FieldError> {
+    fn check_no_address(&self) -> Option<FieldError> {
         if self.text().parse::<IpAddr>().is_err() {
             return None;
         }

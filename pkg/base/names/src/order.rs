@@ -3,8 +3,8 @@
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::DynamicObject;
-use svcnet_api::Fields as _;
-use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
+use svcnet_model::Fields as _;
+use svcnet_model::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 use svcnet_runtime::{ResourceName, Scope};
 
 use crate::claims::{Claimant, Claims};

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use k8s_openapi::serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Change;
 
 use crate::tracker::Source;

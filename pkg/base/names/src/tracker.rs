@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use futures::StreamExt as _;
 use kube::api::DynamicObject;
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 use svcnet_runtime::controller::changes;
 use svcnet_runtime::{Change, Index, Informers};
 

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use serde::Serialize;
-use svcnet_api::node_addresses::Port;
-use svcnet_api::types::Protocol;
+use svcnet_model::node_addresses::Port;
+use svcnet_model::types::Protocol;
 use svcnet_sort::CompactSort as _;
 
 use crate::claim::{Holder, Reach};

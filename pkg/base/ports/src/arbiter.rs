@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use svcnet_api::node_addresses::Grants;
 use svcnet_handover::{Handover, Keeper, Part, Timeouts};
+use svcnet_model::node_addresses::Grants;
 use svcnet_runtime::Context;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::task::{spawn, spawn_blocking};

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use svcnet_api::node_addresses::Port;
+use svcnet_model::node_addresses::Port;
 
 /// A source of claims, which replaces all of them at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use svcnet_api::node_addresses::{Grants, Port};
+use svcnet_model::node_addresses::{Grants, Port};
 
 use crate::claim::{Claim, Holder, Reach, Role};
 

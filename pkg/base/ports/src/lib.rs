@@ -29,4 +29,4 @@ pub use claim::{Claim, Holder, Reach, Role};
 pub use events::WaitingEvents;
 pub use ledger::{Entry, Ledger, Refusal, Reservation};
 pub use storage::{DIRECTORY, fallback_file};
-pub use svcnet_api::node_addresses::Port;
+pub use svcnet_model::node_addresses::Port;

@@ -9,8 +9,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use svcnet_api::node_addresses::Port;
-use svcnet_api::types::Protocol;
+use svcnet_model::node_addresses::Port;
+use svcnet_model::types::Protocol;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::local::LocalFor;
 
@@ -222,7 +222,7 @@ fn relay_addresses() -> BTreeSet<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use svcnet_api::node_addresses::Grants;
+    use svcnet_model::node_addresses::Grants;
 
     use super::*;
     use crate::claim::Claim;

@@ -7,8 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use svcnet_api::node_addresses::Port;
-use svcnet_api::types::Protocol;
+use svcnet_model::node_addresses::Port;
+use svcnet_model::types::Protocol;
 use svcnet_netlink::listeners;
 
 /// The kernel's default of `net.ipv4.ip_local_port_range`.

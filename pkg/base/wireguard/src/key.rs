@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use boringtun::x25519;
-use svcnet_api::wireguard::PublicKey;
+use svcnet_model::wireguard::PublicKey;
 use svcnet_netlink::wireguard::Change;
 
 /// A Curve25519 private key. It prints as its public key.

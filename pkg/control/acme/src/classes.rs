@@ -4,9 +4,9 @@
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::DynamicObject;
 use serde_json::Value;
-use svcnet_api::ingress_class::{self, Owner};
-use svcnet_api::types::ObjectKey;
-use svcnet_api::{Fields as _, gateway};
+use svcnet_model::ingress_class::{self, Owner};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::{Fields as _, gateway};
 use svcnet_runtime::{Change, Index};
 
 const ANNOTATION_CLASS: &str = "kubernetes.io/ingress.class";

@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::controller::Events;
 use svcnet_runtime::events::Recorder;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
-use svcnet_api::Fields as _;
-use svcnet_api::acme::{CHALLENGE_KEY_PREFIX, CONFIG_MAP};
-use svcnet_api::ingress_names::NAMESPACE;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::Fields as _;
+use svcnet_model::acme::{CHALLENGE_KEY_PREFIX, CONFIG_MAP};
+use svcnet_model::ingress_names::NAMESPACE;
+use svcnet_model::types::ObjectKey;
 
 use crate::plan::{Cause, Error, Failure};
 use crate::secret::Secret;

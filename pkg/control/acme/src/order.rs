@@ -8,8 +8,8 @@ use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, OrderStatus, Problem,
     RetryPolicy,
 };
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::NAMESPACE_SYSTEM;
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::NAMESPACE_SYSTEM;
 use svcnet_runtime::backoff::Backoff;
 
 use crate::config::Config;

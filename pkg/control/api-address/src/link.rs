@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use ipnet::IpNet;
-use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_model::wellknown::OWN_LINKS;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::packet::arp::{Arp, Operation};

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::types::MacAddr;
+use svcnet_model::types::MacAddr;
 use svcnet_netlink::packet::Mac;
 use svcnet_runtime::Health;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};

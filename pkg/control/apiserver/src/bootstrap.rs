@@ -14,6 +14,7 @@ use svcnet_api::wellknown::{
 };
 use svcnet_api::{ApiError, Fields as _, Kind, Reason, reserved_addresses};
 
+use crate::config::first_host;
 use crate::object;
 use crate::pki;
 use crate::reconcile::is_race;
@@ -186,7 +187,7 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
     let mut desired: Vec<Desired<'static>> = NAMESPACES.into_iter().map(namespace).collect();
     desired.push(service_cidr(&config.service_cidrs));
 
-    if let Some(first) = config.service_cidrs.first().and_then(|c| pki::first_host(*c)) {
+    if let Some(first) = config.service_cidrs.first().and_then(|c| first_host(*c)) {
         desired.push(service("default", "kubernetes", first, api_service()));
         // A loopback address is unreachable from other hosts, and is not valid in Endpoints.
         if !registry.servers.address().is_loopback() {

@@ -1,5 +1,6 @@
 //! The configuration of the API server, filled in by the command line.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -10,8 +11,9 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
-use svcnet_api::types::ObjectKey;
 use svcnet_api::{Admission, ApiError};
+use svcnet_apiserver_auth::IngressSecrets;
+use svcnet_apiserver_budget::Limits;
 use svcnet_join::install;
 use svcnet_store::EtcdConfig;
 
@@ -60,13 +62,6 @@ impl fmt::Debug for dyn Installer {
     }
 }
 
-/// Default lifetime of certificates (the default of kube-controller-manager's `--cluster-signing-duration`).
-pub const CERTIFICATES_LAST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-
-/// Default for the memory that one object may need when decoded, in bytes (`--max-object-memory`). The
-/// CustomResourceDefinitions of Argo Workflows, which are among the largest objects in use, need 12 MiB.
-pub(crate) const OBJECT_MEMORY_MAX: usize = 20 << 20;
-
 #[derive(Clone)]
 pub struct Config {
     /// Addresses to serve HTTPS on. Port 0 binds any free port (tests).
@@ -111,47 +106,6 @@ pub struct Config {
     pub metrics: Option<RenderMetrics>,
 }
 
-/// Which Secrets nodes may read to serve Ingresses, besides those that an Ingress refers to.
-#[derive(Debug, Clone, Default)]
-pub struct IngressSecrets {
-    /// `--default-ssl-certificate`
-    pub default_certificate: Option<ObjectKey>,
-    /// `--ingress-nodes`: only these nodes may read any of them. Empty for all.
-    pub nodes: Vec<String>,
-}
-
-impl IngressSecrets {
-    pub(crate) fn may_read(&self, node: &str) -> bool {
-        self.nodes.is_empty() || self.nodes.iter().any(|allowed| allowed == node)
-    }
-}
-
-/// Limits on concurrent requests and their duration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
-    /// Requests in flight per client, without watches (`--max-requests-inflight`).
-    pub requests_max: usize,
-    /// Watches per client (`--max-watches`).
-    pub watches_max: usize,
-    /// Timeout for requests other than watches (`--request-timeout`).
-    pub request_max: Duration,
-    /// How long a client may leave a response unread, or stay silent on a new connection, before it is
-    /// disconnected.
-    pub unread_max: Duration,
-}
-
-impl Default for Limits {
-    /// kube-apiserver's defaults, except that its 400 requests are for all clients together.
-    fn default() -> Self {
-        Self {
-            requests_max: 400,
-            watches_max: 4000,
-            request_max: Duration::from_secs(60),
-            unread_max: Duration::from_secs(30),
-        }
-    }
-}
-
 /// Settings of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditConfig {
@@ -161,6 +115,49 @@ pub struct AuditConfig {
     pub bytes_max: u64,
     /// Rotated files to keep, as `PATH.1` (the newest), `PATH.2`, … (`--audit-log-maxbackup`).
     pub backups_max: usize,
+}
+
+impl Config {
+    /// All names and addresses by which clients may reach the server.
+    pub(crate) fn sans(&self, advertised: IpAddr) -> BTreeSet<String> {
+        let mut sans: BTreeSet<String> = [
+            "127.0.0.1",
+            "::1",
+            "localhost",
+            "kubernetes",
+            "kubernetes.default",
+            "kubernetes.default.svc",
+        ]
+        .map(str::to_string)
+        .into();
+
+        sans.insert(format!("kubernetes.default.svc.{}", self.cluster_domain));
+        sans.insert(self.node_name.clone());
+        sans.insert(advertised.to_string());
+
+        for address in &self.listen {
+            if !address.ip().is_unspecified() {
+                sans.insert(address.ip().to_string());
+            }
+        }
+        for cidr in &self.service_cidrs {
+            if let Some(ip) = first_host(*cidr) {
+                sans.insert(ip.to_string());
+            }
+        }
+        for name in &self.tls_sans {
+            if !name.trim().is_empty() {
+                sans.insert(name.trim().to_string());
+            }
+        }
+
+        sans
+    }
+}
+
+/// The first address of a Service range, which the Service `kubernetes` has.
+pub(crate) fn first_host(cidr: IpNet) -> Option<IpAddr> {
+    svcnet_api::types::nth_host(cidr, 1)
 }
 
 impl fmt::Debug for Config {

@@ -30,7 +30,7 @@ use crate::http::{Connection, Query, RequestInfo, request_info};
 use crate::object::decode::{self, FieldValidation};
 use crate::object::patch::{self, PatchKind};
 use crate::object::{self, protobuf};
-use crate::pki::{self, Authority, Serving, Token};
+use crate::pki::{Authority, Serving, Token};
 use crate::records::Records;
 use crate::server::Server;
 use crate::{CERTIFICATES_LAST, Config, IngressSecrets, Limits, bootstrap, handlers, readable};
@@ -212,7 +212,7 @@ impl Bench {
         let store =
             Store::open_encrypted(&dir.join("store"), &crate::registry::collection_specs(), keyring).unwrap();
         let authority = Arc::new(Authority::open(&dir.join("pki"), CERTIFICATES_LAST).unwrap());
-        let serving = Serving::open(authority.clone(), pki::sans(&config, config.advertise_address)).unwrap();
+        let serving = Serving::open(authority.clone(), config.sans(config.advertise_address)).unwrap();
         let token = Token::open(&dir.join("token"), &authority).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::auth::{CONTROLLER_USER, CertificateSubject, GROUP_CONTROLLERS, NODE_PREFIX};
-use crate::pki::{self, ClientName, LOCAL_AGENT, write_kubeconfig};
+use crate::pki::{ClientName, LOCAL_AGENT, write_kubeconfig};
 use crate::server::Server;
 
 /// Upper bound between checks for certificate expiry.
@@ -75,7 +75,7 @@ impl Kubeconfigs {
 
         let authority = &server.authority;
         for (file, user, group, path, address) in files {
-            let name = ClientName { user, group };
+            let name = ClientName::new(user, group);
             let subject = match user.strip_prefix(NODE_PREFIX) {
                 Some(node) => CertificateSubject::Node(node),
                 None => CertificateSubject::User(user),
@@ -104,14 +104,14 @@ impl Kubeconfigs {
             tokio::select! {
                 () = tokio::time::sleep(if failing { every.min(RETRY) } else { every }) => {}
                 () = revoked => {}
-                () = server.authority.clock.changed() => {}
+                () = server.authority.clock_changed() => {}
                 Ok(()) = advertised.changed() => {}
                 () = server.shutdown.cancelled() => return,
             }
 
             let done = server
                 .serving
-                .renew(pki::sans(&server.config, server.registry.servers.address()))
+                .renew(server.config.sans(server.registry.servers.address()))
                 .and_then(|()| self.write(&server));
             match done {
                 Ok(()) => failing = false,

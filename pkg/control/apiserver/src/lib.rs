@@ -5,12 +5,10 @@
 //!    |
 //!    +- registry    writes: defaulting, field ownership, admission, validation, commit; garbage collection
 //!    +- http        connections, encoding, limits, deadlines, audit log; no endpoint logic
-//!    |
-//!    +- budget      the memory and the processor time of requests
-//!    +- auth        users, tokens, RBAC, the permissions of nodes
-//!    +- object      pure: decoding, patches, managed fields, warnings
-//!    +- pki         the CA, certificates, the join token
 //! ```
+//!
+//! These layers build on the crates in `pkg/server`, which are imported here under short names: `object`,
+//! `records`, `auth`, `pki`, `budget` and `outbound`.
 //!
 //! A request goes from `http::connections` through the layers of `handlers::router` to an endpoint. Reads
 //! come from the store's memory; writes go through `registry`. Kinds and their special cases are entries of
@@ -18,9 +16,7 @@
 
 mod account_secrets;
 mod aggregation;
-mod auth;
 mod bootstrap;
-mod budget;
 mod built_in_definitions;
 mod compat;
 mod config;
@@ -35,13 +31,9 @@ mod http;
 mod kubeconfigs;
 mod namespace_objects;
 mod node_watches;
-mod object;
-mod outbound;
-mod pki;
 #[cfg(any(test, fuzzing))]
 mod readable;
 mod reconcile;
-mod records;
 mod registry;
 mod server;
 mod signing_requests;
@@ -59,6 +51,13 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow};
 use futures::FutureExt as _;
 use rustls::ServerConfig;
+pub use svcnet_apiserver_auth::IngressSecrets;
+pub use svcnet_apiserver_auth::pki::CERTIFICATES_LAST;
+use svcnet_apiserver_auth::{self as auth, pki};
+use svcnet_apiserver_budget as budget;
+pub use svcnet_apiserver_budget::Limits;
+use svcnet_apiserver_object::{self as object, records};
+use svcnet_apiserver_outbound as outbound;
 use svcnet_runtime::task::spawn;
 pub use svcnet_store::{
     Contents, Endpoint, EtcdConfig, Finding, OpenError, Problem, Restored, Salvaged, is_snapshot,
@@ -69,9 +68,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::{CONTROLLER_USER, GROUP_CONTROLLERS, SigningKey, TOKEN_COLLECTION, Tokens, User};
-pub use crate::config::{
-    AuditConfig, CERTIFICATES_LAST, Config, IngressSecrets, Installer, Limits, Page, RenderMetrics,
-};
+pub use crate::config::{AuditConfig, Config, Installer, Page, RenderMetrics};
 pub use crate::data_dir::{
     check_store, replace_lost_ca, restore_datastore, restore_store, salvage_store, snapshot_store,
 };
@@ -145,7 +142,7 @@ impl ApiServer {
         let (store, cluster) = open_store(&config).await?;
         let authority = Arc::new(Authority::open(&data_dir.join("pki"), config.certificates_last)?);
         data_dir::bind_to_ca(&data_dir)?;
-        let serving = Serving::open(authority.clone(), pki::sans(&config, config.advertise_address))?;
+        let serving = Serving::open(authority.clone(), config.sans(config.advertise_address))?;
 
         let token_path = data_dir.join("token");
         let token = match &config.token {

@@ -182,15 +182,15 @@ impl Signer<'_> {
             bail!("the group {group} is not allowed");
         }
 
-        let terms = Terms {
-            signs: usages.contains(&"digital signature"),
-            enciphers: usages.contains(&"key encipherment"),
-            lifetime: spec["expirationSeconds"].as_i64(),
-            after: self
-                .server
-                .tokens
-                .revoked_until(CertificateSubject::User(request.user())),
-        };
+        let mut terms = Terms::default();
+        terms.signs = usages.contains(&"digital signature");
+        terms.enciphers = usages.contains(&"key encipherment");
+        terms.lifetime = spec["expirationSeconds"].as_i64();
+        terms.after = self
+            .server
+            .tokens
+            .revoked_until(CertificateSubject::User(request.user()));
+
         self.server.authority.sign_request(&request, terms)
     }
 }

@@ -11,9 +11,9 @@ use kube::api::{DeleteParams, ListParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 use svcnet_agent_api::Agents;
-use svcnet_api::node_addresses;
-use svcnet_api::read::{node, pod};
-use svcnet_api::types::Pod;
+use svcnet_model::node_addresses;
+use svcnet_model::read::{node, pod};
+use svcnet_model::types::Pod;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{create, reason};
 use svcnet_why::cluster::published_addresses;
@@ -203,7 +203,7 @@ impl Fixture {
                 return Ok(Assignment::Assigned(known));
             }
 
-            let mut refusal = svcnet_api::metallb::refusal(&found);
+            let mut refusal = svcnet_model::metallb::refusal(&found);
             // The nodes' refusal is not final: it also covers the time until the first one decides.
             if refusal.is_none() && is_overdue {
                 refusal = node_addresses::refusal(&found);

@@ -29,7 +29,7 @@ impl Build {
             version: version.to_string(),
             commit: commit.map(str::to_string),
             commit_date: commit_date.map(str::to_string),
-            kubernetes: svcnet_api::kubernetes_version!().to_string(),
+            kubernetes: svcnet_model::kubernetes_version!().to_string(),
         }
     }
 

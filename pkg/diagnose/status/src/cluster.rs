@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use svcnet_agent_api::{Agents, AskError, ask_local};
-use svcnet_api::wellknown::{API_PORT, DEFAULT_DATA_DIR};
 use svcnet_join::AccessRefused;
+use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR};
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, reported};
 use svcnet_why::Cluster;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use k8s_openapi::api::core::v1::Node;
 use serde::Serialize;
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 use svcnet_sort::CompactSort as _;
 use svcnet_text::table;
 

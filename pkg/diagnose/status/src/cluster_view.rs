@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
-use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
+use svcnet_model::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_runtime::Status;
 use svcnet_runtime::feature::Feature;
 use svcnet_why::gather::{self, Objects, Settings};

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 use serde_json::Value;
-use svcnet_api::types::ObjectKey;
-use svcnet_api::{Fields as _, meta};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::{Fields as _, meta};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Extensions {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use svcnet_api::read::volume::Volume;
+use svcnet_model::read::volume::Volume;
 use svcnet_runtime::WholeObject;
 
 use crate::extensions::{Conversion, Definition, Extensions, UnavailableApi, Webhook};

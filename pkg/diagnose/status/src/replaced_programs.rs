@@ -2,10 +2,10 @@
 //! replaced only some programs.
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::flannel::Announcement;
-use svcnet_api::read::{node, pod};
-use svcnet_api::types::Pod;
-use svcnet_api::wellknown::VERSION_SUFFIX;
+use svcnet_model::flannel::Announcement;
+use svcnet_model::read::{node, pod};
+use svcnet_model::types::Pod;
+use svcnet_model::wellknown::VERSION_SUFFIX;
 use svcnet_text::table;
 
 use crate::checks::has_role;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use svcnet_api::read::volume::{Phase, Volume};
-use svcnet_api::read::{node, pod};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::read::volume::{Phase, Volume};
+use svcnet_model::read::{node, pod};
+use svcnet_model::types::ObjectKey;
 use svcnet_why::Cluster;
 
 use crate::catalogue::FindingId;
@@ -142,7 +142,7 @@ mod tests {
 
     use k8s_openapi::api::core::v1::NodeSystemInfo;
     use serde_json::{Value, from_value, json};
-    use svcnet_api::wellknown::CLAIMS_DIR;
+    use svcnet_model::wellknown::CLAIMS_DIR;
     use svcnet_runtime::WholeObject;
 
     use super::*;

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde::Serialize;
-use svcnet_api::read::{endpoint_slice, node, pod, service};
-use svcnet_api::types::{ObjectKey, Protocol};
+use svcnet_model::read::{endpoint_slice, node, pod, service};
+use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_why::Cluster;
 use svcnet_why::cluster::published_addresses;
 

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use svcnet_api::types::Protocol;
+use svcnet_model::types::Protocol;
 use svcnet_netlink::conntrack::{self, EndTimeouts};
 use svcnet_netlink::nft::{Family, Socket};
 use svcnet_netlink::sysctl;

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1 as networking;
 use serde::Serialize;
-use svcnet_api::Fields as _;
-use svcnet_api::read::{node, service};
-use svcnet_api::types::{ObjectKey, Protocol};
 use svcnet_ingress::gateway_view::rule::{Match, Rule};
 use svcnet_ingress::gateway_view::{self, Listener, Object, Parent, RouteKind, listener_set};
 use svcnet_ingress::settings::Canary;
 use svcnet_ingress::view::{BackendRef, Ingress, PortRef};
+use svcnet_model::Fields as _;
+use svcnet_model::read::{node, service};
+use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_why::Cluster;
 use svcnet_why::cluster::published_addresses;
 

@@ -128,7 +128,7 @@ fn a_route_of_a_listener_set_has_the_address_of_its_gateway() {
 #[test]
 fn the_addresses_of_nodes_lead_to_their_service() {
     let condition = json!({
-        "type": svcnet_api::node_addresses::CONDITION, "status": "True", "reason": "", "message": "",
+        "type": svcnet_model::node_addresses::CONDITION, "status": "True", "reason": "", "message": "",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     });
     let web = json!({

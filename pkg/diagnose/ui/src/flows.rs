@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use serde::Serialize;
-use svcnet_api::types::Protocol;
+use svcnet_model::types::Protocol;
 use svcnet_policy::drops::DroppedFlow;
 use svcnet_proxy::inspect::RECENT;
 use svcnet_sort::CompactSort as _;

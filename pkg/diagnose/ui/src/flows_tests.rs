@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, from_value, json};
-use svcnet_api::wellknown::LABEL_SERVICE_NAME;
+use svcnet_model::wellknown::LABEL_SERVICE_NAME;
 use svcnet_why::Cluster;
 
 use super::*;

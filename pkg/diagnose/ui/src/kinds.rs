@@ -9,10 +9,10 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use serde::de::DeserializeOwned;
-use svcnet_api::types::Pod;
-use svcnet_api::wellknown::{NAMESPACE_METALLB, NAMESPACE_NODE_LEASE};
-use svcnet_api::{gateway, metallb};
 use svcnet_ingress::gateway_view::{GATEWAYS, LISTENER_SETS, RouteKind};
+use svcnet_model::types::Pod;
+use svcnet_model::wellknown::{NAMESPACE_METALLB, NAMESPACE_NODE_LEASE};
+use svcnet_model::{gateway, metallb};
 
 pub(crate) type Object = Arc<dyn Any + Send + Sync>;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 use svcnet_agent_api::AskError;
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 use svcnet_overlay::OverlayStatus;
 use svcnet_readiness::ProbeTarget;
 use svcnet_runtime::{Status, reported};

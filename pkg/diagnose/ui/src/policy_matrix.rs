@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde::Serialize;
-use svcnet_api::types::{ObjectKey, Protocol};
+use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_policy::model::{Direction, Peer, Policy, PortMatch, Rule};
 use svcnet_policy::verdict::{ConnectionEnd, Target, Verdict};
 use svcnet_policy::view::View;

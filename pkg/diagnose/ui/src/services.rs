@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::Serialize;
-use svcnet_api::read::service::TargetPort;
-use svcnet_api::read::{endpoint_slice, node, pod, service};
-use svcnet_api::types::{ObjectKey, Protocol};
-use svcnet_api::wellknown::NAMESPACE_SYSTEM;
+use svcnet_model::read::service::TargetPort;
+use svcnet_model::read::{endpoint_slice, node, pod, service};
+use svcnet_model::types::{ObjectKey, Protocol};
+use svcnet_model::wellknown::NAMESPACE_SYSTEM;
 use svcnet_why::Cluster;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -249,7 +249,7 @@ mod tests {
     use std::sync::Arc;
 
     use serde_json::{from_value, json};
-    use svcnet_api::wellknown::LABEL_SERVICE_NAME;
+    use svcnet_model::wellknown::LABEL_SERVICE_NAME;
 
     use super::*;
 

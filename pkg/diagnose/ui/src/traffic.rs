@@ -160,7 +160,7 @@ mod tests {
             port: String::new(),
             frontend_ip: None,
             frontend_port: 30080,
-            protocol: svcnet_api::types::Protocol::Tcp,
+            protocol: svcnet_model::types::Protocol::Tcp,
             endpoint: "10.244.1.2:80".parse().unwrap(),
             live: 3,
             recent: 5 * RECENT.as_secs() as usize,

@@ -182,7 +182,7 @@ fn split_protocol(text: &str) -> (&str, Option<Protocol>) {
 fn port(target: &str, text: &str) -> Result<PortArg, ArgError> {
     let port = match text.parse::<u32>() {
         Ok(number @ 1..) => u16::try_from(number).ok().map(PortArg::Number),
-        Err(_) if svcnet_api::names::dns_label(text).is_empty() => Some(PortArg::Name(text.to_string())),
+        Err(_) if svcnet_model::names::dns_label(text).is_empty() => Some(PortArg::Name(text.to_string())),
         _ => None,
     };
 

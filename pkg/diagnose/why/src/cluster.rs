@@ -11,10 +11,10 @@ use k8s_openapi::api::core::v1::{Event, Namespace, Node, NodeCondition, ObjectRe
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use svcnet_api::read::{endpoint_slice, node, pod, service};
-use svcnet_api::types::{ObjectKey, Pod, PodCidr};
-use svcnet_api::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, REASON_PEERS_SILENT};
 use svcnet_cni::ipam::is_used_up;
+use svcnet_model::read::{endpoint_slice, node, pod, service};
+use svcnet_model::types::{ObjectKey, Pod, PodCidr};
+use svcnet_model::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, REASON_PEERS_SILENT};
 use svcnet_proxy::inspect::OnNode;
 use svcnet_readiness::{REASON_ADDRESS_TAKEN, REASON_NODES_UNREACHABLE};
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::json;
-use svcnet_api::read::service::{self, ServicePort, TargetPort};
-use svcnet_api::read::{endpoint_slice, pod};
-use svcnet_api::selector::LabelSelector;
-use svcnet_api::types::{Family, Pod, Protocol};
+use svcnet_model::read::service::{self, ServicePort, TargetPort};
+use svcnet_model::read::{endpoint_slice, pod};
+use svcnet_model::selector::LabelSelector;
+use svcnet_model::types::{Family, Pod, Protocol};
 use svcnet_sort::CompactSort as _;
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};

@@ -37,7 +37,7 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Node;
 use serde::de::DeserializeOwned;
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::inspect;

@@ -1,7 +1,7 @@
 //! Resolves the names that users type, and suggests similar ones.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use svcnet_api::names;
+use svcnet_model::names;
 use svcnet_sort::CompactSort as _;
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};

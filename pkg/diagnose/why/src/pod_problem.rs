@@ -1,9 +1,9 @@
 //! Determines why a pod accepts no connections, from its status and from the Events of the scheduler, its
 //! kubelet and others.
 
-use svcnet_api::read::{node, pod};
-use svcnet_api::types::pod::{ContainerStatus, Terminated, Waiting};
-use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_model::read::{node, pod};
+use svcnet_model::types::pod::{ContainerStatus, Terminated, Waiting};
+use svcnet_model::types::{ObjectKey, Pod};
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::reason::{Reason, reason};

@@ -30,8 +30,8 @@ use std::path::Path;
 use anyhow::{Context as _, bail, ensure};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use svcnet_api::wellknown::BRIDGE_NAME;
 use svcnet_cni::ipam::Lease;
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::link::Mac;
 use svcnet_netlink::netns::NetNs;
 

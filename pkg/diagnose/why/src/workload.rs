@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 use svcnet_runtime::WholeObject;
 
 type Labels = BTreeMap<String, String>;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
-use svcnet_api::wellknown::{API_PORT, DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR};
+use svcnet_model::wellknown::{API_PORT, DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR};
 
 pub use crate::names::MEMBER_LINK;
 use crate::names::{LAN, LabName, Member, NameError, NodeId, Stack};

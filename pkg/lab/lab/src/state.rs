@@ -301,7 +301,7 @@ impl LabDir {
         }
 
         // Fails while other labs exist.
-        _ = fs::remove_dir(LABS_DIR).and_then(|()| fs::remove_dir(svcnet_api::wellknown::DEFAULT_RUN_DIR));
+        _ = fs::remove_dir(LABS_DIR).and_then(|()| fs::remove_dir(svcnet_model::wellknown::DEFAULT_RUN_DIR));
         Ok(())
     }
 }

@@ -16,9 +16,9 @@ use nix::sys::signal::Signal;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use svcnet_api::read::node;
 use svcnet_files::PRIVATE;
 use svcnet_lab_kubelet::images::engine::{Engine, EngineKind};
+use svcnet_model::read::node;
 use svcnet_netlink::netns::NetNs;
 use svcnet_runtime::lenient::Lenient as _;
 

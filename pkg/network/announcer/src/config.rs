@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// UDP port of heartbeats, the same as for MetalLB's speakers.
-pub const DEFAULT_HEARTBEAT_PORT: u16 = svcnet_api::wellknown::HEARTBEAT_PORT;
+pub const DEFAULT_HEARTBEAT_PORT: u16 = svcnet_model::wellknown::HEARTBEAT_PORT;
 /// Interval of heartbeats to each peer.
 pub const DEFAULT_INTERVAL: Duration = Duration::from_millis(200);
 /// A peer without heartbeats for this time is down. Three heartbeats may be lost, and clients still wait for

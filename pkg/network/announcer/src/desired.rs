@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_api::metallb::layer2::{Advertisement, Coverage, Pool, Unadvertised};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::metallb::layer2::{Advertisement, Coverage, Pool, Unadvertised};
+use svcnet_model::types::ObjectKey;
 use svcnet_netlink::packet::Mac;
 
 use crate::election::Scores;
@@ -400,7 +400,7 @@ impl fmt::Display for NotAnnounced {
             Self::LostElection { owner } => return write!(f, "node {owner} announces it"),
             Self::Probing => "checking whether the address is in use",
             Self::AddressInUse { mac, node } => {
-                let mac = svcnet_api::types::MacAddr::new(*mac);
+                let mac = svcnet_model::types::MacAddr::new(*mac);
                 return match node {
                     Some(node) => write!(f, "node {node} ({mac}) still answers for it"),
                     None => write!(f, "{mac}, which is not a node of the cluster, answers for it"),

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use svcnet_api::metallb::{IPAddressPool, L2Advertisement};
+use svcnet_model::metallb::{IPAddressPool, L2Advertisement};
 use svcnet_runtime::Change;
 
 use super::*;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use ipnet::IpNet;
-use svcnet_api::wellknown::ANNOTATION_HEARTBEATS;
 use svcnet_handover::Handover;
+use svcnet_model::wellknown::ANNOTATION_HEARTBEATS;
 use svcnet_netlink::monitor::{Group, Monitor};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_runtime::events::Recorder;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use svcnet_api::types::MacAddr;
+use svcnet_model::types::MacAddr;
 use svcnet_netlink::packet::Mac;
 use tokio::sync::{mpsc, watch};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use metrics::{counter, gauge};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::ops::series::{Counter, Gauge, Labels};
 
 use crate::core::Core;

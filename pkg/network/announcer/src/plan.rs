@@ -11,7 +11,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use svcnet_api::types::MacAddr;
+use svcnet_model::types::MacAddr;
 use svcnet_netlink::packet::Mac;
 
 use crate::desired::{Links, NotAnnounced};

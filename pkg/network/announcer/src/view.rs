@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use svcnet_api::metallb::layer2::{Advertisement, Labels, Pool};
-use svcnet_api::metallb::{IPAddressPool, L2Advertisement, LegacyConfig};
-use svcnet_api::read::endpoint_slice::{self, Endpoint};
-use svcnet_api::read::{node, service};
-use svcnet_api::types::{Family, ObjectKey};
-use svcnet_api::wellknown::{CONDITION_POD_NETWORK, LABEL_EXCLUDE_LB};
+use svcnet_model::metallb::layer2::{Advertisement, Labels, Pool};
+use svcnet_model::metallb::{IPAddressPool, L2Advertisement, LegacyConfig};
+use svcnet_model::read::endpoint_slice::{self, Endpoint};
+use svcnet_model::read::{node, service};
+use svcnet_model::types::{Family, ObjectKey};
+use svcnet_model::wellknown::{CONDITION_POD_NETWORK, LABEL_EXCLUDE_LB};
 use svcnet_runtime::{Change, Index, Update};
 
 /// The labels by which a Service selects the Pods that represent the ingress.

@@ -167,7 +167,7 @@ mod tests {
     fn names_of_ifb_links_are_recognised() {
         let name = ifb_name(&Attachment::new("c1", "eth0").unwrap());
         assert!(is_ifb_name(&name), "{name}");
-        assert!(name.parse::<svcnet_api::types::IfName>().is_ok());
+        assert!(name.parse::<svcnet_model::types::IfName>().is_ok());
         assert!(!is_ifb_name("ifb0") && !is_ifb_name("ifb-of-another"));
     }
 }

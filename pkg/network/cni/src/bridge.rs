@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use ipnet::IpNet;
-use svcnet_api::types::{MacAddr, PodCidr};
-use svcnet_api::wellknown::{BRIDGE_NAME, PROBE_NAME};
+use svcnet_model::types::{MacAddr, PodCidr};
+use svcnet_model::wellknown::{BRIDGE_NAME, PROBE_NAME};
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::{Change, Kind, Link, Port};
 use svcnet_netlink::rt::{Answer, Shared, Socket};

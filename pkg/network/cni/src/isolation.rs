@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_api::types::MacAddr;
+use svcnet_model::types::MacAddr;
 
 pub use crate::compat::isolation::*;
 use crate::ipam::Lease;

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
-use svcnet_api::types::{MacAddr, PodCidr};
-use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_model::types::{MacAddr, PodCidr};
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::{Change, Link, Port, VethEnd};
 use svcnet_netlink::neigh::Neighbour;
@@ -408,7 +408,7 @@ mod tests {
     fn link_names_are_valid_and_ethernet_addresses_follow_from_addresses() {
         let attachment = Attachment::new(&"a".repeat(64), "eth0").unwrap();
         let name = host_name(&attachment);
-        assert!(name.parse::<svcnet_api::types::IfName>().is_ok(), "{name}");
+        assert!(name.parse::<svcnet_model::types::IfName>().is_ok(), "{name}");
         assert_ne!(
             name,
             host_name(&Attachment::new(&"a".repeat(64), "eth1").unwrap())

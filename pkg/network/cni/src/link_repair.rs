@@ -7,7 +7,7 @@
 use std::fs;
 
 use ipnet::IpNet;
-use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::changes::AnyRoute;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::bridge_filter::{self, BridgeFilter};
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::rt::Shared;

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
+use svcnet_model::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
 use svcnet_netlink::Rtnl;
 use svcnet_runtime::backoff::Backoff;
 

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use serde_json::{Map, Value, json};
-use svcnet_api::types::Pod;
-use svcnet_api::wellknown::{
+use svcnet_model::types::Pod;
+use svcnet_model::wellknown::{
     ANNOTATION_ALIASES, ANNOTATION_NOT_FOR_KUBELETS, ANNOTATION_RUNTIME_UID, LABEL_CREATED_BY,
 };
 use svcnet_runtime::backoff::Backoff;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use ipnet::IpNet;
-use svcnet_api::types::IfName;
+use svcnet_model::types::IfName;
 
 use crate::ConfigError;
 use crate::handover::Handover;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::{CONFIG_MAP_CUSTOM_DNS, NAMESPACE_SYSTEM};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::{CONFIG_MAP_CUSTOM_DNS, NAMESPACE_SYSTEM};
 use svcnet_runtime::cache::CacheFile;
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};

@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use svcnet_api::types::Pod;
+use svcnet_model::types::Pod;
 use svcnet_runtime::{Change, Informers, Scope};
 use tokio::sync::mpsc::Receiver;
 use tokio::task::unconstrained;

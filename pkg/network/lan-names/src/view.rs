@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 use svcnet_names::{Claimant, Holders, Refusal, Tracker};
 use svcnet_runtime::controller::{Events, changes};
 use svcnet_runtime::feature::{Problem, ProblemId};

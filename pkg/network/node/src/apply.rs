@@ -11,8 +11,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
-use svcnet_api::read::node;
-use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICATE, ANNOTATION_POD_NETWORKS};
+use svcnet_model::read::node;
+use svcnet_model::wellknown::{
+    ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICATE, ANNOTATION_POD_NETWORKS,
+};
 
 use crate::desired::DesiredNode;
 use crate::plan::Operation;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::Api;
-use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
+use svcnet_model::wellknown::NAMESPACE_NODE_LEASE;
 use svcnet_runtime::{Component, HostId, NameTaken};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -5,14 +5,14 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::read::node;
-use svcnet_api::wellknown::{self, CONDITION_POD_NETWORK, VERSION_SUFFIX};
+use svcnet_model::read::node;
+use svcnet_model::wellknown::{self, CONDITION_POD_NETWORK, VERSION_SUFFIX};
 
 /// The kubelet version that `kubectl get nodes` shows.
-const KUBELET_VERSION: &str = concat!("v", svcnet_api::kubernetes_version!(), ".0+svcnet");
+const KUBELET_VERSION: &str = concat!("v", svcnet_model::kubernetes_version!(), ".0+svcnet");
 /// The version reported where the agent runs pods. Schedulers and controllers treat it as a kubelet's
 /// ([`wellknown::is_kubelet`]).
-const KUBELET_VERSION_LAB: &str = concat!("v", svcnet_api::kubernetes_version!(), ".0+svcnet.lab");
+const KUBELET_VERSION_LAB: &str = concat!("v", svcnet_model::kubernetes_version!(), ".0+svcnet.lab");
 
 /// The machine as `Node.status.nodeInfo` describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

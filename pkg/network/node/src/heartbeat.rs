@@ -19,7 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
-use svcnet_api::wellknown::{ANNOTATION_HOST, NAMESPACE_NODE_LEASE};
+use svcnet_model::wellknown::{ANNOTATION_HOST, NAMESPACE_NODE_LEASE};
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::informer::LeaseRenewals;
 use svcnet_runtime::{HostId, reason};

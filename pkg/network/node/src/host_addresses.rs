@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
-use svcnet_api::read::node;
-use svcnet_api::reserved_addresses::{ANNOTATION_HOST_ADDRESSES, NODE_ADDRESSES_MAX};
-use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_model::read::node;
+use svcnet_model::reserved_addresses::{ANNOTATION_HOST_ADDRESSES, NODE_ADDRESSES_MAX};
+use svcnet_model::wellknown::OWN_LINKS;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::monitor::{ChangeKind, Event, Group, Monitor};
@@ -200,7 +200,7 @@ fn patch(own: &BTreeSet<IpAddr>, listed: &Listed) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use svcnet_api::wellknown::BRIDGE_NAME;
+    use svcnet_model::wellknown::BRIDGE_NAME;
     use svcnet_netlink::netns::OwnedNetNs;
 
     use super::*;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::read::node::kubelet_port;
+use svcnet_model::read::node::kubelet_port;
 use svcnet_runtime::any_certificate;
 use tokio::time::timeout;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use svcnet_api::wellknown::ANNOTATION_HOST;
+use svcnet_model::wellknown::ANNOTATION_HOST;
 use svcnet_runtime::HostId;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
-use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICATE};
+use svcnet_model::wellknown::{ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICATE};
 
 use crate::desired::{DesiredNode, is_managed_by_kubelet};
 
@@ -295,7 +295,7 @@ mod tests {
         assert_eq!(plan(&desired, Some(&node)).to_string(), "write status machine");
         node.status = Some(status(&desired, Timestamp::UNIX_EPOCH));
         assert_eq!(plan(&desired, Some(&node)), Plan::default());
-        assert!(svcnet_api::read::node::has_kubelet(&node));
+        assert!(svcnet_model::read::node::has_kubelet(&node));
         let endpoints = node.status.clone().unwrap().daemon_endpoints.unwrap();
         assert_eq!(endpoints.kubelet_endpoint.unwrap().port, 10250);
     }

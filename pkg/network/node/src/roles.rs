@@ -5,7 +5,7 @@ use std::convert::Infallible;
 
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
-use svcnet_api::wellknown::ANNOTATION_ROLES;
+use svcnet_model::wellknown::ANNOTATION_ROLES;
 use svcnet_runtime::{Change, Context, NodePart, Scope, one_node};
 use tokio::sync::{mpsc, watch};
 

@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::anyhow;
-use svcnet_api::types::MacAddr;
-use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
+use svcnet_model::types::MacAddr;
+use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::ethtool::Ethtool;
 use svcnet_netlink::link::{Change, Kind};

@@ -10,10 +10,10 @@ use std::net::IpAddr;
 
 pub use entry::{Entry, Key, RouteLink};
 use ipnet::IpNet;
-pub use svcnet_api::flannel::vxlan_mac;
-use svcnet_api::flannel::{Announcement, FlannelEndpoint, Vtep};
-use svcnet_api::types::{MacAddr, PodCidr, Vni};
-use svcnet_api::wellknown::{BRIDGE_NAME, VXLAN_NAME};
+pub use svcnet_model::flannel::vxlan_mac;
+use svcnet_model::flannel::{Announcement, FlannelEndpoint, Vtep};
+use svcnet_model::types::{MacAddr, PodCidr, Vni};
+use svcnet_model::wellknown::{BRIDGE_NAME, VXLAN_NAME};
 use svcnet_netlink::link::Vxlan;
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::underlay::{IPV6_MTU_MIN, TooSmallForIpv6, Underlay, vxlan_overhead};

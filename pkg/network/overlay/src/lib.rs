@@ -7,7 +7,7 @@
 //! the pod CIDR.
 //!
 //! flannel does the same, except that a node's MAC address is random and announced in annotations on its
-//! Node. The overlay honours the annotations of flannel nodes, and writes its own ([`svcnet_api::flannel`]).
+//! Node. The overlay honours the annotations of flannel nodes, and writes its own ([`svcnet_model::flannel`]).
 //!
 //! Peers on the same link can be reached by a route via the node itself, without encapsulation; see [`Mode`].
 //! [`wireguard`] encrypts the packets instead, and supplies the routes to the peers that it serves.
@@ -42,7 +42,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use svcnet_api::types::{CidrList, Vni};
+use svcnet_model::types::{CidrList, Vni};
 use svcnet_netlink::ethtool::Ethtool;
 use svcnet_netlink::rt::{Blocking, Shared};
 use svcnet_netlink::underlay::Choice;

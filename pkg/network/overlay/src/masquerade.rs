@@ -17,7 +17,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use svcnet_api::wellknown::{BRIDGE_NAME, HEARTBEAT_PORT};
+use svcnet_model::wellknown::{BRIDGE_NAME, HEARTBEAT_PORT};
 use svcnet_netlink::conntrack::{self, Entry};
 use svcnet_netlink::ip_protocol::{TCP, UDP};
 use svcnet_netlink::nft::{

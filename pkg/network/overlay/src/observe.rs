@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use svcnet_api::types::MacAddr;
-use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
+use svcnet_model::types::MacAddr;
+use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::link::{Kind, Link};
 use svcnet_netlink::route::{PROTOCOL_KERNEL, PROTOCOL_SVCNET, Route, RouteFilter};
 use svcnet_netlink::rt::{Answer, Shared, Socket};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_api::types::MacAddr;
-use svcnet_api::wellknown::VXLAN_NAME;
+use svcnet_model::types::MacAddr;
+use svcnet_model::wellknown::VXLAN_NAME;
 use svcnet_netlink::link::Vxlan;
 use svcnet_netlink::route::Route;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
-use svcnet_api::wellknown::{RELAYED_NAME, VPN_NAME, WIREGUARD_NAME};
+use svcnet_model::wellknown::{RELAYED_NAME, VPN_NAME, WIREGUARD_NAME};
 
 /// The addresses inside the tunnels: part of the reserved range 240.0.0.0/4, which Linux routes but no
 /// network assigns.

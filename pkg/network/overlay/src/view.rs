@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::flannel::{Announcement, vxlan_mac};
-use svcnet_api::read::node;
-use svcnet_api::types::{MacAddr, PodCidr};
-use svcnet_api::wellknown::{ANNOTATION_ROLES, CONDITION_PROXY_MODE};
+use svcnet_model::flannel::{Announcement, vxlan_mac};
+use svcnet_model::read::node;
+use svcnet_model::types::{MacAddr, PodCidr};
+use svcnet_model::wellknown::{ANNOTATION_ROLES, CONDITION_PROXY_MODE};
 use svcnet_runtime::Index;
 use svcnet_runtime::ops::shrink::Shrink as _;
 

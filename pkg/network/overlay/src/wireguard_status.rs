@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
-use svcnet_api::wireguard::PublicKey;
+use svcnet_model::wireguard::PublicKey;
 use svcnet_wireguard::Implementation;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

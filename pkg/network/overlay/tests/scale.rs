@@ -30,7 +30,7 @@ fn config(mode: Mode) -> Config {
     Config {
         mode,
         underlay: Choice::default(),
-        vni: svcnet_api::types::Vni::new(1).unwrap(),
+        vni: svcnet_model::types::Vni::new(1).unwrap(),
         port: 8472,
         cluster_cidr: "10.128.0.0/9".parse().unwrap(),
         service_cidr: "10.96.0.0/12".parse().unwrap(),

@@ -7,7 +7,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use svcnet_api::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
+use svcnet_model::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
 use tokio::sync::watch;
 
 use crate::Protocol;
@@ -18,7 +18,7 @@ pub type Error = anyhow::Error;
 #[deprecated = "renamed to `PortsWithoutLocalEndpoints`"]
 pub type Lack = crate::PortsWithoutLocalEndpoints;
 
-#[deprecated = "replaced by `svcnet_api::connection_policy::PolicyDecision`"]
+#[deprecated = "replaced by `svcnet_model::connection_policy::PolicyDecision`"]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admitted {
     No,
@@ -34,7 +34,7 @@ impl Admitted {
     }
 }
 
-#[deprecated = "replaced by `svcnet_api::connection_policy::ConnectionPolicy`"]
+#[deprecated = "replaced by `svcnet_model::connection_policy::ConnectionPolicy`"]
 pub trait Admission: fmt::Debug + Send + Sync {
     /// Whether a client other than this node may connect to an endpoint. Must not block for long.
     fn admits(&self, client: IpAddr, endpoint: SocketAddr, protocol: Protocol) -> Admitted;

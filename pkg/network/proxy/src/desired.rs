@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use svcnet_api::node_addresses::Port;
+use svcnet_model::node_addresses::Port;
 use svcnet_netlink::nft::Family;
 
 use crate::model::{Action, Frontend, FrontendKey, Masquerade};

@@ -59,6 +59,6 @@ pub use node_ports::{BadNodePortAddresses, NodePortAddresses};
 pub use proxy_mode::{IPTABLES, Mode, UnknownMode};
 pub use run::Proxy;
 pub use scheduler::{Scheduler, UnknownScheduler};
-pub use svcnet_api::types::Protocol;
+pub use svcnet_model::types::Protocol;
 pub use sysctls::{Error as SysctlsError, Sysctls};
 pub use userspace::Userspace;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-pub(crate) use svcnet_api::types::Protocol;
+pub(crate) use svcnet_model::types::Protocol;
 use svcnet_netlink::nft::Family;
 
 use crate::scheduler::Scheduler;

@@ -1,7 +1,7 @@
 //! Settings of ipvs mode that affect the whole host, as in kube-proxy's configuration.
 
 use serde::{Deserialize, Serialize};
-use svcnet_api::types::GoDuration;
+use svcnet_model::types::GoDuration;
 use svcnet_netlink::ipvs as kernel;
 
 /// The kernel's limit in seconds: it counts jiffies in an `i32`, up to 1000 per second.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use svcnet_api::node_addresses::{self, Grants};
+use svcnet_model::node_addresses::{self, Grants};
 use svcnet_runtime::Change;
 use svcnet_runtime::ops::shrink::Shrink as _;
 

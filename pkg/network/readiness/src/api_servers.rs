@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
-use svcnet_api::read::endpoint_slice;
+use svcnet_model::read::endpoint_slice;
 use svcnet_runtime::lenient::Lenient as _;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use svcnet_api::wellknown::BRIDGE_NAME;
 use svcnet_firewall::{Flow, Leftover, Obstacle, Settings, Trace, leftovers};
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::probe_source::ProbeSource;

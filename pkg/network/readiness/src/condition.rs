@@ -1,7 +1,7 @@
 //! The Node's condition `PodNetworkReady`. On nodes with a kubelet, the condition Ready belongs to the
 //! kubelet. Elsewhere, the agent's Ready follows this condition.
 
-use svcnet_api::wellknown::REASON_PEERS_SILENT;
+use svcnet_model::wellknown::REASON_PEERS_SILENT;
 use svcnet_runtime::NodeCondition;
 
 use crate::verdict::NodeReadiness;

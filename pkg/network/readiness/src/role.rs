@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::Api;
-use svcnet_api::read::service;
-use svcnet_api::types::CidrList;
-use svcnet_api::wellknown::CONDITION_POD_NETWORK;
 use svcnet_firewall::{Leftover, leftovers};
+use svcnet_model::read::service;
+use svcnet_model::types::CidrList;
+use svcnet_model::wellknown::CONDITION_POD_NETWORK;
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::shared_address::SharedAddress;

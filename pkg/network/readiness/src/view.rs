@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::flannel::Announcement;
-use svcnet_api::read::node;
-use svcnet_api::types::{CidrList, ObjectKey};
-use svcnet_api::wellknown::{CONDITION_POD_NETWORK, REASON_PEERS_SILENT};
+use svcnet_model::flannel::Announcement;
+use svcnet_model::read::node;
+use svcnet_model::types::{CidrList, ObjectKey};
+use svcnet_model::wellknown::{CONDITION_POD_NETWORK, REASON_PEERS_SILENT};
 use svcnet_runtime::shared_address::{AddressHolders, SharedAddress};
 use svcnet_runtime::{Change, Index};
 
@@ -135,8 +135,8 @@ pub(crate) mod tests {
     use std::sync::Arc;
 
     use serde_json::json;
-    use svcnet_api::flannel::{FlannelEndpoint, Vtep};
-    use svcnet_api::types::MacAddr;
+    use svcnet_model::flannel::{FlannelEndpoint, Vtep};
+    use svcnet_model::types::MacAddr;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Suggests ranges that are free on a host.
 
 use ipnet::IpNet;
-use svcnet_api::types::CidrList;
+use svcnet_model::types::CidrList;
 
 use super::{Conflict, Host, RangeKind, Ranges, intersect};
 

@@ -11,7 +11,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use svcnet_api::types::CidrList;
+use svcnet_model::types::CidrList;
 
 pub use host::Host;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
+use svcnet_model::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
 
 pub(crate) const CNI_CONF_DIR: &str = "/etc/cni/net.d";
 pub(crate) const CNI_BIN_DIR: &str = "/opt/cni/bin";

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use serde_json::Value;
-use svcnet_api::wellknown::API_PORT;
 use svcnet_files::{PRIVATE, READABLE};
+use svcnet_model::wellknown::API_PORT;
 
 use super::disk::DesiredFile;
 use super::settings::Settings;

@@ -3,8 +3,8 @@
 use std::env;
 
 use anyhow::{Context as _, bail};
-use svcnet_api::types::CidrList;
-use svcnet_api::wellknown::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR};
+use svcnet_model::types::CidrList;
+use svcnet_model::wellknown::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR};
 use svcnet_runtime::join::{ClusterFacts, JoinError, JoinToken, join};
 use svcnet_runtime::reason;
 

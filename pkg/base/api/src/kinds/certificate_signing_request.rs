@@ -9,7 +9,7 @@ use crate::columns::{AGE, NAME, column, human_duration};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind, NameRule};
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 pub(crate) const KIND: Kind = Kind {
     group: "certificates.k8s.io",

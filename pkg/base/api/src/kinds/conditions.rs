@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::Field;
+use crate::rules::{Checks as _, Field};
 
 const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
 
 const FS_GROUP_POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLE_MODES: [&str; 2] = ["Ephemeral", "Persistent"];

@@ -9,7 +9,7 @@ use crate::columns;
 use crate::field::FieldError;
 use crate::kind::Kind;
 use crate::names;
-use crate::rules::{Field, Fields, PROTOCOLS, check_text};
+use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, check_text};
 use crate::types::legacy;
 
 const ENDPOINTS_MAX: usize = 1000;

@@ -6,7 +6,7 @@ use crate::columns;
 use crate::field::FieldError;
 use crate::kind::Kind;
 use crate::names;
-use crate::rules::{Field, Fields, PROTOCOLS, set_default};
+use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "Endpoints",

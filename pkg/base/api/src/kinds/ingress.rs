@@ -9,7 +9,7 @@ use crate::columns::{AGE, NAME, column, ingress_address};
 use crate::field::{FieldError, FieldPath};
 use crate::kind::{ClassRule, Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 /// The predecessor of `ingressClassName`.
 const ANNOTATION_CLASS: &str = "kubernetes.io/ingress.class";

@@ -7,7 +7,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields, set_default};
+use crate::rules::{Checks as _, Field, Fields, set_default};
 
 /// `maxLenIngressClassController`, in bytes.
 const CONTROLLER_MAX: usize = 250;

@@ -7,7 +7,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind, NameRule};
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 pub(crate) const KIND: Kind = Kind {
     group: "networking.k8s.io",

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::Field;
+use crate::rules::{Checks as _, Field};
 use crate::wellknown::{LEASE_CONTROLLER, NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM};
 
 pub(crate) const KIND: Kind = Kind {

@@ -11,7 +11,7 @@ use crate::columns::{CREATED_AT, NAME};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields, check_text, objects, without_known};
+use crate::rules::{Checks as _, Field, Fields, check_text, objects, without_known};
 use crate::types::nano_quantity;
 
 const TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "Pod"];

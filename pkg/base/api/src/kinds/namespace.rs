@@ -8,7 +8,7 @@ use crate::field::FieldError;
 use crate::kind::{Column, Kind, NameRule};
 use crate::metadata::unqualified_finalizers;
 use crate::names;
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
 
 /// The label by which selectors can match a namespace's name.
 const LABEL_NAME: &str = "kubernetes.io/metadata.name";

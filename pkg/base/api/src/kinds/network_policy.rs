@@ -7,7 +7,7 @@ use crate::columns::{AGE, NAME, column, format_selector};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields, PROTOCOLS, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, object_in, set_default};
 use crate::types::legacy;
 
 pub(crate) const KIND: Kind = Kind {

@@ -7,7 +7,7 @@ use crate::columns;
 use crate::field::{FieldError, FieldPath};
 use crate::kind::Kind;
 use crate::names;
-use crate::rules::{Field, is_unset, object_in};
+use crate::rules::{Checks as _, Field, is_unset, object_in};
 use crate::types::legacy;
 
 pub(crate) const KIND: Kind = Kind {
@@ -51,10 +51,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
 
     // kube-apiserver also reports taints below `metadata`.
-    let taints = Field {
-        path: FieldPath::new("metadata").child("taints"),
-        ..spec.get("taints")
-    };
+    let taints = Field::new(FieldPath::new("metadata").child("taints"), &spec.value["taints"]);
     for taint in taints.items() {
         errors.extend(taint.get("key").check(names::qualified_name));
         errors.extend(

@@ -8,7 +8,7 @@ use super::workloads::{validate_at_most_all, validate_share};
 use crate::columns::{AGE, NAME, column, integer};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
 
 const COUNTS: [&str; 4] = [
     "disruptionsAllowed",

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::columns::{AGE, NAME, column, integer};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::{Field, Fields, set_default};
+use crate::rules::{Checks as _, Field, Fields, set_default};
 
 /// The maximum user-defined priority. Higher values are reserved for system classes.
 const VALUE_MAX: i64 = 1_000_000_000;

@@ -6,7 +6,7 @@ use crate::columns::{AGE, CREATED_AT, NAME, column, wide};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind, NameRule};
 use crate::names;
-use crate::rules::{Field, Fields, object_in, objects, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, objects, set_default};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 

@@ -9,7 +9,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::{FieldError, FieldPath};
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields, check_text, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, check_text, object_in, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "Secret",

@@ -8,7 +8,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 const IMMUTABLE: &str = "field is immutable";
 

@@ -1,11 +1,8 @@
-//! Label selectors (`app=nginx,tier in (a,b)`), field selectors (`metadata.name=x`), and the node selectors
-//! of pods.
+//! Field selectors (`metadata.name=x`), which depend on the kind, and the selectors of `svcnet-model`.
 
 mod field;
-mod label;
-mod node;
-mod parse;
 
 pub use field::{FieldSelector, FieldSelectorError, field_value};
-pub use label::{LabelSelector, Operator, Requirement, SelectorError};
-pub use node::{NodeSelector, tolerates};
+pub use svcnet_model::selector::{
+    LabelSelector, NodeSelector, Operator, Requirement, SelectorError, tolerates,
+};

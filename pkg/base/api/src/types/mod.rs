@@ -1,55 +1,12 @@
-//! Types that only hold valid values.
+//! The value types of `svcnet-model`, and time zones.
 
-mod cidr;
-mod cron;
-mod destination;
-mod duration;
-mod family;
-pub mod legacy;
-mod link;
-mod node_ips;
-mod object_key;
-pub mod pod;
-mod pod_requests;
-mod pod_resize;
-mod port;
-mod protocol;
-mod quantity;
 mod time_zone;
 
-pub use cidr::{CidrList, PodCidr, ServiceCidr, nth_host};
-pub use cron::{CronError, CronSchedule};
-pub use destination::is_remote_unicast;
-pub use duration::{GoDuration, GoDurationError};
-pub use family::Family;
-pub use link::{IfName, MacAddr, Vni};
-pub use node_ips::NodeIps;
-pub use object_key::ObjectKey;
-pub use pod::Pod;
-pub(crate) use pod_requests::is_pod_level;
-pub use pod_requests::{PodWithRequests, ResourceAmounts};
-pub(crate) use pod_resize::ResizeStatus;
-pub use port::{NodePort, NodePortRange};
-pub use protocol::Protocol;
-pub(crate) use quantity::nano_quantity;
-pub use quantity::{QuantityError, Total, Usage, canonical_quantity};
+pub use svcnet_model::types::{
+    CidrList, CronError, CronSchedule, Family, GoDuration, GoDurationError, IfName, MacAddr, NodeIps,
+    NodePort, NodePortRange, ObjectKey, ParseError, Pod, PodCidr, PodWithRequests, Protocol, QuantityError,
+    ResourceAmounts, ServiceCidr, Total, Usage, Vni, canonical_quantity, is_remote_unicast, legacy, nth_host,
+    pod,
+};
+pub(crate) use svcnet_model::types::{ResizeStatus, is_pod_level, nano_quantity};
 pub use time_zone::time_zone;
-
-use std::fmt;
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{value:?} is not {expected}")]
-pub struct ParseError {
-    pub value: String,
-    /// The expected form, as in `a port range like 30000-32767`.
-    pub expected: String,
-}
-
-impl ParseError {
-    pub(crate) fn new(value: impl fmt::Display, expected: impl Into<String>) -> Self {
-        Self {
-            value: value.to_string(),
-            expected: expected.into(),
-        }
-    }
-}

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 
 use kube::api::DynamicObject;
 use serde_json::Value;
-use svcnet_api::Fields as _;
-use svcnet_api::selector::LabelSelector;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::Fields as _;
+use svcnet_model::selector::LabelSelector;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Index;
 
 use super::{Request, parse_addresses, requests_certificates};

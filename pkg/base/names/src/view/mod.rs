@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
-use svcnet_api::read::service;
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::GROUP_GATEWAY;
+use svcnet_model::read::service;
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::GROUP_GATEWAY;
 use svcnet_runtime::controller::{Events, changes};
 use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope};
 

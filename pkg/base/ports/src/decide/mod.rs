@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use svcnet_api::node_addresses::Port;
+use svcnet_model::node_addresses::Port;
 use svcnet_sort::CompactSort as _;
 
 use crate::claim::{Claim, Holder, Role};

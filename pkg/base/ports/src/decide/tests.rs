@@ -1,7 +1,7 @@
 use std::net::Ipv4Addr;
 
-use svcnet_api::node_addresses::{Grant, Grants};
-use svcnet_api::types::Protocol;
+use svcnet_model::node_addresses::{Grant, Grants};
+use svcnet_model::types::Protocol;
 
 use super::*;
 use crate::claim::Reach;

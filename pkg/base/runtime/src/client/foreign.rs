@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use svcnet_api::wellknown::VERSION_SUFFIX;
+use svcnet_model::wellknown::VERSION_SUFFIX;
 use tokio::time::timeout;
 
 use crate::backoff::{Backoff, keep_trying};

@@ -10,9 +10,9 @@ pub use self::watch_json::watch_json;
 #[deprecated = "renamed to `ComponentStatus`"]
 pub type Part = crate::ComponentStatus;
 
-#[deprecated = "moved to `svcnet_api::read::node`"]
+#[deprecated = "moved to `svcnet_model::read::node`"]
 pub mod nodes {
-    pub use svcnet_api::read::node::{internal_ips, pod_cidrs};
+    pub use svcnet_model::read::node::{internal_ips, pod_cidrs};
 }
 
 #[deprecated = "replaced by the crate `svcnet-files`"]

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use svcnet_api::read::endpoint_slice;
+use svcnet_model::read::endpoint_slice;
 use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::Backoff;

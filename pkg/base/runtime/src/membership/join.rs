@@ -22,7 +22,7 @@ use kube::client::Body;
 use rustls::crypto::ring;
 use rustls::{CertificateError, ClientConfig};
 use serde::{Deserialize, Serialize};
-use svcnet_api::wellknown::API_PORT;
+use svcnet_model::wellknown::API_PORT;
 use tokio_util::sync::CancellationToken;
 
 use crate::HostId;

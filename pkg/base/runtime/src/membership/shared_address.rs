@@ -11,9 +11,9 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use svcnet_api::read::node;
-use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_SERVER, VERSION_SUFFIX};
-use svcnet_api::wireguard::Announcement;
+use svcnet_model::read::node;
+use svcnet_model::wellknown::{ANNOTATION_ROLES, ROLE_SERVER, VERSION_SUFFIX};
+use svcnet_model::wireguard::Announcement;
 
 use crate::Change;
 

@@ -16,7 +16,7 @@ use kube::api::{Patch, PatchParams};
 use kube::core::Request;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_text::terminal::printable;
 use tokio::sync::mpsc;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 use tokio::sync::watch;
 
 use crate::backoff::Backoff;

@@ -10,7 +10,7 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 type Labels = BTreeMap<String, String>;
 

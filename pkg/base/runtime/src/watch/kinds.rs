@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, Node, Service}
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IPAddress, Ingress, IngressClass, NetworkPolicy, ServiceCIDR};
 use kube::api::DynamicObject;
-use svcnet_api::metallb::{IPAddressPool, L2Advertisement};
-use svcnet_api::types::{Pod, PodWithRequests};
+use svcnet_model::metallb::{IPAddressPool, L2Advertisement};
+use svcnet_model::types::{Pod, PodWithRequests};
 
 use crate::WholeObject;
 use crate::watch::informer::{Informers, Scope, Watched};

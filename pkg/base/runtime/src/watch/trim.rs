@@ -5,8 +5,8 @@ use k8s_openapi::Metadata;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
-use svcnet_api::types::Pod;
-use svcnet_api::types::pod::ContainerStatus;
+use svcnet_model::types::Pod;
+use svcnet_model::types::pod::ContainerStatus;
 
 /// The domains of annotations that roles read.
 const ANNOTATION_DOMAINS: [&str; 6] = [
@@ -111,7 +111,7 @@ fn container(container: &mut ContainerStatus) {
 mod tests {
     use k8s_openapi::api::core::v1::Service;
     use serde_json::Value;
-    use svcnet_api::types::Pod;
+    use svcnet_model::types::Pod;
 
     use super::*;
 

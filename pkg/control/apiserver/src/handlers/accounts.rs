@@ -17,8 +17,7 @@ use svcnet_api::registry::by_kind;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 use svcnet_store::Watcher;
 
-use crate::auth::node::has_identity;
-use crate::auth::{self, Account, CertificateSubject, Issue, TokenCheck, TokenHeld, User};
+use crate::auth::{self, Account, CertificateSubject, Issue, TokenCheck, TokenHeld, User, has_identity};
 use crate::http::{RequestInfo, response};
 use crate::object::{self, meta_text};
 use crate::server::Server;
@@ -164,21 +163,14 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
         return TokenCheck::Unknown;
     }
 
-    let about = Account {
-        uid: account.text("uid").to_string(),
-        pod: name_and_uid(&objects["pod"]),
-        node: name_and_uid(&objects["node"]),
-    };
-    let held = TokenHeld {
-        id,
-        expires: end,
-        claims: Some(claims.clone()),
-    };
-    let user = User::account(namespace, account.text("name"), about);
-    TokenCheck::Good(Box::new(User {
-        token: Some(held),
-        ..user
-    }))
+    let about = Account::new(
+        account.text("uid").to_string(),
+        name_and_uid(&objects["pod"]),
+        name_and_uid(&objects["node"]),
+    );
+    let mut user = User::account(namespace, account.text("name"), about);
+    user.token = Some(TokenHeld::of_account(id, end, claims.clone()));
+    TokenCheck::Good(Box::new(user))
 }
 
 /// Whether the token is bound to an object of this kind that no longer keeps it valid.
@@ -221,10 +213,7 @@ fn claimed_object(
 
 /// A node has seen the tokens of its pods, so they are revoked with it.
 fn is_node_revoked(server: &Server, claims: &Value, pod: &Value) -> bool {
-    let issue = Issue {
-        at: claims.number("iat"),
-        after: claims[ISSUED_AFTER].as_i64(),
-    };
+    let issue = Issue::new(claims.number("iat"), claims[ISSUED_AFTER].as_i64());
     server
         .tokens
         .revocation(CertificateSubject::Node(pod["spec"].text("nodeName")))

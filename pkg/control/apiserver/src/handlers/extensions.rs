@@ -31,12 +31,7 @@ async fn failures(
         ("admissionregistration.k8s.io", "validatingwebhookconfigurations"),
         ("apiextensions.k8s.io", "customresourcedefinitions"),
     ] {
-        let wanted = Attributes {
-            verb: "list",
-            group,
-            resource,
-            ..Attributes::default()
-        };
+        let wanted = Attributes::new("list", group, resource);
         server.registry.authorizer.authorize(&caller.user, &wanted)?;
     }
 
@@ -49,12 +44,7 @@ async fn failures(
     // Denials contain the names and messages of policies.
     let mut readable = vec!["mutatingadmissionpolicies", "validatingadmissionpolicies"];
     readable.retain(|resource| {
-        let wanted = Attributes {
-            verb: "list",
-            group: "admissionregistration.k8s.io",
-            resource,
-            ..Attributes::default()
-        };
+        let wanted = Attributes::new("list", "admissionregistration.k8s.io", resource);
         server.registry.authorizer.decide(&caller.user, &wanted).is_ok()
     });
     if !readable.is_empty() {

@@ -1,7 +1,6 @@
 //! The endpoints, and the middleware that they share.
 
 pub(crate) mod accounts;
-mod body_cost;
 mod cluster_api;
 mod component_statuses;
 mod discovery;

@@ -25,9 +25,9 @@ use svcnet_crd::schema::Schema;
 use svcnet_store::Entry;
 
 use super::write_options::Options;
-use super::{accounts, body_cost, component_statuses, kubelet, list_options, proxy, read, verbs, watch};
-use crate::auth::{self, Attributes, Caller, PROXY, TOKEN, User};
-use crate::budget::{Allowance, Download};
+use super::{accounts, component_statuses, kubelet, list_options, proxy, read, verbs, watch};
+use crate::auth::{self, Caller, PROXY, TOKEN, User};
+use crate::budget::{Allowance, Download, body_cost};
 use crate::http::errors::{method_not_allowed, not_found};
 use crate::http::request_info::VERB_OPTIONS;
 use crate::http::response::{self, notes};
@@ -299,11 +299,9 @@ impl Call {
         };
 
         let of_path = info.attributes();
-        let wanted = Attributes {
-            name: name.as_deref().unwrap_or(of_path.name),
-            namespace: namespace.as_deref().unwrap_or(of_path.namespace),
-            ..of_path
-        };
+        let wanted = of_path
+            .with_namespace(namespace.as_deref().unwrap_or(of_path.namespace))
+            .with_name(name.as_deref().unwrap_or(of_path.name));
         self.trail.set_name(wanted.name);
         self.server.registry.authorizer.authorize(&self.user, &wanted)
     }
@@ -478,10 +476,7 @@ impl Call {
 
     /// An update or apply that creates its object needs the verb `create` too.
     fn authorize_create(&self) -> Result<(), ApiError> {
-        let wanted = Attributes {
-            verb: "create",
-            ..self.info.attributes()
-        };
+        let wanted = self.info.attributes().with_verb("create");
         self.server.registry.authorizer.authorize(&self.user, &wanted)
     }
 

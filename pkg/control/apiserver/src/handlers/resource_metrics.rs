@@ -165,10 +165,9 @@ impl Subject {
         };
         trail.set_object(verb, object, false);
 
-        let wanted = Attributes {
-            group: METRICS.0,
-            ..Attributes::of(verb, self.kind, &self.namespace, name)
-        };
+        let wanted = Attributes::new(verb, METRICS.0, self.kind.plural)
+            .with_namespace(&self.namespace)
+            .with_name(name);
         server.registry.authorizer.authorize(&caller.user, &wanted)?;
         if verb == "watch" {
             return Err(errors::method_not_allowed());

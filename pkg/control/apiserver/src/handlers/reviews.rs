@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use svcnet_api::{ApiError, Fields as _, Kind, Reason, registry, unstored};
 
 use super::write_options::Options;
-use super::{accounts, body_cost, method_not_allowed};
+use super::{accounts, method_not_allowed};
 use crate::auth::{Attributes, Caller, TokenCheck, User};
-use crate::budget::Allowance;
+use crate::budget::{Allowance, body_cost};
 use crate::http::{AuditTrail, ErrorResponse, ObjectRef, Query, errors, negotiate, request_body, response};
 use crate::object::{self, decode, text};
 use crate::registry::interception::{Chain, Operation};
@@ -263,7 +263,7 @@ fn token(server: &Server, _: &Caller, question: &Value) -> Result<Value, Problem
     Ok(match check {
         TokenCheck::Good(user) => json!({"authenticated": true, "user": user.info(), "audiences": audiences}),
         TokenCheck::Expired(..) => json!({"user": {}, "error": "[invalid bearer token, token has expired]"}),
-        TokenCheck::Unknown => json!({"user": {}, "error": "invalid bearer token"}),
+        _ => json!({"user": {}, "error": "invalid bearer token"}),
     })
 }
 
@@ -344,14 +344,10 @@ fn access(server: &Server, user: &User, question: &Value) -> Result<Value, Probl
 }
 
 fn decide_resource(server: &Server, user: &User, asked: &Value) -> Decision {
-    let wanted = Attributes {
-        verb: asked.text("verb"),
-        group: asked.text("group"),
-        resource: asked.text("resource"),
-        subresource: asked.text("subresource"),
-        namespace: asked.text("namespace"),
-        name: asked.text("name"),
-    };
+    let wanted = Attributes::new(asked.text("verb"), asked.text("group"), asked.text("resource"))
+        .with_subresource(asked.text("subresource"))
+        .with_namespace(asked.text("namespace"))
+        .with_name(asked.text("name"));
     if server.registry.authorizer.decide(user, &wanted).is_err() {
         return Decision::Denied;
     }

@@ -15,8 +15,8 @@ use svcnet_api::ApiError;
 
 use super::measurements::Running;
 use crate::auth::User;
+use crate::budget::Limits;
 use crate::budget::{Allowance, Share, too_many_requests};
-use crate::config::Limits;
 
 /// The memory of a query for each of its bytes: it is decoded, and its selectors are parsed.
 const QUERY_FACTOR: usize = 16;

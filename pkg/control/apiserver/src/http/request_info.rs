@@ -48,10 +48,7 @@ impl RequestInfo {
         // As in kube-apiserver, the RoleBindings of a namespace apply to the Namespace itself.
         let is_namespace = self.kind.group.is_empty() && self.kind.plural == "namespaces";
         let namespace = if is_namespace { &self.name } else { &self.namespace };
-        Attributes {
-            subresource: &self.subresource,
-            ..Attributes::of(self.verb, self.kind, namespace, &self.name)
-        }
+        Attributes::of(self.verb, self.kind, namespace, &self.name).with_subresource(&self.subresource)
     }
 
     fn set_verb(&mut self, method: &Method, query: &Query) {

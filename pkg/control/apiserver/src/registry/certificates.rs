@@ -191,13 +191,7 @@ fn validate_status(subresource: &str, before: &Value, status: &Value) -> Vec<Fie
 fn authorize(registry: &Registry, request: &WriteRequest, verb: &str, signer: &str) -> Result<(), ApiError> {
     let all = format!("{}/*", signer.split('/').next().unwrap_or_default());
     for name in [signer, all.as_str()] {
-        let wanted = Attributes {
-            verb,
-            group: GROUP,
-            resource: "signers",
-            name,
-            ..Attributes::default()
-        };
+        let wanted = Attributes::new(verb, GROUP, "signers").with_name(name);
         if registry.authorizer.decide(&request.user, &wanted).is_ok() {
             return Ok(());
         }

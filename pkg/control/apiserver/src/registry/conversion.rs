@@ -154,7 +154,7 @@ impl Registry {
         let converted = match call.await {
             Ok((review, body)) => review.converted(originals, &body).map_err(|why| why.to_string()),
             Err(CallError::Failed(why)) => Err(format!("failed: {why}")),
-            Err(CallError::Overloaded) => return Err(too_many_requests()),
+            Err(_) => return Err(too_many_requests()),
         };
 
         let caller = format!("{CALLER}{}", to.installed.definition.name);

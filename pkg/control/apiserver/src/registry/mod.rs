@@ -132,7 +132,7 @@ impl Registry {
                 .filter_map(|name| store.collection(&name))
                 .collect(),
             interceptors: interception::Interceptors::new(&store),
-            outbound: Outbound::new(&store, config.clone()),
+            outbound: Outbound::new(&store, config.node_name.clone()),
             config,
             store,
             locks: Locks::default(),

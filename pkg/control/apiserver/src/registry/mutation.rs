@@ -219,14 +219,9 @@ fn track_fields(
     new: &mut Value,
 ) -> Result<(), ApiError> {
     let now = object::now();
-    let writer = managed::Writer {
-        kind: request.kind,
-        schema: custom.map(CustomKind::schema).transpose()?,
-        versions: custom.map(|custom| custom as &dyn managed::Versions),
-        subresource: &request.subresource,
-        manager: &request.manager,
-        now: &now,
-    };
+    let writer = managed::Writer::new(request.kind, &request.subresource, &request.manager, &now)
+        .with_schema(custom.map(CustomKind::schema).transpose()?)
+        .with_versions(custom.map(|custom| custom as &dyn managed::Versions));
 
     match before {
         _ if request.applies => {}

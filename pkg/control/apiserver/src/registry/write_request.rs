@@ -84,10 +84,7 @@ impl WriteRequest {
     }
 
     pub(crate) fn attributes(&self) -> Attributes<'_> {
-        Attributes {
-            subresource: &self.subresource,
-            ..Attributes::of(self.verb, self.kind, &self.namespace, &self.name)
-        }
+        Attributes::of(self.verb, self.kind, &self.namespace, &self.name).with_subresource(&self.subresource)
     }
 
     /// The request as admission hooks see it.

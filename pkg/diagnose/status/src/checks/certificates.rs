@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
-use svcnet_api::Fields as _;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::Fields as _;
+use svcnet_model::types::ObjectKey;
 
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;

@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 use svcnet_why::Cluster;
 
 use crate::abbreviated_list;

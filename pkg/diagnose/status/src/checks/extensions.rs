@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use svcnet_api::read::service;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::read::service;
+use svcnet_model::types::ObjectKey;
 use svcnet_why::cluster::is_replaced;
 
 use super::ServiceIndex;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use kube::api::DynamicObject;
 use serde_json::Value;
-use svcnet_api::Fields as _;
-use svcnet_api::gateway::CONTROLLER;
-use svcnet_api::read::service;
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::gateway_view::{Object, Route, RouteKind};
 use svcnet_ingress::table::Unavailable;
+use svcnet_model::Fields as _;
+use svcnet_model::gateway::CONTROLLER;
+use svcnet_model::read::service;
+use svcnet_model::types::ObjectKey;
 
 use super::ServiceIndex;
 use super::routes::{RouteBackend, label, url};

@@ -26,9 +26,9 @@ use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use svcnet_api::read::endpoint_slice;
-use svcnet_api::read::service::ServicePort;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::read::endpoint_slice;
+use svcnet_model::read::service::ServicePort;
+use svcnet_model::types::ObjectKey;
 use svcnet_why::Cluster;
 
 pub(crate) use self::nodes::{has_role, is_guest, node_state};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
 use svcnet_agent_api::AskError;
-use svcnet_api::Fields as _;
-use svcnet_api::read::{node, pod};
-use svcnet_api::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
+use svcnet_model::Fields as _;
+use svcnet_model::read::{node, pod};
+use svcnet_model::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
 use svcnet_why::{Cluster, findings};
 
 use crate::catalogue::FindingId as Id;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::reported;
 use svcnet_why::Cluster;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
-use svcnet_api::ingress_names::{CONTROLLER, NAMESPACE};
-use svcnet_api::read::pod;
-use svcnet_api::types::{ObjectKey, Pod, Protocol};
+use svcnet_model::ingress_names::{CONTROLLER, NAMESPACE};
+use svcnet_model::read::pod;
+use svcnet_model::types::{ObjectKey, Pod, Protocol};
 use svcnet_policy::model::{Direction, Port, PortMatch};
 use svcnet_policy::verdict::{ConnectionEnd, Denied, Target, Verdict};
 use svcnet_policy::view::{PodFacts, View};

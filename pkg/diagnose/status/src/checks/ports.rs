@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use svcnet_api::ingress_names::{CONTROLLER, NAMESPACE};
-use svcnet_api::read::service;
+use svcnet_model::ingress_names::{CONTROLLER, NAMESPACE};
+use svcnet_model::read::service;
 use svcnet_ports::{Holder, Refusal};
 use svcnet_why::Cluster;
 use svcnet_why::node_ports::Waiting;

@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use svcnet_api::read::{node, service};
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::NAMESPACE;
 use svcnet_ingress::desired::desired;
 use svcnet_ingress::report::Objects;
@@ -12,6 +10,8 @@ use svcnet_ingress::responses::{self, Origin, RouteResponses};
 use svcnet_ingress::table::{Backend, Endpoints, Name, Route, Unavailable};
 use svcnet_ingress::template::Template;
 use svcnet_ingress::view::{self, CONTROLLERS, ClassName, Ingress, View};
+use svcnet_model::read::{node, service};
+use svcnet_model::types::ObjectKey;
 use svcnet_policy::model::Direction;
 
 use super::policies::Policies;

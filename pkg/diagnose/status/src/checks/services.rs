@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::Fields as _;
-use svcnet_api::read::service::{self, ServicePort, TargetPort};
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::NAMESPACE_SYSTEM;
+use svcnet_model::Fields as _;
+use svcnet_model::read::service::{self, ServicePort, TargetPort};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::NAMESPACE_SYSTEM;
 use svcnet_why::{Reason, findings};
 
 use super::policies::Policies;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use svcnet_agent_api::AskError;
-use svcnet_api::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, LABEL_SERVICE_NAME};
 use svcnet_ingress::gateway_view::RouteKind;
+use svcnet_model::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, LABEL_SERVICE_NAME};
 use svcnet_policy::view::View;
 use svcnet_why::gather::balancing::Balancing;
 use svcnet_why::gather::{Lists, Objects, Settings};
@@ -107,7 +107,7 @@ impl World {
         let route = json!({
             "metadata": named("default", "api"),
             "spec": {"parentRefs": [{"name": "edge"}], "hostnames": ["api.test"], "rules": [{"backendRefs": [backend]}]},
-            "status": {"parents": [{"controllerName": svcnet_api::gateway::CONTROLLER, "parentRef": {"name": "edge"}, "conditions": conditions}]},
+            "status": {"parents": [{"controllerName": svcnet_model::gateway::CONTROLLER, "parentRef": {"name": "edge"}, "conditions": conditions}]},
         });
         self.with("/routes/-", route)
             .with("/gateways/-", json!({"metadata": named("default", "edge")}))
@@ -707,7 +707,7 @@ fn volumes_are_compared_with_their_directories() {
     let found = |directories: Value, has_volumes| {
         let facts = json!({"claimDirectories": directories});
         let mut view = with_builds().with("/n2/roles/cni/facts", facts).view();
-        view.inventory.volumes = vec![svcnet_api::read::volume::Volume::of(
+        view.inventory.volumes = vec![svcnet_model::read::volume::Volume::of(
             &volume.metadata,
             &volume.fields,
         )];

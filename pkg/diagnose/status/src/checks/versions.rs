@@ -1,7 +1,7 @@
 //! Version skew: nodes whose svcnet differs from the server's, and kubelets that the API does not support.
 
-use svcnet_api::read::node;
-use svcnet_api::wellknown::ROLE_SERVER;
+use svcnet_model::read::node;
+use svcnet_model::wellknown::ROLE_SERVER;
 
 use super::nodes::has_role;
 use crate::build::Build;

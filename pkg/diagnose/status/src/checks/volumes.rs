@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use svcnet_api::read::pod;
-use svcnet_api::read::volume::{Phase, Volume};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::read::pod;
+use svcnet_model::read::volume::{Phase, Volume};
+use svcnet_model::types::ObjectKey;
 use svcnet_why::Cluster;
 
 use crate::build::Build;

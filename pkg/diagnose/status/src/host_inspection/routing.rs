@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use svcnet_api::types::nth_host;
-use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
+use svcnet_model::types::nth_host;
+use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::fib::{AnyRoute, AnyRule, Decision, Flow, Kind, Lookup, NextHop};
 use svcnet_netlink::link::Link;
 use svcnet_netlink::route::{LOCAL, MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET};

@@ -4,7 +4,7 @@ use futures::future::join_all;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use svcnet_agent_api::{Agents, AskError};
-use svcnet_api::gateway;
+use svcnet_model::gateway;
 use svcnet_runtime::lenient::Lenient as _;
 
 /// The group, kind and plural of each kind to look for. Routes take effect only through a Gateway, but one

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 use svcnet_ports::{Holder, Port, Reach};
 use svcnet_proxy::FrontendKey;
 

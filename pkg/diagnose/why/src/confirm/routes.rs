@@ -8,7 +8,7 @@
 use std::net::IpAddr;
 
 use serde_json::json;
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 use svcnet_netlink::link::mac_text;
 use svcnet_netlink::neigh::Resolution;
 

@@ -296,7 +296,7 @@ fn a_further_address_of_a_node_has_its_ports() {
     let mut cluster = cluster();
     let annotations = cluster.nodes[0].metadata.annotations.as_mut().unwrap();
     annotations.insert(
-        svcnet_api::node_addresses::ANNOTATION_PORTS.to_string(),
+        svcnet_model::node_addresses::ANNOTATION_PORTS.to_string(),
         json!({"default/web": {"ports": ["80/TCP"]}}).to_string(),
     );
     let server = |target: &str, holder| -> Option<SocketAddr> {
@@ -411,7 +411,7 @@ fn node_ports_and_host_ports_name_the_holder() {
 fn a_load_balancer_may_omit_a_further_address() {
     let mut cluster = cluster();
     cluster.nodes[1].metadata.annotations.as_mut().unwrap().insert(
-        svcnet_api::node_addresses::ANNOTATION_PORTS.to_string(),
+        svcnet_model::node_addresses::ANNOTATION_PORTS.to_string(),
         json!({"default/web": {"ports": ["80/TCP"]}}).to_string(),
     );
     let program = json!({"programs": [{"address": "100.64.0.1", "description": "the program nginx", "isListening": true}]});

@@ -1,6 +1,6 @@
 //! The WireGuard path to an endpoint's node, as the agent reports it.
 
-use svcnet_api::wellknown::WIREGUARD_LINKS;
+use svcnet_model::wellknown::WIREGUARD_LINKS;
 use svcnet_overlay::wireguard::{Path, PeerStatus};
 
 use crate::explain::Endpoint;

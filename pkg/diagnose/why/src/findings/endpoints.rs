@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::read::{endpoint_slice, pod, service};
-use svcnet_api::types::{Family, Pod, Protocol};
+use svcnet_model::read::{endpoint_slice, pod, service};
+use svcnet_model::types::{Family, Pod, Protocol};
 
 use crate::cluster::{Cluster, name_of, namespace_of};
 use crate::diagnose;

@@ -1,8 +1,8 @@
 //! LoadBalancer Services that get no node's address.
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::node_addresses;
-use svcnet_api::read::service;
+use svcnet_model::node_addresses;
+use svcnet_model::read::service;
 
 use crate::cluster::{Cluster, key_of};
 

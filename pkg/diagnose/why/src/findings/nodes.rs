@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 
 use crate::cluster::name_of;
 use crate::reason::{Reason, reason};

@@ -1,7 +1,7 @@
 //! Settings of Services that have no effect.
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::read::service;
+use svcnet_model::read::service;
 use svcnet_proxy::view;
 
 use crate::cluster::key_of;

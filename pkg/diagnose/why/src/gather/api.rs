@@ -10,8 +10,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
 use kube::api::ListParams;
-use svcnet_api::types::Pod;
-use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
+use svcnet_model::types::Pod;
+use svcnet_model::wellknown::NAMESPACE_NODE_LEASE;
 use svcnet_runtime::lenient::Lenient as _;
 
 use super::balancing::{self, Balancing};

@@ -7,13 +7,13 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use kube::api::{DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, ResourceExt as _};
-use svcnet_api::metallb::layer2::{Advertisement, Announcing, Coverage, Pool, Unadvertised};
-use svcnet_api::metallb::{CONFIG_MAP_NAME, GROUP, IPAddressPool, L2Advertisement, VERSION, bgp};
-use svcnet_api::node_addresses;
-use svcnet_api::read::service;
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_controller::{AddressObjects, MissingAddress, missing_addresses};
+use svcnet_model::metallb::layer2::{Advertisement, Announcing, Coverage, Pool, Unadvertised};
+use svcnet_model::metallb::{CONFIG_MAP_NAME, GROUP, IPAddressPool, L2Advertisement, VERSION, bgp};
+use svcnet_model::node_addresses;
+use svcnet_model::read::service;
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::lenient::Lenient as _;
 
 #[derive(Debug, Clone, Default)]

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use kube::Api;
 use kube::api::{ApiResource, GroupVersionKind, ListParams};
 use serde_json::Value;
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 use svcnet_runtime::WholeObject;
 use svcnet_runtime::lenient::Lenient as _;
 use tokio::time::{Instant, timeout_at};

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use futures::future::join_all;
 use svcnet_agent_api::NoParameters;
-use svcnet_api::read::service;
-use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_model::read::service;
+use svcnet_model::wellknown::OWN_LINKS;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_runtime::feature::Feature;

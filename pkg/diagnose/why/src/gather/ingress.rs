@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use http::Uri;
-use svcnet_api::read::service;
 use svcnet_ingress::explain::Resolution;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::routing::Reason as Refusal;
 use svcnet_ingress::table::Unavailable;
 use svcnet_ingress::view::PortRef;
+use svcnet_model::read::service;
 
 use self::destination::Destination;
 use super::agents::Assessment;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use svcnet_api::wellknown::{BRIDGE_NAME, VXLAN_NAME, WIREGUARD_NAME};
+use svcnet_model::wellknown::{BRIDGE_NAME, VXLAN_NAME, WIREGUARD_NAME};
 use svcnet_netlink::link::{Kind, Link};
 use svcnet_netlink::neigh::Resolution;
 use svcnet_netlink::nft::{Family, Socket};

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
-use svcnet_api::read::service;
-use svcnet_api::wellknown::NAMESPACE_SYSTEM;
+use svcnet_model::read::service;
+use svcnet_model::wellknown::NAMESPACE_SYSTEM;
 use svcnet_proxy::Protocol;
 use svcnet_runtime::task::spawn_blocking;
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, ensure};
 use hickory_proto::rr::RecordType;
 use serde::{Deserialize, Serialize};
-use svcnet_api::wellknown::LAN_ZONE_PORT;
+use svcnet_model::wellknown::LAN_ZONE_PORT;
 use svcnet_netlink::addr::Address;
 use svcnet_runtime::Status;
 

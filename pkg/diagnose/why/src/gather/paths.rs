@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use futures::future::join_all;
-use svcnet_api::read::node;
-use svcnet_api::wellknown::VPN_NAME;
+use svcnet_model::read::node;
+use svcnet_model::wellknown::VPN_NAME;
 use svcnet_proxy::{Mode, Protocol};
 
 use super::collector::Collector;

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
-use svcnet_api::types::is_remote_unicast;
 use svcnet_firewall::{Flow, Obstacle, Trace};
+use svcnet_model::types::is_remote_unicast;
 use svcnet_netlink::conntrack;
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{Family, Socket};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use svcnet_agent_api::Agents;
-use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
+use svcnet_model::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::Protocol;
 

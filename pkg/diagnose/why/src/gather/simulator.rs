@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use svcnet_api::read::node;
-use svcnet_api::wellknown::{VPN_NAME, WIREGUARD_LINKS};
+use svcnet_model::read::node;
+use svcnet_model::wellknown::{VPN_NAME, WIREGUARD_LINKS};
 use svcnet_netlink::link::mac_text;
 use svcnet_runtime::task::spawn_blocking;
 

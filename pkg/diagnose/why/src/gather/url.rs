@@ -6,11 +6,11 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
 use kube::api::ListParams;
-use svcnet_api::read::pod;
-use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_ingress::explain::Explanation;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::{CONTROLLER, NAMESPACE};
+use svcnet_model::read::pod;
+use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_policy::verdict::{ConnectionEnd, Verdict};
 use svcnet_runtime::lenient::Lenient as _;
 

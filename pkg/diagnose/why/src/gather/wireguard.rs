@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use svcnet_api::wellknown::{RELAYED_NAME, VXLAN_NAME, WIREGUARD_NAME};
+use svcnet_model::wellknown::{RELAYED_NAME, VXLAN_NAME, WIREGUARD_NAME};
 use svcnet_netlink::Rtnl;
 use svcnet_overlay::OverlayStatus;
 use svcnet_overlay::wireguard::{Path, PeerStatus};

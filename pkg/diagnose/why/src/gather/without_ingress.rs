@@ -8,7 +8,7 @@ use futures::future::join_all;
 use http::Uri;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, ListParams};
-use svcnet_api::{Fields as _, gateway};
+use svcnet_model::{Fields as _, gateway};
 use svcnet_runtime::lenient::Lenient as _;
 
 use super::collector::Collector;

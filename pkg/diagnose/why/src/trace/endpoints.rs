@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::forwarded_port::APP_PROTOCOL;
-use svcnet_api::ingress_names::LABEL_GATEWAY;
-use svcnet_api::read::endpoint_slice::{self, Target};
-use svcnet_api::read::service::{self, ServicePort};
-use svcnet_api::read::{node, pod};
+use svcnet_model::forwarded_port::APP_PROTOCOL;
+use svcnet_model::ingress_names::LABEL_GATEWAY;
+use svcnet_model::read::endpoint_slice::{self, Target};
+use svcnet_model::read::service::{self, ServicePort};
+use svcnet_model::read::{node, pod};
 use svcnet_netlink::nft::Family;
 use svcnet_proxy::{Action, Frontend, FrontendKey, Protocol, Scheduler, inspect};
 use svcnet_sort::CompactSort as _;

@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::node_addresses::{self, Port};
-use svcnet_api::read::service::{self, ServicePort};
-use svcnet_api::read::{node, pod};
-use svcnet_api::types::Pod;
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::node_addresses::{self, Port};
+use svcnet_model::read::service::{self, ServicePort};
+use svcnet_model::read::{node, pod};
+use svcnet_model::types::Pod;
 use svcnet_proxy::Protocol;
 
 use super::service::{TargetAddress, forwards_to, requested_port};

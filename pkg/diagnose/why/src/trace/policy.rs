@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 use svcnet_policy::verdict::{Denied, Target, Verdict};
 use svcnet_policy::view::View;
 

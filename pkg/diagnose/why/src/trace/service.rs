@@ -4,12 +4,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use serde_json::json;
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::metallb::refusal;
-use svcnet_api::node_addresses;
-use svcnet_api::read::node;
-use svcnet_api::read::service::{self, ServicePort};
-use svcnet_api::wellknown::LABEL_SERVICE_PROXY_NAME;
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::metallb::refusal;
+use svcnet_model::node_addresses;
+use svcnet_model::read::node;
+use svcnet_model::read::service::{self, ServicePort};
+use svcnet_model::wellknown::LABEL_SERVICE_PROXY_NAME;
 use svcnet_proxy::{FrontendKey, Protocol};
 
 use super::target::outside;

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::read::{node, pod};
-use svcnet_api::types::Pod;
-use svcnet_api::wireguard::VpnClient;
+use svcnet_model::read::{node, pod};
+use svcnet_model::types::Pod;
+use svcnet_model::wireguard::VpnClient;
 
 use super::{NAMESPACE_DEFAULT, Origin, Tracer};
 use crate::args::SourceArg;

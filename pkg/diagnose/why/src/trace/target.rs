@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::ingress_names::service_name;
-use svcnet_api::read::{endpoint_slice, pod, service};
+use svcnet_model::ingress_names::service_name;
+use svcnet_model::read::{endpoint_slice, pod, service};
 
 use super::service::{AddressedBy, port_of};
 use super::{Origin, Stopped, TraceResult, Tracer};

@@ -186,7 +186,7 @@ fn no_node_can_run_the_pod() {
     assert!(world.reason().contains(
         "its Deployment web needs the PersistentVolumeClaim data, which does not exist; create it"
     ));
-    let key = svcnet_api::types::ObjectKey::new("default", "data");
+    let key = svcnet_model::types::ObjectKey::new("default", "data");
     world.cluster.claims = Some([(key, "Pending".to_string())].into());
     let why = "no persistent volumes available for this claim and no storage class is set";
     let mut world = world.event("PersistentVolumeClaim", "data", "FailedBinding", why);

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde::de::DeserializeOwned;
-use svcnet_api::types::Pod;
+use svcnet_model::types::Pod;
 use svcnet_netlink::neigh::Resolution;
 use svcnet_why::confirm::confirm;
 use svcnet_why::observations::{

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use serde_json::Value;
-use svcnet_api::types::pod::Amounts;
+use svcnet_model::types::pod::Amounts;
 
 use super::error::PodError;
 use super::services::ServiceTable;

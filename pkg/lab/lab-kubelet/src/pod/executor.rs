@@ -11,7 +11,7 @@ use kube::api::{GetParams, PostParams};
 use kube::core::Request;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use svcnet_api::read::volume;
+use svcnet_model::read::volume;
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_runtime::WholeObject;
 

@@ -21,7 +21,7 @@ use super::error::PodError;
 use super::view::{Container as ContainerView, Handler, HttpGet};
 use crate::container::{Container, Io, Output};
 
-const AGENT: &str = concat!("kube-probe/", svcnet_api::kubernetes_version!());
+const AGENT: &str = concat!("kube-probe/", svcnet_model::kubernetes_version!());
 /// How many times a probe follows a redirection, and how much of a program's output its Event shows.
 const REDIRECTIONS_MAX: usize = 10;
 const OUTPUT_MAX: u64 = 1024;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::read::service;
-use svcnet_api::types::{ObjectKey, Protocol};
+use svcnet_model::read::service;
+use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_runtime::{Change, Index};
 
 const NAMESPACE_DEFAULT: &str = "default";

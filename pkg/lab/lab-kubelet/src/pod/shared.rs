@@ -106,7 +106,7 @@ impl Shared {
     pub(crate) fn report(&self, view: &PodView, notice: Notice) {
         let about = ObjectReference {
             field_path: notice.container.map(|name| format!("spec.containers{{{name}}}")),
-            ..reference::<svcnet_api::types::Pod>(&view.key, view.uid.as_str())
+            ..reference::<svcnet_model::types::Pod>(&view.key, view.uid.as_str())
         };
 
         if notice.is_warning {

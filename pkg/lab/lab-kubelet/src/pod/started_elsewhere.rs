@@ -2,7 +2,7 @@
 //! address.
 
 use serde::Deserialize;
-use svcnet_api::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
+use svcnet_model::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
 use svcnet_runtime::WholeObject;
 
 #[derive(Deserialize)]

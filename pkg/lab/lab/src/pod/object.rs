@@ -1,7 +1,7 @@
 //! The Pod object.
 
 use serde_json::{Value, json};
-use svcnet_api::wellknown::ANNOTATION_NOT_FOR_KUBELETS;
+use svcnet_model::wellknown::ANNOTATION_NOT_FOR_KUBELETS;
 
 use super::spec::{ContainerPort, PodSpec};
 

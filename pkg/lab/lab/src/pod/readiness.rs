@@ -6,7 +6,7 @@
 use std::fs;
 use std::io;
 
-use svcnet_api::types::Protocol;
+use svcnet_model::types::Protocol;
 use svcnet_netlink::listeners;
 use svcnet_netlink::netns::NetNs;
 

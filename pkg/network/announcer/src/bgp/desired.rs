@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use svcnet_api::metallb::bgp::{Advertisement, Attributes, CommunityRef, Peer};
-use svcnet_api::metallb::layer2::Pool;
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::NAMESPACE_METALLB;
+use svcnet_model::metallb::bgp::{Advertisement, Attributes, CommunityRef, Peer};
+use svcnet_model::metallb::layer2::Pool;
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Index;
 use svcnet_runtime::feature::{Problem, ProblemId};
 

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use svcnet_api::metallb::bgp::Community;
+use svcnet_model::metallb::bgp::Community;
 use svcnet_runtime::Change;
 
 use super::*;

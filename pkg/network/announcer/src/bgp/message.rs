@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use svcnet_api::metallb::bgp::{Attributes, Community};
+use svcnet_model::metallb::bgp::{Attributes, Community};
 
 const MARKER: [u8; 16] = [0xff; 16];
 const HEADER_LENGTH: usize = 19;

@@ -21,8 +21,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use svcnet_api::metallb::bgp::{Password, Peer};
-use svcnet_api::wellknown::NAMESPACE_METALLB;
+use svcnet_model::metallb::bgp::{Password, Peer};
+use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::ops::series::{Counter, Gauge, Labels};
 use svcnet_runtime::{Context, Health};

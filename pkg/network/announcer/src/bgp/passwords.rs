@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use svcnet_api::wellknown::NAMESPACE_METALLB;
+use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::cache::{Cache, CacheFile, SecretKind};
 
 /// The files by the name of their Secret, which peers may share.

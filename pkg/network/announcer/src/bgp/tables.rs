@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnet::IpNet;
-use svcnet_api::metallb::bgp::Attributes;
+use svcnet_model::metallb::bgp::Attributes;
 use tokio::sync::Notify;
 
 use super::desired::Desired;

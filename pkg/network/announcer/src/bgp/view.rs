@@ -6,11 +6,11 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::DynamicObject;
 use serde_json::Value;
-use svcnet_api::FieldError;
-use svcnet_api::metallb::bgp::{self, Advertisement, Community, CommunityRef, Peer};
-use svcnet_api::metallb::{GROUP, VERSION};
-use svcnet_api::read::node;
-use svcnet_api::wellknown::NAMESPACE_METALLB;
+use svcnet_model::FieldError;
+use svcnet_model::metallb::bgp::{self, Advertisement, Community, CommunityRef, Peer};
+use svcnet_model::metallb::{GROUP, VERSION};
+use svcnet_model::read::node;
+use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::{Change, Index, ResourceName, Scope, one_node};
 
 #[derive(Debug, Clone, Copy)]

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use serde_json::Value;
-use svcnet_api::types::MacAddr;
-use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_model::types::MacAddr;
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
 use svcnet_runtime::resolv_conf::ResolvConf;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::Link;
 use svcnet_netlink::netns::NetNs;

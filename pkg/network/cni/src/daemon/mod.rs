@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::read::node;
-use svcnet_api::types::PodCidr;
-use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, PROBE_NAME};
+use svcnet_model::read::node;
+use svcnet_model::types::PodCidr;
+use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, PROBE_NAME};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::changes::{ChangeMonitor, Notification, Topic};
 use svcnet_netlink::link::Kind;

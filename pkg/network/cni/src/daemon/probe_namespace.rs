@@ -6,8 +6,8 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::types::PodCidr;
-use svcnet_api::wellknown::{BRIDGE_NAME, PROBE_NAME};
+use svcnet_model::types::PodCidr;
+use svcnet_model::wellknown::{BRIDGE_NAME, PROBE_NAME};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::probe_source::ProbeSource;

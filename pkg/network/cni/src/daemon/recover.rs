@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kube::api::{Api, ListParams};
-use svcnet_api::read::pod;
-use svcnet_api::types::{MacAddr, Pod};
-use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_model::read::pod;
+use svcnet_model::types::{MacAddr, Pod};
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::Link;
 use svcnet_netlink::netns::NetNs;

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use svcnet_api::types::PodCidr;
+use svcnet_model::types::PodCidr;
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_ports::Arbiter;
 use svcnet_runtime::Component;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::num::NonZeroU16;
 
-use svcnet_api::types::Protocol;
-use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_model::types::Protocol;
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::nft::{Batch, Change, Contents, Family, Fields, Socket};
 use svcnet_netlink::route::{Packet, RouteLookup};

@@ -20,7 +20,7 @@ pub use table::{TABLE, TABLES};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use svcnet_api::types::Protocol;
+use svcnet_model::types::Protocol;
 use svcnet_netlink::nft::Family;
 use svcnet_sort::CompactSort as _;
 

@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
-use svcnet_api::types::Protocol;
-use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_model::types::Protocol;
+use svcnet_model::wellknown::BRIDGE_NAME;
 use svcnet_netlink::nft::{
     Chain, ChainKind, Concat, Contents, DataType, ElementKey, Family, Field, Fields, Hook, MapOf,
     PRIORITY_DSTNAT, PRIORITY_RAW, PRIORITY_SRCNAT, Rule, Ruleset, Set, Table, Value, Verdict,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{bail, ensure};
 use ipnet::IpNet;
-use svcnet_api::types::PodCidr;
+use svcnet_model::types::PodCidr;
 
 use crate::protocol::RangeConf;
 

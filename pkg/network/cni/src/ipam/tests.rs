@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use svcnet_api::types::PodCidr;
+use svcnet_model::types::PodCidr;
 use tempfile::TempDir;
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::types::PodCidr;
+use svcnet_model::types::PodCidr;
 
 use super::RangeSet;
 

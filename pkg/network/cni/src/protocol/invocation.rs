@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use svcnet_api::types::IfName;
+use svcnet_model::types::IfName;
 
 use super::args::Args;
 use super::config::is_name;

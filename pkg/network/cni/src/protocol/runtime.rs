@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use svcnet_api::types::{MacAddr, Protocol};
+use svcnet_model::types::{MacAddr, Protocol};
 
 use super::args::Args;
 use super::{CniError, Dns, code};
@@ -324,7 +324,7 @@ fn annotated_labels(annotations: &BTreeMap<String, String>) -> BTreeMap<String, 
 mod mac_text {
     use serde::de::Error as _;
     use serde::{Deserialize, Deserializer, Serializer};
-    use svcnet_api::types::MacAddr;
+    use svcnet_model::types::MacAddr;
 
     #[expect(clippy::ref_option, reason = "serde requires this signature")]
     pub(super) fn serialize<S: Serializer>(mac: &Option<MacAddr>, to: S) -> Result<S::Ok, S::Error> {

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::types::Protocol;
+use svcnet_model::types::Protocol;
 
 use super::facts::{Key, Kind};
 use super::find::{Missing, Node};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use svcnet_api::read::{endpoint_slice, service};
-use svcnet_api::types::{Pod, Protocol};
-use svcnet_api::wellknown::ANNOTATION_ALIASES;
+use svcnet_model::read::{endpoint_slice, service};
+use svcnet_model::types::{Pod, Protocol};
+use svcnet_model::wellknown::ANNOTATION_ALIASES;
 
 use crate::name::{Name, push_label};
 

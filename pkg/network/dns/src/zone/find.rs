@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::types::Protocol;
+use svcnet_model::types::Protocol;
 
 use super::facts::{Kind, protocol_of_label};
 use super::{PodEntry, ServiceEntry, Zone};

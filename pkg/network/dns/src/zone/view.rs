@@ -10,8 +10,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use svcnet_api::read::pod;
-use svcnet_api::types::Pod;
+use svcnet_model::read::pod;
+use svcnet_model::types::Pod;
 use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::facts::{Key, ServiceFacts, SliceFacts, pod_aliases};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_model::wellknown::OWN_LINKS;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::monitor::{Event, Group, Monitor};

@@ -7,7 +7,7 @@ mod server;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use svcnet_api::wellknown::LAN_ZONE_PORT;
+use svcnet_model::wellknown::LAN_ZONE_PORT;
 use svcnet_names::is_host;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};

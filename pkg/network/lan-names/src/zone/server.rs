@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::Type;
-use svcnet_api::wellknown::LAN_ZONE_PORT;
 use svcnet_handover::{Handover, Inherited};
+use svcnet_model::wellknown::LAN_ZONE_PORT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;

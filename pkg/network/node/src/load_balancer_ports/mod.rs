@@ -1,5 +1,5 @@
 //! Claims the ports of this node that Services and pods request, and reports the arbiter's decision: in the
-//! Node's annotation for LoadBalancer Services ([`svcnet_api::node_addresses`]), and in Events for the others.
+//! Node's annotation for LoadBalancer Services ([`svcnet_model::node_addresses`]), and in Events for the others.
 
 mod view;
 
@@ -9,8 +9,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::json;
-use svcnet_api::node_addresses::{self, ANNOTATION_PORTS, Grants};
-use svcnet_api::types::Pod;
+use svcnet_model::node_addresses::{self, ANNOTATION_PORTS, Grants};
+use svcnet_model::types::Pod;
 use svcnet_ports::{Arbiter, Config, Role, WaitingEvents};
 use svcnet_runtime::{Change, Context, NodePart, Scope, if_any, one_node};
 use tokio::sync::{mpsc, watch};

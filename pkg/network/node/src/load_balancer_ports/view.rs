@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::node_addresses::{self, Grant, Grants, Port, SERVICES_MAX};
-use svcnet_api::read::{endpoint_slice, node, pod, service};
-use svcnet_api::types::{ObjectKey, Pod, Protocol};
-use svcnet_api::wellknown::{ANNOTATION_INGRESS_PORTS, LABEL_EXCLUDE_LB};
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::node_addresses::{self, Grant, Grants, Port, SERVICES_MAX};
+use svcnet_model::read::{endpoint_slice, node, pod, service};
+use svcnet_model::types::{ObjectKey, Pod, Protocol};
+use svcnet_model::wellknown::{ANNOTATION_INGRESS_PORTS, LABEL_EXCLUDE_LB};
 use svcnet_ports::{Claim, Entry, Holder, Ledger, Reach, Refusal, Role};
 use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Index};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use kube::api::GetParams;
 use kube::core::Request;
-use svcnet_api::read::volume::{Claim, Phase, Volume};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::read::volume::{Claim, Phase, Volume};
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::WholeObject;
 
 pub(super) const VOLUMES: &str = "/api/v1/persistentvolumes";

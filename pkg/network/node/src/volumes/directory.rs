@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
-use svcnet_api::wellknown::CLAIMS_DIR;
+use svcnet_model::wellknown::CLAIMS_DIR;
 
 use super::record::{Origin, Record};
 use super::storage_path::{StoragePath, volume_name};

@@ -1,7 +1,7 @@
 //! The directories of `local-path` volumes on this node.
 //!
 //! A directory is created when a pod of this node refers to its claim. The node announces this with
-//! [`ROLE_VOLUMES`](svcnet_api::wellknown::ROLE_VOLUMES), so that the provisioner makes the kubelet wait for
+//! [`ROLE_VOLUMES`](svcnet_model::wellknown::ROLE_VOLUMES), so that the provisioner makes the kubelet wait for
 //! the directory instead of creating it with the wrong mode.
 
 mod api;
@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use svcnet_api::read::pod;
-use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_model::read::pod;
+use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::task::spawn_blocking;

@@ -79,7 +79,7 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use svcnet_api::types::ObjectKey;
+    use svcnet_model::types::ObjectKey;
 
     use super::*;
 

@@ -9,8 +9,8 @@ use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
-use svcnet_api::wellknown::CLAIMS_DIR;
 use svcnet_files::PRIVATE;
+use svcnet_model::wellknown::CLAIMS_DIR;
 
 use super::storage_path::volume_name;
 

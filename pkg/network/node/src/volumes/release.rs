@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kube::api::{DeleteParams, Preconditions};
 use kube::core::Request;
-use svcnet_api::read::volume::{Phase, Volume};
+use svcnet_model::read::volume::{Phase, Volume};
 use svcnet_runtime::WholeObject;
 use svcnet_runtime::task::spawn_blocking;
 
@@ -92,7 +92,7 @@ mod tests {
 
     use kube::client::Body;
     use serde_json::{Value, json};
-    use svcnet_api::wellknown::CLAIMS_DIR;
+    use svcnet_model::wellknown::CLAIMS_DIR;
 
     use super::*;
     use crate::volumes::directory;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
-use svcnet_api::wellknown::{CLAIMS_DIR, DEFAULT_DATA_DIR};
+use svcnet_model::wellknown::{CLAIMS_DIR, DEFAULT_DATA_DIR};
 
 /// Directories that belong to the system or are emptied by others, with everything below them.
 const RESERVED_TREES: [&str; 14] = [

@@ -4,8 +4,8 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use svcnet_api::types::MacAddr;
-use svcnet_api::wellknown::{BRIDGE_NAME, VXLAN_NAME};
+use svcnet_model::types::MacAddr;
+use svcnet_model::wellknown::{BRIDGE_NAME, VXLAN_NAME};
 
 use crate::tunnels::Channel;
 

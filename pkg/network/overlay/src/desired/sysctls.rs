@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use svcnet_api::types::PodCidr;
-use svcnet_api::wellknown::{BRIDGE_NAME, VXLAN_NAME};
+use svcnet_model::types::PodCidr;
+use svcnet_model::wellknown::{BRIDGE_NAME, VXLAN_NAME};
 
 use super::{Facts, IPV6_FORWARD, accept_ra, is_ipv6};
 use crate::tunnels::Tunnels;

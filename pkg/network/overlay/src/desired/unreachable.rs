@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use svcnet_api::types::{CidrList, MacAddr, PodCidr};
+use svcnet_model::types::{CidrList, MacAddr, PodCidr};
 
 /// Why a node's pods are not reachable.
 #[derive(Debug, Clone, PartialEq, Eq)]

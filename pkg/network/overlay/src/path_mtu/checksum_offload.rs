@@ -11,7 +11,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use svcnet_api::wellknown::VXLAN_NAME;
+use svcnet_model::wellknown::VXLAN_NAME;
 use svcnet_netlink::ethtool::Ethtool;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::types::{MacAddr, Vni};
+use svcnet_model::types::{MacAddr, Vni};
 use svcnet_netlink::packet::echo::{self, TOKEN_LENGTH};
 use svcnet_netlink::underlay::vxlan_overhead;
 

@@ -1,7 +1,7 @@
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use proptest::prelude::*;
-use svcnet_api::flannel::{Announcement, FlannelEndpoint, Vtep};
-use svcnet_api::types::PodCidr;
+use svcnet_model::flannel::{Announcement, FlannelEndpoint, Vtep};
+use svcnet_model::types::PodCidr;
 use svcnet_netlink::underlay::{Choice, Underlay};
 
 use super::*;
@@ -13,7 +13,7 @@ fn config() -> Config {
     Config {
         mode: Mode::Vxlan,
         underlay: Choice::default(),
-        vni: svcnet_api::types::Vni::new(1).unwrap(),
+        vni: svcnet_model::types::Vni::new(1).unwrap(),
         port: 8472,
         cluster_cidr: "10.244.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/12".parse().unwrap(),

@@ -1,7 +1,7 @@
 //! Detects changes by other programs to what the overlay owns or depends on.
 
-use svcnet_api::types::MacAddr;
-use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_model::types::MacAddr;
+use svcnet_model::wellknown::OWN_LINKS;
 use svcnet_netlink::changes::Notification;
 use svcnet_netlink::monitor::{ChangeKind, Event};
 use svcnet_netlink::route::{PROTOCOL_KERNEL, PROTOCOL_SVCNET};

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use svcnet_api::types::PodCidr;
+use svcnet_model::types::PodCidr;
 
 /// The bits of an address that identify the node. Kubernetes allows 2^16 pod CIDRs in a cluster.
 const NODE_BITS: u8 = 22;

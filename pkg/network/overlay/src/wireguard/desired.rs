@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use svcnet_api::wireguard::{PublicKey, Relay, VpnClient};
+use svcnet_model::wireguard::{PublicKey, Relay, VpnClient};
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::underlay::IPV6_MTU_MIN;
 

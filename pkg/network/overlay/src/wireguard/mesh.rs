@@ -11,10 +11,10 @@ use anyhow::Context as _;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::jiff::Timestamp;
-use svcnet_api::flannel::WireguardAnnouncement;
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::VXLAN_NAME;
-use svcnet_api::wireguard::{ANNOTATION, ANNOTATION_REPLACE_KEY, Announcement, PublicKey};
+use svcnet_model::flannel::WireguardAnnouncement;
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::VXLAN_NAME;
+use svcnet_model::wireguard::{ANNOTATION, ANNOTATION_REPLACE_KEY, Announcement, PublicKey};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::{self, Batch, Family, Ruleset};
 use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
@@ -445,7 +445,7 @@ impl Mesh {
     /// without WireGuard.
     pub(crate) fn announce(
         &self,
-        plain: &svcnet_api::flannel::Announcement,
+        plain: &svcnet_model::flannel::Announcement,
         annotations: &mut BTreeMap<&'static str, Option<String>>,
     ) {
         let Some(Current {

@@ -44,8 +44,8 @@ mod vpn_access;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use svcnet_api::wellknown::WIREGUARD_PORT;
-use svcnet_api::wireguard::ClusterNetwork;
+use svcnet_model::wellknown::WIREGUARD_PORT;
+use svcnet_model::wireguard::ClusterNetwork;
 
 pub use apply::ROUTING_TABLE;
 pub(crate) use mesh::{Mesh, OverlayState};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use svcnet_api::wireguard::PublicKey;
+use svcnet_model::wireguard::PublicKey;
 use svcnet_netlink::wireguard::Peer;
 
 use super::Channel;

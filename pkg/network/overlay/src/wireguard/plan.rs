@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
-use svcnet_api::wireguard::PublicKey;
+use svcnet_model::wireguard::PublicKey;
 use svcnet_netlink::wireguard::{Change, Device, Key, Peer, PeerChange};
 
 use super::desired::{DesiredDevice, DesiredPeer, Endpoint};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::SystemTime;
 
-use svcnet_api::wireguard::PublicKey;
+use svcnet_model::wireguard::PublicKey;
 
 use super::Channel;
 use super::desired::channel_mtu;

@@ -14,8 +14,8 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use svcnet_api::types::{CidrList, PodCidr};
-use svcnet_api::wellknown::{RELAYED_NAME, VPN_NAME, VXLAN_NAME, WIREGUARD_NAME};
+use svcnet_model::types::{CidrList, PodCidr};
+use svcnet_model::wellknown::{RELAYED_NAME, VPN_NAME, VXLAN_NAME, WIREGUARD_NAME};
 use svcnet_netlink::nft::{Chain, ChainKind, Family, Hook, PRIORITY_SRCNAT, Rule, Ruleset, Table};
 
 use super::vpn_access::restrict_clients;

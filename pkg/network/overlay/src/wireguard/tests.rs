@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use ipnet::IpNet;
 use k8s_openapi::jiff::Timestamp;
 use proptest::prelude::*;
-use svcnet_api::wireguard::{Announcement, PublicKey, Relay, VpnClient};
+use svcnet_model::wireguard::{Announcement, PublicKey, Relay, VpnClient};
 use svcnet_netlink::wireguard::{Change, Device, Peer};
 
 use super::addresses::AddressKind;

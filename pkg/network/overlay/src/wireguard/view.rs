@@ -6,11 +6,13 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use svcnet_api::flannel::{self, WireguardAnnouncement};
-use svcnet_api::read::node;
-use svcnet_api::types::{CidrList, PodCidr};
-use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_SERVER};
-use svcnet_api::wireguard::{ANNOTATION_REPLACE_KEY, Announcement, PublicKey, Relay, VpnClient, annotation};
+use svcnet_model::flannel::{self, WireguardAnnouncement};
+use svcnet_model::read::node;
+use svcnet_model::types::{CidrList, PodCidr};
+use svcnet_model::wellknown::{ANNOTATION_ROLES, ROLE_SERVER};
+use svcnet_model::wireguard::{
+    ANNOTATION_REPLACE_KEY, Announcement, PublicKey, Relay, VpnClient, annotation,
+};
 use svcnet_sort::CompactSort as _;
 
 use super::Settings;

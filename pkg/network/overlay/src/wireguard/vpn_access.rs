@@ -9,9 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::read::service;
-use svcnet_api::types::Protocol;
-use svcnet_api::wellknown::VPN_NAME;
+use svcnet_model::read::service;
+use svcnet_model::types::Protocol;
+use svcnet_model::wellknown::VPN_NAME;
 use svcnet_netlink::nft::{
     Batch, Chain, ChainKind, Concat, DataType, Element, Family, Field, Hook, Rule, Ruleset, Set,
 };

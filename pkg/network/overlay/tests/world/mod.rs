@@ -77,7 +77,7 @@ impl Running {
                 let config = Config {
                     mode,
                     underlay: Choice::default(),
-                    vni: svcnet_api::types::Vni::new(1).unwrap(),
+                    vni: svcnet_model::types::Vni::new(1).unwrap(),
                     port: 8472,
                     cluster_cidr: "10.244.0.0/16,fd00:10:244::/48".parse().unwrap(),
                     service_cidr: "10.96.0.0/12,fd00:10:96::/112".parse().unwrap(),

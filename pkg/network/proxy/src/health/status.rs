@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use svcnet_api::read::node;
+use svcnet_model::read::node;
 
 /// A pending change is overdue after this time: twice the sync period, as in kube-proxy.
 const SYNC_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);

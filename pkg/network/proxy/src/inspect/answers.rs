@@ -2,7 +2,7 @@
 //! block.
 
 use serde::{Deserialize, Serialize};
-use svcnet_api::read::endpoint_slice::Target;
+use svcnet_model::read::endpoint_slice::Target;
 
 use super::show::{Kinds, show_with};
 use super::{Comparison, EndpointConnections, Inspector, Ruleset, ServiceShown, count};

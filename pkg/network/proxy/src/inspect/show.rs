@@ -9,9 +9,9 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::{Deserialize, Serialize};
-use svcnet_api::read::endpoint_slice::{self, Target};
-use svcnet_api::read::pod;
-use svcnet_api::types::Pod;
+use svcnet_model::read::endpoint_slice::{self, Target};
+use svcnet_model::read::pod;
+use svcnet_model::types::Pod;
 use svcnet_netlink::nft::Family;
 use svcnet_sort::CompactSort as _;
 

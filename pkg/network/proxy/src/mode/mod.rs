@@ -27,7 +27,7 @@ mod switch;
 
 use std::fmt;
 
-use svcnet_api::proxy_mode::STILL_RELAYING;
+use svcnet_model::proxy_mode::STILL_RELAYING;
 
 use crate::proxy_mode::Mode;
 

@@ -1,8 +1,8 @@
 //! Reports the mode in a condition of the Node and in Events.
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::CONDITION_PROXY_MODE;
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::CONDITION_PROXY_MODE;
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::{NodeCondition, NodePart};
 use tokio::sync::watch;
@@ -94,7 +94,7 @@ mod tests {
                 };
                 let patch = condition(&choice).plan(CONDITION, None);
                 let node: Node = serde_json::from_value(patch.unwrap()).unwrap();
-                assert_eq!(svcnet_api::proxy_mode::relays(&node), expected, "{choice}");
+                assert_eq!(svcnet_model::proxy_mode::relays(&node), expected, "{choice}");
             }
         }
     }

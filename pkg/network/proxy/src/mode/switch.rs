@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
-use svcnet_api::connection_policy::ConnectionPolicy;
+use svcnet_model::connection_policy::ConnectionPolicy;
 use svcnet_runtime::backoff::Backoff;
 
 use super::{Choice, fallback_order};

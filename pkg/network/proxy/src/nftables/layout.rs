@@ -23,7 +23,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use svcnet_api::wellknown::{RELAYED_NAME, VXLAN_NAME, WIREGUARD_NAME};
+use svcnet_model::wellknown::{RELAYED_NAME, VXLAN_NAME, WIREGUARD_NAME};
 use svcnet_netlink::nft::DataType::ClassId;
 use svcnet_netlink::nft::{
     Chain, ChainKind, Family, Field, Hook, MapOf, PRIORITY_DSTNAT, PRIORITY_SRCNAT, Rule, Ruleset, Set, Table,

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_model::wellknown::OWN_LINKS;
 use svcnet_netlink::link::{Kind, Link};
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::route::{MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET, Route};

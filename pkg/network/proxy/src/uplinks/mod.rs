@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::wellknown::ANNOTATION_INGRESS_PORTS;
+use svcnet_model::wellknown::ANNOTATION_INGRESS_PORTS;
 use svcnet_netlink::changes::{ChangeMonitor, Notification, Topic};
 use svcnet_netlink::monitor::{ChangeKind, Event, Group};
 use svcnet_netlink::nft::{Family, TableMonitor};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use ipnet::IpNet;
-use svcnet_api::connection_policy::{self, ConnectionPolicy, PolicyDecision};
+use svcnet_model::connection_policy::{self, ConnectionPolicy, PolicyDecision};
 use tokio::sync::{Semaphore, watch};
 
 use super::addresses::Addresses;

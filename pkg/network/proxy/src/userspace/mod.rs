@@ -42,7 +42,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
-use svcnet_api::connection_policy::ConnectionPolicy;
+use svcnet_model::connection_policy::ConnectionPolicy;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::changes::{ChangeMonitor, Notification, Topic};
 use svcnet_netlink::local::LocalFor;

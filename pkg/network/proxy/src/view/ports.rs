@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use svcnet_api::node_addresses::Port;
+use svcnet_model::node_addresses::Port;
 
 use super::{Name, Service, View};
 use crate::held_ports::HeldPorts;

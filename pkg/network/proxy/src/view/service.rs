@@ -3,10 +3,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
-use svcnet_api::forwarded_port;
-use svcnet_api::read::service;
-use svcnet_api::types::legacy;
-use svcnet_api::wellknown::{
+use svcnet_model::forwarded_port;
+use svcnet_model::read::service;
+use svcnet_model::types::legacy;
+use svcnet_model::wellknown::{
     ANNOTATION_PORT_WEIGHTS_PREFIX, ANNOTATION_SCHEDULER, ANNOTATION_WEIGHTS, LABEL_SERVICE_PROXY_NAME,
 };
 

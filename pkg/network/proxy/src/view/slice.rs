@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::read::{endpoint_slice, node};
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::read::{endpoint_slice, node};
 use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::Name;

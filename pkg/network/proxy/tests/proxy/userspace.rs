@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use svcnet_api::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
+use svcnet_model::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::local::LocalFor;
 use svcnet_proxy::Protocol;

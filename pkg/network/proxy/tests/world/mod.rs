@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use svcnet_api::connection_policy::ConnectionPolicy;
+use svcnet_model::connection_policy::ConnectionPolicy;
 use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_proxy::userspace::Relays;
 use svcnet_proxy::{Backend, Engine, Nftables, Report, Settings, Sysctls, Update, Userspace};

@@ -7,7 +7,7 @@ use super::{time_is_set, validate_series};
 use crate::columns;
 use crate::field::{FieldError, FieldPath};
 use crate::kind::{Conversion, Kind};
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 pub(crate) const KIND: Kind = Kind {
     group: "events.k8s.io",

@@ -7,7 +7,7 @@ use crate::columns::{AGE, NAME};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::Field;
+use crate::rules::{Checks as _, Field};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "BackendTLSPolicy",

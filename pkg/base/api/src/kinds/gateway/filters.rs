@@ -6,7 +6,7 @@ use super::references::check_backend;
 use super::{Default, broken, check_count};
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::Field;
+use crate::rules::{Checks as _, Field};
 
 /// The types of filters, each with its field.
 const FILTERS: [(&str, &str); 7] = [

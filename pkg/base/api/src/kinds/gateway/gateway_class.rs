@@ -7,7 +7,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields, check_text};
+use crate::rules::{Checks as _, Field, Fields, check_text};
 
 const DESCRIPTION_MAX: usize = 64;
 

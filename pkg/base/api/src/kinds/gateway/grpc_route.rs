@@ -7,7 +7,7 @@ use super::references::{check_backends, check_parents};
 use super::{Default, broken, check_count, check_hostnames, filters, http_route, references, set_defaults};
 use crate::field::FieldError;
 use crate::kind::Kind;
-use crate::rules::Field;
+use crate::rules::{Checks as _, Field};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "GRPCRoute",

@@ -8,7 +8,7 @@ use super::{Default, broken, check_count, check_hostnames, filters, references, 
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 const METHODS: [&str; 9] = [
     "GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH",

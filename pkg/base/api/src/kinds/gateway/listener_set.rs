@@ -10,7 +10,7 @@ use crate::field::FieldError;
 use crate::gateway::GROUP;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::Field;
+use crate::rules::{Checks as _, Field};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "ListenerSet",

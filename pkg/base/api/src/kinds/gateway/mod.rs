@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 use crate::field::FieldError;
 use crate::gateway::GROUP;
 use crate::names;
-use crate::rules::Field;
+use crate::rules::{Checks as _, Field};
 
 /// A field path and its default. `[]` after a name selects every item of the list.
 pub(super) type Default = (&'static str, fn() -> Value);

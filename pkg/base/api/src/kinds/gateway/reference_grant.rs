@@ -6,7 +6,7 @@ use super::check_count;
 use crate::field::FieldError;
 use crate::kind::Kind;
 use crate::names;
-use crate::rules::Field;
+use crate::rules::{Checks as _, Field};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "ReferenceGrant",

@@ -8,7 +8,7 @@ use super::{Default, broken, check_count, is_gateway};
 use crate::field::FieldError;
 use crate::gateway::GROUP;
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 const WEIGHT_MAX: i64 = 1_000_000;
 

@@ -8,7 +8,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
 
 /// The types of metrics, and the fields with their sources.
 const SOURCES: [(&str, &str); 5] = [

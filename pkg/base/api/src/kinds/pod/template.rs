@@ -10,7 +10,7 @@ pub(crate) use super::validate::{
 };
 use crate::field::FieldError;
 use crate::metadata;
-use crate::rules::{Field, is_unset, object_in};
+use crate::rules::{Checks as _, Field, is_unset, object_in};
 
 pub(crate) fn default(owner: &mut Value) {
     object_in(owner, "template");

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::is_headless;
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 /// ValidateServiceClusterIPsRelatedFields. The allocator checks whether the cluster has the families.
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {

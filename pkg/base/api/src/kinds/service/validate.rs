@@ -9,7 +9,7 @@ use super::{externally_accessible, families, is_headless, needs_health_check};
 use crate::field::{FieldError, FieldPath, Problem};
 use crate::meta;
 use crate::names;
-use crate::rules::{Field, Fields, PROTOCOLS, check_text};
+use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, check_text};
 
 /// Two annotations for the same setting.
 const TOPOLOGY_ANNOTATIONS: [&str; 2] = [

@@ -9,7 +9,7 @@ use super::{
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{ClassRule, Column, Kind};
-use crate::rules::{Field, Fields, set_default};
+use crate::rules::{Checks as _, Field, Fields, set_default};
 use crate::types::{Total, Usage};
 
 pub(crate) const KIND: Kind = Kind {

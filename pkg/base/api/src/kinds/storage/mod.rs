@@ -11,7 +11,7 @@ use svcnet_sort::CompactSort as _;
 use crate::columns::{column, wide};
 use crate::field::FieldError;
 use crate::kind::Column;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 use crate::types::nano_quantity;
 
 /// The access modes, and their short forms in `kubectl get`, which prints them in this order.

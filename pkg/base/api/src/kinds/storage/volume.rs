@@ -10,7 +10,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "PersistentVolume",
@@ -152,10 +152,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
 
     if spec.value["volumeMode"] != old.value["volumeMode"] {
-        let mode = Field {
-            path: crate::field::FieldPath::new("volumeMode"),
-            value: &spec.value["volumeMode"],
-        };
+        let mode = Field::of(spec.value, "volumeMode");
         errors.push(mode.invalid("field is immutable"));
     }
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::columns::{AGE, NAME, column, or_none};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 pub(crate) const KIND: Kind = Kind {
     group: "apps",

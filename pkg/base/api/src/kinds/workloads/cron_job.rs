@@ -7,7 +7,7 @@ use crate::columns::{AGE, NAME, age_since, column, integer, or_none};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
 use crate::types::{CronSchedule, time_zone};
 
 /// Job names are 11 characters longer, and must fit into a label value.

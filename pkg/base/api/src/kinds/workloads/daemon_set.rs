@@ -11,7 +11,7 @@ use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
 use crate::read::pod_template::remove_unset;
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
 use crate::selector::LabelSelector;
 
 const STRATEGIES: [&str; 2] = ["RollingUpdate", "OnDelete"];

@@ -10,7 +10,7 @@ use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
 
 const STRATEGIES: [&str; 2] = ["Recreate", "RollingUpdate"];
 

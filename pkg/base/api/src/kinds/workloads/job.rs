@@ -9,7 +9,7 @@ use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
 use crate::names;
-use crate::rules::{Field, Fields, object_in, set_default};
+use crate::rules::{Checks as _, Field, Fields, object_in, set_default};
 use crate::selector::LabelSelector;
 
 const LABEL_UID: &str = "batch.kubernetes.io/controller-uid";

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::job_indexes;
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::{Field, Fields, objects, set_default};
+use crate::rules::{Checks as _, Field, Fields, objects, set_default};
 
 // The limits are kube-apiserver's.
 const RULES_MAX: usize = 20;

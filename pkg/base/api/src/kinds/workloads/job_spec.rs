@@ -3,7 +3,7 @@
 use super::{job_policies, validate_not_negative};
 use crate::field::FieldError;
 use crate::kinds::pod::template;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 const COUNTS: [&str; 7] = [
     "parallelism",

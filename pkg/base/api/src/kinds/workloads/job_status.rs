@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{job_indexes, validate_not_negative};
 use crate::field::FieldError;
-use crate::rules::{Field, Fields, without_known};
+use crate::rules::{Checks as _, Field, Fields, without_known};
 
 const COMPLETE: &str = "Complete";
 const FAILED: &str = "Failed";

@@ -22,7 +22,7 @@ use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 use crate::selector::LabelSelector;
 
 impl Kind {

@@ -14,7 +14,7 @@ use crate::kind::{Column, Kind, NameRule};
 use crate::kinds::pod::template;
 use crate::kinds::storage::claim;
 use crate::names;
-use crate::rules::{Field, Fields, is_unset, object_in, objects, set_default};
+use crate::rules::{Checks as _, Field, Fields, is_unset, object_in, objects, set_default};
 
 pub(crate) const KIND: Kind = Kind {
     kind: "StatefulSet",
@@ -93,10 +93,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_selector(&spec, "statefulset", ""));
     errors.extend(validate_template_labels(&spec));
 
-    let template = Field {
-        path: spec.path.child("template"),
-        value: &with_claims(&spec),
-    };
+    let template = with_claims(&spec);
+    let template = Field::new(spec.path.child("template"), &template);
     errors.extend(validate_template(&template, "StatefulSet"));
     for claim in spec.get("volumeClaimTemplates").items() {
         errors.extend(claim::validate_spec(&claim.get("spec")));

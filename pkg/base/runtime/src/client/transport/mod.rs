@@ -27,7 +27,7 @@ use hyper_rustls::ResolveServerName;
 use hyper_util::client::legacy;
 use kube::client::Body;
 use rustls::ClientConfig;
-use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
+use svcnet_model::wellknown::NAMESPACE_NODE_LEASE;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tower::BoxError;

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use svcnet_api::read::endpoint_slice::{self, Endpoint};
-use svcnet_api::read::node;
+use svcnet_model::read::endpoint_slice::{self, Endpoint};
+use svcnet_model::read::node;
 use tokio::time::Instant;
 
 use super::Watched;

@@ -4,7 +4,7 @@ use std::time::Duration;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::client::Body;
 use serde_json::{Value, json};
-use svcnet_api::read::endpoint_slice;
+use svcnet_model::read::endpoint_slice;
 use tokio::time::{sleep, timeout};
 
 use super::*;

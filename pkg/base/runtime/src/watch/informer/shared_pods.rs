@@ -3,7 +3,7 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
-use svcnet_api::types::{Pod, PodWithRequests};
+use svcnet_model::types::{Pod, PodWithRequests};
 use tokio::sync::mpsc;
 
 use super::{Change, Informers, Scope};

@@ -77,7 +77,7 @@ impl Informers {
         let subject = WatchedKind {
             plural: resource.plural.clone(),
             absence: match scope.resource {
-                Some(name) if name.group == svcnet_api::metallb::GROUP => Some(NO_BGP),
+                Some(name) if name.group == svcnet_model::metallb::GROUP => Some(NO_BGP),
                 _ => K::ABSENCE,
             },
         };

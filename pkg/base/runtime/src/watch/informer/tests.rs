@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
 use kube::client::Body;
 use serde_json::{Value, json};
-use svcnet_api::types::{ObjectKey, Pod, PodWithRequests};
+use svcnet_model::types::{ObjectKey, Pod, PodWithRequests};
 
 use super::*;
 use crate::cache::tests::Host;

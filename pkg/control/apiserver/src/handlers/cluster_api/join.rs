@@ -115,10 +115,7 @@ fn sign(server: &Server, caller: &Caller, node: &str, csr: &str) -> Result<Strin
             "the certificate request must be for {user}"
         )));
     }
-    let name = ClientName {
-        user: &user,
-        group: "system:nodes",
-    };
+    let name = ClientName::new(&user, "system:nodes");
 
     // In this order: a revocation between the two steps covers the new certificate.
     let after = server.tokens.revoked_until(CertificateSubject::Node(node));

@@ -138,17 +138,13 @@ impl Call {
 
         let kind = self.info.kind.stored();
         let now = object::now();
-        let writer = managed::Writer {
-            kind,
-            schema,
-            versions: self
-                .custom
-                .as_ref()
-                .map(|custom| custom as &dyn managed::Versions),
-            subresource: &self.info.subresource,
-            manager: &options.manager,
-            now: &now,
-        };
+        let versions = self
+            .custom
+            .as_ref()
+            .map(|custom| custom as &dyn managed::Versions);
+        let writer = managed::Writer::new(kind, &self.info.subresource, &options.manager, &now)
+            .with_schema(schema)
+            .with_versions(versions);
         let mut new = managed::apply(writer, current, patch, options.force)?;
         decode::checked(kind, schema, &mut new, &[], FieldValidation::Ignore)?;
 

@@ -216,14 +216,10 @@ impl Delegated {
             return authorizer.authorize_path(user, request.uri().path(), &verb);
         };
 
-        let wanted = Attributes {
-            verb,
-            group: &object.group,
-            resource: &object.resource,
-            subresource: &object.subresource,
-            namespace: &object.namespace,
-            name: &object.name,
-        };
+        let wanted = Attributes::new(verb, &object.group, &object.resource)
+            .with_subresource(&object.subresource)
+            .with_namespace(&object.namespace)
+            .with_name(&object.name);
         authorizer.authorize(user, &wanted)
     }
 

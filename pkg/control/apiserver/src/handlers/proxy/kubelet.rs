@@ -217,10 +217,8 @@ fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<Clie
     };
 
     let user = User::apiserver();
-    let name = ClientName {
-        user: &user.name,
-        group: user.groups.first().map_or("", String::as_str),
-    };
+    let group = user.groups.first().map_or("", String::as_str);
+    let name = ClientName::new(&user.name, group);
     let revoked = server.tokens.revoked_until(CertificateSubject::User(&user.name));
     let (certificate, key) = authority
         .client_pair(KUBELET_CLIENT, name, revoked)
@@ -256,9 +254,8 @@ impl KubeletVerifier {
     /// Whether the subject of a certificate is this node, and has not been revoked since.
     fn is_this_node(&self, user: &User) -> bool {
         let is_revoked = self.revocation.is_some_and(|revocation| {
-            user.certificate
-                .as_ref()
-                .is_none_or(|certificate| revocation.covers(certificate.issue))
+            user.certificate_issue()
+                .is_none_or(|issue| revocation.covers(issue))
         });
         user.node() == Some(&self.node) && !is_revoked
     }

@@ -195,14 +195,10 @@ impl Authorizer for Context<'_> {
         let user = account.as_ref().unwrap_or(&self.write.user);
 
         let authorizer = &self.registry.authorizer;
-        let wanted = auth::Attributes {
-            verb: &request.verb,
-            group: &request.group,
-            resource: &request.resource,
-            subresource: &request.subresource,
-            namespace: &request.namespace,
-            name: &request.name,
-        };
+        let wanted = auth::Attributes::new(&request.verb, &request.group, &request.resource)
+            .with_subresource(&request.subresource)
+            .with_namespace(&request.namespace)
+            .with_name(&request.name);
         let decided = match &request.path {
             Some(path) if authorizer.allows_path(user, path, &request.verb) => Ok(()),
             Some(_) => Err(String::new()),

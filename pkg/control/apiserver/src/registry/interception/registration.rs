@@ -73,11 +73,9 @@ fn warn_of_exemptions(request: &WriteRequest, webhook: &Webhook) {
 
 /// Why the user may not refer to this `paramKind`, if so.
 fn authorize_kind(registry: &Registry, request: &WriteRequest, param_kind: &Value) -> Option<String> {
-    let wanted = Attributes {
-        namespace: "*",
-        name: "*",
-        ..access(registry, "get", param_kind)
-    };
+    let wanted = access(registry, "get", param_kind)
+        .with_namespace("*")
+        .with_name("*");
     if registry.authorizer.decide(&request.user, &wanted).is_ok() {
         return None;
     }
@@ -109,11 +107,9 @@ fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value
     } else {
         "get"
     };
-    let wanted = Attributes {
-        namespace: reference.text("namespace"),
-        name: reference.text("name"),
-        ..access(registry, verb, &policy["spec"]["paramKind"])
-    };
+    let wanted = access(registry, verb, &policy["spec"]["paramKind"])
+        .with_namespace(reference.text("namespace"))
+        .with_name(reference.text("name"));
     if registry.authorizer.decide(&request.user, &wanted).is_ok() {
         return None;
     }
@@ -134,14 +130,11 @@ fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value
 fn access<'a>(registry: &Registry, verb: &'a str, param_kind: &'a Value) -> Attributes<'a> {
     let api_version = param_kind.text("apiVersion");
     let kind = registry.catalog.by_kind(api_version, param_kind.text("kind"));
-    Attributes {
-        verb,
-        group: match api_version.split_once('/') {
-            Some((group, _)) => group,
-            None if api_version.is_empty() => "*",
-            None => "",
-        },
-        resource: kind.map_or("*", |kind| kind.plural),
-        ..Attributes::default()
-    }
+    let group = match api_version.split_once('/') {
+        Some((group, _)) => group,
+        None if api_version.is_empty() => "*",
+        None => "",
+    };
+
+    Attributes::new(verb, group, kind.map_or("*", |kind| kind.plural))
 }

@@ -196,7 +196,7 @@ async fn call(
         Ok(response) => Ok(response),
         Err(CallError::Failed(why)) => Err(why),
         // The failure policy must not apply: a client could overload the server to skip a webhook.
-        Err(CallError::Overloaded) => return Err(too_many_requests()),
+        Err(_) => return Err(too_many_requests()),
     };
 
     registry

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use futures::future::join_all;
 use svcnet_agent_api::NoParameters;
-use svcnet_api::read::pod;
 use svcnet_ingress::explain::Resolution;
 use svcnet_ingress::responses::{RESPONSES, RecentResponses, RouteResponses};
+use svcnet_model::read::pod;
 use svcnet_proxy::Protocol;
 
 use crate::check::{Check, Stage};

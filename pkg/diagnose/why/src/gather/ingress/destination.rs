@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::read::{node, service};
 use svcnet_ingress::explain::Resolution;
+use svcnet_model::read::{node, service};
 
 use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Namespace, PodIP, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use svcnet_api::types::pod::{Pod, PodStatus};
+use svcnet_model::types::pod::{Pod, PodStatus};
 
 use crate::config::PodRecords;
 use crate::wire::RecordType;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use proptest::prelude::*;
-use svcnet_api::types::Pod;
-use svcnet_api::wellknown::ANNOTATION_ALIASES;
+use svcnet_model::types::Pod;
+use svcnet_model::wellknown::ANNOTATION_ALIASES;
 
 use super::cluster::{external, namespace, pod, service, settings, slice};
 use crate::zone::table::{Entry, Table};

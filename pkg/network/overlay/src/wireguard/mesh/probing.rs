@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::SystemTime;
 
-use svcnet_api::wireguard::PublicKey;
+use svcnet_model::wireguard::PublicKey;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Peer;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
-use svcnet_api::wireguard::{ANNOTATION_REPLACE_KEY, annotation};
+use svcnet_model::wireguard::{ANNOTATION_REPLACE_KEY, annotation};
 use tokio::time::{sleep, timeout};
 
 use super::Mesh;

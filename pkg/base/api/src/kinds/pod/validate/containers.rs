@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{environment, probes, resize, restart, security, volumes};
 use crate::field::{FieldError, FieldPath};
 use crate::names;
-use crate::rules::{Field, Fields, PROTOCOLS, check_text};
+use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, check_text};
 use crate::types::nano_quantity;
 
 /// One unit in the billionths of [`nano_quantity`].
@@ -134,10 +134,7 @@ fn validate_host_ports(containers: &Field<'_>, has_host_network: bool) -> Vec<Fi
 
 /// kube-apiserver validates the overhead of a pod or a RuntimeClass as the limits of a container.
 pub(crate) fn validate_overhead(overhead: &Field<'_>, amounts: &Value) -> Vec<FieldError> {
-    validate_resources(&Field {
-        path: overhead.path.clone(),
-        value: &json!({"limits": amounts}),
-    })
+    validate_resources(&Field::new(overhead.path.clone(), &json!({"limits": amounts})))
 }
 
 /// `ValidateContainerResourceRequirements`

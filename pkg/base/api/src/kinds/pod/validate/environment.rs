@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use super::volumes::no_backsteps;
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 /// The pod fields that an environment variable may refer to.
 const FIELDS: [&str; 9] = [

@@ -8,7 +8,7 @@ use super::containers::validate_container;
 use super::volumes;
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 /// Fields that would have no effect, or would change the pod's scheduling requirements.
 const NOT_ALLOWED: [&str; 8] = [

@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use super::default::default;
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::{Field, Fields, check_text, without_known};
+use crate::rules::{Checks as _, Field, Fields, check_text, without_known};
 
 pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");

@@ -2,7 +2,7 @@
 
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 const HOOKS: [&str; 2] = ["postStart", "preStop"];
 const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];

@@ -1,7 +1,7 @@
 //! The restart policy and restart rules of a container (`validateContainerRestartPolicy`).
 
 use crate::field::FieldError;
-use crate::rules::Field;
+use crate::rules::{Checks as _, Field};
 
 const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
 const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::field::FieldError;
 use crate::kinds::pod::app_armor;
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 /// The sysctls below `kernel` that belong to the IPC namespace.
 const IPC_PARAMETERS: [&str; 10] = [

@@ -6,7 +6,7 @@ use svcnet_sort::CompactSort as _;
 
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::{Field, Fields};
+use crate::rules::{Checks as _, Field, Fields};
 
 /// The order in which kube-apiserver looks for sources.
 const SOURCES: [&str; 8] = [

@@ -84,10 +84,8 @@ pub(super) async fn issue(
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized").into());
     }
 
-    let subject = ClientName {
-        user: &format!("{NODE_PREFIX}{node}"),
-        group: "system:nodes",
-    };
+    let user = format!("{NODE_PREFIX}{node}");
+    let subject = ClientName::new(&user, "system:nodes");
     let certificate = server
         .authority
         .sign_kubelet(&request.public_key, subject, granted, after)

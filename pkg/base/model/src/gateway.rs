@@ -1,0 +1,139 @@
+//! Gateway API definitions that the API server and the ingress share: names and cross-namespace references.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::fields::Fields;
+
+pub use crate::wellknown::GROUP_GATEWAY as GROUP;
+/// `spec.controllerName` of the GatewayClasses that svcnet serves.
+pub const CONTROLLER: &str = "svcnet.io/gateway";
+
+/// A reference from an object of the Gateway API to a Secret or a Service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reference<'a> {
+    /// `Gateway`, `HTTPRoute` and so on.
+    pub from_kind: &'a str,
+    pub from_namespace: &'a str,
+    pub kind: &'a str,
+    pub namespace: &'a str,
+    pub name: &'a str,
+}
+
+impl Reference<'_> {
+    /// Whether the reference stays in its namespace, or one of these ReferenceGrants permits it. `grants`
+    /// have a namespace and a `spec`.
+    pub fn is_permitted<'g>(&self, mut grants: impl Iterator<Item = (&'g str, &'g Value)>) -> bool {
+        self.from_namespace == self.namespace
+            || grants.any(|(namespace, spec)| namespace == self.namespace && self.is_granted(spec))
+    }
+
+    fn is_granted(&self, spec: &Value) -> bool {
+        let from = spec.list("from").iter().any(|from| {
+            from.text("group") == GROUP
+                && from.text("kind") == self.from_kind
+                && from.text("namespace") == self.from_namespace
+        });
+        let to = spec.list("to").iter().any(|to| {
+            let any_name = to.text("name").is_empty();
+            to.text("group").is_empty()
+                && to.text("kind") == self.kind
+                && (any_name || to.text("name") == self.name)
+        });
+
+        from && to
+    }
+}
+
+/// The Secrets with the certificates of a Gateway or ListenerSet, for its listeners and for backends, by
+/// namespace and name.
+pub fn certificates(gateway: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let own = gateway["metadata"].text("namespace");
+    gateway["spec"]
+        .list("listeners")
+        .iter()
+        .flat_map(|listener| listener["tls"].list("certificateRefs"))
+        .chain(gateway.pointer("/spec/tls/backend/clientCertificateRef"))
+        .filter(|secret| secret.text("group").is_empty() && matches!(secret.text("kind"), "" | "Secret"))
+        .map(move |secret| {
+            let namespace = secret["namespace"].as_str().unwrap_or(own);
+            (namespace, secret.text("name"))
+        })
+}
+
+/// `ms` precedes `m`, which is its prefix.
+const DURATION_UNITS_MS: [(&str, u64); 4] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
+
+/// A duration of GEP-2257: up to four numbers of at most five digits, each with its unit, as in `1m30s`.
+pub fn duration(text: &str) -> Option<Duration> {
+    let mut rest = text;
+    let mut total = Duration::ZERO;
+
+    for _ in 0..4 {
+        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
+        if digits > 5 {
+            return None;
+        }
+
+        let (number, tail) = rest.split_at(digits);
+        let number: u64 = number.parse().ok()?;
+        let (unit_ms, tail) = DURATION_UNITS_MS
+            .iter()
+            .find_map(|(suffix, unit_ms)| Some((unit_ms, tail.strip_prefix(suffix)?)))?;
+        total += Duration::from_millis(number * unit_ms);
+
+        rest = tail;
+        if rest.is_empty() {
+            return Some(total);
+        }
+    }
+
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn durations_have_units() {
+        let milliseconds = |text| duration(text).map(|found| found.as_millis());
+        assert_eq!(milliseconds("500ms"), Some(500));
+        assert_eq!(milliseconds("1m30s"), Some(90_000));
+        assert_eq!(milliseconds("0s"), Some(0));
+        for text in ["", "5", "s", "1.5s", "123456s", "1s1s1s1s1s"] {
+            assert_eq!(duration(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_grant_opens_its_own_namespace_to_what_it_names() {
+        let grant = json!({
+            "from": [{"group": GROUP, "kind": "HTTPRoute", "namespace": "a"}],
+            "to": [{"group": "", "kind": "Service", "name": "web"}, {"group": "", "kind": "Secret"}],
+        });
+        let permitted = |from_kind, from_namespace, kind, namespace, name| {
+            let reference = Reference {
+                from_kind,
+                from_namespace,
+                kind,
+                namespace,
+                name,
+            };
+            reference.is_permitted([("b", &grant)].into_iter())
+        };
+        assert!(permitted("HTTPRoute", "a", "Service", "b", "web"));
+        assert!(permitted("HTTPRoute", "a", "Secret", "b", "any"));
+        assert!(permitted("HTTPRoute", "c", "Service", "c", "own"));
+        assert!(!permitted("HTTPRoute", "a", "Service", "b", "other"));
+        assert!(!permitted("HTTPRoute", "c", "Service", "b", "web"));
+        assert!(
+            !permitted("HTTPRoute", "a", "Service", "c", "web"),
+            "a grant opens no other namespace"
+        );
+        assert!(!permitted("GRPCRoute", "a", "Service", "b", "web"));
+    }
+}

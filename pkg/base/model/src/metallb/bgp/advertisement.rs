@@ -1,0 +1,127 @@
+//! BGPAdvertisement: which addresses are advertised to which peers, and with which attributes.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::community::{Community, CommunityRef, FORMAT};
+use super::{number, parsed};
+use crate::field::FieldError;
+use crate::fields::Field;
+use crate::metallb::layer2::{self, Labels, Pool};
+use crate::metallb::{L2Advertisement, L2AdvertisementSpec};
+use crate::wellknown::NAMESPACE_METALLB;
+
+/// MetalLB's limit.
+const COMMUNITIES_MAX: usize = 63;
+
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Advertisement {
+    /// The selectors of pools, Services and nodes, which are those of an L2Advertisement.
+    selection: layer2::Advertisement,
+    /// Names of BGPPeers. Empty means all.
+    peers: Vec<String>,
+    /// The prefix lengths for IPv4 and IPv6.
+    lengths: (u8, u8),
+    pub local_preference: Option<u32>,
+    pub communities: Vec<CommunityRef>,
+}
+
+/// The configurable path attributes of a route.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Attributes {
+    pub local_preference: Option<u32>,
+    pub communities: BTreeSet<Community>,
+}
+
+impl Advertisement {
+    pub fn read(object: &Value) -> Result<Self, Vec<FieldError>> {
+        let spec = Field::of(object, "spec");
+        let mut errors = Vec::new();
+
+        let lengths = (
+            number(&spec.get("aggregationLength"), 1, 32, &mut errors).unwrap_or(32),
+            number(&spec.get("aggregationLengthV6"), 1, 128, &mut errors).unwrap_or(128),
+        );
+        let services = spec.get("serviceSelectors");
+        if lengths != (32, 128) && services.items().next().is_some() {
+            errors.push(services.forbidden(
+                "an aggregate would attract the traffic of other Services: remove the aggregation lengths",
+            ));
+        }
+
+        let local_preference = number(&spec.get("localPref"), 0, u32::MAX.into(), &mut errors);
+        let listed = spec.get("communities");
+        errors.extend(listed.check_count(COMMUNITIES_MAX));
+        let communities = listed
+            .items()
+            .filter_map(|item| parsed(&item, CommunityRef::parse, FORMAT, &mut errors))
+            .collect();
+
+        let selectors = Self::selectors(object).map_err(|error| vec![spec.invalid(error.to_string())])?;
+        let selection =
+            layer2::Advertisement::read(&selectors).map_err(|error| vec![spec.invalid(error.to_string())])?;
+        let selection = match selection {
+            Some(selection) if errors.is_empty() => selection,
+            _ => return Err(errors),
+        };
+
+        Ok(Self {
+            selection,
+            peers: spec
+                .get("peers")
+                .items()
+                .map(|peer| peer.text().to_string())
+                .collect(),
+            lengths,
+            // MetalLB's Go type cannot tell 0 from a missing value.
+            local_preference: local_preference.filter(|preference| *preference != 0),
+            communities,
+        })
+    }
+
+    /// The L2Advertisement in `metallb-system` that selects the same pools, Services and nodes.
+    pub fn selectors(object: &Value) -> Result<L2Advertisement, serde_json::Error> {
+        let mut selectors = L2Advertisement::default();
+        selectors.metadata.namespace = Some(NAMESPACE_METALLB.to_string());
+        if !object["spec"].is_null() {
+            selectors.spec = L2AdvertisementSpec::deserialize(&object["spec"])?;
+        }
+        Ok(selectors)
+    }
+
+    /// Whether it selects a Service with these labels and an address from the pool.
+    pub fn selects(&self, pool: &Pool, service: &Labels) -> bool {
+        self.selection.covers(pool) && self.selection.selects_service(service)
+    }
+
+    pub fn selects_node(&self, node: &Labels) -> bool {
+        self.selection.takes(node)
+    }
+
+    /// The BGPPeers that it is limited to. Empty means all.
+    pub fn peers(&self) -> &[String] {
+        &self.peers
+    }
+
+    /// The prefix to advertise for an address. The error is an aggregate that exceeds the pool, and would
+    /// attract the traffic of other hosts.
+    pub fn prefix(&self, address: IpAddr, pool: &Pool) -> Result<IpNet, IpNet> {
+        let length = if address.is_ipv4() {
+            self.lengths.0
+        } else {
+            self.lengths.1
+        };
+        let prefix = IpNet::new(address, length).map_or(address.into(), |prefix| prefix.trunc());
+        if pool.holds_all(prefix) {
+            Ok(prefix)
+        } else {
+            Err(prefix)
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! BGPPeer: a router, and the settings of the session with it.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{ANNOTATION_POD_NETWORK, number, parsed};
+use crate::field::FieldError;
+use crate::fields::{Field, Fields as _};
+use crate::metallb::layer2::{Labels, admits};
+use crate::selector::LabelSelector;
+use crate::types::GoDuration;
+use crate::wellknown::NAMESPACE_METALLB;
+
+const PORT: u16 = 179;
+/// In seconds, as RFC 4271 suggests.
+const DEFAULT_HOLD_TIME: u16 = 90;
+/// The shortest hold time that RFC 4271 allows, except for zero.
+const HOLD_TIME_MIN: Duration = Duration::from_secs(3);
+/// `TCP_MD5SIG_MAXKEYLEN` of Linux.
+const PASSWORD_BYTES_MAX: usize = 80;
+
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Peer {
+    pub address: SocketAddr,
+    pub source: Option<IpAddr>,
+    pub local_asn: u32,
+    pub remote_asn: RemoteAsn,
+    pub router_id: Option<Ipv4Addr>,
+    /// In seconds; 0 disables keepalives.
+    pub hold_time: u16,
+    pub keepalive_interval: Option<Duration>,
+    /// The longest delay between connection attempts.
+    pub connect_interval: Option<Duration>,
+    pub password: Option<Password>,
+    pub graceful_restart: bool,
+    /// Whether the session also carries the other address family.
+    pub is_dual_stack: bool,
+    pub advertises_pod_network: bool,
+    node_selectors: Vec<LabelSelector>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RemoteAsn {
+    Exactly(u32),
+    /// Any number except the local one.
+    External,
+}
+
+/// The key for TCP MD5 signatures (RFC 2385).
+#[derive(Clone, PartialEq, Eq)]
+pub enum Password {
+    Inline(String),
+    /// The name of a Secret in `metallb-system`, with the key `password`.
+    Secret(String),
+}
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password(…)")
+    }
+}
+
+impl Peer {
+    pub fn read(object: &Value) -> Result<Self, Vec<FieldError>> {
+        let spec = Field::of(object, "spec");
+        let mut errors = Vec::new();
+
+        for unsupported in ["interface", "vrf"].map(|name| spec.get(name)) {
+            if !unsupported.text().is_empty() {
+                errors.push(
+                    unsupported.forbidden("svcnet supports only peers with a peerAddress in the default VRF"),
+                );
+            }
+        }
+
+        let (address, source) = addresses(&spec, &mut errors);
+        let port = number(&spec.get("peerPort"), 1, u16::MAX.into(), &mut errors).unwrap_or(PORT);
+        let asns = asns(&spec, &mut errors);
+        let router_id = parsed(&spec.get("routerID"), router_id, "an IPv4 address", &mut errors);
+
+        let timers = Timers::read(&spec, &mut errors);
+        let password = password(&spec, &mut errors);
+        let node_selectors = node_selectors(&spec, &mut errors);
+
+        if !errors.is_empty() {
+            return Err(errors);
+        }
+        let Some(address) = address else {
+            return Err(errors);
+        };
+        let Some((local_asn, remote_asn)) = asns else {
+            return Err(errors);
+        };
+
+        Ok(Self {
+            address: SocketAddr::new(address, port),
+            source,
+            local_asn,
+            remote_asn,
+            router_id,
+            hold_time: timers.hold_time,
+            keepalive_interval: timers.keepalive_interval,
+            connect_interval: timers.connect_interval,
+            password,
+            graceful_restart: spec.value.flag("enableGracefulRestart"),
+            is_dual_stack: spec.value.flag("dualStackAddressFamily"),
+            advertises_pod_network: object["metadata"]["annotations"].text(ANNOTATION_POD_NETWORK) == "true",
+            node_selectors,
+        })
+    }
+
+    /// Reads a stored object. Earlier releases accepted a `holdTime` below one second, which counts as the
+    /// minimum: refusing it would close the session, and truncating it would disable failure detection.
+    pub fn read_stored(object: &Value) -> Result<Self, Vec<FieldError>> {
+        let hold_time = duration(object["spec"].text("holdTime"));
+        if hold_time.is_none_or(|time| time.is_zero() || time.as_secs() > 0) {
+            return Self::read(object);
+        }
+
+        let mut object = object.clone();
+        object["spec"]["holdTime"] = format!("{}s", HOLD_TIME_MIN.as_secs()).into();
+        Self::read(&object)
+    }
+
+    pub fn selects_node(&self, node: &Labels) -> bool {
+        admits(&self.node_selectors, node)
+    }
+
+    /// Whether the session carries routes for the address's family.
+    pub fn carries(&self, address: IpAddr) -> bool {
+        self.is_dual_stack || address.is_ipv4() == self.address.is_ipv4()
+    }
+
+    /// The settings without those that can change while the session stays established.
+    #[must_use]
+    pub fn session_settings(&self) -> Self {
+        Self {
+            advertises_pod_network: false,
+            node_selectors: Vec::new(),
+            ..self.clone()
+        }
+    }
+}
+
+struct Timers {
+    hold_time: u16,
+    keepalive_interval: Option<Duration>,
+    connect_interval: Option<Duration>,
+}
+
+impl Timers {
+    fn read(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Self {
+        let hold_time = parsed(
+            &spec.get("holdTime"),
+            |text| seconds(duration(text).filter(|time| time.is_zero() || *time >= HOLD_TIME_MIN)?),
+            "0s, or from 3s to 65535s",
+            errors,
+        );
+        let hold_time = hold_time.unwrap_or(DEFAULT_HOLD_TIME);
+        let keepalive = parsed(
+            &spec.get("keepaliveTime"),
+            |text| duration(text).filter(|time| time.as_secs() <= hold_time.into()),
+            "a duration up to holdTime",
+            errors,
+        );
+        let connect_interval = parsed(
+            &spec.get("connectTime"),
+            |text| duration(text).filter(|time| seconds(*time).is_some_and(|seconds| seconds >= 1)),
+            "from 1s to 65535s",
+            errors,
+        );
+
+        Self {
+            hold_time,
+            // RFC 4271 allows at most one keepalive per second.
+            keepalive_interval: keepalive
+                .filter(|time| !time.is_zero())
+                .map(|time| time.max(Duration::from_secs(1))),
+            connect_interval,
+        }
+    }
+}
+
+fn duration(text: &str) -> Option<Duration> {
+    text.parse::<GoDuration>().ok()?.positive()
+}
+
+fn seconds(duration: Duration) -> Option<u16> {
+    u16::try_from(duration.as_secs()).ok()
+}
+
+fn router_id(text: &str) -> Option<Ipv4Addr> {
+    text.parse().ok().filter(|id: &Ipv4Addr| !id.is_unspecified())
+}
+
+fn unicast(text: &str) -> Option<IpAddr> {
+    let address = text.parse::<IpAddr>().ok()?.to_canonical();
+    let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+    if address.is_unspecified() || address.is_multicast() || is_link_local {
+        return None;
+    }
+
+    Some(address)
+}
+
+/// The peer's address and the source address.
+fn addresses(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> (Option<IpAddr>, Option<IpAddr>) {
+    let field = spec.get("peerAddress");
+    if field.text().is_empty() {
+        errors.push(field.required("the router's IP address"));
+    }
+    let address = parsed(
+        &field,
+        unicast,
+        "a unicast IP address that is not link-local",
+        errors,
+    );
+
+    let source = parsed(
+        &spec.get("sourceAddress"),
+        |text| unicast(text).filter(|source| address.is_none_or(|peer| peer.is_ipv4() == source.is_ipv4())),
+        "an IP address of the same family as peerAddress",
+        errors,
+    );
+    (address, source)
+}
+
+fn asns(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<(u32, RemoteAsn)> {
+    let max = u32::MAX.into();
+    let own = spec.get("myASN");
+    let peer = spec.get("peerASN");
+    let dynamic = spec.get("dynamicASN");
+    if !own.is_set() {
+        errors.push(own.required("the cluster's AS number"));
+    }
+
+    let own: u32 = number(&own, 1, max, errors)?;
+    let local = number(&spec.get("localASN"), 1, max, errors).unwrap_or(own);
+
+    let peer_asn = number::<u32>(&peer, 0, max, errors).filter(|asn| *asn != 0);
+    let error = match (peer_asn, dynamic.text()) {
+        (Some(asn), "") => return Some((local, RemoteAsn::Exactly(asn))),
+        (None, "internal") => return Some((local, RemoteAsn::Exactly(local))),
+        (None, "external") => return Some((local, RemoteAsn::External)),
+        (None, "") => peer.required("the router's AS number, unless dynamicASN is set"),
+        (Some(_), _) => dynamic.forbidden("may not be set together with peerASN"),
+        (None, _) => dynamic.invalid("must be internal or external"),
+    };
+
+    errors.push(error);
+    None
+}
+
+fn password(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<Password> {
+    let inline = spec.get("password");
+    let secret = spec.get("passwordSecret");
+
+    let namespace = secret.get("namespace");
+    if !["", NAMESPACE_METALLB].contains(&namespace.text()) {
+        errors.push(namespace.invalid(format!("must be {NAMESPACE_METALLB}")));
+    }
+    // The error must not repeat the value.
+    if inline.text().len() > PASSWORD_BYTES_MAX {
+        errors.push(FieldError::too_long(inline.path.clone(), PASSWORD_BYTES_MAX));
+    }
+
+    match (inline.text(), secret.get("name").text()) {
+        ("", "") => None,
+        (password, "") => Some(Password::Inline(password.to_string())),
+        ("", name) => Some(Password::Secret(name.to_string())),
+        _ => {
+            errors.push(secret.forbidden("may not be set together with password"));
+            None
+        }
+    }
+}
+
+fn node_selectors(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Vec<LabelSelector> {
+    let mut selectors = Vec::new();
+    for item in spec.get("nodeSelectors").items() {
+        let typed = match meta::LabelSelector::deserialize(item.value) {
+            Ok(typed) => typed,
+            Err(error) => {
+                errors.push(item.invalid(error.to_string()));
+                continue;
+            }
+        };
+
+        match LabelSelector::try_from(&typed) {
+            Ok(selector) => selectors.push(selector),
+            Err(error) => errors.push(item.invalid(error.to_string())),
+        }
+    }
+
+    selectors
+}

@@ -1,0 +1,77 @@
+//! Which amounts count for a pod and its containers during a resize (k8s.io/component-helpers/resource).
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+
+/// What a kubelet reports about the resources of a pod and its containers.
+pub struct ResizeStatus<'a> {
+    pod: &'a Value,
+    /// The container statuses that report resources, by name.
+    statuses: HashMap<&'a str, &'a Value>,
+    /// Whether the kubelet has rejected the desired resources.
+    is_infeasible: bool,
+}
+
+impl<'a> ResizeStatus<'a> {
+    pub fn of(pod: &'a Value) -> Self {
+        let status = &pod["status"];
+        let statuses = items(&status["containerStatuses"])
+            .chain(items(&status["initContainerStatuses"]))
+            .filter(|status| status["resources"].is_object())
+            .filter_map(|status| Some((status["name"].as_str()?, status)))
+            .collect();
+        let pending = items(&status["conditions"]).find(|condition| condition["type"] == "PodResizePending");
+
+        Self {
+            pod,
+            statuses,
+            is_infeasible: pending.is_some_and(|condition| condition["reason"] == "Infeasible"),
+        }
+    }
+
+    /// The lists of amounts whose maximum counts as the `requests` or `limits` of a container, each as an
+    /// object and its field.
+    pub fn sources<'b>(&'b self, container: &'b Value, part: &'b str) -> Vec<(&'b Value, &'b str)> {
+        let name = container["name"].as_str().unwrap_or_default();
+        self.lists(container, self.statuses.get(name).copied(), part)
+    }
+
+    /// Like [`Self::sources`], for pod-level resources. A kubelet also reports amounts that the pod does not
+    /// declare at that level, which callers must ignore.
+    pub fn pod_sources<'b>(&'b self, part: &'b str) -> Vec<(&'b Value, &'b str)> {
+        let status = if self.pod["status"]["resources"].is_object() {
+            Some(&self.pod["status"])
+        } else {
+            None
+        };
+        self.lists(&self.pod["spec"], status, part)
+    }
+
+    fn lists<'b>(
+        &self,
+        spec: &'b Value,
+        status: Option<&'b Value>,
+        part: &'b str,
+    ) -> Vec<(&'b Value, &'b str)> {
+        let desired = (&spec["resources"], part);
+        let Some(status) = status else {
+            return vec![desired];
+        };
+
+        let mut sources = Vec::with_capacity(3);
+        if !self.is_infeasible {
+            sources.push(desired);
+        }
+        sources.push((&status["resources"], part));
+        if part == "requests" {
+            sources.push((status, "allocatedResources"));
+        }
+        sources
+    }
+}
+
+/// The items of a list that may be missing.
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}

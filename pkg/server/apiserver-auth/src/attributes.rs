@@ -1,0 +1,141 @@
+//! The attributes of a request that authorization depends on, and the error for a refused request.
+
+use serde_json::json;
+use svcnet_api::{ApiError, Kind, Reason};
+
+use super::User;
+
+/// The subresource that forwards to a pod or a kubelet.
+pub const PROXY: &str = "proxy";
+/// The subresource that issues tokens of a ServiceAccount.
+pub const TOKEN: &str = "token";
+/// The subresource with the output of containers, which may contain secrets.
+pub const LOG: &str = "log";
+/// The remaining subresources that give access to the inside of a pod.
+pub(super) const POD_SESSIONS: [&str; 3] = ["attach", "exec", "portforward"];
+pub(super) const READS: [&str; 3] = ["get", "list", "watch"];
+
+/// A request for a resource. The resource need not be served: reviews ask about `nodes/metrics` and about the
+/// kinds of add-ons.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Attributes<'a> {
+    pub verb: &'a str,
+    pub group: &'a str,
+    /// The plural name, as in URLs.
+    pub resource: &'a str,
+    pub subresource: &'a str,
+    pub namespace: &'a str,
+    /// The object's name. Also set for lists and watches that select a single name.
+    pub name: &'a str,
+}
+
+impl<'a> Attributes<'a> {
+    /// A request for all objects of a resource, in all namespaces.
+    pub fn new(verb: &'a str, group: &'a str, resource: &'a str) -> Self {
+        Self {
+            verb,
+            group,
+            resource,
+            ..Self::default()
+        }
+    }
+
+    /// A request for objects of a served kind.
+    pub fn of(verb: &'a str, kind: &Kind, namespace: &'a str, name: &'a str) -> Self {
+        Self {
+            verb,
+            group: kind.group,
+            resource: kind.plural,
+            subresource: "",
+            namespace,
+            name,
+        }
+    }
+
+    #[must_use]
+    pub fn with_verb(self, verb: &'a str) -> Self {
+        Self { verb, ..self }
+    }
+
+    #[must_use]
+    pub fn with_subresource(self, subresource: &'a str) -> Self {
+        Self { subresource, ..self }
+    }
+
+    #[must_use]
+    pub fn with_namespace(self, namespace: &'a str) -> Self {
+        Self { namespace, ..self }
+    }
+
+    #[must_use]
+    pub fn with_name(self, name: &'a str) -> Self {
+        Self { name, ..self }
+    }
+
+    pub(super) fn is_read(&self) -> bool {
+        READS.contains(&self.verb)
+    }
+
+    /// 403 with kube-apiserver's message, for a user who lacks the permission. `reason` may be empty.
+    pub(super) fn denied(&self, user: &User, reason: &str) -> ApiError {
+        let Self {
+            verb,
+            group,
+            resource,
+            subresource,
+            namespace,
+            ..
+        } = *self;
+
+        let slash = if subresource.is_empty() { "" } else { "/" };
+        let scope = match namespace {
+            "" => "at the cluster scope".to_string(),
+            _ => format!("in the namespace \"{namespace}\""),
+        };
+        let colon = if reason.is_empty() { "" } else { ": " };
+
+        self.forbidden(&format!(
+            "User \"{}\" cannot {verb} resource \"{resource}{slash}{subresource}\" in API group \"{group}\" {scope}{colon}{reason}",
+            user.name
+        ))
+    }
+
+    /// 403 with this explanation.
+    pub(super) fn forbidden(&self, why: &str) -> ApiError {
+        let mut details = json!({"kind": self.resource});
+        let mut object = self.resource.to_string();
+        if !self.group.is_empty() {
+            details["group"] = self.group.into();
+            object = format!("{object}.{}", self.group);
+        }
+        if !self.name.is_empty() {
+            details["name"] = self.name.into();
+            object = format!("{object} \"{}\"", self.name);
+        }
+
+        let mut error = ApiError::new(Reason::Forbidden, format!("{object} is forbidden: {why}"));
+        error.details = Some(details);
+        error
+    }
+}
+
+/// Whether the subresource gives access to the inside of a pod or to a node.
+pub fn is_pod_or_node_access(subresource: &str) -> bool {
+    subresource == PROXY || POD_SESSIONS.contains(&subresource)
+}
+
+/// The node whose agent a request queries, by port-forwarding to the pseudo-Pod `agent:NODE`.
+pub fn agent_of<'a>(wanted: &Attributes<'a>) -> Option<&'a str> {
+    let is_forwarded =
+        wanted.group.is_empty() && wanted.resource == "pods" && wanted.subresource == "portforward";
+    if !is_forwarded || wanted.namespace != svcnet_agent_api::NAMESPACE {
+        return None;
+    }
+    wanted.name.strip_prefix(svcnet_agent_api::AGENT_PREFIX)
+}
+
+/// Whether requests for the subresource are exempt from the request timeout.
+pub fn is_long_running(subresource: &str) -> bool {
+    is_pod_or_node_access(subresource) || subresource == LOG
+}

@@ -1,0 +1,191 @@
+//! Decides whether a user may make a request, as kube-apiserver does with `--authorization-mode=Node,RBAC`.
+
+use serde_json::{Value, json};
+use svcnet_api::{ApiError, Reason};
+use svcnet_store::Store;
+
+use super::attributes::{Attributes, POD_SESSIONS, agent_of};
+use super::identity::{Role, User};
+use super::node::{self, IngressSecrets, NodeAuthorizer};
+use super::rbac::{self, PolicyRule, Rbac};
+
+/// The prefix of the cluster API, which `nonResourceURLs` do not cover: a monitoring role that may get `*`
+/// must not get the store.
+const CLUSTER_API: &str = "/svcnet/";
+
+#[derive(Debug)]
+pub struct Authorizer {
+    rbac: Rbac,
+    nodes: NodeAuthorizer,
+}
+
+impl Authorizer {
+    pub fn new(store: &Store, ingress: IngressSecrets) -> Self {
+        Self {
+            rbac: Rbac::new(store),
+            nodes: NodeAuthorizer::new(store, ingress),
+        }
+    }
+
+    /// Indexes pods as they change, until the store is closed. Decisions do not depend on this, only their
+    /// latency does.
+    pub async fn follow_pods(&self) {
+        self.nodes.follow_pods().await;
+    }
+
+    /// Drops deleted objects from the indexes that are otherwise updated only by lookups.
+    pub fn refresh(&self) {
+        self.rbac.refresh();
+        self.nodes.refresh();
+    }
+
+    /// Whether the user has the permission. The error is the reason for the denial, if there is a specific
+    /// one.
+    pub fn decide(&self, user: &User, wanted: &Attributes<'_>) -> Result<(), String> {
+        // `svcnet why` works on every node. Unlike a Pod on the host's network, an agent forwards to no other
+        // port of its host.
+        let queries_agents = matches!(user.role, Role::Node(_) | Role::Controller);
+        if queries_agents && agent_of(wanted).is_some() {
+            return Ok(());
+        }
+
+        let of_node = match user.node() {
+            Some(node) => self.nodes.decide(node, wanted),
+            None => Err(String::new()),
+        };
+        match of_node {
+            Err(_) if self.rbac.allows(user, wanted) => Ok(()),
+            decided => decided,
+        }
+    }
+
+    /// Authorizes a request for a resource.
+    pub fn authorize(&self, user: &User, wanted: &Attributes<'_>) -> Result<(), ApiError> {
+        if user.is_anonymous() {
+            return Err(unauthorized());
+        }
+
+        let mut wanted = *wanted;
+        // A WebSocket into a pod starts with a GET, but is not a read
+        // (pkg/registry/core/pod/rest/subresources.go).
+        if POD_SESSIONS.contains(&wanted.subresource) {
+            wanted.verb = "create";
+        }
+
+        self.decide(user, &wanted).map_err(|reason| {
+            let mut error = wanted.denied(user, &reason);
+            if let Some(node) = user.node()
+                && let Some(cause) = self.nodes.denial_cause(node, &wanted)
+                && let Some(details) = &mut error.details
+            {
+                details["causes"] = json!([cause]);
+            }
+            error
+        })
+    }
+
+    /// Checks a write with its objects: `old` is the stored one, `new` the one to store.
+    pub fn admit(
+        &self,
+        user: &User,
+        wanted: &Attributes<'_>,
+        old: Option<&Value>,
+        new: Option<&Value>,
+    ) -> Result<(), ApiError> {
+        if let Some(node) = user.node() {
+            node::restrict(&self.nodes, node, wanted, old, new)
+                .map_err(|why| wanted.forbidden(&why.to_string()))?;
+        }
+
+        match new {
+            Some(new) if wanted.group == rbac::GROUP => self.rbac.prevent_escalation(user, wanted, old, new),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks a node's request for a token of the pod that `bound` refers to.
+    pub fn admit_token_request(
+        &self,
+        user: &User,
+        wanted: &Attributes<'_>,
+        spec: &Value,
+    ) -> Result<(), ApiError> {
+        let Some(node) = user.node() else {
+            return Ok(());
+        };
+
+        node::restrict_token(&self.nodes, node, wanted.namespace, spec, |audience| {
+            let wanted = Attributes {
+                verb: "request-serviceaccounts-token-audience",
+                resource: audience,
+                subresource: "",
+                ..*wanted
+            };
+            self.rbac.allows(user, &wanted)
+        })
+        .map_err(|why| wanted.forbidden(&why.to_string()))
+    }
+
+    /// Whether the user has every permission on every resource of the cluster.
+    pub fn is_administrator(&self, user: &User) -> bool {
+        let everything = Attributes {
+            verb: "*",
+            group: "*",
+            resource: "*",
+            ..Attributes::default()
+        };
+        self.rbac.allows(user, &everything)
+    }
+
+    /// Whether the user may request a non-resource path. `verb` is the HTTP method in lower case.
+    pub fn allows_path(&self, user: &User, path: &str, verb: &str) -> bool {
+        let Some(endpoint) = path.strip_prefix(CLUSTER_API) else {
+            return self.rbac.allows_path(user, path, verb);
+        };
+
+        let endpoint = endpoint
+            .trim_end_matches('/')
+            .strip_prefix("v1/")
+            .unwrap_or_default();
+        match (&user.role, endpoint.split('/').next().unwrap_or_default()) {
+            (Role::Bootstrapper(_), "join") => verb == "post",
+            (Role::Bootstrapper(_) | Role::Node(_), "install") => verb == "get",
+            (_, "install") => self.is_administrator(user),
+            (Role::Node(_), "renew" | "kubelet-certificate") => verb == "post" && user.token.is_none(),
+            (Role::Node(_), "test-pod") => matches!(verb, "post" | "delete"),
+            (Role::Node(_), "heartbeat-key") => verb == "get",
+            (Role::Node(_), "standby") => verb == "get" && endpoint == "standby",
+            (_, "tokens" | "store" | "standby") => self.is_administrator(user),
+            _ => false,
+        }
+    }
+
+    /// Authorizes a request for a non-resource path.
+    pub fn authorize_path(&self, user: &User, path: &str, verb: &str) -> Result<(), ApiError> {
+        if self.allows_path(user, path, verb) {
+            return Ok(());
+        }
+        if user.is_anonymous() {
+            return Err(unauthorized());
+        }
+
+        let why = format!("forbidden: User \"{}\" cannot {verb} path \"{path}\"", user.name);
+        let mut error = ApiError::new(Reason::Forbidden, why);
+        // As in kube-apiserver, the details are empty for a non-resource path.
+        error.details = Some(json!({}));
+        Err(error)
+    }
+
+    /// The rules that apply to the user in a namespace, without those that depend on a node's pods.
+    pub fn rules(&self, user: &User, namespace: &str) -> Vec<PolicyRule> {
+        let mut rules = self.rbac.rules(user, namespace);
+        if let Some(node) = user.node() {
+            rules.extend(node::rules(node));
+        }
+        rules
+    }
+}
+
+fn unauthorized() -> ApiError {
+    ApiError::new(Reason::Unauthorized, "Unauthorized")
+}

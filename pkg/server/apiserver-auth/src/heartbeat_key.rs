@@ -1,0 +1,157 @@
+//! Keys with which announcers sign their heartbeats.
+//!
+//! A key is derived from the CA's key and a generation, which is identified by its start time in seconds. All
+//! servers of a cluster derive the same keys, and store none. Revoking a node starts a new generation, whose
+//! key that node cannot obtain.
+//!
+//! Nodes fetch the keys once a minute. So that no heartbeat is lost, a new key is accepted everywhere before
+//! the first node signs with it, and the previous one until long after the last node has stopped using it.
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use svcnet_api::{ApiError, Reason};
+use svcnet_store::CommitError;
+
+use super::tokens::Tokens;
+use crate::pki::{Authority, hex};
+
+/// Record of the generations in use. Token ids contain no colon.
+const RECORD: &str = "heartbeat:generations";
+/// Seconds until nodes sign with a new key: several fetch intervals.
+const SIGNS_AFTER: i64 = 300;
+/// Seconds until the previous key is refused.
+const PREVIOUS_EXPIRES_AFTER: i64 = 600;
+/// Retries when other servers revoke at the same time.
+const TRIES: usize = 10;
+
+/// Start times of the generations, in order. A new cluster has generation 0.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Generations(Vec<i64>);
+
+impl Generations {
+    /// The generation to sign with.
+    fn signing(&self, now: i64) -> i64 {
+        let distributed = self.0.iter().rev().find(|from| *from + SIGNS_AFTER <= now);
+        distributed.or(self.0.first()).copied().unwrap_or_default()
+    }
+
+    /// The generations whose signatures are accepted.
+    fn accepted(&self, now: i64) -> Vec<i64> {
+        let mut accepted = Vec::new();
+        for (index, from) in self.0.iter().enumerate() {
+            let next = self.0.get(index + 1);
+            if next.is_none_or(|next| next + PREVIOUS_EXPIRES_AFTER > now) {
+                accepted.push(*from);
+            }
+        }
+        accepted
+    }
+
+    /// Adds a generation that begins now.
+    fn renewed(&self, now: i64) -> Self {
+        let mut kept = self.accepted(now);
+        // Two revocations within one second need two generations.
+        let from = kept.last().map_or(now, |last| now.max(last + 1));
+        kept.push(from);
+        Self(kept)
+    }
+}
+
+fn derive_key(authority: &Authority, generation: i64) -> String {
+    hex(&authority.derived_secret(&format!("svcnet heartbeats {generation}")))
+}
+
+impl Tokens {
+    /// A node's keys: the one to sign with, and all that it accepts.
+    pub fn heartbeat_keys(&self, authority: &Authority) -> Value {
+        let (generations, _) = self.generations();
+        let now = Timestamp::now().as_second();
+
+        let accepted: Vec<String> = generations
+            .accepted(now)
+            .into_iter()
+            .map(|generation| derive_key(authority, generation))
+            .collect();
+        json!({"sign": derive_key(authority, generations.signing(now)), "accept": accepted})
+    }
+
+    pub(super) async fn renew_heartbeat_key(&self) -> Result<(), ApiError> {
+        for _ in 0..TRIES {
+            let (generations, revision) = self.generations();
+            let Generations(renewed) = generations.renewed(Timestamp::now().as_second());
+            let record = json!({"generations": renewed});
+            match self.records.put(RECORD, &record, revision).await {
+                Err(CommitError::Conflict { .. }) => {
+                    self.records.store.sync().await.map_err(ApiError::internal)?;
+                }
+                done => return done.map_err(ApiError::internal),
+            }
+        }
+
+        Err(ApiError::new(
+            Reason::ServiceUnavailable,
+            "other servers keep replacing the heartbeat key; try again",
+        ))
+    }
+
+    fn generations(&self) -> (Generations, Option<u64>) {
+        let record = self.records.get::<Value>(RECORD);
+        let revision = record.as_ref().map(|(_, revision)| *revision);
+        let kept = record.and_then(|(record, _)| serde_json::from_value(record["generations"].clone()).ok());
+        (Generations(kept.unwrap_or_else(|| vec![0])), revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Seconds between two fetches of a node, one of which may fail.
+    const ASKED_EVERY: i64 = 120;
+
+    #[test]
+    fn every_node_accepts_all_signatures_at_any_time() {
+        let begun = 1_000_000;
+        // Several revocations in a row, at all distances.
+        for distance in [0, 1, 100, 299, 300, 301, 599, 600, 601, 2000] {
+            let mut generations = Generations(vec![0]);
+            let renewals: Vec<i64> = (0..4).map(|i| begun + i * distance).collect();
+            let mut history = vec![(0, generations.clone())];
+            for at in &renewals {
+                generations = generations.renewed(*at);
+                history.push((*at, generations.clone()));
+            }
+            let told = |at: i64| {
+                let known = history.iter().rev().find(|(from, _)| *from <= at);
+                known.unwrap().1.clone()
+            };
+            for now in (begun - 10..begun + 4 * distance + 2 * PREVIOUS_EXPIRES_AFTER).step_by(7) {
+                for (signer, reader) in [(0, ASKED_EVERY), (ASKED_EVERY, 0), (60, 30)] {
+                    let signed = told(now - signer).signing(now - signer);
+                    let accepted = told(now - reader).accepted(now - reader);
+                    assert!(
+                        accepted.contains(&signed),
+                        "{distance} {now}: {signed} {accepted:?}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_previous_key_expires() {
+        let generations = Generations(vec![0]).renewed(1000);
+        assert_eq!(generations, Generations(vec![0, 1000]));
+        assert_eq!(
+            (generations.signing(1000), generations.accepted(1000)),
+            (0, vec![0, 1000])
+        );
+        assert_eq!(generations.signing(1000 + SIGNS_AFTER), 1000);
+        assert_eq!(generations.accepted(1000 + PREVIOUS_EXPIRES_AFTER), [1000]);
+        assert_eq!(
+            generations.renewed(1000 + PREVIOUS_EXPIRES_AFTER).0,
+            [1000, 1000 + PREVIOUS_EXPIRES_AFTER]
+        );
+        assert_eq!(generations.renewed(1000).0, [0, 1000, 1001]);
+    }
+}

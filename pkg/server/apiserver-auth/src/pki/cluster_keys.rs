@@ -1,0 +1,321 @@
+//! The keys that servers with a shared datastore have in common: the CA's key, and the encryption key for
+//! Secrets.
+//!
+//! The first server generates them and stores them in the datastore, encrypted with the secret of its token.
+//! The others are started with that token and fetch the keys, as in k3s. Each server then keeps them in its
+//! data directory.
+
+use std::path::{Path, PathBuf};
+use std::{fmt, fs};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use svcnet_store::passphrase::{self, PassphraseError};
+use svcnet_store::{EtcdConfig, Keyring, SharedValues};
+
+use super::{Authority, Token, files, hex, lost_ca};
+use crate::pki::CERTIFICATES_LAST;
+
+/// Name of the keys in the datastore.
+const NAME: &str = "keys";
+/// Name of the token's secret in the datastore, encrypted for holders of the CA's key.
+const SECRETS: &str = "secrets";
+/// Retries when other servers write at the same time.
+const TRIES: usize = 5;
+
+const NO_TOKEN: &str = "the datastore already belongs to a cluster: start this server with the cluster's token (--token or \
+    --token-file), which is in DATA-DIR/token of a running server";
+const WRONG_TOKEN: &str = "the token cannot decrypt the cluster's keys in the datastore: use the one in DATA-DIR/token of a running \
+    server (--token)";
+const BUSY: &str = "other servers keep changing the keys in the datastore; try again";
+
+/// The contents of the key files, which the datastore holds encrypted.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Keys {
+    ca_certificate: String,
+    ca_key: String,
+    encryption_keys: String,
+}
+
+#[derive(Debug)]
+pub struct ClusterKeys {
+    values: SharedValues,
+    data_dir: PathBuf,
+}
+
+impl Keys {
+    fn paths(data_dir: &Path) -> [PathBuf; 3] {
+        let pki = data_dir.join("pki");
+        [
+            pki.join("ca.crt"),
+            pki.join("ca.key"),
+            data_dir.join("encryption.key"),
+        ]
+    }
+
+    fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
+        let [certificate, key, keys] = Self::paths(data_dir);
+        let Some(ca_certificate) = files::read(&certificate)? else {
+            return Ok(None);
+        };
+        let Some(ca_key) = files::read(&key)? else {
+            return Ok(None);
+        };
+        let Some(encryption_keys) = files::read(&keys)? else {
+            return Ok(None);
+        };
+
+        Ok(Some(Self {
+            ca_certificate,
+            ca_key,
+            encryption_keys,
+        }))
+    }
+
+    fn write(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let [certificate, key, keys] = Self::paths(data_dir);
+        files::write_private(&keys, &self.encryption_keys)?;
+        files::write_private(&key, &self.ca_key)?;
+        files::write_private(&certificate, &self.ca_certificate)
+    }
+
+    /// Adds the missing encryption keys from a file, and returns whether there were any. The first key stays
+    /// first: it is used for encryption, and running servers do not know the others.
+    fn add(&mut self, file: &str) -> bool {
+        let known: Vec<&str> = key_lines(&self.encryption_keys).map(key_of).collect();
+        let missing: Vec<&str> = key_lines(file)
+            .filter(|line| !known.contains(&key_of(line)))
+            .collect();
+        if missing.is_empty() {
+            return false;
+        }
+
+        self.encryption_keys = format!("{}\n{}\n", self.encryption_keys.trim_end(), missing.join("\n"));
+        true
+    }
+}
+
+/// The lines of a key file that are not empty, without comments.
+fn key_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines()
+        .map(|line| line.split('#').next().unwrap_or_default().trim())
+        .filter(|line| !line.is_empty())
+}
+
+fn key_of(line: &str) -> &str {
+    line.split_whitespace().last().unwrap_or_default()
+}
+
+impl ClusterKeys {
+    /// Fetches the datastore's keys into the data directory. If the datastore has none, it gets those of the
+    /// data directory, or new ones. `given` is the token that the server was started with.
+    pub async fn join(config: &EtcdConfig, data_dir: &Path, given: Option<&str>) -> anyhow::Result<Self> {
+        let cluster = Self {
+            values: SharedValues::new(config)?,
+            data_dir: data_dir.to_path_buf(),
+        };
+
+        for _ in 0..TRIES {
+            let Some(sealed) = cluster.values.get(NAME).await? else {
+                if cluster.create(given).await? {
+                    return Ok(cluster);
+                }
+                continue;
+            };
+            let (secret, keys) = cluster.open(given, &sealed).await?;
+            if cluster.take(&secret, keys, &sealed).await? {
+                return Ok(cluster);
+            }
+        }
+        bail!(BUSY)
+    }
+
+    /// Decrypts the datastore's keys with the given token, or with the one in the data directory. If that was
+    /// revoked, a server that has the CA's key recovers the current one.
+    async fn open(&self, given: Option<&str>, sealed: &[u8]) -> anyhow::Result<(String, Keys)> {
+        let path = self.data_dir.join("token");
+        let first = match given {
+            Some(given) => Some(given.to_string()),
+            None => files::read(&path)?,
+        };
+        let refused = if first.is_some() { WRONG_TOKEN } else { NO_TOKEN };
+
+        let secrets = first
+            .into_iter()
+            .chain(Token::prepared(&path)?)
+            .map(|text| Token::secret_of(&text).to_string())
+            .collect();
+        if let Some(found) = decrypt_with_any(secrets, sealed)? {
+            return Ok(found);
+        }
+        decrypt_with_any(self.shared_secrets().await?, sealed)?.context(refused)
+    }
+
+    /// Writes the datastore's keys into the data directory. An encryption key that only exists there goes to
+    /// the datastore, because restored Secrets may need it. Returns false if another server has changed the
+    /// keys meanwhile.
+    async fn take(&self, secret: &str, mut keys: Keys, before: &Bytes) -> anyhow::Result<bool> {
+        let [certificate, _, ring] = Keys::paths(&self.data_dir);
+        if files::read(&certificate)?.is_some_and(|ours| ours != keys.ca_certificate) {
+            bail!(
+                "{} and the datastore belong to different clusters: choose another --data-dir",
+                self.data_dir.display()
+            );
+        }
+
+        let has_more = keys.add(&files::read(&ring)?.unwrap_or_default());
+        if has_more
+            && !self
+                .values
+                .put(NAME, sealed(secret, &keys)?.into(), Some(before))
+                .await?
+        {
+            return Ok(false);
+        }
+
+        keys.write(&self.data_dir)?;
+        let authority = Authority::open(&self.data_dir.join("pki"), CERTIFICATES_LAST)?;
+        Token::set(&self.data_dir.join("token"), secret, &authority)?;
+        if self.values.get(SECRETS).await?.is_none() {
+            self.share_secrets(&[secret]).await?;
+        }
+        Ok(true)
+    }
+
+    /// Stores the secrets that may decrypt the keys, for servers that have the CA's key and an old token.
+    async fn share_secrets(&self, secrets: &[&str]) -> anyhow::Result<()> {
+        let Some(own) = self.authority_secret()? else {
+            return Ok(());
+        };
+        let sealed = passphrase::seal(&own, SECRETS, secrets.join("\n").as_bytes()).map_err(damaged)?;
+        self.values.set(SECRETS, sealed.into()).await
+    }
+
+    async fn shared_secrets(&self) -> anyhow::Result<Vec<String>> {
+        let Some(own) = self.authority_secret()? else {
+            return Ok(Vec::new());
+        };
+        let sealed = self.values.get(SECRETS).await?.unwrap_or_default();
+        // Decryption fails if this data directory belongs to another cluster.
+        let plain = passphrase::open(&own, SECRETS, &sealed).unwrap_or_default();
+        Ok(String::from_utf8_lossy(&plain)
+            .lines()
+            .map(str::to_string)
+            .collect())
+    }
+
+    fn authority_secret(&self) -> anyhow::Result<Option<String>> {
+        let [certificate, key, _] = Keys::paths(&self.data_dir);
+        if !certificate.exists() || !key.exists() {
+            return Ok(None);
+        }
+        let authority = Authority::open(&self.data_dir.join("pki"), CERTIFICATES_LAST)?;
+        Ok(Some(hex(&authority.derived_secret("datastore"))))
+    }
+
+    /// Stores keys in a datastore that has none: those of the data directory, or new ones. Returns false if
+    /// another server stored its keys first.
+    async fn create(&self, given: Option<&str>) -> anyhow::Result<bool> {
+        let [certificate, _, ring] = Keys::paths(&self.data_dir);
+        let has_keys = Authority::exists(&self.data_dir.join("pki"))?;
+        // The cluster is being moved from the embedded store.
+        if !has_keys && self.data_dir.join("store/FORMAT").exists() {
+            return Err(lost_ca(
+                &certificate,
+                "is missing, but the data directory contains a cluster",
+            ));
+        }
+
+        // New keys are staged in a separate directory until the datastore has accepted them.
+        let dir = if has_keys {
+            self.data_dir.clone()
+        } else {
+            self.data_dir.join("founding")
+        };
+        let authority = Authority::open(&dir.join("pki"), CERTIFICATES_LAST)?;
+
+        // Restored Secrets need the existing encryption key.
+        if !has_keys && let Some(keys) = files::read(&ring)? {
+            files::write_private(&dir.join("encryption.key"), &keys)?;
+        }
+        Keyring::open_or_make(&dir.join("encryption.key"))?;
+
+        if let Some(given) = given {
+            Token::set(&self.data_dir.join("token"), Token::secret_of(given), &authority)?;
+        }
+        let token = Token::open(&self.data_dir.join("token"), &authority)?;
+
+        let keys = Keys::read(&dir)?.ok_or_else(|| damaged("a key file is missing"))?;
+        let sealed = sealed(token.secret(), &keys)?;
+        let first = self.values.put(NAME, sealed.into(), None).await?;
+        if first {
+            keys.write(&self.data_dir)?;
+            self.share_secrets(&[token.secret()]).await?;
+        } else if given.is_none() {
+            // This token belongs to the keys that were not accepted.
+            _ = fs::remove_file(self.data_dir.join("token"));
+        }
+
+        if !has_keys {
+            _ = fs::remove_dir_all(&dir);
+        }
+        Ok(first)
+    }
+
+    /// Re-encrypts the keys with another secret, so that the previous one no longer decrypts them.
+    pub(crate) async fn rekey(&self, before: &str, after: &str) -> anyhow::Result<()> {
+        let stored = self
+            .values
+            .get(NAME)
+            .await?
+            .ok_or_else(|| damaged("they are missing"))?;
+        let mut known = vec![before.to_string()];
+        known.extend(self.shared_secrets().await?);
+        let (before, keys) = decrypt_with_any(known, &stored)?.context(WRONG_TOKEN)?;
+
+        let sealed = sealed(after, &keys)?;
+        self.share_secrets(&[after, &before]).await?;
+        ensure!(self.values.put(NAME, sealed.into(), Some(&stored)).await?, BUSY);
+        Ok(())
+    }
+}
+
+/// The first of the secrets that decrypts the keys.
+fn decrypt_with_any(secrets: Vec<String>, sealed: &[u8]) -> anyhow::Result<Option<(String, Keys)>> {
+    for secret in secrets {
+        match passphrase::open(&secret, NAME, sealed) {
+            Ok(plain) => return Ok(Some((secret, serde_json::from_slice(&plain).map_err(damaged)?))),
+            Err(PassphraseError::Other) => {}
+            Err(error) => return Err(damaged(error)),
+        }
+    }
+    Ok(None)
+}
+
+fn damaged(why: impl fmt::Display) -> anyhow::Error {
+    anyhow!("the keys in the datastore are invalid: {why}")
+}
+
+fn sealed(secret: &str, keys: &Keys) -> anyhow::Result<Vec<u8>> {
+    let plain = serde_json::to_vec(keys).map_err(damaged)?;
+    passphrase::seal(secret, NAME, &plain).map_err(damaged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_of_both_sides_are_kept() {
+        let mut keys = Keys {
+            ca_certificate: String::new(),
+            ca_key: String::new(),
+            encryption_keys: "# explained\nkey1 AAA=\n".to_string(),
+        };
+        assert!(!keys.add("other-name AAA= # the same\n\n"));
+        assert!(keys.add("key2 BBB=\nkey1 AAA=\n"));
+        assert_eq!(keys.encryption_keys, "# explained\nkey1 AAA=\nkey2 BBB=\n");
+    }
+}

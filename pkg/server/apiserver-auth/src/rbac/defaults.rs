@@ -1,0 +1,390 @@
+//! The default roles and bindings of a cluster. Those of Kubernetes have its names and permissions
+//! (plugin/pkg/auth/authorizer/rbac/bootstrappolicy), except for resources that svcnet will never serve.
+
+use serde_json::{Value, json};
+use svcnet_api::wellknown::{GROUP_GATEWAY, NAMESPACE_SYSTEM};
+use svcnet_api::{Fields as _, registry};
+
+use super::built_in::{self, DISCOVERY_PATHS, HEALTH_PATHS};
+use super::{GROUP, PolicyRule, rules_of};
+use crate::identity::{GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_CONTROLLERS, GROUP_VIEWERS};
+
+pub(crate) const READ: &str = "get list watch";
+const WRITE: &str = "create delete deletecollection patch update";
+pub(super) const READ_WRITE: &str = "create delete deletecollection get list patch update watch";
+/// Setting this annotation to `false` disables reconciliation of a default object.
+const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+
+/// Verbs, an API group, and resources.
+type Rules = &'static [(&'static str, &'static str, &'static str)];
+
+#[rustfmt::skip]
+const VIEW: Rules = &[
+    (READ, "", "bindings configmaps endpoints events limitranges namespaces namespaces/status persistentvolumeclaims \
+        persistentvolumeclaims/status pods pods/log pods/status replicationcontrollers replicationcontrollers/scale \
+        replicationcontrollers/status resourcequotas resourcequotas/status serviceaccounts services services/status"),
+    (READ, "apps", "controllerrevisions daemonsets daemonsets/status deployments deployments/scale deployments/status replicasets \
+        replicasets/scale replicasets/status statefulsets statefulsets/scale statefulsets/status"),
+    (READ, "autoscaling", "horizontalpodautoscalers horizontalpodautoscalers/status"),
+    (READ, "batch", "cronjobs cronjobs/status jobs jobs/status"),
+    (READ, "discovery.k8s.io", "endpointslices"),
+    (READ, "events.k8s.io", "events"),
+    // Not served, but the Roles of older charts list them, and a user can only grant permissions that it
+    // holds.
+    (READ, "extensions", "daemonsets daemonsets/status deployments deployments/scale deployments/status ingresses ingresses/status \
+        networkpolicies replicasets replicasets/scale replicasets/status replicationcontrollers/scale"),
+    (READ, "networking.k8s.io", "ingresses ingresses/status networkpolicies"),
+    (READ, "policy", "poddisruptionbudgets poddisruptionbudgets/status"),
+];
+
+#[rustfmt::skip]
+const EDIT: Rules = &[
+    (READ_WRITE, "", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy"),
+    (WRITE, "", "configmaps events persistentvolumeclaims pods replicationcontrollers replicationcontrollers/scale serviceaccounts services"),
+    ("create", "", "pods/eviction serviceaccounts/token"),
+    ("impersonate", "", "serviceaccounts"),
+    (WRITE, "apps", "daemonsets deployments deployments/rollback deployments/scale replicasets replicasets/scale statefulsets \
+        statefulsets/scale"),
+    (WRITE, "autoscaling", "horizontalpodautoscalers"),
+    (WRITE, "batch", "cronjobs jobs"),
+    (READ_WRITE, "coordination.k8s.io", "leases"),
+    (WRITE, "events.k8s.io", "events"),
+    (WRITE, "extensions", "daemonsets deployments deployments/rollback deployments/scale ingresses networkpolicies replicasets \
+        replicasets/scale replicationcontrollers/scale"),
+    (WRITE, "networking.k8s.io", "ingresses networkpolicies"),
+    (WRITE, "policy", "poddisruptionbudgets"),
+];
+
+const ADMIN: Rules = &[
+    ("create", "authorization.k8s.io", "localsubjectaccessreviews"),
+    (READ_WRITE, GROUP, "rolebindings roles"),
+];
+
+/// What `view` and `edit` granted beyond Kubernetes' rules before they were aggregated.
+#[rustfmt::skip]
+const LEGACY: [(&str, Rules); 2] = [
+    ("view", &[(READ, "", "pods/ephemeralcontainers podtemplates"), (READ, "coordination.k8s.io", "leases")]),
+    ("edit", &[
+        ("patch update", "", "pods/ephemeralcontainers"),
+        (WRITE, "", "podtemplates"),
+        (WRITE, "apps", "controllerrevisions"),
+    ]),
+];
+
+const EVENTS: [(&str, &str, &str); 2] = [
+    ("create patch update", "", "events"),
+    ("create patch update", "events.k8s.io", "events"),
+];
+
+/// The ClusterRoles that the charts of add-ons bind to their ServiceAccounts.
+#[rustfmt::skip]
+const FOR_ADD_ONS: [(&str, Rules); 9] = [
+    ("system:auth-delegator", &[
+        ("create", "authentication.k8s.io", "tokenreviews"),
+        ("create", "authorization.k8s.io", "subjectaccessreviews"),
+    ]),
+    ("system:heapster", &[(READ, "", "events namespaces nodes pods"), (READ, "extensions", "deployments")]),
+    ("system:kube-aggregator", &[(READ, "", "endpoints services")]),
+    ("system:kube-dns", &[("list watch", "", "endpoints services")]),
+    ("system:kubelet-api-admin", &[
+        ("get list proxy watch", "", "nodes"),
+        ("*", "", "nodes/configz nodes/healthz nodes/log nodes/metrics nodes/pods nodes/proxy nodes/stats"),
+    ]),
+    ("system:node-problem-detector", &[("get", "", "nodes"), ("patch", "", "nodes/status"), EVENTS[0], EVENTS[1]]),
+    ("system:node-proxier", &[
+        ("list watch", "", "endpoints services"),
+        (READ, "", "nodes"),
+        ("list watch", "discovery.k8s.io", "endpointslices"),
+        ("list watch", "networking.k8s.io", "servicecidrs"),
+        EVENTS[0], EVENTS[1],
+    ]),
+    ("system:persistent-volume-provisioner", &[
+        ("create delete get list watch", "", "persistentvolumes"),
+        ("get list update watch", "", "persistentvolumeclaims"),
+        (READ, "storage.k8s.io", "storageclasses"),
+        ("watch", "", "events"),
+        EVENTS[0], EVENTS[1],
+    ]),
+    ("system:volume-scheduler", &[
+        ("get list patch update watch", "", "persistentvolumeclaims persistentvolumes"),
+        (READ, "storage.k8s.io", "storageclasses"),
+    ]),
+];
+
+#[rustfmt::skip]
+const SCHEDULER: Rules = &[
+    (READ, "", "namespaces nodes persistentvolumeclaims persistentvolumes replicationcontrollers services"),
+    ("delete get list watch", "", "pods"),
+    ("create", "", "bindings pods/binding"),
+    ("patch update", "", "pods/status"),
+    (READ, "apps", "replicasets statefulsets"),
+    ("create", "authentication.k8s.io", "tokenreviews"),
+    ("create", "authorization.k8s.io", "subjectaccessreviews"),
+    ("create", "coordination.k8s.io", "leases"),
+    (READ, "policy", "poddisruptionbudgets"),
+    (READ, "storage.k8s.io", "csidrivers csinodes csistoragecapacities volumeattachments"),
+    EVENTS[0], EVENTS[1],
+];
+
+/// A ClusterRole, and the kind and name of the subject that a ClusterRoleBinding of the same name grants it
+/// to.
+const BINDINGS: [(&str, &str, &str); 11] = [
+    ("cluster-admin", "Group", GROUP_ADMINS),
+    ("svcnet:controller", "Group", GROUP_CONTROLLERS),
+    ("svcnet:viewer", "Group", GROUP_VIEWERS),
+    ("system:basic-user", "Group", GROUP_AUTHENTICATED),
+    ("system:discovery", "Group", GROUP_AUTHENTICATED),
+    ("system:kube-scheduler", "User", "system:kube-scheduler"),
+    ("system:monitoring", "Group", "system:monitoring"),
+    ("system:node-proxier", "User", "system:kube-proxy"),
+    ("system:public-info-viewer", "Group", GROUP_AUTHENTICATED),
+    (
+        "system:service-account-issuer-discovery",
+        "Group",
+        "system:serviceaccounts",
+    ),
+    ("system:volume-scheduler", "User", "system:kube-scheduler"),
+];
+
+/// All default objects.
+pub fn objects() -> Vec<Value> {
+    let mut objects = user_facing_roles();
+    objects.extend(
+        system_roles()
+            .iter()
+            .map(|(name, rules)| role("ClusterRole", name, rules)),
+    );
+
+    let reader = PolicyRule::new(READ, "", "configmaps").named("extension-apiserver-authentication");
+    let mut reader = role("Role", "extension-apiserver-authentication-reader", &[reader]);
+    reader["metadata"]["namespace"] = NAMESPACE_SYSTEM.into();
+    objects.push(reader);
+
+    for (name, kind, subject) in BINDINGS {
+        let mut binding = object("ClusterRoleBinding", name);
+        binding["roleRef"] = json!({"apiGroup": GROUP, "kind": "ClusterRole", "name": name});
+        binding["subjects"] = json!([{"apiGroup": GROUP, "kind": kind, "name": subject}]);
+        objects.push(binding);
+    }
+
+    objects
+}
+
+/// The roles that let existing bindings keep their permissions, if an earlier release wrote the stored
+/// ClusterRole `view`. They are created before `view` is reconciled, hence only once, and an administrator
+/// may delete them.
+pub fn legacy_roles(view: &Value) -> Vec<Value> {
+    if view.has("aggregationRule") || view["metadata"]["annotations"].has(AUTOUPDATE) {
+        return Vec::new();
+    }
+
+    LEGACY
+        .iter()
+        .map(|(target, table)| {
+            let mut role = role("ClusterRole", &format!("svcnet:legacy-{target}"), &rules(table));
+            role["metadata"]["labels"] = json!({label(target): "true"});
+            role["metadata"]["annotations"] = json!({});
+            role
+        })
+        .collect()
+}
+
+/// The label that adds a ClusterRole to `view`, `edit` or `admin`.
+fn label(target: &str) -> String {
+    format!("{GROUP}/aggregate-to-{target}")
+}
+
+/// `view`, `edit` and `admin`, and the roles that they aggregate.
+fn user_facing_roles() -> Vec<Value> {
+    let mut roles = Vec::new();
+    for (name, includer) in [("view", Some("edit")), ("edit", Some("admin")), ("admin", None)] {
+        let mut role = object("ClusterRole", name);
+        role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {label(name): "true"}}]});
+        if let Some(includer) = includer {
+            role["metadata"]["labels"][label(includer)] = "true".into();
+        }
+        roles.push(role);
+    }
+
+    // In Kubernetes these kinds are custom resources, whose charts add them to the roles in the same way.
+    let mut add_on_reads = built_in::for_kinds(READ, |kind| kind.is_custom() && kind.namespaced);
+    add_on_reads.push(built_in::metrics_reader());
+    let routes: Vec<&str> = registry::kinds()
+        .iter()
+        .filter(|kind| kind.group == GROUP_GATEWAY && kind.namespaced && kind.stored_version.is_none())
+        .map(|kind| kind.plural)
+        .collect();
+    let add_on_writes = vec![PolicyRule::new(WRITE, GROUP_GATEWAY, &routes.join(" "))];
+
+    for (owner, target, rules) in [
+        ("system", "view", rules(VIEW)),
+        ("system", "edit", rules(EDIT)),
+        ("system", "admin", rules(ADMIN)),
+        ("svcnet", "view", add_on_reads),
+        ("svcnet", "edit", add_on_writes),
+    ] {
+        let mut role = role("ClusterRole", &format!("{owner}:aggregate-to-{target}"), &rules);
+        role["metadata"]["labels"][label(target)] = "true".into();
+        roles.push(role);
+    }
+    roles
+}
+
+fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
+    let health = PolicyRule::for_paths("get", "/healthz /livez /readyz /version /version/");
+    let discovery = PolicyRule::for_paths("get", DISCOVERY_PATHS);
+    let monitoring = vec![
+        PolicyRule::for_paths("get", HEALTH_PATHS),
+        PolicyRule::for_paths("get", "/metrics /metrics/slis"),
+        PolicyRule::new("get", "", "nodes/metrics"),
+    ];
+    let issuer = PolicyRule::for_paths(
+        "get",
+        "/.well-known/openid-configuration /.well-known/openid-configuration/ /openid/v1/jwks /openid/v1/jwks/",
+    );
+    let mut scheduler = rules(SCHEDULER);
+    scheduler.push(
+        PolicyRule::new("get list update watch", "coordination.k8s.io", "leases").named("kube-scheduler"),
+    );
+
+    let mut roles = vec![
+        ("cluster-admin", built_in::cluster_admin()),
+        ("svcnet:controller", built_in::controller()),
+        ("svcnet:viewer", built_in::viewer()),
+        ("system:basic-user", built_in::basic_user()),
+        ("system:discovery", vec![health.clone(), discovery]),
+        ("system:kube-scheduler", scheduler),
+        ("system:monitoring", monitoring),
+        ("system:public-info-viewer", vec![health]),
+        ("system:service-account-issuer-discovery", vec![issuer]),
+    ];
+
+    let approver = PolicyRule::new("approve", "certificates.k8s.io", "signers")
+        .named("kubernetes.io/kube-apiserver-client");
+    roles.push((
+        "system:certificates.k8s.io:kube-apiserver-client-approver",
+        vec![approver],
+    ));
+    roles.extend(FOR_ADD_ONS.map(|(name, table)| (name, rules(table))));
+    roles
+}
+
+fn rules(table: Rules) -> Vec<PolicyRule> {
+    table
+        .iter()
+        .map(|(verbs, group, resources)| PolicyRule::new(verbs, group, resources))
+        .collect()
+}
+
+fn role(kind: &str, name: &str, rules: &[PolicyRule]) -> Value {
+    let mut role = object(kind, name);
+    role["rules"] = json!(rules);
+    role
+}
+
+fn object(kind: &str, name: &str) -> Value {
+    json!({
+        "apiVersion": format!("{GROUP}/v1"), "kind": kind,
+        "metadata": {"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}, "annotations": {AUTOUPDATE: "true"}},
+    })
+}
+
+/// The stored object, plus whatever it lacks from the default. An administrator's additions are kept.
+pub fn reconciled(stored: &Value, default: &Value) -> Value {
+    let mut new = stored.clone();
+    // A binding with the same name but another role belongs to a user: adding subjects would grant them that
+    // role.
+    if stored["metadata"]["annotations"][AUTOUPDATE] == "false" || stored["roleRef"] != default["roleRef"] {
+        return new;
+    }
+
+    for map in ["labels", "annotations"] {
+        for (key, value) in default["metadata"].entries(map) {
+            if new["metadata"][map][key].is_null() {
+                new["metadata"][map][key] = value.into();
+            }
+        }
+    }
+
+    let rules = rules_of(stored);
+    for rule in rules_of(default).into_iter().filter(|rule| !rules.contains(rule)) {
+        push(&mut new["rules"], json!(rule));
+    }
+
+    for subject in default.list("subjects") {
+        if !stored.list("subjects").contains(subject) {
+            push(&mut new["subjects"], subject.clone());
+        }
+    }
+
+    for selector in default["aggregationRule"].list("clusterRoleSelectors") {
+        if !stored["aggregationRule"]
+            .list("clusterRoleSelectors")
+            .contains(selector)
+        {
+            push(
+                &mut new["aggregationRule"]["clusterRoleSelectors"],
+                selector.clone(),
+            );
+        }
+    }
+
+    new
+}
+
+fn push(list: &mut Value, item: Value) {
+    match list.as_array_mut() {
+        Some(items) => items.push(item),
+        None => *list = json!([item]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use svcnet_api::registry::by_kind;
+
+    use super::*;
+
+    fn default(kind: &str, name: &str) -> Value {
+        let is_it = |object: &Value| object["kind"] == kind && object["metadata"]["name"] == name;
+        objects().into_iter().find(is_it).unwrap()
+    }
+
+    #[test]
+    fn default_objects_are_valid_and_reconciled() {
+        for object in objects() {
+            let kind = by_kind(object.text("apiVersion"), object.text("kind")).unwrap();
+            assert_eq!(kind.validate(&object, None), [], "{object}");
+            assert_eq!(reconciled(&object, &object), object);
+        }
+    }
+
+    #[test]
+    fn only_an_upgrade_creates_legacy_roles() {
+        let released = json!({"metadata": {"name": "view"}, "rules": []});
+        assert_eq!(legacy_roles(&released).len(), 2);
+        let upgraded = reconciled(&released, &default("ClusterRole", "view"));
+        assert!(legacy_roles(&upgraded).is_empty());
+    }
+
+    #[test]
+    fn reconciliation_only_adds() {
+        let delegator = default("ClusterRole", "system:auth-delegator");
+        let own = PolicyRule::new("get", "", "pods");
+        let mut edited = json!({"metadata": {"name": "system:auth-delegator"}, "rules": [own]});
+        let rules = rules_of(&reconciled(&edited, &delegator));
+        assert_eq!(rules, [vec![own], rules_of(&delegator)].concat());
+
+        edited["metadata"]["annotations"] = json!({AUTOUPDATE: "false"});
+        assert_eq!(reconciled(&edited, &delegator), edited);
+    }
+
+    #[test]
+    fn a_binding_of_another_role_gets_no_subjects() {
+        let discovery = default("ClusterRoleBinding", "system:discovery");
+        let mut own = discovery.clone();
+        own["roleRef"]["name"] = "cluster-admin".into();
+        own["subjects"] = json!([]);
+        assert_eq!(reconciled(&own, &discovery), own);
+    }
+}

@@ -1,0 +1,189 @@
+//! PolicyRules and what they match (Kubernetes, pkg/apis/rbac/v1/evaluation_helpers.go).
+
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::Attributes;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PolicyRule {
+    #[serde(deserialize_with = "list")]
+    pub(crate) verbs: Vec<String>,
+    #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) api_groups: Vec<String>,
+    #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) resources: Vec<String>,
+    /// Empty for all objects.
+    #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) resource_names: Vec<String>,
+    #[serde(
+        rename = "nonResourceURLs",
+        deserialize_with = "list",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    pub paths: Vec<String>,
+}
+
+/// Go decodes `null` as an empty list, or as an empty string within one.
+fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let items = Option::<Vec<Option<String>>>::deserialize(deserializer)?;
+    Ok(items
+        .into_iter()
+        .flatten()
+        .map(Option::unwrap_or_default)
+        .collect())
+}
+
+fn words(text: &str) -> Vec<String> {
+    text.split_whitespace().map(str::to_string).collect()
+}
+
+impl PolicyRule {
+    /// A rule for resources of one API group. Verbs and resources are separated by spaces.
+    pub(crate) fn new(verbs: &str, group: &str, resources: &str) -> Self {
+        Self {
+            verbs: words(verbs),
+            api_groups: vec![group.to_string()],
+            resources: words(resources),
+            ..Self::default()
+        }
+    }
+
+    /// A rule for non-resource paths.
+    pub(crate) fn for_paths(verbs: &str, paths: &str) -> Self {
+        Self {
+            verbs: words(verbs),
+            paths: words(paths),
+            ..Self::default()
+        }
+    }
+
+    /// Limits the rule to objects with this name.
+    pub(crate) fn named(mut self, name: &str) -> Self {
+        self.resource_names.push(name.to_string());
+        self
+    }
+
+    pub(crate) fn allows(&self, wanted: &Attributes<'_>) -> bool {
+        self.has_verb(wanted.verb)
+            && self.has_group(wanted.group)
+            && self.has_resource(wanted.resource, wanted.subresource)
+            && self.has_name(wanted.name)
+    }
+
+    pub(crate) fn allows_path(&self, path: &str, verb: &str) -> bool {
+        self.has_verb(verb) && self.has_path(path)
+    }
+
+    pub(super) fn has_verb(&self, verb: &str) -> bool {
+        self.verbs.iter().any(|own| own == "*" || own == verb)
+    }
+
+    pub(super) fn has_group(&self, group: &str) -> bool {
+        self.api_groups.iter().any(|own| own == "*" || own == group)
+    }
+
+    /// `*/scale` matches that subresource of every resource. `pods/*` is not a wildcard.
+    pub(super) fn has_resource(&self, resource: &str, subresource: &str) -> bool {
+        self.resources.iter().any(|own| {
+            if own == "*" || subresource.is_empty() {
+                return own == "*" || own == resource;
+            }
+            let parent = own
+                .strip_suffix(subresource)
+                .and_then(|rest| rest.strip_suffix('/'));
+            parent.is_some_and(|parent| parent == "*" || parent == resource)
+        })
+    }
+
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        self.resource_names.is_empty() || self.resource_names.iter().any(|own| own == name)
+    }
+
+    pub(super) fn has_path(&self, path: &str) -> bool {
+        self.paths
+            .iter()
+            .any(|own| own == path || own.ends_with('*') && path.starts_with(own.trim_end_matches('*')))
+    }
+}
+
+/// The form of kube-apiserver's messages: `{APIGroups:[""], Resources:["pods"], Verbs:["get" "list"]}`.
+impl fmt::Display for PolicyRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fields = [
+            ("APIGroups", &self.api_groups),
+            ("Resources", &self.resources),
+            ("NonResourceURLs", &self.paths),
+            ("ResourceNames", &self.resource_names),
+            ("Verbs", &self.verbs),
+        ];
+        let set: Vec<String> = fields
+            .iter()
+            .filter(|(_, values)| !values.is_empty())
+            .map(|(name, values)| format!("{name}:{}", quoted(values)))
+            .collect();
+        write!(f, "{{{}}}", set.join(", "))
+    }
+}
+
+/// A list as Go's `%q` prints it.
+pub(super) fn quoted(values: &[String]) -> String {
+    let quoted: Vec<String> = values.iter().map(|value| format!("{value:?}")).collect();
+    format!("[{}]", quoted.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn allows(rule: &PolicyRule, verb: &str, resource: &str, name: &str) -> bool {
+        let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+        rule.allows(&Attributes {
+            verb,
+            resource,
+            subresource,
+            name,
+            ..Attributes::default()
+        })
+    }
+
+    #[test]
+    fn resources_match_by_name_or_wildcard() {
+        let rule = PolicyRule::new("get", "", "pods nodes/metrics */scale services/*");
+        for (resource, expected) in [
+            ("pods", true),
+            ("pods/log", false),
+            ("nodes", false),
+            ("nodes/metrics", true),
+            ("nodes/ics", false),
+            ("gadgets/scale", true),
+            ("services/proxy", false),
+            ("*", false),
+        ] {
+            assert_eq!(allows(&rule, "get", resource, "x"), expected, "{resource}");
+        }
+        assert!(!allows(&rule, "*", "pods", "x"));
+        assert!(allows(&PolicyRule::new("*", "*", "*"), "bind", "pods/exec", ""));
+
+        let named = rule.named("web");
+        assert!(allows(&named, "get", "pods", "web"));
+        assert!(!allows(&named, "get", "pods", "db") && !allows(&named, "get", "pods", ""));
+    }
+
+    #[test]
+    fn paths_match_exactly_or_by_prefix() {
+        let rule = PolicyRule::for_paths("get", "/metrics /logs/*");
+        assert!(rule.allows_path("/metrics", "get") && rule.allows_path("/logs/x", "get"));
+        assert!(!rule.allows_path("/metrics/cadvisor", "get") && !rule.allows_path("/metrics", "post"));
+        assert!(!rule.allows_path("/logs", "get"));
+    }
+
+    #[test]
+    fn null_is_an_empty_list() {
+        let rule = r#"{"verbs": ["get"], "apiGroups": [null], "resources": ["pods"], "resourceNames": null}"#;
+        let rule: PolicyRule = serde_json::from_str(rule).unwrap();
+        assert_eq!(rule, PolicyRule::new("get", "", "pods"));
+    }
+}

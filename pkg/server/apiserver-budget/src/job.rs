@@ -1,0 +1,310 @@
+//! The work of one request: the memory of its decoded objects, and the threads on which it computes.
+//!
+//! A job starts on the runtime's threads, where most requests also finish. Once it is
+//! [offloaded](Job::offload), each poll of its future waits for a turn, and runs on a thread that the runtime
+//! has replaced with another. A job that waits for a lock, the disk or a webhook holds no turn.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+
+use svcnet_api::ApiError;
+use svcnet_apiserver_object::weight;
+use svcnet_store::Entry;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+use super::Lane;
+use super::memory::{Grant, Reservation};
+
+/// The copies of an object that a write holds at its peak: the body, the stored object, the new one, and one
+/// that is being derived from it.
+pub const WRITE_COPIES: usize = 4;
+/// The copies of an object that converting, selecting or rendering it holds at its peak.
+const READ_COPIES: usize = 3;
+/// How much JSON a job may parse on the runtime's threads, in bytes. The memory for that is
+/// not reserved, because only one such object for each thread exists at a time.
+const INLINE_BYTES_MAX: usize = 16 << 10;
+/// How much JSON a job parses in one turn, in bytes.
+const TURN_BYTES: usize = 256 << 10;
+/// A job that reserves more than this many bytes is offloaded.
+const INLINE_MEMORY_MAX: usize = 1 << 20;
+
+/// After a job that has reserved this many bytes, free memory is returned to the kernel.
+const TRIM_BYTES_MIN: usize = 4 << 20;
+
+tokio::task_local! {
+    static CURRENT: Job;
+}
+
+/// Clones refer to the same job.
+#[derive(Debug, Clone)]
+pub struct Job(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    lane: Arc<Lane>,
+    client: Arc<str>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_offloaded: bool,
+    /// See [`Job::note_commit`].
+    is_committed: bool,
+    /// The JSON that was parsed since the job last yielded, in bytes.
+    parsed: usize,
+    /// The revision of the stored object for whose write memory is reserved.
+    covered: Option<u64>,
+    /// The largest weight of stored objects that the job has prepared to read at once.
+    heaviest_read: usize,
+    reservation: Reservation,
+}
+
+impl Job {
+    pub(super) fn new(lane: Arc<Lane>, client: Arc<str>) -> Self {
+        Self(Arc::new(Inner {
+            lane,
+            client,
+            state: Mutex::default(),
+        }))
+    }
+
+    /// The job whose [`run`](Self::run) has called this.
+    pub fn current() -> Option<Self> {
+        CURRENT.try_with(Self::clone).ok()
+    }
+
+    /// Runs the job's future, and then releases its memory. Within a running job, it only awaits the future: a
+    /// task that needed two turns could deadlock.
+    pub async fn run<T>(&self, future: Pin<&mut (dyn Future<Output = T> + Send + '_)>) -> T {
+        if Self::current().is_some() {
+            return future.await;
+        }
+
+        CURRENT.scope(self.clone(), self.drive(future)).await
+    }
+
+    async fn drive<T>(&self, mut future: Pin<&mut (dyn Future<Output = T> + Send + '_)>) -> T {
+        loop {
+            let is_offloaded = self.state().is_offloaded;
+            // Others may be waiting for the overdraft, so its one holder does not queue.
+            let holds_overdraft = self.state().reservation.is_overdraft();
+            let turn = if is_offloaded && !holds_overdraft {
+                Some(self.0.lane.turns.take(&self.0.client, 1).await)
+            } else {
+                None
+            };
+
+            let mut polled = Poll::Pending;
+            poll_fn(|context| {
+                let mut poll = || {
+                    polled = future.as_mut().poll(context);
+                    if polled.is_ready() {
+                        self.release();
+                    }
+                };
+                if is_offloaded {
+                    off_the_runtime(&mut poll);
+                } else {
+                    poll();
+                }
+                Poll::Ready(())
+            })
+            .await;
+            drop(turn);
+
+            if let Poll::Ready(output) = polled {
+                return output;
+            }
+            // The future has registered this task's waker.
+            until_woken().await;
+        }
+    }
+
+    /// Moves the rest of the job off the runtime's threads.
+    pub async fn offload(&self) {
+        if !std::mem::replace(&mut self.state().is_offloaded, true) {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Waits until a total of `bytes` is reserved. The caller must not hold an object's lock, for which the
+    /// holder of the overdraft may wait.
+    pub async fn reserve(&self, bytes: usize) -> Result<(), ApiError> {
+        if !self.try_reserve(bytes) {
+            let held = self.reserved();
+            let Inner { lane, client, .. } = &*self.0;
+            let grant = lane.jobs.take(client, held, bytes - held).await?;
+            self.state().reservation.add(grant);
+        }
+
+        if bytes > INLINE_MEMORY_MAX {
+            self.offload().await;
+        }
+
+        Ok(())
+    }
+
+    /// Reserves a total of `bytes` if there is room now.
+    pub fn try_reserve(&self, bytes: usize) -> bool {
+        let State {
+            reservation,
+            is_committed,
+            ..
+        } = &mut *self.state();
+        let missing = reservation.missing(bytes);
+        if missing == 0 {
+            return true;
+        }
+
+        let Inner { lane, client, .. } = &*self.0;
+        let grant = match lane.jobs.try_take(client, reservation.bytes(), missing) {
+            Some(grant) => grant,
+            None if *is_committed => Grant::Bytes(missing, lane.jobs.pool.charge(client, missing)),
+            None => return false,
+        };
+        reservation.add(grant);
+        true
+    }
+
+    /// From now on the job is not refused, because its client would repeat a write that has succeeded.
+    pub fn note_commit(&self) {
+        self.state().is_committed = true;
+    }
+
+    /// Whether the job has left the runtime's workers.
+    pub fn is_offloaded(&self) -> bool {
+        self.state().is_offloaded
+    }
+
+    pub fn reserved(&self) -> usize {
+        self.state().reservation.bytes()
+    }
+
+    /// Call before scanning or parsing this much text. Offloads a job that has much to parse, and ends its turn
+    /// from time to time.
+    pub async fn pace(&self, bytes: usize) {
+        let must_yield = {
+            let mut state = self.state();
+            state.parsed = state.parsed.saturating_add(bytes);
+            let allowed = if state.is_offloaded {
+                TURN_BYTES
+            } else {
+                INLINE_BYTES_MAX
+            };
+            let is_used_up = state.parsed > allowed;
+            if is_used_up {
+                state.is_offloaded = true;
+                state.parsed = 0;
+            }
+            is_used_up
+        };
+
+        if must_yield {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Call before parsing a stored object that is dropped again before the next `await`.
+    pub async fn prepare_read(&self, json: &[u8]) -> Result<(), ApiError> {
+        self.pace(json.len()).await;
+        if json.len() <= INLINE_BYTES_MAX {
+            return Ok(());
+        }
+
+        self.reserve_read(weight::of_json(json, usize::MAX)).await
+    }
+
+    /// Reserves the memory for reading objects of this weight.
+    pub async fn reserve_read(&self, weight: usize) -> Result<(), ApiError> {
+        self.note_read(weight);
+        self.reserve(weight.saturating_mul(READ_COPIES)).await
+    }
+
+    pub fn heaviest_read(&self) -> usize {
+        self.state().heaviest_read
+    }
+
+    fn note_read(&self, weight: usize) {
+        let mut state = self.state();
+        state.heaviest_read = state.heaviest_read.max(weight);
+    }
+
+    /// Reserves the memory for a write with a body of this weight, and with the object that is stored now.
+    pub async fn prepare_write(&self, body_weight: usize, stored: Option<Entry>) -> Result<(), ApiError> {
+        let revision = stored.as_ref().map(|entry| entry.revision);
+        let mut weight = body_weight;
+
+        if let Some(entry) = stored {
+            self.pace(entry.value.len()).await;
+            let stored_weight = weight::of_json(&entry.value, usize::MAX);
+            self.note_read(stored_weight);
+            weight = weight.max(stored_weight);
+        }
+
+        self.reserve(weight.saturating_mul(WRITE_COPIES)).await?;
+        self.state().covered = revision;
+        Ok(())
+    }
+
+    /// Whether a write of this stored object is prepared, or could be prepared without waiting.
+    pub fn try_prepare_write(&self, stored: &Entry) -> bool {
+        let is_offloaded = {
+            let state = self.state();
+            if state.covered == Some(stored.revision) {
+                return true;
+            }
+            state.is_offloaded
+        };
+
+        if !is_offloaded && stored.value.len() > INLINE_BYTES_MAX {
+            return false;
+        }
+
+        let weight = weight::of_json(&stored.value, usize::MAX);
+        self.try_reserve(weight.saturating_mul(WRITE_COPIES))
+    }
+
+    /// Releases the job's memory. The caller must hold no decoded objects.
+    pub fn release(&self) {
+        let mut state = self.state();
+        let reservation = std::mem::take(&mut state.reservation);
+        let is_offloaded = state.is_offloaded;
+        state.covered = None;
+        drop(state);
+
+        // The next large job may allocate in another arena of the C library.
+        if is_offloaded && (reservation.is_overdraft() || reservation.bytes() >= TRIM_BYTES_MIN) {
+            svcnet_netlink::memory::trim_heap();
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Hands the runtime's other tasks to another thread while `work` runs. Unlike `spawn_blocking`, this lets
+/// `work` borrow. A runtime with one thread, as in tests, cannot do that.
+fn off_the_runtime(work: &mut dyn FnMut()) {
+    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+        work();
+    } else {
+        tokio::task::block_in_place(work);
+    }
+}
+
+/// Returns `Pending` once, without arranging for a wakeup.
+async fn until_woken() {
+    let mut is_woken = false;
+    poll_fn(|_| {
+        if std::mem::replace(&mut is_woken, true) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
+}

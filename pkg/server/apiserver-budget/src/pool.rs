@@ -1,0 +1,420 @@
+//! A resource that clients share fairly: bytes of memory, or slots.
+//!
+//! Waiting clients are served in the order of how much they hold, and then of how long they have held the
+//! resource while others waited (start-time fair queueing). The requests of one client are served in order.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+/// A client may hold a third of what remains free (the dynamic threshold of Choudhury and Hahne). One client
+/// therefore gets at most a quarter of a pool, and a newcomer finds room even if many clients are at their
+/// limit.
+const FREE_PER_HELD: usize = 3;
+/// Amounts up to this many bytes are counted separately, so that a client's large requests do not hold up its
+/// small ones.
+const SMALL_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Capacity {
+    Bytes(usize),
+    /// One client may hold all of them.
+    Slots(usize),
+}
+
+/// Cheap to clone.
+#[derive(Debug, Clone)]
+pub(super) struct Pool {
+    capacity: Capacity,
+    state: Arc<Mutex<State>>,
+}
+
+/// A part of a pool, until it is dropped.
+#[derive(Debug)]
+pub struct Share {
+    pool: Pool,
+    holder: Holder,
+    amount: usize,
+    since: Instant,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Holder {
+    client: Arc<str>,
+    is_small: bool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    used: usize,
+    /// Includes waiters that have given up, until they are the first of their holder.
+    waiters: usize,
+    /// The `service` of the holder that was served last.
+    clock: Duration,
+    holders: HashMap<Holder, Usage>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    held: usize,
+    /// The sum of the lifetimes of the shares for which others had to wait.
+    service: Duration,
+    waiters: VecDeque<Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    amount: usize,
+    grant: oneshot::Sender<Share>,
+}
+
+/// A place in the queue. Leaving it may let the requests behind it pass.
+struct Place<'a> {
+    pool: &'a Pool,
+    granted: oneshot::Receiver<Share>,
+    is_served: bool,
+}
+
+impl Capacity {
+    fn admits(self, used: usize, held: usize, amount: usize) -> bool {
+        let used = used.saturating_add(amount);
+        match self {
+            Self::Slots(slots) => used <= slots,
+            Self::Bytes(bytes) => held.saturating_add(amount) <= bytes.saturating_sub(used) / FREE_PER_HELD,
+        }
+    }
+}
+
+impl Holder {
+    fn new(client: &Arc<str>, amount: usize) -> Self {
+        Self {
+            client: client.clone(),
+            is_small: amount <= SMALL_BYTES_MAX,
+        }
+    }
+}
+
+impl Usage {
+    fn is_active(&self) -> bool {
+        self.held > 0 || !self.waiters.is_empty()
+    }
+}
+
+impl Pool {
+    pub(super) fn new(capacity: Capacity) -> Self {
+        Self {
+            capacity,
+            state: Arc::default(),
+        }
+    }
+
+    /// The most that one client can get.
+    pub(super) fn amount_max(&self) -> usize {
+        match self.capacity {
+            Capacity::Bytes(bytes) => bytes / (FREE_PER_HELD + 1),
+            Capacity::Slots(slots) => slots,
+        }
+    }
+
+    /// Takes a share if the client has room for it now.
+    pub(super) fn try_take(&self, client: &Arc<str>, amount: usize) -> Option<Share> {
+        let holder = Holder::new(client, amount);
+        let mut state = self.state();
+        if !self.has_room(&state, &holder, amount) {
+            return None;
+        }
+
+        Some(self.grant(&mut state, holder, amount))
+    }
+
+    /// Waits for a share. Never returns for more than [`Self::amount_max`].
+    pub(super) async fn take(&self, client: &Arc<str>, amount: usize) -> Share {
+        if amount > self.amount_max() {
+            return std::future::pending().await;
+        }
+
+        let holder = Holder::new(client, amount);
+        let (grant, granted) = oneshot::channel();
+        {
+            let mut state = self.state();
+            if self.has_room(&state, &holder, amount) {
+                return self.grant(&mut state, holder, amount);
+            }
+
+            state.waiters += 1;
+            let clock = state.clock;
+            let usage = state.holders.entry(holder).or_default();
+            usage.service = usage.service.max(clock);
+            usage.waiters.push_back(Waiter { amount, grant });
+        }
+
+        let mut place = Place {
+            pool: self,
+            granted,
+            is_served: false,
+        };
+        let Ok(share) = (&mut place.granted).await else {
+            unreachable!("invariant: a waiter is removed only with its share, or after it has given up");
+        };
+        place.is_served = true;
+        share
+    }
+
+    /// Counts memory that is already allocated. If the client has no room for it, its next requests wait.
+    pub(super) fn charge(&self, client: &Arc<str>, amount: usize) -> Share {
+        // A debt beyond the client's own part would delay all others.
+        let amount = amount.min(self.amount_max());
+        self.grant(&mut self.state(), Holder::new(client, amount), amount)
+    }
+
+    fn has_room(&self, state: &State, holder: &Holder, amount: usize) -> bool {
+        let Some(usage) = state.holders.get(holder) else {
+            return self.capacity.admits(state.used, 0, amount);
+        };
+        usage.waiters.is_empty() && self.capacity.admits(state.used, usage.held, amount)
+    }
+
+    fn grant(&self, state: &mut State, holder: Holder, amount: usize) -> Share {
+        state.used += amount;
+        state.holders.entry(holder.clone()).or_default().held += amount;
+        Share {
+            pool: self.clone(),
+            holder,
+            amount,
+            since: Instant::now(),
+        }
+    }
+
+    fn release(&self, share: &Share) {
+        let mut state = self.state();
+        state.used -= share.amount;
+        let is_contended = state.waiters > 0;
+        if let Some(usage) = state.holders.get_mut(&share.holder) {
+            usage.held -= share.amount;
+            if is_contended {
+                usage.service += share.since.elapsed();
+            } else if !usage.is_active() {
+                state.holders.remove(&share.holder);
+            }
+        }
+
+        if is_contended {
+            self.serve_waiters(state);
+        }
+    }
+
+    /// Grants shares to the waiters that have room now.
+    fn serve_waiters(&self, mut state: MutexGuard<'_, State>) {
+        let mut granted = Vec::new();
+        while let Some((holder, waiter)) = self.next_waiter(&mut state) {
+            let share = self.grant(&mut state, holder, waiter.amount);
+            granted.push((waiter, share));
+        }
+
+        // A client that sends one request at a time keeps its service between them, while others wait.
+        let clock = state.clock;
+        let is_contended = state.waiters > 0;
+        state
+            .holders
+            .retain(|_, usage| usage.is_active() || (is_contended && usage.service > clock));
+
+        // Without the lock: if a waiter has just given up, its share is released in turn.
+        drop(state);
+        for (waiter, share) in granted {
+            _ = waiter.grant.send(share);
+        }
+    }
+
+    fn next_waiter(&self, state: &mut State) -> Option<(Holder, Waiter)> {
+        let mut next: Option<(&Holder, &mut Usage)> = None;
+        for (holder, usage) in &mut state.holders {
+            while usage
+                .waiters
+                .front()
+                .is_some_and(|waiter| waiter.grant.is_closed())
+            {
+                usage.waiters.pop_front();
+                state.waiters -= 1;
+            }
+
+            let Some(waiter) = usage.waiters.front() else {
+                continue;
+            };
+            if !self.capacity.admits(state.used, usage.held, waiter.amount) {
+                continue;
+            }
+
+            let rank = (usage.held, usage.service);
+            if next
+                .as_ref()
+                .is_none_or(|(_, best)| rank < (best.held, best.service))
+            {
+                next = Some((holder, usage));
+            }
+        }
+
+        let (holder, usage) = next?;
+        let waiter = usage.waiters.pop_front()?;
+        state.waiters -= 1;
+        state.clock = state.clock.max(usage.service);
+        Some((holder.clone(), waiter))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.pool.release(self);
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        if !self.is_served {
+            self.granted.close();
+            self.pool.serve_waiters(self.pool.state());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use futures::future::BoxFuture;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// A request that has been polled once, and so is in the queue.
+    fn waiting(pool: &Pool, client: &str, amount: usize) -> BoxFuture<'static, Share> {
+        let pool = pool.clone();
+        let client = Arc::from(client);
+        let mut request = async move { pool.take(&client, amount).await }.boxed();
+        assert!((&mut request).now_or_never().is_none());
+        request
+    }
+
+    fn fill(pool: &Pool, client: &str) -> Vec<Share> {
+        std::iter::from_fn(|| pool.try_take(&client.into(), MIB / 2)).collect()
+    }
+
+    #[test]
+    fn a_client_gets_a_quarter_and_others_still_find_room() {
+        let pool = Pool::new(Capacity::Bytes(32 * MIB));
+        let first = fill(&pool, "first");
+        assert_eq!(pool.state().used, 8 * MIB);
+        assert!(
+            pool.try_take(&"first".into(), 1024).is_some(),
+            "small requests pass"
+        );
+
+        let others: Vec<_> = (0..100).map(|index| fill(&pool, &index.to_string())).collect();
+        assert!(pool.state().used < 32 * MIB);
+        assert!(pool.try_take(&"newcomer".into(), 64 << 10).is_some());
+
+        drop((first, others));
+        assert_eq!(pool.state().used, 0);
+    }
+
+    #[test]
+    fn a_backlog_does_not_delay_another_client() {
+        let pool = Pool::new(Capacity::Slots(1));
+        let running = pool.try_take(&"busy".into(), 1).unwrap();
+        let mut backlog: Vec<_> = (0..10).map(|_| waiting(&pool, "busy", 1)).collect();
+        let other = waiting(&pool, "other", 1);
+
+        std::thread::sleep(Duration::from_millis(1));
+        drop(running);
+        let served = other.now_or_never().unwrap();
+        assert!((&mut backlog[0]).now_or_never().is_none());
+
+        drop(served);
+        for request in backlog {
+            assert!(request.now_or_never().is_some(), "in order");
+        }
+    }
+
+    #[test]
+    fn clients_that_come_and_go_do_not_starve_a_backlog() {
+        let pool = Pool::new(Capacity::Slots(1));
+        let running = pool.try_take(&"busy".into(), 1).unwrap();
+        let mut backlog = waiting(&pool, "busy", 1);
+        let mut next = waiting(&pool, "a", 1);
+        std::thread::sleep(Duration::from_millis(2));
+        drop(running);
+
+        for client in ["b", "a"].into_iter().cycle().take(10_000) {
+            if (&mut backlog).now_or_never().is_some() {
+                return;
+            }
+            let running = next.now_or_never().unwrap();
+            next = waiting(&pool, client, 1);
+            std::thread::sleep(Duration::from_millis(1));
+            drop(running);
+        }
+        panic!("the backlog was never served");
+    }
+
+    #[test]
+    fn a_debt_delays_its_client_until_it_is_paid() {
+        let pool = Pool::new(Capacity::Bytes(32 * MIB));
+        let debt = pool.charge(&"a".into(), 9 * MIB);
+        let request = waiting(&pool, "a", MIB);
+        assert!(pool.try_take(&"b".into(), MIB).is_some());
+
+        drop(debt);
+        assert!(request.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_request_that_gives_up_lets_the_next_one_pass() {
+        let pool = Pool::new(Capacity::Bytes(32 * MIB));
+        let _held = pool.try_take(&"a".into(), 4 * MIB).unwrap();
+        let first = waiting(&pool, "a", 6 * MIB);
+        let second = waiting(&pool, "a", MIB);
+
+        drop(first);
+        assert!(second.now_or_never().is_some());
+    }
+
+    proptest! {
+        /// Requests are made, abandoned and finished in any order.
+        #[test]
+        fn the_capacity_holds_and_every_waiter_is_served(
+            steps in prop::collection::vec((0..4_u8, 0..5_u8, 1..8 * MIB, any::<prop::sample::Index>()), 0..200),
+        ) {
+            let pool = Pool::new(Capacity::Bytes(32 * MIB));
+            let mut held = Vec::new();
+            let mut requests: Vec<BoxFuture<'static, Share>> = Vec::new();
+            for (action, client, amount, index) in steps {
+                match action {
+                    0 if !held.is_empty() => drop(held.remove(index.index(held.len()))),
+                    1 if !requests.is_empty() => drop(requests.remove(index.index(requests.len()))),
+                    _ => {
+                        let pool = pool.clone();
+                        let amount = amount >> (index.index(2) * 6);
+                        requests.push(async move { pool.take(&client.to_string().into(), amount + 1).await }.boxed());
+                    }
+                }
+                requests.retain_mut(|request| request.now_or_never().map(|share| held.push(share)).is_none());
+                prop_assert!(pool.state().used <= 32 * MIB);
+            }
+
+            held.clear();
+            while !requests.is_empty() {
+                let before = requests.len();
+                requests.retain_mut(|request| request.now_or_never().is_none());
+                prop_assert!(requests.len() < before);
+            }
+            let state = pool.state();
+            prop_assert_eq!((state.used, state.waiters, state.holders.len()), (0, 0, 0));
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Decides whether PodDisruptionBudgets allow the eviction of a pod. A controller maintains their status.
+
+use serde_json::{Value, json};
+use svcnet_api::selector::LabelSelector;
+use svcnet_api::{ApiError, Fields as _, Reason};
+
+use super::{meta_text, metadata, now, text};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Decision {
+    /// No budget counts the pod.
+    Free,
+    /// The eviction consumes one of the disruptions that this budget allows.
+    Takes(String),
+}
+
+/// # Errors
+/// 429 while a budget forbids the eviction, 500 if several budgets select the pod.
+pub fn decide(pod: &Value, budgets: impl Iterator<Item = Value>) -> Result<Decision, ApiError> {
+    let has_ended = matches!(text(pod, "/status/phase"), "Succeeded" | "Failed" | "Pending");
+    if has_ended || super::is_terminating(pod) {
+        return Ok(Decision::Free);
+    }
+
+    let mut selecting = budgets.filter(|budget| selects(budget, pod));
+    let Some(budget) = selecting.next() else {
+        return Ok(Decision::Free);
+    };
+    if selecting.next().is_some() {
+        return Err(ApiError::internal(
+            "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
+        ));
+    }
+
+    if !is_ready(pod) && may_evict_unready(&budget) {
+        return Ok(Decision::Free);
+    }
+
+    take_one(&budget, pod)?;
+    Ok(Decision::Takes(meta_text(&budget, "name").to_string()))
+}
+
+fn selects(budget: &Value, pod: &Value) -> bool {
+    let selector = &budget["spec"]["selector"];
+    !selector.is_null()
+        && LabelSelector::from_json(selector).is_ok_and(|selector| selector.matches_object(pod))
+}
+
+fn is_ready(pod: &Value) -> bool {
+    pod["status"]
+        .list("conditions")
+        .iter()
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+}
+
+/// Whether unready pods can be evicted without being counted: always, or while enough others are ready.
+fn may_evict_unready(budget: &Value) -> bool {
+    let healthy = budget["status"].number("currentHealthy");
+    let desired = budget["status"].number("desiredHealthy");
+    text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow" || desired > 0 && healthy >= desired
+}
+
+/// The budget with one fewer allowed disruption.
+pub fn take_one(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
+    let name = meta_text(budget, "name");
+    let status = &budget["status"];
+    if status.number("observedGeneration") < budget["metadata"].number("generation") {
+        let why = format!("The disruption budget {name} is still being processed by the server.");
+        return Err(refusal(why));
+    }
+
+    let allowed = status.number("disruptionsAllowed");
+    if allowed <= 0 {
+        // The counts are meaningless after a failed sync.
+        let failed = status.list("conditions").iter().find(|condition| {
+            condition["type"] == "DisruptionAllowed" && condition["reason"] == "SyncFailed"
+        });
+        if let Some(failed) = failed {
+            return Err(refusal(format!(
+                "The disruption budget {name} does not allow evicting pods currently because it failed sync: {}",
+                text(failed, "/message")
+            )));
+        }
+
+        let needs = status.number("desiredHealthy");
+        let has = status.number("currentHealthy");
+        return Err(refusal(format!(
+            "The disruption budget {name} needs {needs} healthy pods and has {has} currently"
+        )));
+    }
+
+    let mut new = budget.clone();
+    new["status"]["disruptionsAllowed"] = (allowed - 1).into();
+
+    // The controller counts the pod as disrupted until it observes the deletion.
+    if !new["status"]["disruptedPods"].is_object() {
+        new["status"]["disruptedPods"] = json!({});
+    }
+    new["status"]["disruptedPods"][meta_text(pod, "name")] = now().into();
+
+    // Another eviction may have changed the budget; what matters is what it allows now.
+    metadata(&mut new).remove("resourceVersion");
+    Ok(new)
+}
+
+fn refusal(why: String) -> ApiError {
+    const MESSAGE: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
+    let mut error = ApiError::new(Reason::TooManyRequests, MESSAGE);
+    error.details = Some(json!({"causes": [{"reason": "DisruptionBudget", "message": why}]}));
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(ready: &str) -> Value {
+        json!({
+            "metadata": {"name": "p", "labels": {"app": "a"}},
+            "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]},
+        })
+    }
+
+    fn budget(selector: Value, allowed: i64) -> Value {
+        json!({
+            "metadata": {"name": "b", "generation": 1}, "spec": {"selector": selector},
+            "status": {"observedGeneration": 1, "disruptionsAllowed": allowed, "desiredHealthy": 2, "currentHealthy": 1},
+        })
+    }
+
+    fn decided(pod: &Value, budgets: &[Value]) -> Result<Decision, String> {
+        decide(pod, budgets.iter().cloned()).map_err(|error| match &error.details {
+            Some(details) => text(details, "/causes/0/message").to_string(),
+            None => error.message,
+        })
+    }
+
+    #[test]
+    fn a_budget_allows_so_many_evictions() {
+        let (all, other) = (json!({}), json!({"matchLabels": {"app": "b"}}));
+        let takes = || Ok(Decision::Takes("b".to_string()));
+        let needs = "The disruption budget b needs 2 healthy pods and has 1 currently";
+        let pod = pod("True");
+        assert_eq!(decided(&pod, &[]), Ok(Decision::Free));
+        assert_eq!(
+            decided(&pod, &[budget(other, 0), budget(Value::Null, 0)]),
+            Ok(Decision::Free)
+        );
+        assert_eq!(decided(&pod, &[budget(all.clone(), 1)]), takes());
+        assert_eq!(decided(&pod, &[budget(all.clone(), 0)]), Err(needs.to_string()));
+        assert!(decided(&pod, &[budget(all.clone(), 1), budget(all.clone(), 1)]).is_err());
+        let mut changed = budget(all, 1);
+        changed["metadata"]["generation"] = json!(2);
+        let why = "The disruption budget b is still being processed by the server.";
+        assert_eq!(decided(&pod, &[changed]), Err(why.to_string()));
+    }
+
+    #[test]
+    fn pods_that_do_not_serve_are_not_counted() {
+        let mut unready = budget(json!({}), 0);
+        assert!(decided(&pod("False"), &[unready.clone()]).is_err());
+        unready["spec"]["unhealthyPodEvictionPolicy"] = json!("AlwaysAllow");
+        assert_eq!(decided(&pod("False"), &[unready]), Ok(Decision::Free));
+        let mut done = pod("False");
+        done["status"]["phase"] = json!("Succeeded");
+        assert_eq!(decided(&done, &[budget(json!({}), 0)]), Ok(Decision::Free));
+    }
+}

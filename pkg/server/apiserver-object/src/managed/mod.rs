@@ -1,0 +1,467 @@
+//! Field ownership: `metadata.managedFields`, and server-side apply. Pure functions, after
+//! k8s.io/apimachinery, pkg/util/managedfields, and sigs.k8s.io/structured-merge-diff.
+//!
+//! Each write has a manager: the `fieldManager` of the request, or the first word of its `User-Agent`. An
+//! update gives the manager the fields that it adds and changes, and takes them from others. An apply gives
+//! the manager the fields of the applied configuration, and fails if others' fields would change, unless it
+//! is forced. The schema says what a field is: lists with keys are owned item by item, atomic ones as a
+//! whole.
+//!
+//! As in structured-merge-diff, a `Set` is the content of `fieldsV1`, `walk` finds the fields of an object,
+//! `merge` compares and merges objects, and `updater` decides. Owners are updated between defaulting and
+//! admission: the writer owns defaults, and nobody owns allocated values or what kube-apiserver's strategies
+//! fill in (`Kind::filled_in`). An object without owners, because an older version wrote it or because they
+//! were reset, gets owners at its first apply.
+
+mod children;
+mod conflicts;
+mod last_applied;
+mod merge;
+mod mutation;
+mod owners;
+mod path;
+mod scale;
+mod set;
+mod shape;
+mod updater;
+mod walk;
+
+#[cfg(test)]
+mod properties;
+#[cfg(test)]
+mod tests;
+#[cfg(test)]
+mod version_tests;
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use serde_json::{Value, json};
+use svcnet_api::schema::{self, SchemaNode};
+use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_crd::schema::Schema;
+
+use self::owners::{ManagedFieldsEntry, Manager, Operation, Owners};
+use self::path::Path;
+use self::set::Set;
+use self::shape::Shape;
+use self::updater::Updater;
+use super::meta_text;
+
+/// Maximum number of named update managers per object; older ones are merged into [`ANCIENT`]
+/// (DefaultMaxUpdateManagers).
+const UPDATERS_MAX: usize = 10;
+const ANCIENT: &str = "ancient-changes";
+/// Owner of the fields that an object had before its first apply.
+const BEFORE_APPLY: &str = "before-first-apply";
+/// The manager whose applies also update the annotation of client-side apply.
+const KUBECTL: &str = "kubectl";
+/// The length at which an error stops listing fields, in bytes.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Writer<'a> {
+    pub(crate) kind: &'static Kind,
+    /// The schema of a custom kind.
+    pub(crate) schema: Option<&'a Schema>,
+    pub(crate) versions: Option<&'a dyn Versions>,
+    pub(crate) subresource: &'a str,
+    /// Empty if unknown.
+    pub(crate) manager: &'a str,
+    /// The time of the write, in the format of metadata.
+    pub(crate) now: &'a str,
+}
+
+pub use self::mutation::mutate;
+pub use self::scale::rescale;
+pub use self::shape::Versions;
+pub(crate) use self::walk::{go_text, go_type};
+
+/// An empty object as kube-apiserver's decoder creates it, with the fields that its Go type always has. The
+/// creator of an object owns everything else.
+pub fn empty(kind: &Kind) -> Value {
+    let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {}});
+    if kind.is_custom() {
+        return object;
+    }
+
+    for name in ["spec", "status", "source", "involvedObject"] {
+        if SchemaNode::root(kind).is_some_and(|root| root.property(name).is_some()) {
+            object[name] = json!({});
+        }
+    }
+
+    match kind.kind {
+        "Pod" => object["spec"]["containers"] = Value::Null,
+        "EndpointSlice" => {
+            object["addressType"] = "".into();
+            object["endpoints"] = Value::Null;
+            object["ports"] = Value::Null;
+        }
+        "Event" => {
+            for name in ["firstTimestamp", "lastTimestamp", "eventTime"] {
+                object[name] = Value::Null;
+            }
+            object["reportingComponent"] = "".into();
+            object["reportingInstance"] = "".into();
+        }
+        "NetworkPolicy" => object["spec"]["podSelector"] = json!({}),
+        _ => {}
+    }
+
+    schema::complete(kind, &mut object);
+    object
+}
+
+/// What [`create`] needs to know about a new object as its client has sent it, without defaults.
+pub struct Given {
+    owners: Owners,
+    /// The fields that the server fills in.
+    unowned: Set,
+}
+
+impl Given {
+    pub fn of(kind: &Kind, given: &Value) -> Self {
+        let owners = if owners::is_reset(given) {
+            Owners::default()
+        } else {
+            Owners::of(given).unwrap_or_default()
+        };
+        let unowned = kind
+            .filled_in
+            .iter()
+            .map(|path| Path::fields(path))
+            .filter(|path| !has_path(given, path))
+            .collect();
+
+        Self { owners, unowned }
+    }
+}
+
+/// Sets the owners of a new object. Fields that the server fills in have no owner.
+pub fn create(writer: Writer<'_>, given: Given, new: &mut Value) {
+    let Given { owners, unowned } = given;
+    let live = empty(writer.kind);
+    let owners = writer.updated(&live, new, owners, writer.manager, &unowned);
+    owners.write(new);
+}
+
+/// Updates the owners for an update or a patch. `new` has the managed fields that the client sent, and gets
+/// those to store.
+pub fn update(writer: Writer<'_>, live: &Value, new: &mut Value) {
+    let owners = if !writer.subresource.is_empty() {
+        Owners::of(live).unwrap_or_default()
+    } else if owners::is_reset(new) {
+        Owners::default()
+    } else {
+        match Owners::of(new) {
+            Ok(given) if !given.is_empty() => given,
+            // If a client omits managed fields or sends invalid ones, the existing owners are kept.
+            _ => Owners::of(live).unwrap_or_default(),
+        }
+    };
+
+    // Owners are not tracked before the first apply.
+    let owners = if owners.is_empty() {
+        owners
+    } else {
+        writer.updated(live, new, owners, writer.manager, &Set::default())
+    };
+    owners.write(new);
+}
+
+/// Rejects a configuration that does not match the schema of its kind, with kube-apiserver's status (500) and
+/// message.
+pub fn check(kind: &Kind, schema: Option<&Schema>, applied: &Value) -> Result<(), ApiError> {
+    let errors = walk::validate(applied, Shape::root(kind, schema));
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(schema_error(kind, applied, &errors))
+    }
+}
+
+/// Applies a configuration to an object (to an [`empty`] one, if there is none), and updates the owners.
+///
+/// # Errors
+/// 409 with the conflicts; 400 and 500 for invalid configurations, as in kube-apiserver.
+pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> Result<Value, ApiError> {
+    let schema = Shape::root(writer.kind, writer.schema);
+    if owners::managed_fields(applied).is_some_and(|given| !given.is_null()) {
+        return Err(ApiError::bad_request("metadata.managedFields must be nil"));
+    }
+    check(writer.kind, writer.schema, applied)?;
+
+    let mut owners =
+        Owners::of(live).map_err(|e| ApiError::internal(format!("failed to decode managed fields: {e}")))?;
+    if owners.is_empty() {
+        owners = writer.updated(&empty(writer.kind), live, owners, BEFORE_APPLY, &Set::default());
+    }
+
+    let manager = writer.manager(writer.manager, Operation::Apply);
+    let api_version = writer.kind.api_version();
+    let updater = writer.updater(&api_version, &owners);
+    let result = match updater.apply(live, applied, owners.clone(), &manager, force) {
+        Err(mut others) if writer.manager == KUBECTL => {
+            // Fields that client-side apply has set and that are unchanged belong to kubectl.
+            let own = last_applied::fields(live, &api_version, schema);
+            for conflict in &mut others {
+                conflict.fields = conflict.fields.difference(&own);
+            }
+            others.retain(|conflict| !conflict.fields.is_empty());
+            if others.is_empty() {
+                updater.apply(live, applied, owners, &manager, true)
+            } else {
+                Err(others)
+            }
+        }
+        result => result,
+    };
+
+    let mut done = result.map_err(|mut conflicts| {
+        if writer.subresource == "scale" {
+            // kube-apiserver converts the owners to the version of the Scale (`ScaleHandler.ToSubresource`).
+            for conflict in &mut conflicts {
+                conflict.manager.api_version = "autoscaling/v1".to_string();
+            }
+        }
+        conflicts::error(&conflicts)
+    })?;
+
+    strip(&mut done.owners, &manager);
+    let mut new = match done.object {
+        Some(object) => {
+            if let Some(owned) = done.owners.0.get_mut(&manager) {
+                owned.time = Some(writer.now.to_string());
+            }
+            object
+        }
+        None => live.clone(),
+    };
+
+    if writer.manager == KUBECTL {
+        last_applied::update(&mut new, applied);
+    }
+    done.owners.write(&mut new);
+    Ok(new)
+}
+
+impl<'a> Writer<'a> {
+    /// `manager` is empty if unknown. `now` is in the format of metadata.
+    pub fn new(kind: &'static Kind, subresource: &'a str, manager: &'a str, now: &'a str) -> Self {
+        Self {
+            kind,
+            schema: None,
+            versions: None,
+            subresource,
+            manager,
+            now,
+        }
+    }
+
+    /// Sets the schema of a custom kind.
+    #[must_use]
+    pub fn with_schema(self, schema: Option<&'a Schema>) -> Self {
+        Self { schema, ..self }
+    }
+
+    /// Sets the other versions of a custom kind.
+    #[must_use]
+    pub fn with_versions(self, versions: Option<&'a dyn Versions>) -> Self {
+        Self { versions, ..self }
+    }
+
+    fn manager(&self, name: &str, operation: Operation) -> Manager {
+        let name = if name.is_empty() { "unknown" } else { name };
+        Manager::new(name, operation, &self.kind.api_version(), self.subresource)
+    }
+
+    fn updater<'u>(&'u self, api_version: &'u str, owners: &Owners) -> Updater<'u> {
+        let other_schemas = owners
+            .0
+            .values()
+            .map(|owned| &owned.api_version)
+            .filter(|other| *other != api_version)
+            .filter_map(|other| {
+                let schema = self.versions?.schema_in(other)?;
+                Some((other.clone(), Shape::root(self.kind, Some(schema))?))
+            })
+            .collect();
+
+        Updater {
+            schema: Shape::root(self.kind, self.schema),
+            api_version,
+            other_schemas,
+            reset: reset_fields(self.kind, self.subresource),
+            resets_one_version: self.kind.is_custom() && self.subresource.is_empty(),
+        }
+    }
+
+    fn updated(&self, live: &Value, new: &Value, owners: Owners, name: &str, unowned: &Set) -> Owners {
+        let manager = self.manager(name, Operation::Update);
+        let api_version = self.kind.api_version();
+        let mut updater = self.updater(&api_version, &owners);
+        updater.reset.add_all(unowned);
+
+        // The write is first attributed to a temporary manager, which shows whether it changed anything.
+        let itself = Manager::new("", Operation::Update, &api_version, self.subresource);
+        let mut owners = updater.update(live, new, owners, &itself);
+        strip(&mut owners, &itself);
+
+        if let Some(taken) = owners.0.remove(&itself) {
+            let mut fields = owners.0.remove(&manager).map(|o| o.fields).unwrap_or_default();
+            fields.append(taken.fields);
+            let owned = ManagedFieldsEntry {
+                fields,
+                time: Some(self.now.to_string()),
+                ..taken
+            };
+            owners.0.insert(manager, owned);
+        }
+
+        forget_ancient(&mut owners);
+        owners
+    }
+}
+
+/// The fields that every object has without an owner.
+static NEVER_OWNED: LazyLock<Set> = LazyLock::new(|| {
+    let metadata = [
+        "name",
+        "namespace",
+        "creationTimestamp",
+        "selfLink",
+        "uid",
+        "clusterName",
+        "generation",
+        "managedFields",
+        "resourceVersion",
+    ];
+    let mut unowned: Set = ["apiVersion", "kind", "metadata"]
+        .iter()
+        .map(|name| Path::fields(&[name]))
+        .collect();
+    for name in metadata {
+        unowned.insert(&Path::fields(&["metadata", name]));
+    }
+
+    unowned
+});
+
+/// Removes [`NEVER_OWNED`] from a manager's fields (`stripMetaManager`).
+fn strip(owners: &mut Owners, manager: &Manager) {
+    if let Some(owned) = owners.0.get_mut(manager) {
+        owned.fields.remove_all(&NEVER_OWNED);
+        if owned.fields.is_empty() {
+            owners.0.remove(manager);
+        }
+    }
+}
+
+/// The fields that a write of this (sub)resource cannot change (`GetResetFields` of kube-apiserver's
+/// strategies).
+fn reset_fields(kind: &Kind, subresource: &str) -> Set {
+    let names: &[&str] = match subresource {
+        "" if kind.status => &["status"],
+        "" => &[],
+        "status" if kind.is_custom() => &["metadata", "spec"],
+        "status" | "approval" => &["spec"],
+        _ => &["status"],
+    };
+
+    let mut fields: Set = names.iter().map(|name| Path::fields(&[name])).collect();
+    if subresource == "status" {
+        for field in kind.status_keeps {
+            fields.insert(&Path::fields(&["metadata", field]));
+        }
+    }
+    fields
+}
+
+fn has_path(object: &Value, path: &Path) -> bool {
+    path.0
+        .iter()
+        .try_fold(object, |value, step| match step {
+            path::PathElement::Field(name) => value.get(name),
+            _ => None,
+        })
+        .is_some_and(|value| !value.is_null())
+}
+
+/// Merges the oldest update managers if there are too many (`capManagersManager`).
+fn forget_ancient(owners: &mut Owners) {
+    if owners.0.len() <= UPDATERS_MAX {
+        return;
+    }
+
+    let mut updaters: Vec<(Option<String>, Manager)> = owners
+        .0
+        .iter()
+        .filter(|(manager, _)| manager.operation == Operation::Update)
+        .map(|(manager, owned)| (owned.time.clone(), manager.clone()))
+        .collect();
+    let mut count = updaters.len();
+    // RFC 3339 timestamps in UTC sort as text.
+    updaters.sort();
+
+    let mut firsts: BTreeMap<String, Manager> = BTreeMap::new();
+    for (time, manager) in updaters {
+        if count <= UPDATERS_MAX {
+            return;
+        }
+
+        let bucket = Manager::new(ANCIENT, Operation::Update, &manager.api_version, "");
+        let Some(first) = firsts.get(&manager.api_version).cloned() else {
+            firsts.insert(manager.api_version.clone(), manager);
+            continue;
+        };
+        if !owners.0.contains_key(&bucket)
+            && let Some(owned) = owners.0.remove(&first)
+        {
+            owners.0.insert(bucket.clone(), owned);
+        }
+
+        if let Some(old) = owners.0.remove(&manager)
+            && let Some(all) = owners.0.get_mut(&bucket)
+        {
+            all.fields.add_all(&old.fields);
+            all.time = time;
+            count -= 1;
+        }
+    }
+}
+
+fn schema_error(kind: &Kind, applied: &Value, errors: &[String]) -> ApiError {
+    let text = walk::describe(errors);
+    let why = format!(
+        "failed to create typed patch object ({}/{}; {}/{}, Kind={}): {text}",
+        meta_text(applied, "namespace"),
+        meta_text(applied, "name"),
+        kind.group,
+        kind.version,
+        kind.kind
+    );
+    ApiError::new(Reason::Unknown, why)
+}
+
+/// Whether two objects are equal, apart from the revision and the times of managed fields.
+pub fn is_same(a: &Value, b: &Value) -> bool {
+    equal_except(a, b, &["metadata"])
+        && equal_except(
+            &a["metadata"],
+            &b["metadata"],
+            &["managedFields", "resourceVersion"],
+        )
+        && (owners::managed_fields(a) == owners::managed_fields(b) || owners::same_but_times(a, b))
+}
+
+fn equal_except(a: &Value, b: &Value, ignored: &[&str]) -> bool {
+    entries_except(a, ignored).eq(entries_except(b, ignored))
+}
+
+fn entries_except<'a>(map: &'a Value, ignored: &'a [&str]) -> impl Iterator<Item = (&'a String, &'a Value)> {
+    map.as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| !ignored.contains(&name.as_str()))
+}

@@ -1,0 +1,287 @@
+//! Applies the operations of a JSON patch with the behaviour and messages of kube-apiserver's library
+//! (evanphx/json-patch v4). Unlike RFC 6902, it treats a missing member as null, and counts negative indices from
+//! the end of a list.
+
+use anyhow::{anyhow, bail};
+use serde_json::Value;
+use svcnet_api::Fields as _;
+
+use crate::size::OBJECT_MEMORY_MAX;
+use crate::weight;
+
+/// Limit on the operations of a patch (kube-apiserver's).
+const OPERATIONS_MAX: usize = 10_000;
+/// Limit on the total bytes that a patch copies and moves (kube-apiserver's `AccumulatedCopySizeLimit`).
+const COPIED_MAX: usize = 3 << 20;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Failure {
+    #[error("The allowed maximum operations in a JSON patch is {OPERATIONS_MAX}, got {0}")]
+    TooMany(usize),
+    /// A `test` has found another value.
+    #[error("test failed")]
+    Test,
+    #[error("{0}")]
+    Operation(anyhow::Error),
+}
+
+/// What the operations of a patch have copied so far.
+#[derive(Default)]
+struct Copied {
+    /// The length of the JSON, including that of moved values.
+    bytes: usize,
+    weight: usize,
+}
+
+#[derive(Clone, Copy)]
+enum Transfer {
+    Copy,
+    Move,
+}
+
+/// The last step of a path, and the object or list that it applies to. The member may not exist.
+struct Place<'a> {
+    container: &'a mut Value,
+    key: String,
+}
+
+/// After a failure, the document has the changes of the earlier operations.
+pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> {
+    if operations.len() > OPERATIONS_MAX {
+        return Err(Failure::TooMany(operations.len()));
+    }
+
+    let mut copied = Copied::default();
+    for operation in operations {
+        let path = operation.text("path");
+        let value = &operation["value"];
+        let done = match operation.text("op") {
+            "add" => add(document, path, value),
+            "remove" => remove(document, path),
+            "replace" => replace(document, path, value),
+            "copy" => transfer(
+                document,
+                Transfer::Copy,
+                operation.text("from"),
+                path,
+                &mut copied,
+            ),
+            "move" => transfer(
+                document,
+                Transfer::Move,
+                operation.text("from"),
+                path,
+                &mut copied,
+            ),
+            "test" => match test(document, path, value) {
+                Ok(false) => return Err(Failure::Test),
+                other => other.map(drop),
+            },
+            other => Err(anyhow!("Unexpected kind: {other}")),
+        };
+        done.map_err(Failure::Operation)?;
+    }
+
+    Ok(())
+}
+
+fn add(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()> {
+    check_depth(path, value)?;
+    let place = Place::find(document, path).ok_or_else(|| missing("add", "path", &format!("\"{path}\"")))?;
+    place.add(value.clone()).map_err(|why| failed("add", path, &why))
+}
+
+fn remove(document: &mut Value, path: &str) -> anyhow::Result<()> {
+    let place =
+        Place::find(document, path).ok_or_else(|| missing("remove", "path", &format!("\"{path}\"")))?;
+    place
+        .remove()
+        .map(drop)
+        .map_err(|why| failed("remove", path, &why))
+}
+
+fn replace(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()> {
+    check_depth(path, value)?;
+    if path.is_empty() {
+        *document = value.clone();
+        return Ok(());
+    }
+
+    let place = Place::find(document, path).ok_or_else(|| missing("replace", "path", path))?;
+    place
+        .set(value.clone())
+        .map_err(|_| missing("replace", "key", path))
+}
+
+/// Copies or moves a value.
+fn transfer(
+    document: &mut Value,
+    how: Transfer,
+    from: &str,
+    path: &str,
+    copied: &mut Copied,
+) -> anyhow::Result<()> {
+    let verb = match how {
+        Transfer::Copy => "copy",
+        Transfer::Move => "move",
+    };
+    if from.is_empty() {
+        bail!("{verb} operation failed to decode from: operation, missing from field: missing value");
+    }
+
+    let source = Place::find(document, from).ok_or_else(|| missing(verb, "from path", from))?;
+    let value = match how {
+        Transfer::Move => {
+            let key = source.key.clone();
+            source.remove().map_err(|why| failed(verb, &key, &why))?
+        }
+        Transfer::Copy => {
+            let value = source
+                .get()
+                .map_err(|why| anyhow!("error in copy for from: '{from}': {why}"))?;
+            copied.weight += weight::of(value);
+            if copied.weight > OBJECT_MEMORY_MAX {
+                bail!(
+                    "Unable to complete the copy, the copies need more than {OBJECT_MEMORY_MAX} bytes of memory"
+                );
+            }
+            value.clone()
+        }
+    };
+
+    // A few operations that copy or move an object into itself could exhaust stack and memory.
+    check_depth(path, &value)?;
+    copied.bytes += value.to_string().len();
+    if copied.bytes > COPIED_MAX {
+        let copied = copied.bytes;
+        bail!(
+            "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit \
+             {COPIED_MAX}"
+        );
+    }
+
+    let target = Place::find(document, path).ok_or_else(|| missing(verb, "destination path", path))?;
+    target.add(value).map_err(|why| match how {
+        Transfer::Move => failed(verb, path, &why),
+        Transfer::Copy => anyhow!("error while adding value during copy: {why}"),
+    })
+}
+
+fn test(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<bool> {
+    if path.is_empty() {
+        return Ok(document == value);
+    }
+
+    let place = Place::find(document, path)
+        .ok_or_else(|| anyhow!("test operation does not apply: is missing path: {path}: missing value"))?;
+    let found = place.get().map_err(|why| failed("test", path, &why))?;
+    Ok(found == value)
+}
+
+fn check_depth(path: &str, value: &Value) -> anyhow::Result<()> {
+    let levels = crate::DEPTH_MAX.checked_sub(path.matches('/').count());
+    if levels.is_none_or(|levels| crate::nests_deeper(value, levels)) {
+        bail!("the object nests deeper than {} levels", crate::DEPTH_MAX);
+    }
+    Ok(())
+}
+
+fn missing(verb: &str, what: &str, path: &str) -> anyhow::Error {
+    anyhow!("{verb} operation does not apply: doc is missing {what}: {path}: missing value")
+}
+
+fn failed(verb: &str, path: &str, why: &anyhow::Error) -> anyhow::Error {
+    anyhow!("error in {verb} for path: '{path}': {why}")
+}
+
+impl<'a> Place<'a> {
+    fn find(document: &'a mut Value, path: &str) -> Option<Self> {
+        // The library ignores whatever precedes the first slash.
+        let mut keys = path
+            .split('/')
+            .skip(1)
+            .map(|step| step.replace("~1", "/").replace("~0", "~"));
+        let mut place = Self {
+            container: document,
+            key: keys.next()?,
+        };
+
+        for key in keys {
+            let container = match place.container {
+                Value::Array(items) => {
+                    let index = position(&place.key, items.len()).ok()?;
+                    &mut items[index]
+                }
+                other => other.get_mut(&place.key)?,
+            };
+            place = Self { container, key };
+        }
+
+        if !place.container.is_object() && !place.container.is_array() {
+            return None;
+        }
+        Some(place)
+    }
+
+    fn get(&self) -> anyhow::Result<&Value> {
+        match &*self.container {
+            Value::Array(items) => Ok(&items[position(&self.key, items.len())?]),
+            object => Ok(&object[&self.key]),
+        }
+    }
+
+    fn set(self, value: Value) -> anyhow::Result<()> {
+        match self.container {
+            Value::Array(items) => {
+                let index = position(&self.key, items.len())?;
+                items[index] = value;
+            }
+            object => object[self.key] = value,
+        }
+        Ok(())
+    }
+
+    fn add(self, value: Value) -> anyhow::Result<()> {
+        let key = self.key;
+        match self.container {
+            Value::Array(items) if key == "-" => items.push(value),
+            Value::Array(items) => {
+                integer(&key).map_err(|why| anyhow!("value was not a proper array index: '{key}': {why}"))?;
+                items.insert(position(&key, items.len() + 1)?, value);
+            }
+            object => object[key] = value,
+        }
+        Ok(())
+    }
+
+    fn remove(self) -> anyhow::Result<Value> {
+        let key = self.key;
+        match self.container {
+            Value::Array(items) => Ok(items.remove(position(&key, items.len())?)),
+            object => object
+                .as_object_mut()
+                .and_then(|fields| fields.remove(&key))
+                .ok_or_else(|| anyhow!("Unable to remove nonexistent key: {key}: missing value")),
+        }
+    }
+}
+
+/// The index that a key denotes in a list of this length.
+fn position(key: &str, length: usize) -> anyhow::Result<usize> {
+    let given = integer(key)?;
+    let index = match usize::try_from(given) {
+        Ok(index) => Some(index),
+        Err(_) => length.checked_add_signed(given),
+    };
+
+    match index {
+        Some(index) if index < length => Ok(index),
+        _ => bail!("Unable to access invalid index: {given}: invalid index referenced"),
+    }
+}
+
+fn integer(key: &str) -> anyhow::Result<isize> {
+    key.parse()
+        .map_err(|_| anyhow!("strconv.Atoi: parsing {key:?}: invalid syntax"))
+}

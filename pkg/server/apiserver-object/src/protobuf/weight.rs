@@ -1,0 +1,124 @@
+//! The [weight](crate::weight) of a protobuf body.
+
+use svcnet_api::{ApiError, Reason};
+
+use super::table::{self, Field, Type};
+use super::{Content, DEPTH_MAX, for_each, malformed, open_envelope};
+use crate::weight::{Scale, TooHeavy};
+
+/// The weight of the decoded body, or some weight above `max`. Of a malformed body, the part that the decoder
+/// would read counts.
+pub fn weight(body: &[u8], max: usize) -> usize {
+    let mut scale = Scale::new(max);
+    if let Ok(envelope) = open_envelope(body) {
+        _ = add_message(&mut scale, envelope.message, envelope.raw, 0);
+    }
+    scale.weight()
+}
+
+fn stop(_: TooHeavy) -> ApiError {
+    ApiError::new(Reason::RequestEntityTooLarge, "too heavy")
+}
+
+/// Returns the number of fields that the message sets.
+fn add_message(
+    scale: &mut Scale,
+    fields: &'static [Field],
+    bytes: &[u8],
+    depth: usize,
+) -> Result<usize, ApiError> {
+    if depth > DEPTH_MAX {
+        return Err(malformed("it is nested too deeply"));
+    }
+
+    let mut entries = 0;
+    // The elements of a list or map follow each other. If they do not, the weight is too high.
+    let mut previous = None;
+    let mut index = 0;
+    for_each(bytes, |number, content| {
+        let Some(field) = fields.iter().find(|field| field.number == number) else {
+            return Ok(());
+        };
+        let is_collection = field.map || field.repeated;
+        // Go sends the fields that are not set too, and the decoder drops them.
+        if !is_collection && field.omits_empty && matches!(content, Content::Varint(0) | Content::Bytes([])) {
+            return Ok(());
+        }
+
+        if previous == Some(number) {
+            index += 1;
+        } else {
+            scale.entry(entries, field.name.len()).map_err(stop)?;
+            entries += 1;
+            previous = Some(number);
+            index = 0;
+        }
+
+        if field.map {
+            return add_map_entry(scale, field.type_, content, index, depth);
+        }
+
+        let is_empty = add_value(scale, field.type_, content, depth)?;
+        if field.repeated {
+            scale.item(index).map_err(stop)?;
+            if is_empty {
+                scale.empty_item().map_err(stop)?;
+            }
+        }
+        Ok(())
+    })?;
+    Ok(entries)
+}
+
+fn add_map_entry(
+    scale: &mut Scale,
+    type_: Type,
+    content: Content<'_>,
+    index: usize,
+    depth: usize,
+) -> Result<(), ApiError> {
+    let Content::Bytes(entry) = content else {
+        return Ok(());
+    };
+
+    let mut key_length = 0;
+    let mut has_value = false;
+    for_each(entry, |number, content| {
+        match (number, content) {
+            (1, Content::Bytes(key)) => key_length = key.len(),
+            (2, content) => {
+                has_value = true;
+                add_value(scale, type_, content, depth)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    })?;
+
+    if !has_value {
+        scale.string(0).map_err(stop)?;
+    }
+    scale.entry(index, key_length).map_err(stop)
+}
+
+/// Returns whether the value is a message without fields.
+fn add_value(scale: &mut Scale, type_: Type, content: Content<'_>, depth: usize) -> Result<bool, ApiError> {
+    match (type_, content) {
+        (Type::Message(name), Content::Bytes(bytes)) => {
+            return Ok(add_message(scale, table::message(name), bytes, depth + 1)? == 0);
+        }
+        (Type::Json, Content::Bytes(bytes)) => for_each(bytes, |_, content| match content {
+            Content::Bytes(json) => scale.json(json).map_err(stop),
+            _ => Ok(()),
+        })?,
+        (Type::Texts, Content::Bytes(bytes)) => for_each(bytes, |_, content| {
+            add_value(scale, Type::String, content, depth).map(drop)
+        })?,
+        // In Base64.
+        (Type::Bytes, Content::Bytes(bytes)) => scale.string(bytes.len() / 3 * 4).map_err(stop)?,
+        (_, Content::Bytes(bytes)) => scale.string(bytes.len()).map_err(stop)?,
+        _ => scale.number().map_err(stop)?,
+    }
+
+    Ok(false)
+}

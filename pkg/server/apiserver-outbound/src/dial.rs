@@ -1,0 +1,39 @@
+//! TCP connections to pods, kubelets and webhooks.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// Connect timeout for each address.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Addresses that are tried before the request fails.
+const TRIES: usize = 3;
+/// Detects a dead host after a minute: followed logs and shells may be idle for days.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(30))
+    .with_interval(Duration::from_secs(10))
+    .with_retries(3);
+
+/// Connects to the first address that accepts. Fails with the last address that was tried and the reason, or
+/// with `None` if there is no address.
+pub async fn first(
+    addresses: &[SocketAddr],
+) -> Result<(SocketAddr, TcpStream), Option<(SocketAddr, String)>> {
+    let mut last = None;
+    for &address in addresses.iter().take(TRIES) {
+        let why = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => {
+                _ = stream.set_nodelay(true);
+                _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+                return Ok((address, stream));
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no answer".to_string(),
+        };
+        last = Some((address, why));
+    }
+    Err(last)
+}
