@@ -2,10 +2,12 @@
 //!
 //! [`Rtnl::fib_lookup`] returns the kernel's decision about a flow. The kernel reports a rejection only as an
 //! error number, so [`Rtnl::fib_decision`] repeats the lookup in user space to find the responsible rule and
-//! route.
+//! route. If those accept the packet, the cause is a kernel parameter: see [`forwarding_disabled_by`] and
+//! [`ReversePathFilter`].
+
+mod parameters;
 
 use std::fmt;
-use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
@@ -15,10 +17,10 @@ use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, Rout
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use crate::addr::family;
+pub use self::parameters::{ReversePathFilter, forwarding_disabled_by};
 use crate::ip_protocol::{TCP, UDP};
 use crate::link::Link;
-use crate::route::{LOCAL, MAIN, ip_of, table_of};
+use crate::route::{LOCAL, MAIN, PROTOCOL_SVCNET, Packet, RouteLookup, ip_of, table_of};
 use crate::rt::{Blocking, Error, Rtnl, Socket as _};
 
 /// `RT_TABLE_DEFAULT`
@@ -161,6 +163,32 @@ pub struct Decision {
     pub route: Option<AnyRoute>,
 }
 
+impl Decision {
+    /// Whether the flow has no route, or a rule or route rejects it.
+    pub fn rejects(&self) -> bool {
+        self.route.as_ref().is_none_or(|route| route.kind.rejects())
+    }
+
+    pub fn is_svcnet_route(&self) -> bool {
+        self.route
+            .as_ref()
+            .is_some_and(|route| route.protocol == PROTOCOL_SVCNET)
+    }
+
+    /// The rule, unless it is one of the kernel's own.
+    pub fn policy_rule(&self) -> Option<&AnyRule> {
+        self.rule.as_ref().filter(|rule| !rule.is_builtin())
+    }
+
+    /// The command that deletes the policy rule, or else the route.
+    pub fn delete_command(&self) -> Option<String> {
+        match self.policy_rule() {
+            Some(rule) => Some(rule.delete_command()),
+            None => self.route.as_ref().map(AnyRoute::delete_command),
+        }
+    }
+}
+
 impl Rtnl {
     /// Queries the kernel, like `ip route get`. The source of a locally generated packet must be a local
     /// address.
@@ -174,14 +202,7 @@ impl Rtnl {
 
         let found = found.map(|found| match found {
             Ok(hop) => Ok(hop.map_or(Lookup::Rejected, Lookup::Found)),
-            Err(error) => match error.source.kind() {
-                ErrorKind::NetworkUnreachable
-                | ErrorKind::HostUnreachable
-                | ErrorKind::InvalidInput
-                | ErrorKind::PermissionDenied
-                | ErrorKind::CrossesDevices => Ok(Lookup::Rejected),
-                _ => Err(error),
-            },
+            Err(error) => RouteLookup::from_error(error).map(|_| Lookup::Rejected),
         });
         Blocking::output(found.boxed())
     }
@@ -237,25 +258,17 @@ impl Rtnl {
 }
 
 fn lookup_message(flow: &Flow) -> RouteMessage {
-    let bits = if flow.destination.is_ipv4() { 32 } else { 128 };
-    let mut message = RouteMessage::default();
-    message.header.address_family = family(flow.destination);
-    message.header.destination_prefix_length = bits;
+    let packet = Packet {
+        destination: flow.destination,
+        source: flow.source,
+        in_link: flow.in_link,
+        mark: flow.mark,
+    };
+    let mut message = packet.message();
 
     let attributes = &mut message.attributes;
-    attributes.push(RouteAttribute::Destination(flow.destination.into()));
-    if let Some(source) = flow.source {
-        message.header.source_prefix_length = bits;
-        attributes.push(RouteAttribute::Source(source.into()));
-    }
-    if let Some(link) = flow.in_link {
-        attributes.push(RouteAttribute::Iif(link));
-    }
     if let Some(link) = flow.out_link {
         attributes.push(RouteAttribute::Oif(link));
-    }
-    if flow.mark != 0 {
-        attributes.push(RouteAttribute::Mark(flow.mark));
     }
 
     // The kernel rejects other protocols here.

@@ -15,7 +15,7 @@ use nix::errno::Errno;
 
 use crate::addr::family;
 pub use crate::compat::route::*;
-use crate::rt::{Answer, Rtnl, Shared, Socket};
+use crate::rt::{Answer, Error, Rtnl, Shared, Socket};
 
 /// The protocol of svcnet's routes, which identifies their owner. It is not registered
 /// (`/etc/iproute2/rt_protos`); `ip route` prints `proto 115`.
@@ -256,7 +256,7 @@ impl Packet {
         }
     }
 
-    fn message(&self) -> RouteMessage {
+    pub(crate) fn message(&self) -> RouteMessage {
         let mut message = RouteMessage::default();
         message.header.address_family = family(self.destination);
         message.header.destination_prefix_length = IpNet::from(self.destination).prefix_len();
@@ -301,6 +301,18 @@ pub enum RouteLookup {
     /// The route is of the type `blackhole`, `unreachable` or `prohibit`, or the source is not valid on the
     /// incoming link.
     Refused,
+}
+
+impl RouteLookup {
+    /// The kernel reports a rejection as an error. Other errors are passed on.
+    pub(crate) fn from_error(error: Error) -> Result<Self, Error> {
+        match error.errno() {
+            // The kernel also reports EHOSTUNREACH when it has no route to forward a packet.
+            Errno::ENETUNREACH | Errno::EHOSTUNREACH => Ok(Self::NoRoute),
+            Errno::EINVAL | Errno::EACCES | Errno::EXDEV => Ok(Self::Refused),
+            _ => Err(error),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -373,12 +385,7 @@ impl<S: Socket> Rtnl<S> {
         });
         let found = found.map(|found| match found {
             Ok(lookup) => Ok(lookup.unwrap_or(RouteLookup::NoRoute)),
-            Err(error) => match error.errno() {
-                // The kernel also reports EHOSTUNREACH when it has no route to forward a packet.
-                Errno::ENETUNREACH | Errno::EHOSTUNREACH => Ok(RouteLookup::NoRoute),
-                Errno::EINVAL | Errno::EACCES | Errno::EXDEV => Ok(RouteLookup::Refused),
-                _ => Err(error),
-            },
+            Err(error) => RouteLookup::from_error(error),
         });
         S::output(found.boxed())
     }

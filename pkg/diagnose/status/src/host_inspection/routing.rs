@@ -11,10 +11,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use svcnet_model::types::nth_host;
 use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
-use svcnet_netlink::fib::{AnyRoute, AnyRule, Decision, Flow, Kind, Lookup, NextHop};
+use svcnet_netlink::fib::{
+    AnyRoute, AnyRule, Decision, Flow, Kind, Lookup, NextHop, ReversePathFilter, forwarding_disabled_by,
+};
 use svcnet_netlink::link::Link;
 use svcnet_netlink::route::{LOCAL, MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET};
-use svcnet_netlink::{Rtnl, rt, sysctl};
+use svcnet_netlink::{Rtnl, rt};
 use svcnet_overlay::{OverlayStatus, WireguardPath};
 
 use super::{Certainty, Obstacle, ObstacleKind, is_ipv6_link_local};
@@ -198,22 +200,6 @@ fn effect(route: &AnyRoute) -> &'static str {
     }
 }
 
-fn is_off(name: &str) -> bool {
-    read_number(name) == Some(0)
-}
-
-fn read_number(name: &str) -> Option<u8> {
-    sysctl::read(name).ok()?.parse().ok()
-}
-
-/// Link names may contain dots, which sysctl(8) writes as slashes.
-fn dotted(name: &str) -> String {
-    name.split('/')
-        .map(|part| part.replace('.', "/"))
-        .collect::<Vec<_>>()
-        .join(".")
-}
-
 impl Inspector<'_> {
     fn add(
         &mut self,
@@ -289,32 +275,24 @@ impl Inspector<'_> {
     }
 
     fn check_forwarding(&mut self, overlay: &OverlayStatus, own: &[AnyRoute]) {
-        let mut names = Vec::new();
-        if has_local_pods(own, false) {
-            let links: BTreeSet<&String> = own
-                .iter()
-                .filter_map(|route| route.link.as_ref().map(|(_, name)| name))
-                .chain([&overlay.link])
-                .collect();
-            names = links
-                .into_iter()
-                .map(|link| format!("net/ipv4/conf/{link}/forwarding"))
-                .filter(|name| is_off(name))
-                .collect();
+        let links: BTreeSet<&String> = own
+            .iter()
+            .filter_map(|route| route.link.as_ref().map(|(_, name)| name))
+            .chain([&overlay.link])
+            .collect();
 
-            // Writing the global parameter sets it for all links, but only the per-link values take effect.
-            let global = "net/ipv4/ip_forward".to_string();
-            if !names.is_empty() && is_off(&global) {
-                names = vec![global];
+        let mut names = Vec::new();
+        for is_ipv6 in [false, true] {
+            if has_local_pods(own, is_ipv6) {
+                names.extend(
+                    links
+                        .iter()
+                        .filter_map(|link| forwarding_disabled_by(link, is_ipv6)),
+                );
             }
         }
 
-        let ipv6 = "net/ipv6/conf/all/forwarding";
-        if has_local_pods(own, true) && is_off(ipv6) {
-            names.push(ipv6.to_string());
-        }
-
-        for name in names.iter().map(|name| dotted(name)) {
+        for name in names {
             let cause = format!("{name} is 0, so the host does not forward pod traffic");
             self.add(
                 ObstacleKind::Forwarding,
@@ -399,11 +377,7 @@ impl Inspector<'_> {
             return Ok(());
         };
 
-        let is_own = decision
-            .route
-            .as_ref()
-            .is_some_and(|route| route == to.route || route.protocol == PROTOCOL_SVCNET);
-
+        let is_own = decision.is_svcnet_route() || decision.route.as_ref() == Some(to.route);
         if !is_own {
             // A rule that selects by source is about the sender.
             let selects_source = decision
@@ -483,10 +457,9 @@ impl Inspector<'_> {
         let is_usual =
             hop.is_some_and(|hop| Some(hop.link) == uplink && (hop.gateway.is_none() || !is_neighbour));
         if !is_usual && let Some(decision) = self.decide(&flow)? {
-            let is_by_rule = decision.rule.as_ref().is_some_and(|rule| !rule.is_builtin());
-            if decision.route.as_ref().is_none_or(|route| route.kind.rejects()) {
+            if decision.rejects() {
                 self.blame(&decision, Certainty::Certain, peer);
-            } else if is_by_rule || is_neighbour {
+            } else if decision.policy_rule().is_some() || is_neighbour {
                 self.blame(&decision, Certainty::Suspected, peer);
             }
         }
@@ -512,10 +485,8 @@ impl Inspector<'_> {
         if self.rtnl.fib_lookup(&flow)? == Lookup::Rejected
             && let Some(decision) = self.decide(&flow)?
             && decision.rule.is_some()
-            && decision
-                .route
-                .as_ref()
-                .is_none_or(|route| route.kind.rejects() && route.protocol != PROTOCOL_SVCNET)
+            && decision.rejects()
+            && !decision.is_svcnet_route()
         {
             self.blame(&decision, certainty, address);
         }
@@ -531,41 +502,33 @@ impl Inspector<'_> {
     }
 
     fn blame(&mut self, decision: &Decision, certainty: Certainty, address: IpAddr) {
-        let (kind, cause, command) = match (&decision.rule, &decision.route) {
+        let mut command = decision.delete_command();
+        let (kind, cause) = match (decision.policy_rule(), &decision.route) {
             (Some(rule), None) => (
                 ObstacleKind::Rule,
                 format!("the routing rule `{rule}` rejects traffic of"),
-                Some(rule.delete_command()),
             ),
-            (Some(rule), Some(route)) if !rule.is_builtin() => {
-                let cause = format!(
-                    "the routing rule `{rule}` selects `{route}`, which {} traffic of",
-                    effect(route)
-                );
-                (ObstacleKind::Rule, cause, Some(rule.delete_command()))
+            (Some(rule), Some(route)) => {
+                let effect = effect(route);
+                let cause = format!("the routing rule `{rule}` selects `{route}`, which {effect} traffic of");
+                (ObstacleKind::Rule, cause)
             }
-            (Some(_), Some(route)) if is_default_route(route) => (
-                ObstacleKind::NoRoute,
-                format!("only `{route}` matches, instead of a direct route to"),
-                None,
-            ),
-            (Some(_), Some(route)) => (
+            (None, Some(route)) if is_default_route(route) => {
+                // The default route is not at fault.
+                command = None;
+                let cause = format!("only `{route}` matches, instead of a direct route to");
+                (ObstacleKind::NoRoute, cause)
+            }
+            (None, Some(route)) => (
                 ObstacleKind::Route,
                 format!("the route `{route}` {} traffic to", effect(route)),
-                Some(route.delete_command()),
             ),
-            (None, _) => (
-                ObstacleKind::NoRoute,
-                "the host has no route to".to_string(),
-                None,
-            ),
+            (None, None) => (ObstacleKind::NoRoute, "the host has no route to".to_string()),
         };
 
         self.add(kind, certainty, cause, command, Some(address));
     }
 
-    /// The kernel uses the larger of the values for all links and for the incoming one; 1 is strict, 2 is
-    /// loose.
     fn blame_reverse_path(&mut self, flow: &Flow, certainty: Certainty) {
         if !flow.destination.is_ipv4() {
             return;
@@ -574,25 +537,16 @@ impl Inspector<'_> {
             return;
         };
 
-        let link = self.name(link).to_string();
-        let names = ["all", &link].map(|link| format!("net/ipv4/conf/{link}/rp_filter"));
-        let strictest = names.iter().max_by_key(|name| read_number(name));
-
-        if let Some(name) = strictest
-            && read_number(name) == Some(1)
+        let link = self.name(link);
+        if let Some(filter) = ReversePathFilter::of(link)
+            && filter.is_strict
         {
             let cause = format!(
                 "{} is 1 and replies leave through another interface, so {link} drops packets from",
-                dotted(name)
+                filter.sysctl
             );
-            let command = format!("sysctl -w {}=2", dotted(&names[1]));
-            self.add(
-                ObstacleKind::ReversePath,
-                certainty,
-                cause,
-                Some(command),
-                flow.source,
-            );
+            let command = Some(format!("sysctl -w {}=2", filter.link_sysctl));
+            self.add(ObstacleKind::ReversePath, certainty, cause, command, flow.source);
         }
     }
 }

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 
 use anyhow::Context as _;
 use svcnet_netlink::addr::Address;
-use svcnet_netlink::fib::{Action, Decision, Flow, Kind, Lookup, NextHop};
+use svcnet_netlink::fib::{Decision, Flow, Kind, Lookup, NextHop, ReversePathFilter, forwarding_disabled_by};
 use svcnet_netlink::link::Link;
 use svcnet_netlink::route::{PROTOCOL_KERNEL, PROTOCOL_SVCNET, RouteFilter};
-use svcnet_netlink::{Rtnl, rt, sysctl};
+use svcnet_netlink::{Rtnl, rt};
 use svcnet_sort::CompactSort as _;
 
 use super::hooks::Skb;
@@ -218,7 +218,7 @@ impl Routing {
             });
         };
 
-        if decision.route.is_none_or(|route| route.kind.rejects()) {
+        if decision.rejects() {
             return Ok(Loss::Rejected { to, by, remedy });
         }
 
@@ -230,7 +230,7 @@ impl Routing {
             return Ok(Loss::LocalSource { from, link });
         }
 
-        if !has_rp_filter("all") && !has_rp_filter(&link) {
+        if ReversePathFilter::of(&link).is_none() {
             anyhow::bail!("the kernel rejects packets from {from} to {to} on {link} despite {by}");
         }
 
@@ -270,11 +270,7 @@ impl Routing {
         };
 
         let decision = self.rtnl.fib_decision(&flow(skb, bound))?;
-        if decision
-            .route
-            .as_ref()
-            .is_some_and(|route| route.protocol == PROTOCOL_SVCNET)
-        {
+        if decision.is_svcnet_route() {
             return Ok(None);
         }
 
@@ -314,47 +310,18 @@ fn flow(skb: &Skb, bound: Option<u32>) -> Flow {
 
 /// Describes the deciding route and rule, with the command that removes the non-default one.
 fn describe(decision: &Decision) -> Option<(String, String)> {
-    let rule = decision.rule.as_ref()?;
-    Some(match (&decision.route, rule.action) {
-        (Some(route), Action::Lookup(_)) if rule.is_builtin() => {
-            (format!("the route `{route}`"), route.delete_command())
-        }
-        (Some(route), _) => (
-            format!("the route `{route}`, selected by the rule `{rule}`"),
-            rule.delete_command(),
-        ),
-        (None, _) => (format!("the rule `{rule}`"), rule.delete_command()),
-    })
+    let by = match (decision.policy_rule(), &decision.route) {
+        (Some(rule), Some(route)) => format!("the route `{route}`, selected by the rule `{rule}`"),
+        (Some(rule), None) => format!("the rule `{rule}`"),
+        (None, Some(route)) => format!("the route `{route}`"),
+        (None, None) => return None,
+    };
+    Some((by, decision.delete_command()?))
 }
 
 /// Drops a packet from another host if this host does not forward.
 fn forwarding_disabled(skb: &Skb) -> Option<Loss> {
-    let link = &skb.in_link.as_ref()?.name;
-    let sysctl = if skb.packet.to.is_ipv6() {
-        // Linux 6.17 added force_forwarding, which overrides the global setting for a link.
-        let is_forced =
-            sysctl::read(&format!("net/ipv6/conf/{link}/force_forwarding")).is_ok_and(|value| value == "1");
-        if is_forced || !is_off("net/ipv6/conf/all/forwarding") {
-            return None;
-        }
-        "net.ipv6.conf.all.forwarding".to_string()
-    } else if !is_off(&format!("net/ipv4/conf/{link}/forwarding")) {
-        return None;
-    } else if is_off("net/ipv4/ip_forward") {
-        "net.ipv4.ip_forward".to_string()
-    } else {
-        // sysctl writes the dots of a link's name as slashes.
-        format!("net.ipv4.conf.{}.forwarding", link.replace('.', "/"))
-    };
-
     let packet = skb.packet;
+    let sysctl = forwarding_disabled_by(&skb.in_link.as_ref()?.name, packet.to.is_ipv6())?;
     Some(Loss::ForwardingDisabled { packet, sysctl })
-}
-
-fn is_off(name: &str) -> bool {
-    sysctl::read(name).is_ok_and(|value| value == "0")
-}
-
-fn has_rp_filter(link: &str) -> bool {
-    sysctl::read(&format!("net/ipv4/conf/{link}/rp_filter")).is_ok_and(|value| value != "0")
 }
