@@ -8,7 +8,7 @@ default:
 
 # Build the debug binary
 build:
-    cargo build --locked -p svcnet
+    cargo build --locked
 
 # Format the Rust code
 fmt:
@@ -19,12 +19,17 @@ lint:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets --locked -- -D warnings
     test/size --check
+    test/unit --check
     test/words
     test/lint
 
 # Check the licences, sources and advisories of dependencies
 deny:
     cargo deny --locked check
+
+# Run one crate's unit tests: CRATE [FILTER]; needs no root
+unit *arguments:
+    test/unit "$@"
 
 # Run the gate, or the tests whose names contain the arguments
 test *names:

@@ -75,7 +75,8 @@ def locate(architecture: Architecture, is_core: bool = False) -> Path:
 
 
 def build(architecture: Architecture, is_core: bool = False) -> Path:
-    environment = os.environ.copy()
+    # Cargo hashes the wrapper's absolute path into symbols, so the bytes would depend on the checkout's location.
+    environment = {**os.environ, "RUSTC_WORKSPACE_WRAPPER": ""}
     name = architecture.target.replace("-", "_")
     if f"host: {architecture.target}" not in output("rustc", "-vV"):
         if not shutil.which(architecture.linker):

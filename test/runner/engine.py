@@ -37,7 +37,6 @@ class Suite:
     is_concurrent: bool = False
     # Programs that must be on the PATH.
     programs: Sequence[str] = ()
-    environment: Mapping[str, str] = field(default_factory=dict)
     # Prefixes of the variables that change what it tests, such as its length.
     settings: tuple[str, ...] = ()
     # Whether it runs test programs of the debug build, and whether it runs the core binary.
@@ -79,7 +78,7 @@ class Runner:
     def environment_of(self, suite: Suite) -> dict[str, str]:
         """Omits the settings of other suites: a soak's length would also lengthen its short version in `all`."""
         common = {name: value for name, value in self.environment.items() if not name.startswith(self.all_settings)}
-        return {**common, **self.settings(suite), **suite.environment}
+        return {**common, **self.settings(suite)}
 
     def result(self, suite: Suite) -> Result:
         try:

@@ -6,11 +6,6 @@ from dataclasses import replace
 
 from runner.engine import Suite
 
-# The variables with which test/run builds. Without them, a suite's own call of cargo would compile all tests again.
-SAME_BUILD = {
-    "RUSTC_WORKSPACE_WRAPPER": "clippy-driver",
-    "CLIPPY_ARGS": "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__",
-}
 RELEASES = ("b11d89b", "f3e1f0b", "4684365", "f877dfa")
 DIFFERENTIAL_MINUTES = os.environ.get("SVCNET_DIFFERENTIAL_MINUTES", "30")
 SYSTEMD_STEPS = os.environ.get("SVCNET_SYSTEMD_STEPS", "")
@@ -25,9 +20,7 @@ def script(name: str, command: str, minutes: float, *programs: str, settings: tu
 
 
 def tests(name: str, command: str, minutes: float, *settings: str, is_concurrent: bool = False) -> Suite:
-    return Suite(
-        name, shlex.split(command), minutes, is_concurrent, environment=SAME_BUILD, settings=settings, needs_tests=True
-    )
+    return Suite(name, shlex.split(command), minutes, is_concurrent, settings=settings, needs_tests=True)
 
 
 def soak(part: str, minutes: float, *settings: str, is_concurrent: bool = True) -> Suite:
