@@ -1,5 +1,8 @@
 //! Serves all connections of a stand-in on one thread. While no client is connected, it waits without a
 //! timer.
+//!
+//! This loop and [`super::http`] replace tokio and hyper, which would clearly increase the private memory of
+//! each stand-in. A lab runs hundreds of them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;

@@ -1,10 +1,10 @@
-//! Parses the subset of nginx's configuration that tutorials use, and reports unsupported directives.
+//! Interprets the subset of nginx's configuration that tutorials use, and reports unsupported directives.
 
 use std::path::{Path, PathBuf};
-use std::vec::IntoIter;
 
 use ::http::StatusCode;
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
+use svcnet_nginx::{Block, Directive, SyntaxError};
 use svcnet_sort::CompactSort as _;
 
 use super::site::{Location, Rules, Server};
@@ -40,13 +40,6 @@ const HARMLESS: &[&str] = &[
 /// Maximum nesting depth of `include`.
 const DEPTH_MAX: u8 = 8;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Directive {
-    name: String,
-    args: Vec<String>,
-    block: Vec<Directive>,
-}
-
 pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Server>> {
     let main = directives(path, 0)?;
 
@@ -60,20 +53,21 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Server>> {
         let outer = Rules {
             // Locations that need such a directive, for example `upstream`, report it themselves.
             unsupported: None,
-            ..rules(&http.block, &defaults)
+            ..rules(http.inner(), &defaults)
         };
-        servers.extend(named(&http.block, "server").filter_map(|directive| server(&directive.block, &outer)));
+        servers
+            .extend(named(http.inner(), "server").filter_map(|directive| server(directive.inner(), &outer)));
     }
 
     Ok(servers)
 }
 
 fn named<'a>(block: &'a [Directive], name: &'static str) -> impl Iterator<Item = &'a Directive> {
-    block.iter().filter(move |directive| directive.name == name)
+    block.iter().filter(move |directive| directive.name() == name)
 }
 
 fn location(directive: &Directive, outer: &Rules) -> Option<Location> {
-    let (path, is_exact) = match directive.args.as_slice() {
+    let (path, is_exact) = match directive.args() {
         [path] => (path, false),
         [kind, path] if kind == "=" || kind == "^~" => (path, kind == "="),
         other => {
@@ -85,7 +79,7 @@ fn location(directive: &Directive, outer: &Rules) -> Option<Location> {
     Some(Location {
         path: path.clone(),
         is_exact,
-        rules: rules(&directive.block, outer),
+        rules: rules(directive.inner(), outer),
     })
 }
 
@@ -97,11 +91,11 @@ fn server(block: &[Directive], outer: &Rules) -> Option<Server> {
 
     let mut ports = Vec::new();
     for listen in named(block, "listen") {
-        let address = listen.args.first().map_or("", String::as_str);
-        if listen.args.iter().any(|arg| arg == "ssl" || arg == "quic") {
+        let address = listen.args().first().map_or("", String::as_str);
+        if listen.args().iter().any(|arg| arg == "ssl" || arg == "quic") {
             eprintln!(
                 "nginx: the stand-in has no TLS and ignores `listen {}`",
-                listen.args.join(" ")
+                listen.args().join(" ")
             );
             continue;
         }
@@ -120,7 +114,7 @@ fn server(block: &[Directive], outer: &Rules) -> Option<Server> {
     Some(Server {
         ports,
         names: named(block, "server_name")
-            .flat_map(|directive| directive.args.clone())
+            .flat_map(|directive| directive.args().to_vec())
             .collect(),
         locations,
         rules,
@@ -129,16 +123,17 @@ fn server(block: &[Directive], outer: &Rules) -> Option<Server> {
 
 fn rules(block: &[Directive], outer: &Rules) -> Rules {
     let mut rules = outer.clone();
-    for Directive { name, args, .. } in block {
+    for directive in block {
+        let args = directive.args();
         let first = args.first().cloned().unwrap_or_default();
-        match name.as_str() {
+        match directive.name() {
             "root" => {
                 rules.root = first.into();
                 rules.alias = None;
             }
             "alias" => rules.alias = Some(first.into()),
-            "index" => rules.index.clone_from(args),
-            "try_files" => rules.try_files.clone_from(args),
+            "index" => rules.index = args.to_vec(),
+            "try_files" => rules.try_files = args.to_vec(),
             "return" => {
                 let status = first.parse::<StatusCode>();
                 rules.returns = Some(match status {
@@ -166,101 +161,46 @@ fn directives(path: &Path, depth: u8) -> anyhow::Result<Vec<Directive>> {
     }
 
     let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
-    let mut words = words(&text)
-        .with_context(|| path.display().to_string())?
-        .into_iter();
-    block(&mut words, path, depth, false).with_context(|| path.display().to_string())
+    svcnet_nginx::parse(&text)
+        .map_err(describe)
+        .and_then(|block| expand(block, path, depth))
+        .with_context(|| path.display().to_string())
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Word {
-    Text(String),
-    /// `;`, `{` or `}`
-    Mark(char),
-}
-
-fn words(text: &str) -> anyhow::Result<Vec<Word>> {
-    let mut words = Vec::new();
-    let mut chars = text.chars().peekable();
-    while let Some(c) = chars.next() {
-        match c {
-            c if c.is_whitespace() => {}
-            '#' => while chars.next_if(|c| *c != '\n').is_some() {},
-            ';' | '{' | '}' => words.push(Word::Mark(c)),
-            '"' | '\'' => {
-                let mut word = String::new();
-                loop {
-                    match chars.next().context("unterminated quoted string")? {
-                        end if end == c => break,
-                        '\\' => match chars.next() {
-                            Some('n') => word.push('\n'),
-                            Some('t') => word.push('\t'),
-                            Some(next) => word.push(next),
-                            None => {}
-                        },
-                        other => word.push(other),
-                    }
-                }
-                words.push(Word::Text(word));
-            }
-            _ => {
-                let mut word = String::from(c);
-                // `${name}` contains a brace.
-                while let Some(next) = chars.next_if(|c| !c.is_whitespace() && !matches!(c, ';' | '{' | '}'))
-                {
-                    word.push(next);
-                }
-                words.push(Word::Text(word));
-            }
+/// Reports the common syntax errors in nginx's words.
+fn describe(error: SyntaxError) -> anyhow::Error {
+    match error {
+        SyntaxError::MissingSemicolon(_) | SyntaxError::UnclosedBlock => {
+            anyhow!("unexpected end of file, expecting \";\" or \"}}\"")
         }
+        SyntaxError::MissingDirective(mark) => anyhow!("unexpected {mark:?}"),
+        SyntaxError::UnexpectedBrace => anyhow!("unexpected \"}}\""),
+        SyntaxError::UnclosedQuote => anyhow!("unterminated quoted string"),
+        other => other.into(),
+    }
+}
+
+/// Replaces each `include` with the directives of its files, and `\n` and `\t` with their characters.
+fn expand(block: Vec<Directive>, file: &Path, depth: u8) -> anyhow::Result<Vec<Directive>> {
+    let mut expanded = Vec::new();
+    for mut directive in block {
+        if directive.name() == "include" {
+            for path in included(file, directive.args().first().map_or("", String::as_str)) {
+                expanded.extend(directives(&path, depth + 1)?);
+            }
+            continue;
+        }
+
+        for word in &mut directive.words {
+            *word = word.replace("\\n", "\n").replace("\\t", "\t");
+        }
+        if let Some(Block::Directives(inner)) = &mut directive.block {
+            *inner = expand(std::mem::take(inner), file, depth)?;
+        }
+        expanded.push(directive);
     }
 
-    Ok(words)
-}
-
-fn block(
-    words: &mut IntoIter<Word>,
-    file: &Path,
-    depth: u8,
-    is_inner: bool,
-) -> anyhow::Result<Vec<Directive>> {
-    let mut directives = Vec::new();
-    let mut current: Vec<String> = Vec::new();
-    loop {
-        let Some(word) = words.next() else {
-            if is_inner || !current.is_empty() {
-                bail!("unexpected end of file, expecting \";\" or \"}}\"");
-            }
-            return Ok(directives);
-        };
-
-        match word {
-            Word::Text(text) => current.push(text),
-            Word::Mark('}') if is_inner && current.is_empty() => return Ok(directives),
-            Word::Mark('}') => bail!("unexpected \"}}\""),
-            Word::Mark(mark) => {
-                let mut args = std::mem::take(&mut current).into_iter();
-                let Some(name) = args.next() else {
-                    bail!("unexpected {mark:?}");
-                };
-
-                let block = if mark == '{' {
-                    block(words, file, depth, true)?
-                } else {
-                    Vec::new()
-                };
-                let args: Vec<String> = args.collect();
-
-                if name == "include" {
-                    for path in included(file, args.first().map_or("", String::as_str)) {
-                        directives.extend(self::directives(&path, depth + 1)?);
-                    }
-                } else {
-                    directives.push(Directive { name, args, block });
-                }
-            }
-        }
-    }
+    Ok(expanded)
 }
 
 /// Files that match `DIR/*.conf`, or the one file if it exists: `mime.types` is part of the stand-in.

@@ -1,6 +1,5 @@
 //! Parses the annotations of an Ingress into settings, and reports those that svcnet does not serve.
 
-mod directives;
 pub(crate) mod keys;
 pub(crate) mod snippet;
 pub(crate) mod values;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use http::HeaderName;
+use svcnet_nginx::Directive;
 
-use super::directives::{self, Directive};
 use super::values::{size, time};
 use crate::routing::rules::{AccessRule, Location, Rules};
 use crate::routing::settings::{HeaderAction, HeaderChange, Timeouts};
@@ -95,7 +95,7 @@ pub(super) fn headers(text: &str) -> Result<Snippet> {
 /// Parses a snippet. An access restriction that cannot be enforced closes the paths that it protects.
 pub(crate) fn read(text: &str, place: SnippetContext) -> Snippet {
     let mut snippet = Snippet::default();
-    match directives::parse(text) {
+    match svcnet_nginx::parse(text) {
         Ok(directives) => directives.iter().for_each(|one| snippet.add(one, place)),
         Err(error) if restriction::may_restrict(text) => snippet.rules.closed = Some(error.to_string()),
         Err(error) => snippet.refused = Some(error.to_string()),

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use http::StatusCode;
+use svcnet_nginx::{Block, Directive};
 
-use super::super::directives::{Block, Directive};
 use super::super::values::networks;
 use super::template;
 use crate::routing::regex::Regex;
@@ -22,6 +22,8 @@ pub(super) fn restricts(directive: &Directive) -> bool {
         }
         Some(Block::Directives(_)) if answers_preflights(directive) => false,
         Some(Block::Directives(inner)) => name == "limit_except" || inner.iter().any(restricts),
+        // Fail closed for an unknown kind of block.
+        Some(_) => true,
         None => match name {
             "deny" | "return" | "satisfy" | "internal" | "limit_req" | "limit_conn"
             | "access_by_lua_file" => true,

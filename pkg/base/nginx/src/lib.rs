@@ -1,13 +1,11 @@
-//! Parses the subset of nginx's configuration syntax that snippets use. The parser does not interpret
-//! directives.
-
-use anyhow::{Context as _, Result, anyhow, bail};
+//! Parses the syntax of nginx's configuration into a tree of directives, without interpreting them.
 
 /// The maximum nesting of blocks. nginx itself accepts few levels, and a snippet must not exhaust the stack.
 const DEPTH_MAX: usize = 8;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Directive {
+#[non_exhaustive]
+pub struct Directive {
     /// The name and the arguments. For an `if`, the arguments are its operands and operator, without the
     /// parentheses.
     pub words: Vec<String>,
@@ -15,19 +13,47 @@ pub(super) struct Directive {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Block {
+#[non_exhaustive]
+pub enum Block {
     Directives(Vec<Directive>),
     /// A block of Lua code.
     Code(String),
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SyntaxError {
+    #[error("blocks are nested too deeply")]
+    TooDeep,
+    #[error("missing semicolon after `{0}`")]
+    MissingSemicolon(String),
+    #[error("`{0}` without a directive")]
+    MissingDirective(char),
+    #[error("unexpected closing brace")]
+    UnexpectedBrace,
+    #[error("a block is not closed")]
+    UnclosedBlock,
+    #[error("a quote is not closed")]
+    UnclosedQuote,
+    #[error("unclosed parenthesis in `if`")]
+    UnclosedCondition,
+    #[error("`if` without a block")]
+    IfWithoutBlock,
+}
+
+type Result<T, E = SyntaxError> = std::result::Result<T, E>;
+
 impl Directive {
-    pub(super) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.words.first().map_or("", String::as_str)
     }
 
+    pub fn args(&self) -> &[String] {
+        self.words.get(1..).unwrap_or_default()
+    }
+
     /// The directives inside the braces.
-    pub(super) fn inner(&self) -> &[Directive] {
+    pub fn inner(&self) -> &[Directive] {
         match &self.block {
             Some(Block::Directives(directives)) => directives,
             Some(Block::Code(_)) | None => &[],
@@ -36,8 +62,8 @@ impl Directive {
 }
 
 /// Splits text into directives as nginx does: quoted or unquoted words, terminated by a semicolon or a block,
-/// with comments.
-pub(super) fn parse(text: &str) -> Result<Vec<Directive>> {
+/// with comments. Only quotes and backslashes are unescaped: `\n` and the like stay as written.
+pub fn parse(text: &str) -> Result<Vec<Directive>> {
     Reader { rest: text }.directives(0)
 }
 
@@ -49,7 +75,7 @@ impl Reader<'_> {
     /// Parses up to the end of the block, or of the text.
     fn directives(&mut self, depth: usize) -> Result<Vec<Directive>> {
         if depth > DEPTH_MAX {
-            bail!("blocks are nested too deeply");
+            return Err(SyntaxError::TooDeep);
         }
 
         let mut directives = Vec::new();
@@ -59,16 +85,16 @@ impl Reader<'_> {
             self.rest = self.rest.trim_start();
             let Some(first) = self.rest.chars().next() else {
                 return match (words.is_empty(), depth) {
-                    (false, _) => Err(anyhow!("missing semicolon after `{}`", words.join(" "))),
+                    (false, _) => Err(SyntaxError::MissingSemicolon(words.join(" "))),
                     (true, 0) => Ok(directives),
-                    (true, _) => Err(anyhow!("a block is not closed")),
+                    (true, _) => Err(SyntaxError::UnclosedBlock),
                 };
             };
 
             let after = &self.rest[first.len_utf8()..];
             match first {
                 '#' => self.rest = after.split_once('\n').map_or("", |(_, next)| next),
-                ';' | '{' if words.is_empty() => bail!("`{first}` without a directive"),
+                ';' | '{' if words.is_empty() => return Err(SyntaxError::MissingDirective(first)),
                 ';' => {
                     self.rest = after;
                     directives.push(Directive {
@@ -92,7 +118,7 @@ impl Reader<'_> {
                     self.rest = after;
                     return Ok(directives);
                 }
-                '}' => bail!("unexpected closing brace"),
+                '}' => return Err(SyntaxError::UnexpectedBrace),
                 '(' if words == ["if"] => {
                     self.rest = after;
                     words.extend(self.condition()?);
@@ -140,13 +166,13 @@ impl Reader<'_> {
             ends
         });
 
-        let (condition, behind) = self.rest.split_at(end.context("`if` without a block")?);
+        let (condition, behind) = self.rest.split_at(end.ok_or(SyntaxError::IfWithoutBlock)?);
         self.rest = behind;
 
         let mut rest = condition
             .trim_end()
             .strip_suffix(')')
-            .context("unclosed parenthesis in `if`")?
+            .ok_or(SyntaxError::UnclosedCondition)?
             .trim();
         let mut words = Vec::new();
         while !rest.is_empty() {
@@ -187,7 +213,7 @@ impl Reader<'_> {
             open == 0
         });
 
-        let (code, behind) = self.rest.split_at(end.context("a block is not closed")?);
+        let (code, behind) = self.rest.split_at(end.ok_or(SyntaxError::UnclosedBlock)?);
         self.rest = &behind[1..];
         Ok(code.to_string())
     }
@@ -208,7 +234,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str)> {
         }
     }
 
-    Err(anyhow!("a quote is not closed"))
+    Err(SyntaxError::UnclosedQuote)
 }
 
 #[cfg(test)]
