@@ -12,11 +12,9 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use socket2::Type;
+use svcnet_dns_transport::Sockets;
 use svcnet_handover::{Keeper, Part, Timeouts};
 use svcnet_netlink::descriptors;
-
-use crate::sockets::Sockets;
 
 /// Timeouts for a process without a [`Keeper`]. Resolvers give up after two attempts of 5 s.
 const HOLD: Timeouts = Timeouts {
@@ -155,16 +153,7 @@ impl Inherited {
     pub(crate) fn claim_taken(&self, fits: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let address = held.addresses().find(fits)?;
-        let udp = held.claim(Type::DGRAM, address);
-        let tcp = held.claim(Type::STREAM, address).pop()?;
-        if udp.is_empty() {
-            return None;
-        }
-
-        Some(Sockets {
-            udp: udp.into_iter().map(Into::into).collect(),
-            tcp: tcp.into(),
-        })
+        Sockets::claim(&mut held, address)
     }
 }
 

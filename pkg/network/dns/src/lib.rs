@@ -6,7 +6,6 @@
 //! without locks. [`wire`] parses and encodes messages, and `forward` queries the upstreams.
 //! `custom` follows the ConfigMap with custom `entries`, which take precedence over both.
 
-mod client_quota;
 mod clients;
 pub mod config;
 mod custom;

@@ -1,21 +1,10 @@
-//! Binds the sockets of an address.
+//! Binds the sockets of an address, and explains a failure.
 
 use std::io;
 use std::net::SocketAddr;
 
-use nix::sys::socket::{setsockopt, sockopt};
-use socket2::{Domain, Protocol, Socket, Type};
+use svcnet_dns_transport::Sockets;
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
-
-/// The socket receive buffer in bytes, enough for a simultaneous burst from all pods of a node.
-const RECEIVE_BUFFER: usize = 2 << 20;
-const BACKLOG: i32 = 1024;
-
-#[derive(Debug)]
-pub(crate) struct Sockets {
-    pub(crate) udp: Vec<std::net::UdpSocket>,
-    pub(crate) tcp: std::net::TcpListener,
-}
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BindError {
@@ -53,54 +42,8 @@ fn describe_holders(processes: &[ListeningProcess]) -> String {
 }
 
 /// Binds an address for TCP and, `threads` times, for UDP.
-///
-/// TCP comes first and its port is not shared. That stops a second svcnet server, which could otherwise share
-/// the UDP port and take half of the datagrams unnoticed.
 pub(crate) fn bind(address: SocketAddr, threads: usize) -> Result<Sockets, BindError> {
-    try_bind(address, threads).map_err(|error| BindError::new(address, error))
-}
-
-fn try_bind(address: SocketAddr, threads: usize) -> io::Result<Sockets> {
-    let tcp = tcp(address)?;
-    // With port 0, UDP uses the port that the kernel chose for TCP.
-    let address = tcp.local_addr()?;
-    let udp = (0..threads.max(1))
-        .map(|_| udp(address))
-        .collect::<io::Result<_>>()?;
-    Ok(Sockets { udp, tcp })
-}
-
-fn tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
-    let socket = Socket::new(
-        Domain::for_address(address),
-        Type::STREAM.nonblocking(),
-        Some(Protocol::TCP),
-    )?;
-
-    // Allow binding while connections of an earlier process are in TIME_WAIT.
-    socket.set_reuse_address(true)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(true)?;
-    }
-
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
-}
-
-fn udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
-    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-    socket.set_reuse_port(true)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(true)?;
-    }
-
-    // Root may exceed net.core.rmem_max.
-    if setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
-        _ = socket.set_recv_buffer_size(RECEIVE_BUFFER);
-    }
-    socket.bind(&address.into())?;
-    Ok(socket.into())
+    Sockets::bind(address, threads).map_err(|error| BindError::new(address, error))
 }
 
 #[cfg(test)]

@@ -23,9 +23,9 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use hickory_proto::rr::rdata::opt::EdnsOption;
+use svcnet_dns_transport::{ClientQuota, Permit};
 use tokio::sync::{Notify, watch};
 
-use crate::client_quota::{ClientQuota, Permit};
 use crate::config::Config;
 use crate::stats;
 use crate::wire::Query;

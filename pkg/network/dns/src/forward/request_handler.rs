@@ -13,10 +13,10 @@ use hickory_server::proto::rr::Record;
 use hickory_server::proto::serialize::binary::{BinEncodable, BinEncoder};
 use hickory_server::server::{Request, RequestHandler, ResponseHandle, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::{MessageResponse, MessageResponseBuilder};
+use svcnet_dns_transport::Permit;
 
 use super::lookup::Lookup;
 use super::{Failure, Forwarder, Outcome};
-use crate::client_quota::Permit;
 use crate::wire::{self, Answer, HEADER, Query, Rcode, Reply, TCP_MAX};
 
 /// The source of the answer to a query.

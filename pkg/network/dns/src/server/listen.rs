@@ -5,13 +5,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use svcnet_dns_transport::Sockets;
 use svcnet_runtime::backoff::Backoff;
 use tokio_util::sync::CancellationToken;
 
 use super::redirect;
 use crate::handover::Inherited;
 use crate::readiness::Readiness;
-use crate::sockets::{BindError, Sockets, bind};
+use crate::sockets::{BindError, bind};
 
 pub(super) struct Binder {
     /// The cluster DNS addresses. Only their port can be redirected.

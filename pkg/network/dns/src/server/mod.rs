@@ -3,8 +3,8 @@
 //! Each address has a few UDP threads with one socket each (`SO_REUSEPORT`: the kernel spreads clients over
 //! them). They receive queries in batches, and answer cluster names and cached names immediately. A query
 //! that needs an upstream becomes a task on the async runtime and delays no other query. TCP connections are
-//! tasks from the start. hickory-server reads and writes them, and composes the replies for names outside the
-//! cluster.
+//! tasks from the start. `svcnet_dns_transport` reads and writes them. hickory-server composes the replies for
+//! names outside the cluster.
 //!
 //! DNS is local to each node: the cluster DNS address is on `lo`, the server binds it, and the proxy ignores
 //! it. So a query passes through neither NAT nor connection tracking, unless another program holds port 53
@@ -23,6 +23,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use svcnet_dns_transport::Sockets;
 use svcnet_runtime::Health;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -34,7 +35,6 @@ use crate::entries::Entries;
 use crate::forward::Forwarder;
 use crate::handover::Inherited;
 use crate::readiness::Readiness;
-use crate::sockets::Sockets;
 use crate::vip::Vip;
 use crate::zone::{Settings, Zone};
 

@@ -1,34 +1,19 @@
-//! TCP (RFC 7766): a connection carries many queries, and each is answered as soon as possible, in any order.
-//!
-//! hickory-server reads and writes the connections. Its own loop would accept them without a per-client
-//! limit, spin when the process runs out of file descriptors, answer queries sequentially, and drop waiting
-//! clients at shutdown.
+//! TCP: the connection limits, and the answers to the queries of a connection.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use futures::StreamExt;
-use hickory_server::net::runtime::iocompat::AsyncIoTokioAsStd;
-use hickory_server::net::tcp::TcpStream as DnsStream;
-use hickory_server::net::xfer::{DnsStreamHandle, Protocol};
-use hickory_server::proto::op::SerialMessage;
-use hickory_server::server::TimeoutStream;
-use tokio::io::BufReader;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use hickory_server::net::xfer::Protocol;
+use svcnet_dns_transport::ClientQuota;
+use svcnet_dns_transport::tcp::{self, Connection};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::respond::{Client, Handler, Outcome};
-use crate::client_quota::ClientQuota;
 use crate::stats::Counters;
 
-/// The idle timeout. A connection without a query for this long is closed, even if the client does not read
-/// its responses.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The idle timeout during shutdown, which still lets a client that has just connected send its query.
-const SHUTDOWN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of connections per address.
 const CONNECTIONS_MAX: usize = 1000;
 /// Maximum number of connections per address from hosts outside the cluster, which only receive REFUSED.
@@ -57,77 +42,35 @@ pub(super) async fn serve(
     let connections = ClientQuota::new(CONNECTIONS_MAX);
     let refused_quota = ClientQuota::new(REFUSED_CONNECTIONS_MAX);
 
-    loop {
-        let accepted = tokio::select! {
-            () = shutdown.cancelled() => return Ok((listener.into_std()?, Connections(connections))),
-            accepted = listener.accept() => accepted,
-        };
-        let Ok((stream, peer)) = accepted else {
-            // Most likely out of file descriptors.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
+    let clients = handler.clients.clone();
+    tcp::serve(
+        &listener,
+        shutdown,
+        |client| {
+            if clients.allows(client) {
+                &connections
+            } else {
+                &refused_quota
+            }
+        },
+        move |connection| serve_connection(handler, connection, address),
+    )
+    .await;
 
-        let quota = if handler.clients.allows(peer.ip()) {
-            &connections
-        } else {
-            &refused_quota
-        };
-
-        // At the limit, disconnect new clients. Idle connections are closed within seconds.
-        let Some(permit) = quota.take(peer.ip()) else {
-            continue;
-        };
-
-        let handler = handler.clone();
-        let shutdown = shutdown.clone();
-        tokio::spawn(async move {
-            serve_connection(handler, stream, peer, address, &shutdown).await;
-            drop(permit);
-        });
-    }
+    Ok((listener.into_std()?, Connections(connections)))
 }
 
 /// Serves a connection. Returns once the client has all its responses and has closed, timed out, or sent
 /// something other than a query.
-async fn serve_connection(
-    handler: Arc<Handler>,
-    stream: TcpStream,
-    client: SocketAddr,
-    address: SocketAddr,
-    shutdown: &CancellationToken,
-) {
-    _ = stream.set_nodelay(true);
-    // Buffer the stream, because hickory reads the length of a message separately.
-    let stream = AsyncIoTokioAsStd(BufReader::new(stream));
-    let (stream, answers) = DnsStream::from_stream(stream, client);
-    let mut messages = TimeoutStream::new(stream, IDLE_TIMEOUT);
-
-    // Use a separate handle for each response: the queue has room for one message per handle.
-    let send = move |answer| _ = answers.clone().send(SerialMessage::new(answer, client));
+async fn serve_connection(handler: Arc<Handler>, mut connection: Connection, address: SocketAddr) {
     let mut counters = Counters::new(address, handler.zone_name(), Protocol::Tcp);
-    let mut pending = JoinSet::new();
 
-    loop {
-        let stopping = async {
-            shutdown.cancelled().await;
-            tokio::time::sleep(SHUTDOWN_IDLE_TIMEOUT).await;
-        };
-        let received = tokio::select! {
-            biased;
-            received = messages.next() => received,
-            Some(_) = pending.join_next() => continue,
-            () = stopping, if pending.is_empty() => return,
-        };
-
-        let Some(Ok(message)) = received else { break };
-        let (message, _) = message.into_parts();
-
+    while let Some(message) = connection.next_query().await {
         let started = Instant::now();
         let mut answer = Vec::new();
         let zone = handler.zone.load_full();
         let from = Client {
-            address: client,
+            address: connection.client(),
             protocol: Protocol::Tcp,
         };
         let outcome = handler.respond(&zone, &message, from, &mut counters, &mut answer);
@@ -140,15 +83,13 @@ async fn serve_connection(
 
         match outcome {
             Outcome::Silence => break,
-            Outcome::Reply => send(answer),
+            Outcome::Reply => connection.reply(answer),
             Outcome::Pending(question) => {
-                _ = pending.spawn(question.finish(handler.clone(), address, send.clone()));
+                let send = connection.reply_sender();
+                connection.spawn(question.finish(handler.clone(), address, send));
             }
         }
     }
 
-    // The stream sends only while it is read.
-    while pending.join_next().await.is_some() {
-        messages.next().await;
-    }
+    connection.drain().await;
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use hickory_server::net::xfer::Protocol;
 use socket2::SockRef;
+use svcnet_netlink::signal;
 use svcnet_netlink::udp::Batch;
-use svcnet_netlink::{descriptors, signal};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -55,22 +55,7 @@ pub(super) async fn serve_in_task(
     shutdown: CancellationToken,
 ) {
     let mut listener = Listener::new(&handler, socket.clone(), address, &shutdown);
-    // The socket stays in blocking mode, which the next process shares.
-    let Ok(socket) = socket
-        .as_fd()
-        .try_clone_to_owned()
-        .and_then(descriptors::register_for_reading)
-    else {
-        return;
-    };
-
-    let mut batch = Batch::new(DATAGRAM_MAX);
-    while let Some(Ok(mut ready)) = shutdown.run_until_cancelled(socket.readable()).await {
-        if let Ok(Ok(_)) = ready.try_io(|socket| batch.try_receive(socket.as_fd())) {
-            listener.answer(&mut batch);
-        }
-        tokio::task::yield_now().await;
-    }
+    svcnet_dns_transport::udp::serve(&socket, DATAGRAM_MAX, &shutdown, |batch| listener.answer(batch)).await;
 }
 
 impl Threads {

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{self, IpAddr, SocketAddr};
+use std::net::{self, IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::Type;
+use svcnet_dns_transport::tcp::{self, Connection};
+use svcnet_dns_transport::{ClientQuota, Sockets, udp};
 use svcnet_handover::{Handover, Inherited};
 use svcnet_model::wellknown::LAN_ZONE_PORT;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -28,12 +28,6 @@ const ERROR_DELAY: Duration = Duration::from_millis(100);
 
 /// Each address is bound separately, because a wildcard socket may reply from another one.
 type Bound = BTreeMap<IpAddr, Arc<Sockets>>;
-
-#[derive(Debug)]
-struct Sockets {
-    udp: net::UdpSocket,
-    tcp: net::TcpListener,
-}
 
 pub(crate) struct Server {
     handover: Handover,
@@ -76,7 +70,7 @@ impl Server {
             if bound.contains_key(address) {
                 continue;
             }
-            match Sockets::open(SocketAddr::new(*address, LAN_ZONE_PORT), &mut inherited) {
+            match open(SocketAddr::new(*address, LAN_ZONE_PORT), &mut inherited) {
                 Ok(sockets) => _ = bound.insert(*address, Arc::new(sockets)),
                 Err(error) => result = Err(error),
             }
@@ -97,34 +91,23 @@ impl Server {
         let bound = self.bound.borrow().clone();
         let descriptors: Vec<_> = bound
             .values()
-            .flat_map(|sockets| [sockets.udp.as_fd(), sockets.tcp.as_fd()])
+            .flat_map(|sockets| [sockets.udp[0].as_fd(), sockets.tcp.as_fd()])
             .collect();
         self.handover.offer(&descriptors);
     }
 }
 
-impl Sockets {
-    fn open(address: SocketAddr, inherited: &mut Inherited) -> io::Result<Self> {
-        let udp = match inherited.claim(Type::DGRAM, address).pop() {
-            Some(socket) => socket.into(),
-            None => net::UdpSocket::bind(address)?,
-        };
-        udp.set_nonblocking(true)?;
+fn open(address: SocketAddr, inherited: &mut Inherited) -> io::Result<Sockets> {
+    let sockets = match Sockets::claim(inherited, address) {
+        Some(sockets) => sockets,
+        None => Sockets::bind(address, 1)?,
+    };
 
-        let tcp = match inherited.claim(Type::STREAM, address).pop() {
-            Some(socket) => socket.into(),
-            None => svcnet_netlink::tcp::listen(address)?.into_std()?,
-        };
-
-        Ok(Self { udp, tcp })
+    // With a full send buffer the reply is lost. The thread does not wait.
+    for socket in &sockets.udp {
+        socket.set_nonblocking(true)?;
     }
-
-    /// Registers copies of the sockets with the current runtime.
-    fn register(&self) -> io::Result<(UdpSocket, TcpListener)> {
-        let udp = UdpSocket::from_std(self.udp.try_clone()?)?;
-        let tcp = TcpListener::from_std(self.tcp.try_clone()?)?;
-        Ok((udp, tcp))
-    }
+    Ok(sockets)
 }
 
 /// Serves the bound sockets until they are released, and then completes the open connections.
@@ -151,60 +134,59 @@ async fn run(handover: Handover, mut bound: watch::Receiver<Bound>, zone: watch:
 }
 
 async fn serve_address(sockets: Arc<Sockets>, zone: watch::Receiver<Zone>, stop: CancellationToken) {
-    let mut connections = JoinSet::new();
-    let serving = async {
-        let (udp, tcp) = loop {
-            match sockets.register() {
-                Ok(registered) => break registered,
-                // Most likely out of file descriptors.
-                Err(_) => tokio::time::sleep(ERROR_DELAY).await,
-            }
-        };
-        tokio::join!(serve_udp(udp, &zone), serve_tcp(tcp, &zone, &mut connections));
-    };
-    stop.run_until_cancelled(serving).await;
+    let connections = ClientQuota::new(CONNECTIONS_MAX);
+    tokio::join!(
+        serve_udp(&sockets.udp[0], &zone, &stop),
+        serve_tcp(&sockets.tcp, zone.clone(), &connections, &stop)
+    );
 
     drop(sockets);
-    while connections.join_next().await.is_some() {}
+    connections.all_free().await;
 }
 
-async fn serve_udp(socket: UdpSocket, zone: &watch::Receiver<Zone>) {
-    let mut buffer = vec![0; QUERY_LENGTH_MAX];
-    loop {
-        let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
-            tokio::time::sleep(ERROR_DELAY).await;
-            continue;
-        };
-        let reply = zone.borrow().respond(&buffer[..length], true);
-        if let Some(reply) = reply {
-            _ = socket.try_send_to(&reply, client);
+async fn serve_udp(socket: &UdpSocket, zone: &watch::Receiver<Zone>, stop: &CancellationToken) {
+    udp::serve(socket, QUERY_LENGTH_MAX, stop, |batch| {
+        for datagram in batch.iter_mut() {
+            if let Some(reply) = zone.borrow().respond(datagram.bytes, true) {
+                *datagram.reply = reply;
+            }
         }
-    }
+        batch.reply(socket.as_fd());
+    })
+    .await;
 }
 
-async fn serve_tcp(listener: TcpListener, zone: &watch::Receiver<Zone>, connections: &mut JoinSet<()>) {
-    loop {
-        tokio::select! {
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((stream, _)) => {
-                    let serving = tokio::time::timeout(CONNECTION_TIMEOUT, serve_connection(stream, zone.clone()));
-                    connections.spawn(async { _ = serving.await });
-                }
-                // Most likely out of file descriptors.
-                Err(_) => tokio::time::sleep(ERROR_DELAY).await,
-            },
-            Some(_) = connections.join_next() => {}
+async fn serve_tcp(
+    listener: &net::TcpListener,
+    zone: watch::Receiver<Zone>,
+    connections: &ClientQuota,
+    stop: &CancellationToken,
+) {
+    let listener = loop {
+        match listener.try_clone().and_then(TcpListener::from_std) {
+            Ok(registered) => break registered,
+            Err(_) if stop.is_cancelled() => return,
+            // Most likely out of file descriptors.
+            Err(_) => tokio::time::sleep(ERROR_DELAY).await,
         }
-    }
+    };
+
+    tcp::serve(
+        &listener,
+        stop,
+        |_| connections,
+        |connection| async move {
+            _ = tokio::time::timeout(CONNECTION_TIMEOUT, serve_connection(connection, zone)).await;
+        },
+    )
+    .await;
 }
 
-async fn serve_connection(mut stream: TcpStream, zone: watch::Receiver<Zone>) -> Option<()> {
-    let mut buffer = vec![0; QUERY_LENGTH_MAX];
-    loop {
-        let query = buffer.get_mut(..stream.read_u16().await.ok()?.into())?;
-        stream.read_exact(query).await.ok()?;
-        let reply = zone.borrow().respond(query, false)?;
-        let length = u16::try_from(reply.len()).ok()?.to_be_bytes();
-        stream.write_all(&[&length[..], &reply].concat()).await.ok()?;
+async fn serve_connection(mut connection: Connection, zone: watch::Receiver<Zone>) {
+    while let Some(query) = connection.next_query().await
+        && query.len() <= QUERY_LENGTH_MAX
+        && let Some(reply) = zone.borrow().respond(&query, false)
+    {
+        connection.reply(reply);
     }
 }

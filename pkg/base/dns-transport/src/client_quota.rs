@@ -14,7 +14,7 @@ const CLIENT_MIN: usize = 16;
 /// A client gets another permit as long as it holds fewer than are free. So a single greedy client gets half
 /// of them, and each of N greedy clients 1/(N + 1), which always leaves one for a new client.
 #[derive(Debug, Clone)]
-pub(crate) struct ClientQuota(Arc<Inner>);
+pub struct ClientQuota(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -25,14 +25,14 @@ struct Inner {
 
 /// A permit, released on drop.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub struct Permit {
     quota: ClientQuota,
     client: IpAddr,
     _permit: OwnedSemaphorePermit,
 }
 
 impl ClientQuota {
-    pub(crate) fn new(total: usize) -> Self {
+    pub fn new(total: usize) -> Self {
         Self(Arc::new(Inner {
             free: Arc::new(Semaphore::new(total)),
             total,
@@ -41,7 +41,7 @@ impl ClientQuota {
     }
 
     /// Acquires a permit; `None` if the client has used its share, or if all permits are taken.
-    pub(crate) fn take(&self, client: IpAddr) -> Option<Permit> {
+    pub fn take(&self, client: IpAddr) -> Option<Permit> {
         let mut held = self.held();
         let count = held.get(&client).copied().unwrap_or_default();
         if count >= CLIENT_MIN.max(self.0.free.available_permits()) {
@@ -58,7 +58,7 @@ impl ClientQuota {
         })
     }
 
-    pub(crate) async fn all_free(&self) {
+    pub async fn all_free(&self) {
         let all = u32::try_from(self.0.total).unwrap_or(u32::MAX);
         // Fails only for a closed semaphore, and this one is never closed.
         _ = self.0.free.acquire_many(all).await;
