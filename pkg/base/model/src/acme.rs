@@ -3,9 +3,19 @@
 //! The controller publishes pending HTTP-01 challenges (RFC 8555, section 8.3) in a ConfigMap in the ingress's
 //! namespace, which every ingress watches. So any node can answer the CA.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::read::annotation;
+
+/// With the value `true`, an Ingress or a Gateway requests certificates.
+pub const ANNOTATION_REQUEST: &str = "kubernetes.io/tls-acme";
 /// The name of the ConfigMap.
 pub const CONFIG_MAP: &str = "svcnet-acme";
 /// The prefix of its keys for challenges. The token follows, and the value is the response.
 pub const CHALLENGE_KEY_PREFIX: &str = "challenge.";
 /// The path that the CA requests, followed by the token.
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+
+pub fn is_requested(meta: &ObjectMeta) -> bool {
+    annotation(meta, ANNOTATION_REQUEST).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}

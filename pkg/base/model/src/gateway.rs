@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::fields::Fields;
+use crate::read::gateway::{Gateway, Listener};
 
 pub use crate::wellknown::GROUP_GATEWAY as GROUP;
 /// `spec.controllerName` of the GatewayClasses that svcnet serves.
@@ -49,17 +50,13 @@ impl Reference<'_> {
 /// The Secrets with the certificates of a Gateway or ListenerSet, for its listeners and for backends, by
 /// namespace and name.
 pub fn certificates(gateway: &Value) -> impl Iterator<Item = (&str, &str)> {
-    let own = gateway["metadata"].text("namespace");
-    gateway["spec"]
-        .list("listeners")
-        .iter()
-        .flat_map(|listener| listener["tls"].list("certificateRefs"))
-        .chain(gateway.pointer("/spec/tls/backend/clientCertificateRef"))
-        .filter(|secret| secret.text("group").is_empty() && matches!(secret.text("kind"), "" | "Secret"))
-        .map(move |secret| {
-            let namespace = secret["namespace"].as_str().unwrap_or(own);
-            (namespace, secret.text("name"))
-        })
+    let gateway = Gateway::from_json(gateway);
+    gateway
+        .listeners()
+        .flat_map(Listener::certificates)
+        .chain(gateway.client_certificate())
+        .filter(|secret| secret.is("", "Secret"))
+        .map(|secret| (secret.namespace, secret.name))
 }
 
 /// `ms` precedes `m`, which is its prefix.

@@ -17,6 +17,7 @@ pub const CONTROLLER_SVCNET: &str = "svcnet.io/ingress";
 
 /// With the value `true`, the class of a second installation is served like any other.
 const ANNOTATION_SERVE: &str = "svcnet.io/serve";
+const ANNOTATION_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 
 /// Who is responsible for the Ingresses of a class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +38,11 @@ pub fn owner(class: &IngressClass) -> Owner {
         Some(CONTROLLER_INTERNAL) => Owner::SecondInstallation,
         _ => Owner::Foreign,
     }
+}
+
+/// Whether the class applies to Ingresses that name none.
+pub fn is_default(class: &IngressClass) -> bool {
+    annotation(&class.metadata, ANNOTATION_DEFAULT) == Some("true")
 }
 
 /// Why the Ingresses of a second installation's class are not served, with the remedies.

@@ -9,8 +9,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use serde_json::Value;
-use svcnet_model::Fields as _;
+use svcnet_model::acme;
+use svcnet_model::read::gateway::{Gateway, Listener, TlsMode};
+use svcnet_model::read::ingress;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::GROUP_GATEWAY;
 use svcnet_names::{Claimant, Holders, Kind, Refusal, Tracker};
@@ -18,10 +19,9 @@ use svcnet_runtime::controller::{Events, changes};
 use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, WholeObject};
 use x509_parser::extensions::GeneralName;
 
-use crate::classes::{Class, Classes, spec};
+use crate::classes::{Class, Classes};
 use crate::secret::{CERT_MANAGER, LABEL_MANAGED, Secret};
 
-const ANNOTATION_REQUEST: &str = "kubernetes.io/tls-acme";
 /// Let's Encrypt's limit for one certificate.
 const HOSTS_MAX: usize = 100;
 
@@ -225,9 +225,8 @@ impl Requests {
 impl Requester {
     fn new(meta: &ObjectMeta, api_version: String, kind: &str, class: Class) -> Option<Self> {
         let annotations = meta.annotations.as_ref()?;
-        let is_requested = annotations.get(ANNOTATION_REQUEST)?.eq_ignore_ascii_case("true");
         let is_delegated = CERT_MANAGER.iter().any(|name| annotations.contains_key(*name));
-        if !is_requested || is_delegated || meta.deletion_timestamp.is_some() {
+        if !acme::is_requested(meta) || is_delegated || meta.deletion_timestamp.is_some() {
             return None;
         }
 
@@ -246,19 +245,20 @@ impl Requester {
         })
     }
 
-    fn of_ingress(ingress: &Ingress) -> Option<Self> {
+    fn of_ingress(object: &Ingress) -> Option<Self> {
+        object.spec.as_ref()?;
         let mut requester = Self::new(
-            &ingress.metadata,
+            &object.metadata,
             "networking.k8s.io/v1".to_string(),
             "Ingress",
-            Class::of_ingress(ingress),
+            Class::Ingress(ingress::class(object)),
         )?;
 
-        for (index, tls) in ingress.spec.as_ref()?.tls.iter().flatten().enumerate() {
-            let hosts = tls.hosts.iter().flatten().map(String::as_str);
+        for (index, tls) in ingress::tls(object).enumerate() {
+            let hosts = tls.hosts.iter().map(String::as_str);
             requester.add(
                 &format!("spec.tls[{index}]"),
-                tls.secret_name.as_deref().unwrap_or_default(),
+                tls.secret.unwrap_or_default(),
                 hosts,
             );
         }
@@ -266,47 +266,40 @@ impl Requester {
         Some(requester.or_skipped("spec.tls is empty: list the hosts and a secretName there"))
     }
 
-    fn of_gateway(gateway: &DynamicObject) -> Option<Self> {
+    fn of_gateway(object: &DynamicObject) -> Option<Self> {
+        let gateway = Gateway::new(&object.metadata, &object.data);
         let mut requester = Self::new(
-            &gateway.metadata,
+            &object.metadata,
             format!("{GROUP_GATEWAY}/v1"),
             "Gateway",
-            Class::of_gateway(gateway),
+            Class::Gateway(gateway.class_name().to_string()),
         )?;
 
-        for (index, listener) in spec(gateway).list("listeners").iter().enumerate() {
-            let path = format!("spec.listeners[{index}]");
-            requester.add_listener(&path, listener, gateway.metadata.namespace.as_deref());
+        let namespace = object.metadata.namespace.as_deref().unwrap_or_default();
+        for (index, listener) in gateway.listeners().enumerate() {
+            requester.add_listener(&format!("spec.listeners[{index}]"), listener, namespace);
         }
 
         Some(requester.or_skipped("no listener has tls.certificateRefs: add one, with a hostname"))
     }
 
-    fn add_listener(&mut self, path: &str, listener: &Value, namespace: Option<&str>) {
-        let Some(tls) = listener.get("tls") else {
-            return;
-        };
-        if tls.text("mode") == "Passthrough" {
+    fn add_listener(&mut self, path: &str, listener: Listener<'_>, namespace: &str) {
+        if listener.tls_mode() == Some(TlsMode::Passthrough) {
             return;
         }
-        let Some(secret) = tls.list("certificateRefs").first() else {
+        let Some(secret) = listener.certificates().next() else {
             return;
         };
 
         // A ReferenceGrant allows reading a Secret, not writing it.
-        let is_foreign = secret
-            .get("namespace")
-            .and_then(Value::as_str)
-            .is_some_and(|other| Some(other) != namespace);
-        if is_foreign || !matches!(secret.text("kind"), "" | "Secret") {
+        if secret.namespace != namespace || secret.kind != "Secret" {
             self.skipped.push(format!(
                 "{path}: the certificate must be a Secret in the Gateway's namespace"
             ));
             return;
         }
 
-        let hostname = listener.get("hostname").and_then(Value::as_str);
-        self.add(path, secret.text("name"), hostname.into_iter());
+        self.add(path, secret.name, listener.hostname().into_iter());
     }
 
     fn add<'a>(&mut self, path: &str, secret: &str, hosts: impl Iterator<Item = &'a str>) {
@@ -372,7 +365,8 @@ impl Issued {
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::{from_value, json};
+    use serde_json::{Value, from_value, json};
+    use svcnet_model::acme::ANNOTATION_REQUEST;
 
     use super::*;
 

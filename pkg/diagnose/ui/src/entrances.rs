@@ -14,7 +14,7 @@ use svcnet_ingress::gateway_view::rule::{Match, Rule};
 use svcnet_ingress::gateway_view::{self, Listener, Object, Parent, RouteKind, listener_set};
 use svcnet_ingress::settings::Canary;
 use svcnet_ingress::view::{BackendRef, Ingress, PortRef};
-use svcnet_model::Fields as _;
+use svcnet_model::read::gateway::Status;
 use svcnet_model::read::{node, service};
 use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_why::Cluster;
@@ -253,7 +253,7 @@ impl Builder<'_> {
             ));
         }
 
-        let refusal = not_accepted(&route.status);
+        let refusal = not_accepted(Status::new(&route.status));
         for (listener, host, addresses) in &places {
             for rule in &route.spec.rules {
                 let mut matches: Vec<Option<&Match>> = rule.matches.iter().map(Some).collect();
@@ -475,13 +475,11 @@ fn narrower(of_route: &str, of_listener: &str) -> Option<String> {
 }
 
 /// Why a Gateway has not accepted a route, according to its controller.
-fn not_accepted(status: &serde_json::Value) -> Option<String> {
+fn not_accepted(status: Status<'_>) -> Option<String> {
     let refused = status
-        .list("parents")
-        .iter()
-        .flat_map(|parent| parent.list("conditions"))
-        .find(|condition| condition.text("type") == "Accepted" && condition.text("status") == "False")?;
-    Some(refused.text("message").to_string())
+        .parents()
+        .find_map(|parent| parent.conditions().find_false("Accepted"))?;
+    Some(refused.message().to_string())
 }
 
 #[cfg(test)]

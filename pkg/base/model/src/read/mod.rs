@@ -1,9 +1,12 @@
-//! Interprets the fields of Services, EndpointSlices, Nodes and Pods. No other code reads their `spec` and
-//! `status`: each role builds its compact view from these functions.
+//! Interprets the fields of Services, EndpointSlices, Nodes, Pods, Ingresses, Gateways and routes. Each role
+//! builds its compact view from these readers. Other code does not read `spec` and `status`, except that the
+//! ingress compiles the rules of Ingresses and routes itself.
 //!
 //! Values that do not parse are skipped, because the API server has rejected them or warned their author.
 
 pub mod endpoint_slice;
+pub mod gateway;
+pub mod ingress;
 pub mod node;
 pub mod pod;
 pub mod pod_template;

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use kube::api::DynamicObject;
-use serde_json::Value;
-use svcnet_model::Fields as _;
-use svcnet_model::selector::LabelSelector;
+use svcnet_model::acme;
+use svcnet_model::read::gateway::{self as read, Namespaces, ParentRef, Protocol, covers};
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Index;
 
-use super::{Request, parse_addresses, requests_certificates};
+use super::{Request, parse_addresses};
 use crate::claims::{Claimant, Kind};
 
 type Labels = BTreeMap<String, String>;
@@ -46,16 +45,8 @@ struct Listener {
     /// Empty for any host.
     hostname: String,
     kinds: Vec<Kind>,
-    namespaces: Namespaces,
-}
-
-/// The namespaces whose routes a listener admits.
-#[derive(Debug, PartialEq)]
-enum Namespaces {
-    Same,
-    All,
-    /// `None` for an invalid selector.
-    Selected(Option<LabelSelector>),
+    /// `None` for an invalid selector, which admits no route.
+    namespaces: Option<Namespaces>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -78,63 +69,56 @@ struct Parent {
 }
 
 impl Parent {
-    /// `namespace` is that of the route.
-    fn of(reference: &Value, namespace: &str) -> Option<Self> {
-        let kind = match reference.text("kind") {
-            "" | "Gateway" => Kind::Gateway,
+    fn of(reference: ParentRef<'_>) -> Option<Self> {
+        let kind = match reference.target.kind {
+            "Gateway" => Kind::Gateway,
             "ListenerSet" => Kind::ListenerSet,
             _ => return None,
         };
 
         Some(Self {
             kind,
-            key: parent_key(reference, namespace),
-            section: reference["sectionName"].as_str().map(str::to_string),
-            port: reference["port"].as_i64(),
+            key: reference.target.key(),
+            section: reference.section.map(str::to_string),
+            port: reference.port,
         })
     }
 }
 
 impl Gateway {
-    pub(super) fn of(gateway: &DynamicObject) -> Self {
-        let addresses = parse_addresses(
-            gateway.data["status"]
-                .list("addresses")
-                .iter()
-                .map(|address| address.text("value")),
-        );
-        let listeners = gateway.data["spec"].list("listeners");
+    pub(super) fn of(object: &DynamicObject) -> Self {
+        let gateway = read::Gateway::new(&object.metadata, &object.data);
+        let addresses = parse_addresses(gateway.status().addresses());
 
-        let mut request = Request::new(&gateway.metadata);
-        for listener in listeners {
-            request.add(listener.text("hostname"), &addresses);
-            if listener.has("tls") && requests_certificates(&gateway.metadata) {
-                request
-                    .certified
-                    .insert(listener.text("hostname").to_ascii_lowercase());
+        let mut request = Request::new(&object.metadata);
+        for listener in gateway.listeners() {
+            let hostname = listener.hostname().unwrap_or_default();
+            request.add(hostname, &addresses);
+            if listener.has_tls() && acme::is_requested(&object.metadata) {
+                request.certified.insert(hostname.to_ascii_lowercase());
             }
         }
 
         Self {
             request,
             addresses,
-            listeners: listeners.iter().map(Listener::of).collect(),
+            listeners: gateway.listeners().map(Listener::of).collect(),
         }
     }
 }
 
 impl ListenerSet {
-    pub(super) fn of(set: &DynamicObject) -> Option<Self> {
-        let namespace = set.metadata.namespace.as_deref()?;
-        let listeners = set.data["spec"].list("listeners");
+    pub(super) fn of(object: &DynamicObject) -> Option<Self> {
+        object.metadata.namespace.as_ref()?;
+        let set = read::ListenerSet::new(&object.metadata, &object.data);
 
-        let mut request = Request::new(&set.metadata);
-        for listener in listeners {
-            request.add(listener.text("hostname"), &[]);
+        let mut request = Request::new(&object.metadata);
+        for hostname in set.listeners().filter_map(read::Listener::hostname) {
+            request.add(hostname, &[]);
         }
 
-        let served_by = if has_condition(&set.data["status"], "Programmed") {
-            Some(parent_key(&set.data["spec"]["parentRef"], namespace))
+        let served_by = if set.status().conditions().find_true("Programmed").is_some() {
+            Some(set.parent().key())
         } else {
             None
         };
@@ -142,7 +126,7 @@ impl ListenerSet {
         Some(Self {
             request,
             served_by,
-            listeners: listeners.iter().map(Listener::of).collect(),
+            listeners: set.listeners().map(Listener::of).collect(),
         })
     }
 
@@ -178,44 +162,35 @@ impl<'a> Parents<'a> {
 }
 
 impl Listener {
-    fn of(listener: &Value) -> Self {
-        let allowed = &listener["allowedRoutes"];
-        let mut kinds = match listener.text("protocol") {
-            "HTTP" | "HTTPS" => vec![Kind::HttpRoute, Kind::GrpcRoute],
-            "TLS" => vec![Kind::TlsRoute],
+    fn of(listener: read::Listener<'_>) -> Self {
+        let mut kinds = match listener.protocol() {
+            Some(Protocol::Http | Protocol::Https) => vec![Kind::HttpRoute, Kind::GrpcRoute],
+            Some(Protocol::Tls) => vec![Kind::TlsRoute],
             _ => Vec::new(),
         };
-
-        let listed = allowed.list("kinds");
-        if !listed.is_empty() {
-            kinds.retain(|kind| listed.iter().any(|entry| entry.text("kind") == kind.name()));
+        if listener.allowed_kinds().len() > 0 {
+            kinds.retain(|kind| {
+                listener
+                    .allowed_kinds()
+                    .any(|allowed| allowed.kind == kind.name())
+            });
         }
 
-        let namespaces = match allowed["namespaces"].text("from") {
-            "All" => Namespaces::All,
-            "Selector" => {
-                let selector = allowed["namespaces"].get("selector");
-                Namespaces::Selected(selector.and_then(|selector| LabelSelector::from_json(selector).ok()))
-            }
-            _ => Namespaces::Same,
-        };
-
         Self {
-            name: listener.text("name").to_string(),
-            port: listener.number("port"),
-            hostname: listener.text("hostname").to_string(),
+            name: listener.name().to_string(),
+            port: listener.port(),
+            hostname: listener.hostname().unwrap_or_default().to_string(),
             kinds,
-            namespaces,
+            namespaces: listener.allowed_namespaces(),
         }
     }
 
     fn admits(&self, route: &Claimant, labels: Option<&Labels>, parent: &Parent) -> bool {
         let is_allowed = match &self.namespaces {
-            Namespaces::Same => route.key.namespace == parent.key.namespace,
-            Namespaces::All => true,
-            Namespaces::Selected(selector) => selector
-                .as_ref()
-                .is_some_and(|selector| selector.matches_labels(labels)),
+            Some(Namespaces::Same) => route.key.namespace == parent.key.namespace,
+            Some(Namespaces::All) => true,
+            Some(Namespaces::Selected(selector)) => selector.matches_labels(labels),
+            None => false,
         };
 
         is_allowed
@@ -229,36 +204,19 @@ impl Listener {
 }
 
 impl Route {
-    pub(super) fn of(route: &DynamicObject) -> Option<Self> {
-        let namespace = route.metadata.namespace.as_deref()?;
-        let spec = &route.data["spec"];
-        let hostnames: Vec<String> = spec
-            .list("hostnames")
-            .iter()
-            .filter_map(Value::as_str)
-            .map(str::to_string)
-            .collect();
+    pub(super) fn of(object: &DynamicObject) -> Option<Self> {
+        object.metadata.namespace.as_ref()?;
+        let route = read::Route::new(&object.metadata, &object.data);
+        let hostnames: Vec<String> = route.hostnames().map(str::to_string).collect();
 
-        let mut request = Request::new(&route.metadata);
+        let mut request = Request::new(&object.metadata);
         request.listed = hostnames.iter().cloned().collect();
-
-        let parents = route.data["status"]
-            .list("parents")
-            .iter()
-            .filter(|status| has_condition(status, "Accepted"))
-            .filter_map(|status| Parent::of(&status["parentRef"], namespace))
-            .collect();
-        let references = spec
-            .list("parentRefs")
-            .iter()
-            .filter_map(|reference| Parent::of(reference, namespace))
-            .collect();
 
         Some(Self {
             request,
             hostnames,
-            parents,
-            references,
+            parents: route.accepted_parents().filter_map(Parent::of).collect(),
+            references: route.parents().filter_map(Parent::of).collect(),
         })
     }
 
@@ -313,27 +271,4 @@ impl Route {
         }
         self.hostnames.is_empty() || self.hostnames.iter().any(|wide| covers(wide, hostname))
     }
-}
-
-/// An empty name covers all hosts.
-fn covers(name: &str, host: &str) -> bool {
-    match name.strip_prefix('*') {
-        Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
-        None => name.is_empty() || name == host,
-    }
-}
-
-/// `namespace` is that of the object with the reference.
-fn parent_key(reference: &Value, namespace: &str) -> ObjectKey {
-    ObjectKey::new(
-        reference["namespace"].as_str().unwrap_or(namespace),
-        reference.text("name"),
-    )
-}
-
-fn has_condition(status: &Value, type_: &str) -> bool {
-    status
-        .list("conditions")
-        .iter()
-        .any(|condition| condition.text("type") == type_ && condition.text("status") == "True")
 }

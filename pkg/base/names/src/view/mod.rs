@@ -9,7 +9,8 @@ use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
-use svcnet_model::read::service;
+use svcnet_model::acme;
+use svcnet_model::read::{ingress, service};
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::GROUP_GATEWAY;
 use svcnet_runtime::controller::{Events, changes};
@@ -22,7 +23,6 @@ use crate::claims::{Claimant, Kind};
 const ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
 const ANNOTATION_ALIASES: &str = "nginx.ingress.kubernetes.io/server-alias";
 const ANNOTATION_WWW: &str = "nginx.ingress.kubernetes.io/from-to-www-redirect";
-const ANNOTATION_ACME: &str = "kubernetes.io/tls-acme";
 /// More addresses would not fit into one packet.
 const ADDRESSES_MAX: usize = 32;
 /// Bounds the work for one object. A whole cluster has no room for more claims.
@@ -275,20 +275,15 @@ impl Request {
         Some(request)
     }
 
-    fn of_ingress(ingress: &Ingress) -> Option<Self> {
-        let spec = ingress.spec.as_ref()?;
-        let entries = ingress
-            .status
-            .as_ref()
-            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref())
-            .unwrap_or_default();
+    fn of_ingress(object: &Ingress) -> Option<Self> {
+        object.spec.as_ref()?;
+        let entries = ingress::load_balancer_ingress(object);
         let addresses = parse_addresses(entries.iter().filter_map(|entry| entry.ip.as_deref()));
 
-        let mut request = Self::new(&ingress.metadata);
-        for rule in spec.rules.iter().flatten() {
-            let Some(host) = &rule.host else { continue };
+        let mut request = Self::new(&object.metadata);
+        for host in ingress::hosts(object) {
             request.add(host, &addresses);
-            if annotation(&ingress.metadata, ANNOTATION_WWW) == Some("true") {
+            if annotation(&object.metadata, ANNOTATION_WWW) == Some("true") {
                 let redirected = host
                     .strip_prefix("www.")
                     .map_or_else(|| format!("www.{host}"), str::to_string);
@@ -296,19 +291,14 @@ impl Request {
             }
         }
 
-        let aliases = annotation(&ingress.metadata, ANNOTATION_ALIASES).unwrap_or_default();
+        let aliases = annotation(&object.metadata, ANNOTATION_ALIASES).unwrap_or_default();
         for alias in aliases.split(',') {
             request.add(alias, &[]);
         }
 
-        for host in spec
-            .tls
-            .iter()
-            .flatten()
-            .flat_map(|tls| tls.hosts.iter().flatten())
-        {
+        for host in ingress::tls(object).flat_map(|tls| tls.hosts) {
             request.add(host, &[]);
-            if requests_certificates(&ingress.metadata) {
+            if acme::is_requested(&object.metadata) {
                 request.certified.insert(host.to_ascii_lowercase());
             }
         }
@@ -319,10 +309,6 @@ impl Request {
 
 fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(name).map(String::as_str)
-}
-
-fn requests_certificates(meta: &ObjectMeta) -> bool {
-    annotation(meta, ANNOTATION_ACME).is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
 fn parse_addresses<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {

@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::Value;
-use svcnet_model::Fields as _;
+use svcnet_model::acme::{self, ANNOTATION_REQUEST};
+use svcnet_model::read::gateway::{Gateway, Listener};
+use svcnet_model::read::ingress;
 use svcnet_model::types::ObjectKey;
 
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
 
-const ACME_ANNOTATION: &str = "kubernetes.io/tls-acme";
-/// They take precedence over [`ACME_ANNOTATION`].
+/// They take precedence over [`ANNOTATION_REQUEST`].
 const CERT_MANAGER_ANNOTATIONS: [&str; 2] = ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
 const CERT_MANAGER_DEFINITION: &str = "certificates.cert-manager.io";
 /// The component of a server that orders certificates.
@@ -116,7 +116,7 @@ fn with_issuer(
         }
         // A server without an agent sends no report.
         Issuer::Acme => {
-            format!("{ACME_ANNOTATION} needs a server with --acme-email. If it has one: {events}")
+            format!("{ANNOTATION_REQUEST} needs a server with --acme-email. If it has one: {events}")
         }
     };
 
@@ -138,37 +138,20 @@ fn lacks_cert_manager(view: &ClusterView) -> bool {
 
 fn tls_users(view: &ClusterView) -> Vec<TlsUser<'_>> {
     let mut users = Vec::new();
-    for ingress in &view.routing.ingresses {
-        let secrets = ingress
-            .spec
-            .iter()
-            .flat_map(|spec| spec.tls.iter().flatten())
-            .filter_map(|tls| tls.secret_name.as_deref())
-            .collect();
-        users.push(TlsUser::new("Ingress", &ingress.metadata, secrets));
+    for object in &view.routing.ingresses {
+        let secrets = ingress::tls(object).filter_map(|tls| tls.secret).collect();
+        users.push(TlsUser::new("Ingress", &object.metadata, secrets));
     }
 
-    for gateway in view.routing.gateways.iter().flatten() {
-        users.push(TlsUser::new(
-            "Gateway",
-            &gateway.metadata,
-            certificate_names(&gateway.data),
-        ));
+    for object in view.routing.gateways.iter().flatten() {
+        let secrets = Gateway::new(&object.metadata, &object.data)
+            .listeners()
+            .flat_map(Listener::certificates)
+            .map(|secret| secret.name)
+            .collect();
+        users.push(TlsUser::new("Gateway", &object.metadata, secrets));
     }
     users
-}
-
-/// The names in the `certificateRefs` of a Gateway's listeners.
-fn certificate_names(gateway: &Value) -> BTreeSet<&str> {
-    let Some(spec) = gateway.get("spec") else {
-        return BTreeSet::new();
-    };
-    spec.list("listeners")
-        .iter()
-        .filter_map(|listener| listener.get("tls"))
-        .flat_map(|tls| tls.list("certificateRefs"))
-        .map(|reference| reference.text("name"))
-        .collect()
 }
 
 impl<'a> TlsUser<'a> {
@@ -198,9 +181,10 @@ impl Issuer {
             }
         }
 
-        match annotations.get(ACME_ANNOTATION) {
-            Some(value) if value.eq_ignore_ascii_case("true") => Some(Self::Acme),
-            _ => None,
+        if acme::is_requested(metadata) {
+            Some(Self::Acme)
+        } else {
+            None
         }
     }
 }

@@ -4,11 +4,10 @@
 use std::collections::BTreeSet;
 
 use kube::api::DynamicObject;
-use serde_json::Value;
 use svcnet_ingress::gateway_view::{Object, Route, RouteKind};
 use svcnet_ingress::table::Unavailable;
-use svcnet_model::Fields as _;
 use svcnet_model::gateway::CONTROLLER;
+use svcnet_model::read::gateway::{Conditions, Gateway, Status};
 use svcnet_model::read::service;
 use svcnet_model::types::ObjectKey;
 
@@ -45,23 +44,27 @@ pub(super) fn check(routing: &RoutingObjects, of_backends: &[Finding]) -> Vec<Fi
             found.push(route_finding(Id::RouteNotAccepted, &object, &predicate));
         }
 
-        let statuses = route.status.list("parents");
-        if statuses.is_empty()
+        let status = Status::new(&route.status);
+        if status.parents().next().is_none()
             && let Some(gateway) = known.first()
         {
             let predicate = format!("has no status from the controller of the Gateway {gateway}");
             found.push(route_finding(Id::RouteUnclaimed, &object, &predicate));
         }
 
-        for status in statuses {
-            if let Some(why) = message(status, "Accepted", "False") {
-                let gateway = status.get("parentRef").map_or("", |parent| parent.text("name"));
-                let predicate = format!("is not accepted by {gateway}: {why}");
+        for parent in status.parents() {
+            let conditions = parent.conditions();
+            if let Some(condition) = conditions.find_false("Accepted") {
+                let predicate = format!(
+                    "is not accepted by {}: {}",
+                    parent.parent_name(),
+                    condition.message()
+                );
                 found.push(route_finding(Id::RouteNotAccepted, &object, &predicate));
-            } else if let Some(why) = message(status, "PartiallyInvalid", "True") {
-                let predicate = format!("has an invalid rule: {why}");
+            } else if let Some(condition) = conditions.find_true("PartiallyInvalid") {
+                let predicate = format!("has an invalid rule: {}", condition.message());
                 found.push(route_finding(Id::RouteInvalid, &object, &predicate));
-            } else if let Some(why) = message(status, "ResolvedRefs", "False")
+            } else if let Some(condition) = conditions.find_false("ResolvedRefs")
                 && !lacking_backends.contains(&object)
             {
                 let id = if has_spare_references(&route.spec) {
@@ -69,7 +72,7 @@ pub(super) fn check(routing: &RoutingObjects, of_backends: &[Finding]) -> Vec<Fi
                 } else {
                     Id::RouteInvalid
                 };
-                let predicate = format!("has an invalid reference: {why}");
+                let predicate = format!("has an invalid reference: {}", condition.message());
                 found.push(route_finding(id, &object, &predicate));
             }
         }
@@ -99,16 +102,14 @@ fn has_spare_references(route: &Route) -> bool {
 }
 
 fn of_gateway(gateway: &DynamicObject) -> Vec<Finding> {
-    let Some(status) = gateway.data.get("status") else {
-        return Vec::new();
-    };
+    let status = Gateway::new(&gateway.metadata, &gateway.data).status();
     let key = ObjectKey::of(&gateway.metadata);
 
     let mut found = Vec::new();
-    for listener in status.list("listeners") {
-        let name = listener.text("name");
-        let certificate = listener.list("conditions").iter().find(|condition| {
-            condition.text("status") == "False" && condition.text("reason") == "InvalidCertificateRef"
+    for listener in status.listeners() {
+        let name = listener.name();
+        let certificate = listener.conditions().iter().find(|condition| {
+            condition.status() == Some(false) && condition.reason() == "InvalidCertificateRef"
         });
 
         if let Some(invalid) = certificate {
@@ -116,16 +117,16 @@ fn of_gateway(gateway: &DynamicObject) -> Vec<Finding> {
                 "to create a Secret: kubectl -n {} create secret tls NAME --cert FILE --key FILE",
                 key.namespace
             );
-            let why = format!("listener {name}: {}", invalid.text("message"));
+            let why = format!("listener {name}: {}", invalid.message());
             found.push(gateway_finding(Id::CertificateUnusable, &key, &why).remedy(remedy));
-        } else if let Some(why) = why_not_programmed(listener) {
+        } else if let Some(why) = why_not_programmed(listener.conditions()) {
             let why = format!("listener {name}: {why}");
             found.push(gateway_finding(Id::GatewayNotProgrammed, &key, &why));
         }
     }
 
     if found.is_empty()
-        && let Some(why) = why_not_programmed(status)
+        && let Some(why) = why_not_programmed(status.conditions())
     {
         found.push(gateway_finding(Id::GatewayNotProgrammed, &key, why));
     }
@@ -140,9 +141,12 @@ fn gateway_finding(id: Id, key: &ObjectKey, why: &str) -> Finding {
     )
 }
 
-/// `status` is that of a Gateway or of a listener.
-fn why_not_programmed(status: &Value) -> Option<&str> {
-    message(status, "Accepted", "False").or(message(status, "Programmed", "False"))
+/// `conditions` are those of a Gateway or of a listener.
+fn why_not_programmed(conditions: Conditions<'_>) -> Option<&str> {
+    let condition = conditions
+        .find_false("Accepted")
+        .or(conditions.find_false("Programmed"))?;
+    Some(condition.message())
 }
 
 pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
@@ -151,11 +155,9 @@ pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Ve
         let is_http = matches!(kind, RouteKind::Http | RouteKind::Grpc);
         // The kernel forwards TCP and UDP, with the client's address.
         let is_proxied = !matches!(kind, RouteKind::Tcp | RouteKind::Udp)
-            && route
-                .status
-                .list("parents")
-                .iter()
-                .any(|parent| parent.text("controllerName") == CONTROLLER);
+            && Status::new(&route.status)
+                .parents()
+                .any(|parent| parent.controller_name() == CONTROLLER);
         let host = route.spec.hostnames.first().map_or("", String::as_str);
 
         for rule in route.spec.rules.iter().filter(|rule| rule.redirect.is_none()) {
@@ -229,13 +231,4 @@ fn routes(routing: &RoutingObjects) -> impl Iterator<Item = (RouteKind, ObjectRe
         let object = ObjectRef::new(kind.name(), ObjectKey::of(&route.metadata));
         (*kind, object, Object::route(*kind, route, true))
     })
-}
-
-/// The message of a condition that has this status.
-fn message<'a>(holder: &'a Value, type_: &str, status: &str) -> Option<&'a str> {
-    let found = holder
-        .list("conditions")
-        .iter()
-        .find(|condition| condition.text("type") == type_ && condition.text("status") == status)?;
-    Some(found.text("message"))
 }

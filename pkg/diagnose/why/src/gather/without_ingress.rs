@@ -8,7 +8,9 @@ use futures::future::join_all;
 use http::Uri;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, ListParams};
-use svcnet_model::{Fields as _, gateway};
+use svcnet_model::gateway;
+use svcnet_model::read::gateway::{Gateway, Listener, Route, covers};
+use svcnet_model::read::ingress::RawIngress;
 use svcnet_runtime::lenient::Lenient as _;
 
 use super::collector::Collector;
@@ -114,22 +116,15 @@ impl Collector<'_> {
 
 /// Whether a rule, a listener or a route declares the host, exactly or with a wildcard.
 fn declares(object: &DynamicObject, host: &str) -> bool {
-    let Some(spec) = object.data.get("spec") else {
-        return false;
-    };
-
-    let rules = spec.list("rules").iter().map(|rule| rule.text("host"));
-    let listeners = spec
-        .list("listeners")
-        .iter()
-        .map(|listener| listener.text("hostname"));
-    let routes = spec.list("hostnames").iter().filter_map(|name| name.as_str());
+    // The readers of the other kinds find nothing.
+    let rules = RawIngress::new(&object.data).hosts();
+    let listeners = Gateway::new(&object.metadata, &object.data)
+        .listeners()
+        .filter_map(Listener::hostname);
+    let routes = Route::new(&object.metadata, &object.data).hostnames();
 
     rules
         .chain(listeners)
         .chain(routes)
-        .any(|name| match name.strip_prefix('*') {
-            Some(suffix) => host.ends_with(suffix),
-            None => name == host,
-        })
+        .any(|name| !name.is_empty() && covers(name, host))
 }

@@ -12,8 +12,8 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::api::networking::v1 as networking;
 use svcnet_api::ingress_class::{self, CONTROLLER_INTERNAL, CONTROLLER_NGINX, CONTROLLER_SVCNET, Owner};
-use svcnet_api::read::endpoint_slice;
 use svcnet_api::read::service::{self, TargetPort};
+use svcnet_api::read::{endpoint_slice, ingress};
 use svcnet_api::types::{Family, ObjectKey, Protocol};
 use svcnet_runtime::Index;
 
@@ -22,6 +22,8 @@ use crate::routing::defaults::Defaults;
 use crate::routing::path::PathMatch;
 use crate::routing::regex::{Regex, budget};
 use crate::view::gateway::{LABEL_GATEWAY, SERVICE_PREFIX};
+
+pub use svcnet_api::read::ingress::ClassName;
 
 pub use crate::routing::secret::{Secret, Users};
 pub use crate::routing::table::PortRef;
@@ -32,8 +34,6 @@ pub const CONTROLLERS: [&str; 3] = [CONTROLLER_NGINX, CONTROLLER_SVCNET, SECOND_
 pub const SECOND_CONTROLLER: &str = CONTROLLER_INTERNAL;
 /// The class that is served when an Ingress uses the legacy class annotation.
 const ANNOTATED_CLASS: &str = "nginx";
-const ANNOTATION_CLASS: &str = "kubernetes.io/ingress.class";
-const ANNOTATION_DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
 
 #[derive(Debug, Clone, Default)]
 pub struct View {
@@ -70,15 +70,6 @@ pub struct Ingress {
     /// `status.loadBalancer`, IP addresses and host names.
     pub addresses: Vec<String>,
     pub uid: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ClassName {
-    /// `spec.ingressClassName`
-    Spec(String),
-    /// The annotation `kubernetes.io/ingress.class`.
-    Annotation(String),
-    Default,
 }
 
 /// A host with its paths.
@@ -255,19 +246,8 @@ impl Ingress {
         let spec = object.spec.clone().unwrap_or_default();
         let metadata = &object.metadata;
         let annotations = metadata.annotations.clone().unwrap_or_default();
-        let class = match (spec.ingress_class_name, annotations.get(ANNOTATION_CLASS)) {
-            (Some(class), _) => ClassName::Spec(class),
-            (None, Some(class)) => ClassName::Annotation(class.clone()),
-            (None, None) => ClassName::Default,
-        };
-
-        let status = object
-            .status
-            .as_ref()
-            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-        let addresses = status
-            .into_iter()
-            .flatten()
+        let addresses = ingress::load_balancer_ingress(object)
+            .iter()
             .filter_map(|address| address.ip.clone().or(address.hostname.clone()));
         let mut annotations =
             Annotations::parse(&annotations, metadata.namespace.as_deref().unwrap_or_default());
@@ -284,7 +264,7 @@ impl Ingress {
 
         Self {
             created: metadata.creation_timestamp.as_ref().map(|time| time.0),
-            class,
+            class: ingress::class(object),
             rules,
             default_backend: spec.default_backend.and_then(BackendRef::of),
             tls: spec.tls.unwrap_or_default().into_iter().map(Tls::of).collect(),
@@ -413,7 +393,6 @@ impl Class {
     }
 
     pub fn of(object: &networking::IngressClass) -> Self {
-        let annotations = object.metadata.annotations.as_ref();
         let written = object.spec.as_ref().and_then(|spec| spec.controller.as_deref());
         let controller = match (ingress_class::owner(object), written.unwrap_or_default()) {
             (Owner::SecondInstallation, _) => SECOND_CONTROLLER,
@@ -423,9 +402,7 @@ impl Class {
 
         Self {
             controller: controller.to_string(),
-            is_default: annotations
-                .and_then(|all| all.get(ANNOTATION_DEFAULT_CLASS))
-                .is_some_and(|value| value == "true"),
+            is_default: ingress_class::is_default(object),
         }
     }
 }

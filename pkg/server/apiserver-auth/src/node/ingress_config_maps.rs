@@ -3,6 +3,9 @@
 use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_api::gateway::{GROUP, Reference};
+use svcnet_api::read::gateway::{ClientValidation, Gateway};
+use svcnet_api::read::ingress::RawIngress;
+use svcnet_apiserver_object::meta_text;
 
 use super::NodeAuthorizer;
 
@@ -22,16 +25,17 @@ pub(super) fn is_referenced(nodes: &NodeAuthorizer, namespace: &str, name: &str)
     if let Some(options) = nodes.object("configmaps", NAMESPACE, OPTIONS_NAME)
         && OPTIONS
             .iter()
-            .any(|key| resolve(&options, options["data"].text(key)) == (namespace, name))
+            .any(|key| resolve(NAMESPACE, options["data"].text(key)) == (namespace, name))
     {
         return true;
     }
 
     for ingress in nodes.objects("ingresses.networking.k8s.io", None) {
-        let annotations = &ingress["metadata"]["annotations"];
+        let ingress = RawIngress::new(&ingress);
         if ANNOTATIONS
             .iter()
-            .any(|key| resolve(&ingress, annotations.text(key)) == (namespace, name))
+            .filter_map(|key| ingress.annotation(key))
+            .any(|reference| resolve(ingress.namespace(), reference) == (namespace, name))
         {
             return true;
         }
@@ -50,26 +54,21 @@ pub(super) fn is_referenced(nodes: &NodeAuthorizer, namespace: &str, name: &str)
 }
 
 /// Resolves `NAMESPACE/NAME`, or a name in the namespace of the referring object.
-fn resolve<'a>(from: &'a Value, reference: &'a str) -> (&'a str, &'a str) {
+fn resolve<'a>(own_namespace: &'a str, reference: &'a str) -> (&'a str, &'a str) {
     let reference = reference.trim();
-    reference
-        .split_once('/')
-        .unwrap_or((from["metadata"].text("namespace"), reference))
+    reference.split_once('/').unwrap_or((own_namespace, reference))
 }
 
 /// Whether the Gateway validates clients with the ConfigMap, and may refer to it.
 fn is_client_ca(nodes: &NodeAuthorizer, gateway: &Value, namespace: &str, name: &str) -> bool {
-    let own = gateway["metadata"].text("namespace");
-    let frontend = &gateway["spec"]["tls"]["frontend"];
-    let is_listed = frontend
-        .list("perPort")
-        .iter()
-        .map(|port| &port["tls"])
-        .chain([&frontend["default"]])
-        .flat_map(|tls| tls["validation"].list("caCertificateRefs"))
-        .any(|authority| {
-            authority["namespace"].as_str().unwrap_or(own) == namespace && authority.text("name") == name
-        });
+    let own = meta_text(gateway, "namespace");
+    let gateway = Gateway::from_json(gateway);
+    let is_listed = gateway
+        .port_validations()
+        .filter_map(|(_, validation)| validation)
+        .chain(gateway.default_validation())
+        .flat_map(ClientValidation::authorities)
+        .any(|authority| authority.namespace == namespace && authority.name == name);
     if !is_listed {
         return false;
     }

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use svcnet_api::Fields as _;
 use svcnet_api::gateway::{self, Reference};
+use svcnet_api::ingress_class;
+use svcnet_api::read::gateway::{Gateway, ListenerSet, Namespaces, controller_name};
+use svcnet_api::read::ingress::{ClassName, RawIngress};
 use svcnet_apiserver_object::text;
 
-/// The class that the legacy annotation selects.
-const CLASS: &str = "nginx";
 /// Controllers whose Ingresses the nodes may serve. Agents of earlier releases also serve the classes of a
 /// second installation of ingress-nginx.
 const CONTROLLERS: [&str; 3] = [
@@ -18,7 +18,11 @@ const CONTROLLERS: [&str; 3] = [
 ];
 
 /// Annotations that refer to a Secret: passwords, the client CA, and the client certificate for backends.
-const ANNOTATIONS: [&str; 3] = ["auth-secret", "auth-tls-secret", "proxy-ssl-secret"];
+const ANNOTATIONS: [&str; 3] = [
+    "nginx.ingress.kubernetes.io/auth-secret",
+    "nginx.ingress.kubernetes.io/auth-tls-secret",
+    "nginx.ingress.kubernetes.io/proxy-ssl-secret",
+];
 
 /// Whether one of these Ingresses is served by the nodes and refers to the Secret, which must be in the same
 /// namespace.
@@ -37,10 +41,10 @@ pub(crate) fn is_needed_to_serve(
         .map(|class| text(&class, "/metadata/name").to_string())
         .collect();
 
-    referring.any(|ingress| {
-        let class = text(&ingress, "/spec/ingressClassName");
-        let annotated = text(&ingress, "/metadata/annotations/kubernetes.io~1ingress.class");
-        served.contains(class) || class.is_empty() && annotated == CLASS
+    referring.any(|ingress| match RawIngress::new(&ingress).class() {
+        ClassName::Spec(class) => served.contains(&class),
+        ClassName::Annotation(class) => class == ingress_class::BUILT_IN,
+        ClassName::Default => false,
     })
 }
 
@@ -63,11 +67,11 @@ pub(crate) fn is_certificate(
     (namespace, name): (&str, &str),
 ) -> bool {
     let served: BTreeSet<String> = classes
-        .filter(|class| text(class, "/spec/controllerName") == gateway::CONTROLLER)
+        .filter(|class| controller_name(class) == gateway::CONTROLLER)
         .map(|class| text(&class, "/metadata/name").to_string())
         .collect();
     let gateways: Vec<Value> = gateways
-        .filter(|gateway| served.contains(text(gateway, "/spec/gatewayClassName")))
+        .filter(|gateway| served.contains(Gateway::from_json(gateway).class_name()))
         .collect();
     let grants: Vec<Value> = grants.collect();
 
@@ -96,36 +100,30 @@ fn uses_certificate(kind: &str, object: &Value, grants: &[Value], namespace: &st
 fn may_attach(set: &Value, gateway: &Value) -> bool {
     let set_namespace = text(set, "/metadata/namespace");
     let gateway_namespace = text(gateway, "/metadata/namespace");
-    let parent = &set["spec"]["parentRef"];
-    let is_parent = parent["namespace"].as_str().unwrap_or(set_namespace) == gateway_namespace
-        && parent["name"] == gateway["metadata"]["name"];
-    if !is_parent {
+    let parent = ListenerSet::from_json(set).parent();
+    if parent.namespace != gateway_namespace || parent.name != text(gateway, "/metadata/name") {
         return false;
     }
 
-    match text(gateway, "/spec/allowedListeners/namespaces/from") {
-        "All" | "Selector" => true,
-        "Same" => set_namespace == gateway_namespace,
-        _ => false,
+    match Gateway::from_json(gateway).allowed_listeners() {
+        Some(Namespaces::All | Namespaces::Selected(_)) => true,
+        Some(Namespaces::Same) => set_namespace == gateway_namespace,
+        None => false,
     }
 }
 
 fn refers_to(ingress: &Value, secret: &str) -> bool {
-    if ingress["spec"]
-        .list("tls")
-        .iter()
-        .any(|tls| tls.text("secretName") == secret)
-    {
+    let ingress = RawIngress::new(ingress);
+    if ingress.tls_secrets().any(|name| name == secret) {
         return true;
     }
 
     // Annotations may include the Ingress's own namespace, but cannot refer to a Secret in another one.
-    let namespace = format!("{}/", text(ingress, "/metadata/namespace"));
-    ANNOTATIONS.iter().any(|annotation| {
-        let path = format!("/metadata/annotations/nginx.ingress.kubernetes.io~1{annotation}");
-        let name = text(ingress, &path);
-        name.strip_prefix(&namespace).unwrap_or(name) == secret
-    })
+    let namespace = format!("{}/", ingress.namespace());
+    ANNOTATIONS
+        .iter()
+        .filter_map(|annotation| ingress.annotation(annotation))
+        .any(|name| name.strip_prefix(&namespace).unwrap_or(name) == secret)
 }
 
 #[cfg(test)]

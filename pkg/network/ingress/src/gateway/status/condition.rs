@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde_json::{Value, json};
-use svcnet_api::Fields;
+use svcnet_api::read::gateway::Conditions;
 use svcnet_text::terminal::printable;
 
 use crate::gateway::attach::{Rejection, Unaccepted, Unresolved};
@@ -40,29 +40,28 @@ impl Condition {
 
 /// Merges these conditions with those of other controllers in `old`. The transition time changes only with
 /// the status.
-pub(super) fn conditions<T>(object: &Object<T>, old: &Value, own: &[Condition], now: &str) -> Value {
-    let old = old.list("conditions");
+pub(super) fn conditions<T>(object: &Object<T>, old: Conditions<'_>, own: &[Condition], now: &str) -> Value {
     let mut all: Vec<Value> = old
         .iter()
         .filter(|condition| {
-            let type_ = condition.text("type");
+            let type_ = condition.type_();
             !TEMPORARY.contains(&type_) && own.iter().all(|own| own.type_ != type_)
         })
-        .cloned()
+        .map(|condition| condition.json().clone())
         .collect();
 
     for condition in own {
         let status = if condition.holds { "True" } else { "False" };
         let known = old
             .iter()
-            .find(|known| known.text("type") == condition.type_ && known.text("status") == status);
+            .find(|known| known.type_() == condition.type_ && known.status() == Some(condition.holds));
         all.push(json!({
             "type": condition.type_,
             "status": status,
             "reason": condition.reason,
             "message": condition.message,
             "observedGeneration": object.generation,
-            "lastTransitionTime": known.map_or(now, |known| known.text("lastTransitionTime")),
+            "lastTransitionTime": known.map_or(now, |known| known.last_transition_time()),
         }));
     }
 

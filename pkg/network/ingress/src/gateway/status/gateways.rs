@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use svcnet_api::Fields;
 use svcnet_api::gateway::GROUP;
+use svcnet_api::read::gateway::{Conditions, ListenerStatus, Status};
 use svcnet_api::types::ObjectKey;
 
 use super::condition::{Condition, conditions, set};
@@ -59,7 +59,9 @@ pub(super) fn plan(
             "addresses",
             reach.addresses.iter().map(|value| address(value)).collect(),
         );
-        if gateway.spec.allowed_listeners.is_some() || gateway.status.has("attachedListenerSets") {
+        if gateway.spec.allowed_listeners.is_some()
+            || Status::new(&gateway.status).has_attached_listener_sets()
+        {
             let sets: BTreeSet<_> = all
                 .iter()
                 .filter(|bound| bound.is_programmed())
@@ -216,30 +218,32 @@ fn of_set(
 }
 
 fn with_listeners<T>(object: &Object<T>, own: &Listeners<'_>, found: &[Condition], now: &str) -> Value {
+    let old = Status::new(&object.status);
     let listeners = own.iter().map(|bound| {
-        let old = object
-            .status
-            .list("listeners")
-            .iter()
-            .find(|old| old.text("name") == bound.listener.name);
-        of_listener(object, bound, old.unwrap_or(&Value::Null), now)
+        let known = old.listeners().find(|known| known.name() == bound.listener.name);
+        of_listener(
+            object,
+            bound,
+            known.map(ListenerStatus::conditions).unwrap_or_default(),
+            now,
+        )
     });
 
     let mut status = object.status.clone();
     // Some API servers drop an empty list, which would then differ every time.
-    if !own.is_empty() || !object.status.list("listeners").is_empty() {
+    if !own.is_empty() || old.listeners().next().is_some() {
         set(&mut status, "listeners", listeners.collect());
     }
 
     set(
         &mut status,
         "conditions",
-        conditions(object, &object.status, found, now),
+        conditions(object, old.conditions(), found, now),
     );
     status
 }
 
-fn of_listener<T>(object: &Object<T>, bound: &GatewayListener<'_>, old: &Value, now: &str) -> Value {
+fn of_listener<T>(object: &Object<T>, bound: &GatewayListener<'_>, old: Conditions<'_>, now: &str) -> Value {
     let kinds: Vec<Value> = bound
         .listener
         .route_kinds()

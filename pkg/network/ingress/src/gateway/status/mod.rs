@@ -10,6 +10,7 @@ use std::fmt;
 use serde_json::{Value, json};
 use svcnet_api::Fields;
 use svcnet_api::gateway::GROUP;
+use svcnet_api::read::gateway::{Conditions, ParentStatus, Status};
 use svcnet_api::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 use svcnet_runtime::ResourceName;
@@ -96,7 +97,7 @@ pub(crate) fn plan_for_api(
         set(
             &mut status,
             "conditions",
-            conditions(class, &class.status, &[accepted], now),
+            conditions(class, Status::new(&class.status).conditions(), &[accepted], now),
         );
         set(&mut status, "supportedFeatures", features.into());
         push_if_changed(&mut writes, CLASSES, key, class, status);
@@ -125,25 +126,23 @@ fn push_if_changed<T>(
     }
 }
 
-/// Whether svcnet wrote this entry of `parents` or `ancestors`.
-fn is_own_entry(entry: &Value) -> bool {
-    entry.text("controllerName") == CONTROLLER
-}
-
-fn foreign_entries(entries: &[Value]) -> Vec<Value> {
+/// The entries of `parents` or `ancestors` that other controllers wrote.
+fn foreign_entries<'a>(entries: impl Iterator<Item = ParentStatus<'a>>) -> Vec<Value> {
     entries
-        .iter()
-        .filter(|entry| !is_own_entry(entry))
-        .cloned()
+        .filter(|entry| entry.controller_name() != CONTROLLER)
+        .map(|entry| entry.json().clone())
         .collect()
 }
 
-/// The entry of svcnet whose `field` has this reference, or null.
-fn own_entry<'a>(entries: &'a [Value], field: &str, reference: &Value) -> &'a Value {
+/// The conditions that svcnet wrote for this reference.
+fn own_conditions<'a>(
+    mut entries: impl Iterator<Item = ParentStatus<'a>>,
+    reference: &Value,
+) -> Conditions<'a> {
     entries
-        .iter()
-        .find(|entry| is_own_entry(entry) && entry[field] == *reference)
-        .unwrap_or(&Value::Null)
+        .find(|entry| entry.controller_name() == CONTROLLER && entry.reference() == reference)
+        .map(ParentStatus::conditions)
+        .unwrap_or_default()
 }
 
 fn of_routes(
@@ -164,13 +163,13 @@ fn of_routes(
     }
 
     for (kind, key, route) in view.gateway.routes() {
-        let old = route.status.list("parents");
-        let mut parents = foreign_entries(old);
+        let old = Status::new(&route.status);
+        let mut parents = foreign_entries(old.parents());
 
         let own = attempts.remove(&(kind, key)).unwrap_or_default();
         for attempt in own {
             let reference = &attempt.parent.reference;
-            let known = own_entry(old, "parentRef", reference);
+            let known = own_conditions(old.parents(), reference);
 
             // Ingresses are not served at a Gateway's dedicated address.
             let shares_address = attempt.outcome.iter().flatten().any(|binding| {
@@ -189,7 +188,7 @@ fn of_routes(
             }));
         }
 
-        if parents != old {
+        if old.parents().map(ParentStatus::json).ne(&parents) {
             let mut status = route.status.clone();
             set(&mut status, "parents", parents.into());
             push_if_changed(&mut writes, kind.resource(), key, route, status);
@@ -271,8 +270,8 @@ fn of_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Wr
             .filter(|attempt| attempt.outcome.is_ok() && routes_to_target(attempt, key, &policy.spec))
             .map(|attempt| attempt.gateway)
             .collect();
-        let old = policy.status.list("ancestors");
-        let mut ancestors = foreign_entries(old);
+        let old = Status::new(&policy.status);
+        let mut ancestors = foreign_entries(old.ancestors());
 
         let checked = tls_policies::check(view, key, policy);
         for gateway in gateways {
@@ -297,7 +296,7 @@ fn of_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Wr
                 }
             };
 
-            let known = own_entry(old, "ancestorRef", &reference);
+            let known = own_conditions(old.ancestors(), &reference);
             ancestors.push(json!({
                 "ancestorRef": reference,
                 "controllerName": CONTROLLER,
@@ -305,7 +304,7 @@ fn of_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Wr
             }));
         }
 
-        if ancestors != old {
+        if old.ancestors().map(ParentStatus::json).ne(&ancestors) {
             let mut status = policy.status.clone();
             set(&mut status, "ancestors", ancestors.into());
             push_if_changed(&mut writes, TLS_POLICIES, key, policy, status);

@@ -6,6 +6,7 @@ use anyhow::{Result, anyhow, bail};
 use http::{HeaderName, header};
 use serde_json::Value;
 use svcnet_api::Fields;
+use svcnet_api::read::gateway as read;
 use svcnet_api::types::ObjectKey;
 
 use super::cors::Cors;
@@ -47,20 +48,17 @@ pub struct MirrorRef {
 
 impl BackendRef {
     pub(crate) fn of(backend: &Value, own_namespace: &str) -> Self {
-        let group = backend.text("group");
-        let kind = backend.optional_text("kind").unwrap_or("Service");
-        let namespace = backend.optional_text("namespace").unwrap_or(own_namespace);
+        let backend = read::BackendRef::new(backend, own_namespace);
+        let target = backend.target;
 
         Self {
-            service: if group.is_empty() && kind == "Service" {
-                Ok(ObjectKey::new(namespace, backend.text("name")))
+            service: if target.is("", "Service") {
+                Ok(target.key())
             } else {
-                Err(format!("{kind}.{group}"))
+                Err(format!("{}.{}", target.kind, target.group))
             },
-            port: i32::try_from(backend.number("port")).unwrap_or_default(),
-            weight: backend
-                .optional_u64("weight")
-                .map_or(1, |weight| u32::try_from(weight).unwrap_or(u32::MAX)),
+            port: backend.port,
+            weight: backend.weight,
             changes: None,
         }
     }

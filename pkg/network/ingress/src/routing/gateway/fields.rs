@@ -9,7 +9,6 @@ pub(crate) trait OptionalFields {
     /// A nested object, or null.
     fn child(&self, name: &str) -> &Value;
     fn optional_text(&self, name: &str) -> Option<&str>;
-    fn optional_i64(&self, name: &str) -> Option<i64>;
     fn optional_u64(&self, name: &str) -> Option<u64>;
     fn optional_f64(&self, name: &str) -> Option<f64>;
 }
@@ -21,10 +20,6 @@ impl OptionalFields for Value {
 
     fn optional_text(&self, name: &str) -> Option<&str> {
         self[name].as_str()
-    }
-
-    fn optional_i64(&self, name: &str) -> Option<i64> {
-        self[name].as_i64()
     }
 
     fn optional_u64(&self, name: &str) -> Option<u64> {

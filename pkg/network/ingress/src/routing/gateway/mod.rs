@@ -6,6 +6,8 @@ pub(crate) mod fields;
 pub mod matches;
 pub mod redirect;
 
+pub use svcnet_api::read::gateway::covers;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     Http,
@@ -33,12 +35,4 @@ pub enum RouteKind {
 pub enum AltName {
     Hostname(String),
     Uri(String),
-}
-
-/// Whether a hostname, which may be a wildcard for any number of labels, includes another one.
-pub fn covers(wide: &str, narrow: &str) -> bool {
-    let suffix = wide.strip_prefix('*');
-    wide.is_empty()
-        || wide == narrow
-        || suffix.is_some_and(|suffix| narrow.len() > suffix.len() && narrow.ends_with(suffix))
 }

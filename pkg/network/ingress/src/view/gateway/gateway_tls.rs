@@ -3,12 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-use svcnet_api::Fields;
+use svcnet_api::read::gateway as read;
 use svcnet_api::types::ObjectKey;
 
 use super::core_object;
-use crate::routing::gateway::fields::OptionalFields as _;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct GatewayTls {
@@ -28,41 +26,28 @@ pub struct ClientValidation {
 }
 
 impl ClientValidation {
-    fn of(tls: &Value, own_namespace: &str) -> Option<Self> {
-        let given = tls.get("validation").filter(|given| given.is_object())?;
-        Some(Self {
+    fn of(given: read::ClientValidation<'_>) -> Self {
+        Self {
             authorities: given
-                .list("caCertificateRefs")
-                .iter()
-                .map(|one| core_object(one, "ConfigMap", own_namespace))
+                .authorities()
+                .map(|authority| core_object(authority, "ConfigMap"))
                 .collect(),
-            is_optional: given.text("mode") == "AllowInsecureFallback",
-        })
+            is_optional: given.allows_insecure_fallback(),
+        }
     }
 }
 
 impl GatewayTls {
-    pub(super) fn of(tls: &Value, own_namespace: &str) -> Self {
-        let frontend = tls.child("frontend");
-        let secret = tls.child("backend").child("clientCertificateRef");
-
+    pub(super) fn of(gateway: read::Gateway<'_>) -> Self {
         Self {
-            default: ClientValidation::of(frontend.child("default"), own_namespace),
-            ports: frontend
-                .list("perPort")
-                .iter()
-                .map(|entry| {
-                    (
-                        entry.number("port"),
-                        ClientValidation::of(entry.child("tls"), own_namespace),
-                    )
-                })
+            default: gateway.default_validation().map(ClientValidation::of),
+            ports: gateway
+                .port_validations()
+                .map(|(port, validation)| (port, validation.map(ClientValidation::of)))
                 .collect(),
-            backend: if secret.is_object() {
-                Some(core_object(secret, "Secret", own_namespace))
-            } else {
-                None
-            },
+            backend: gateway
+                .client_certificate()
+                .map(|secret| core_object(secret, "Secret")),
         }
     }
 

@@ -1,12 +1,11 @@
 //! ListenerSets: listeners that other teams add to a Gateway.
 
 use kube::api::DynamicObject;
-use svcnet_api::Fields;
+use svcnet_api::read::gateway as read;
 use svcnet_api::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
-use super::{Gateway, Listener, Object, Parent, View, spec};
-use crate::routing::gateway::fields::OptionalFields as _;
+use super::{GATEWAYS, Gateway, Listener, Object, View, key_of_kind};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct ListenerSet {
@@ -17,12 +16,10 @@ pub struct ListenerSet {
 
 impl Object<ListenerSet> {
     pub fn listener_set(object: &DynamicObject, keep_status: bool) -> Self {
-        let spec = spec(object);
-        let own = object.metadata.namespace.as_deref().unwrap_or_default();
-        let listeners = spec.list("listeners").iter();
+        let given = read::ListenerSet::new(&object.metadata, &object.data);
         let set = ListenerSet {
-            gateway: Parent::of(spec.child("parentRef"), own).gateway,
-            listeners: listeners.map(|listener| Listener::of(listener, own)).collect(),
+            gateway: key_of_kind(given.parent(), GATEWAYS),
+            listeners: given.listeners().map(Listener::of).collect(),
         };
         Self::new(object, keep_status, set)
     }

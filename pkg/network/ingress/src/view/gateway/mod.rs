@@ -9,13 +9,10 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use kube::api::DynamicObject;
-use serde::Deserialize as _;
 use serde_json::Value;
-use svcnet_api::Fields;
 use svcnet_api::gateway::{CONTROLLER, GROUP, Reference};
-use svcnet_api::selector::LabelSelector;
+use svcnet_api::read::gateway::{self as read, ObjectRef, ParentRef, TlsMode};
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::{Index, ResourceName};
 
@@ -25,6 +22,8 @@ use self::rule::Rule;
 use self::tls_policy::TlsPolicy;
 use crate::routing::gateway::fields::OptionalFields as _;
 use crate::routing::regex::budget;
+
+pub use svcnet_api::read::gateway::Namespaces;
 
 pub use crate::routing::gateway::{Protocol, RouteKind, backend_ref, cors, covers, redirect};
 
@@ -91,14 +90,6 @@ pub struct Listener {
     /// `allowedRoutes.kinds`, with `None` for an unknown kind. An empty list allows all kinds that fit the
     /// protocol.
     pub kinds: Vec<Option<RouteKind>>,
-}
-
-/// The namespaces that may contain the routes of a listener, or the ListenerSets of a Gateway.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Namespaces {
-    Same,
-    All,
-    Selected(LabelSelector),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -341,65 +332,47 @@ impl<T> Object<T> {
 impl Object<String> {
     /// A GatewayClass, reduced to its controller.
     pub fn class(object: &DynamicObject, keep_status: bool) -> Self {
-        let controller = spec(object).text("controllerName");
+        let controller = read::controller_name(&object.data);
         Self::new(object, keep_status, controller.to_string())
     }
 }
 
 impl Object<Gateway> {
     pub fn gateway(object: &DynamicObject, keep_status: bool) -> Self {
-        let spec = spec(object);
-        let own = object.metadata.namespace.as_deref().unwrap_or_default();
-        let infrastructure = spec.child("infrastructure");
-        let unsupported = if infrastructure.has("parametersRef") {
+        let given = read::Gateway::new(&object.metadata, &object.data);
+        let unsupported = if given.has_parameters() {
             Some("spec.infrastructure.parametersRef: svcnet has no parameters")
         } else {
             None
         };
-        let assigned: Vec<String> = object
-            .data
-            .child("status")
-            .list("addresses")
-            .iter()
-            .map(|address| address.text("value").to_string())
-            .collect();
+        let assigned: Vec<String> = given.status().addresses().map(str::to_string).collect();
 
         let gateway = Gateway {
-            class: spec.text("gatewayClassName").to_string(),
-            listeners: spec
-                .list("listeners")
-                .iter()
-                .map(|listener| Listener::of(listener, own))
-                .collect(),
-            addresses: spec
-                .list("addresses")
-                .iter()
-                .map(|address| address.text("value").to_string())
-                .filter(|value| !value.is_empty())
+            class: given.class_name().to_string(),
+            listeners: given.listeners().map(Listener::of).collect(),
+            addresses: given
+                .requested_addresses()
+                .filter(|address| !address.value.is_empty())
+                .map(|address| address.value.to_string())
                 .collect(),
             unsupported,
-            allowed_listeners: Namespaces::of(spec.child("allowedListeners").child("namespaces")),
-            tls: GatewayTls::of(spec.child("tls"), own),
+            allowed_listeners: given.allowed_listeners(),
+            tls: GatewayTls::of(given),
             uid: object.metadata.uid.clone().unwrap_or_default(),
-            has_unknown_address: spec
-                .list("addresses")
-                .iter()
-                .any(|address| !matches!(address.text("type"), "" | "IPAddress")),
+            has_unknown_address: given.requested_addresses().any(|address| !address.is_ip),
             has_address: !assigned.is_empty(),
             assigned,
-            labels: texts(infrastructure.child("labels")),
-            annotations: texts(infrastructure.child("annotations")),
+            labels: to_map(given.infrastructure_labels()),
+            annotations: to_map(given.infrastructure_annotations()),
         };
 
         Self::new(object, keep_status, gateway)
     }
 }
 
-fn texts(map: &Value) -> BTreeMap<String, String> {
-    map.as_object()
-        .into_iter()
-        .flatten()
-        .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_string())))
+fn to_map<'a>(entries: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<String, String> {
+    entries
+        .map(|(name, value)| (name.to_string(), value.to_string()))
         .collect()
 }
 
@@ -410,67 +383,53 @@ impl Gateway {
 }
 
 /// The object that a reference points to, or its kind if that is not the `wanted` kind of the core group.
-fn core_object(reference: &Value, wanted: &str, own_namespace: &str) -> Result<ObjectKey, String> {
-    let group = reference.text("group");
-    let kind = reference.optional_text("kind").unwrap_or(wanted);
-    if !group.is_empty() || kind != wanted {
-        return Err(format!("{kind}.{group}").trim_end_matches('.').to_string());
+fn core_object(reference: ObjectRef<'_>, wanted: &str) -> Result<ObjectKey, String> {
+    if !reference.is("", wanted) {
+        let kind = format!("{}.{}", reference.kind, reference.group);
+        return Err(kind.trim_end_matches('.').to_string());
     }
-
-    let namespace = reference.optional_text("namespace").unwrap_or(own_namespace);
-    Ok(ObjectKey::new(namespace, reference.text("name")))
+    Ok(reference.key())
 }
 
-impl Namespaces {
-    fn of(namespaces: &Value) -> Option<Self> {
-        match namespaces.text("from") {
-            "All" => Some(Self::All),
-            "Same" => Some(Self::Same),
-            "Selector" => {
-                let selector = meta::LabelSelector::deserialize(namespaces.child("selector")).ok()?;
-                LabelSelector::try_from(&selector).ok().map(Self::Selected)
-            }
-            _ => None,
-        }
+/// The object that a reference points to, if it is of this kind.
+fn key_of_kind(reference: ObjectRef<'_>, resource: ResourceName) -> Option<ObjectKey> {
+    if reference.is(resource.group, resource.kind) {
+        Some(reference.key())
+    } else {
+        None
     }
 }
 
 /// Parses an entry of `allowedRoutes.kinds`.
-fn route_kind(given: &Value) -> Option<RouteKind> {
-    if given.optional_text("group").is_some_and(|group| group != GROUP) {
-        return None;
-    }
+fn route_kind(given: ObjectRef<'_>) -> Option<RouteKind> {
     RouteKind::ALL
         .into_iter()
-        .find(|known| known.name() == given.text("kind"))
+        .find(|known| given.is(GROUP, known.name()))
 }
 
 impl Listener {
-    fn of(listener: &Value, own_namespace: &str) -> Self {
-        let tls = listener.child("tls");
-        let allowed = listener.child("allowedRoutes");
-        let protocol = match (listener.text("protocol"), tls.text("mode")) {
-            ("HTTP", _) => Protocol::Http,
-            ("HTTPS", _) => Protocol::Https,
-            ("TLS", "Passthrough") => Protocol::Passthrough,
-            ("TLS", "Terminate") => Protocol::Tls,
-            ("TCP", _) => Protocol::Tcp,
-            ("UDP", _) => Protocol::Udp,
+    fn of(listener: read::Listener<'_>) -> Self {
+        let protocol = match (listener.protocol(), listener.tls_mode()) {
+            (Some(read::Protocol::Http), _) => Protocol::Http,
+            (Some(read::Protocol::Https), _) => Protocol::Https,
+            (Some(read::Protocol::Tls), Some(TlsMode::Passthrough)) => Protocol::Passthrough,
+            (Some(read::Protocol::Tls), Some(TlsMode::Terminate)) => Protocol::Tls,
+            (Some(read::Protocol::Tcp), _) => Protocol::Tcp,
+            (Some(read::Protocol::Udp), _) => Protocol::Udp,
             _ => Protocol::Unsupported,
         };
 
         Self {
-            name: listener.text("name").to_string(),
-            hostname: listener.text("hostname").to_ascii_lowercase(),
-            port: listener.number("port"),
+            name: listener.name().to_string(),
+            hostname: listener.hostname().unwrap_or_default().to_ascii_lowercase(),
+            port: listener.port(),
             protocol,
-            certificates: tls
-                .list("certificateRefs")
-                .iter()
-                .map(|secret| core_object(secret, "Secret", own_namespace))
+            certificates: listener
+                .certificates()
+                .map(|secret| core_object(secret, "Secret"))
                 .collect(),
-            namespaces: Namespaces::of(allowed.child("namespaces")).unwrap_or(Namespaces::Same),
-            kinds: allowed.list("kinds").iter().map(route_kind).collect(),
+            namespaces: listener.allowed_namespaces().unwrap_or(Namespaces::Same),
+            kinds: listener.allowed_kinds().map(route_kind).collect(),
         }
     }
 
@@ -494,19 +453,15 @@ impl Listener {
 
 impl Object<Route> {
     pub fn route(kind: RouteKind, object: &DynamicObject, keep_status: bool) -> Self {
-        let spec = spec(object);
+        let given = read::Route::new(&object.metadata, &object.data);
         let own = object.metadata.namespace.as_deref().unwrap_or_default();
-        let hostnames = spec.list("hostnames").iter().filter_map(Value::as_str);
 
         let route = Route {
-            hostnames: hostnames.map(str::to_ascii_lowercase).collect(),
-            parents: spec
-                .list("parentRefs")
-                .iter()
-                .map(|parent| Parent::of(parent, own))
-                .collect(),
+            hostnames: given.hostnames().map(str::to_ascii_lowercase).collect(),
+            parents: given.parents().map(Parent::of).collect(),
             rules: budget::for_object(|| {
-                spec.list("rules")
+                given
+                    .rules()
                     .iter()
                     .map(|rule| Rule::of(kind, rule, own))
                     .collect()
@@ -518,20 +473,13 @@ impl Object<Route> {
 }
 
 impl Parent {
-    fn of(parent: &Value, own_namespace: &str) -> Self {
-        let group = parent.optional_text("group").unwrap_or(GROUP);
-        let kind = parent.optional_text("kind").unwrap_or(GATEWAYS.kind);
-        let namespace = parent.optional_text("namespace").unwrap_or(own_namespace);
-        let key = ObjectKey::new(namespace, parent.text("name"));
-        let is_gateway = group == GROUP && kind == GATEWAYS.kind;
-        let is_set = group == GROUP && kind == LISTENER_SETS.kind;
-
+    fn of(parent: ParentRef<'_>) -> Self {
         Self {
-            reference: parent.clone(),
-            gateway: if is_gateway { Some(key.clone()) } else { None },
-            set: if is_set { Some(key) } else { None },
-            section: parent.text("sectionName").to_string(),
-            port: parent.optional_i64("port"),
+            reference: parent.json.clone(),
+            gateway: key_of_kind(parent.target, GATEWAYS),
+            set: key_of_kind(parent.target, LISTENER_SETS),
+            section: parent.section.unwrap_or_default().to_string(),
+            port: parent.port,
         }
     }
 }

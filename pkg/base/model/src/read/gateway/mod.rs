@@ -1,0 +1,245 @@
+//! Gateways, ListenerSets and routes. The readers borrow an object's JSON and apply the API's defaults.
+//!
+//! The CustomResourceDefinitions in a cluster may be of any release, so a field that is missing or has
+//! another type reads as absent, and does not invalidate its object.
+
+mod listener;
+mod reference;
+mod status;
+
+#[cfg(test)]
+mod tests;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
+
+use crate::fields::Fields as _;
+
+pub use self::listener::{Listener, Namespaces, Protocol, TlsMode};
+pub use self::reference::{BackendRef, ObjectRef, ParentRef};
+pub use self::status::{Condition, Conditions, ListenerStatus, ParentStatus, Status};
+
+#[derive(Debug, Clone, Copy)]
+pub struct Gateway<'a>(Object<'a>);
+
+#[derive(Debug, Clone, Copy)]
+pub struct ListenerSet<'a>(Object<'a>);
+
+/// A route of any kind.
+#[derive(Debug, Clone, Copy)]
+pub struct Route<'a>(Object<'a>);
+
+/// An entry of a Gateway's `spec.addresses`.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Address<'a> {
+    /// Empty if any address may be assigned.
+    pub value: &'a str,
+    pub is_ip: bool,
+}
+
+/// How a Gateway validates client certificates.
+#[derive(Debug, Clone, Copy)]
+pub struct ClientValidation<'a> {
+    json: &'a Value,
+    namespace: &'a str,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Object<'a> {
+    namespace: &'a str,
+    spec: &'a Value,
+    status: Status<'a>,
+}
+
+/// `spec.controllerName` of a GatewayClass.
+pub fn controller_name(class: &Value) -> &str {
+    class["spec"].text("controllerName")
+}
+
+/// Whether every host that matches `narrow` also matches `wide`. An empty name matches all hosts, and a
+/// wildcard one or more labels.
+#[inline] // The ingress calls it for each request.
+pub fn covers(wide: &str, narrow: &str) -> bool {
+    match wide.strip_prefix('*') {
+        Some(suffix) => narrow.len() > suffix.len() && narrow.ends_with(suffix),
+        None => wide.is_empty() || wide == narrow,
+    }
+}
+
+impl<'a> Gateway<'a> {
+    /// Takes the two parts of a `DynamicObject`.
+    pub fn new(meta: &'a ObjectMeta, data: &'a Value) -> Self {
+        Self(Object::new(meta, data))
+    }
+
+    /// Takes an object that includes its metadata.
+    pub fn from_json(object: &'a Value) -> Self {
+        Self(Object::from_json(object))
+    }
+
+    pub fn class_name(self) -> &'a str {
+        self.0.spec.text("gatewayClassName")
+    }
+
+    pub fn listeners(self) -> impl Iterator<Item = Listener<'a>> {
+        self.0.listeners()
+    }
+
+    /// The namespaces that may contain its ListenerSets; `None` if it accepts none.
+    pub fn allowed_listeners(self) -> Option<Namespaces> {
+        Namespaces::parse(&self.0.spec["allowedListeners"]["namespaces"], None)
+    }
+
+    pub fn requested_addresses(self) -> impl Iterator<Item = Address<'a>> {
+        self.0.spec.list("addresses").iter().map(|address| Address {
+            value: address.text("value"),
+            is_ip: matches!(address.text("type"), "" | "IPAddress"),
+        })
+    }
+
+    /// The certificate that the Gateway presents to backends.
+    pub fn client_certificate(self) -> Option<ObjectRef<'a>> {
+        let secret = &self.0.spec["tls"]["backend"]["clientCertificateRef"];
+        if !secret.is_object() {
+            return None;
+        }
+        Some(ObjectRef::new(secret, "", "Secret", self.0.namespace))
+    }
+
+    pub fn default_validation(self) -> Option<ClientValidation<'a>> {
+        ClientValidation::new(&self.0.spec["tls"]["frontend"]["default"], self.0.namespace)
+    }
+
+    /// The ports that override the default validation. `None` exempts a port from it.
+    pub fn port_validations(self) -> impl Iterator<Item = (i64, Option<ClientValidation<'a>>)> {
+        let ports = self.0.spec["tls"]["frontend"].list("perPort");
+        ports.iter().map(move |entry| {
+            let validation = ClientValidation::new(&entry["tls"], self.0.namespace);
+            (entry.number("port"), validation)
+        })
+    }
+
+    pub fn infrastructure_labels(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        strings(&self.0.spec["infrastructure"]["labels"])
+    }
+
+    pub fn infrastructure_annotations(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        strings(&self.0.spec["infrastructure"]["annotations"])
+    }
+
+    pub fn has_parameters(self) -> bool {
+        self.0.spec["infrastructure"].has("parametersRef")
+    }
+
+    pub fn status(self) -> Status<'a> {
+        self.0.status
+    }
+}
+
+impl<'a> ListenerSet<'a> {
+    /// Takes the two parts of a `DynamicObject`.
+    pub fn new(meta: &'a ObjectMeta, data: &'a Value) -> Self {
+        Self(Object::new(meta, data))
+    }
+
+    /// Takes an object that includes its metadata.
+    pub fn from_json(object: &'a Value) -> Self {
+        Self(Object::from_json(object))
+    }
+
+    pub fn parent(self) -> ObjectRef<'a> {
+        ParentRef::new(&self.0.spec["parentRef"], self.0.namespace).target
+    }
+
+    pub fn listeners(self) -> impl Iterator<Item = Listener<'a>> {
+        self.0.listeners()
+    }
+
+    pub fn status(self) -> Status<'a> {
+        self.0.status
+    }
+}
+
+impl<'a> Route<'a> {
+    /// Takes the two parts of a `DynamicObject`.
+    pub fn new(meta: &'a ObjectMeta, data: &'a Value) -> Self {
+        Self(Object::new(meta, data))
+    }
+
+    pub fn hostnames(self) -> impl Iterator<Item = &'a str> {
+        self.0.spec.list("hostnames").iter().filter_map(Value::as_str)
+    }
+
+    pub fn parents(self) -> impl Iterator<Item = ParentRef<'a>> {
+        let references = self.0.spec.list("parentRefs");
+        references
+            .iter()
+            .map(move |reference| ParentRef::new(reference, self.0.namespace))
+    }
+
+    /// The parents whose controllers report that they have accepted the route.
+    pub fn accepted_parents(self) -> impl Iterator<Item = ParentRef<'a>> {
+        self.0
+            .status
+            .parents()
+            .filter(|parent| parent.conditions().find_true("Accepted").is_some())
+            .map(move |parent| ParentRef::new(parent.reference(), self.0.namespace))
+    }
+
+    /// The rules as written. Only the ingress interprets their matches and filters.
+    pub fn rules(self) -> &'a [Value] {
+        self.0.spec.list("rules")
+    }
+}
+
+impl<'a> ClientValidation<'a> {
+    fn new(tls: &'a Value, namespace: &'a str) -> Option<Self> {
+        let json = tls.get("validation").filter(|json| json.is_object())?;
+        Some(Self { json, namespace })
+    }
+
+    pub fn authorities(self) -> impl Iterator<Item = ObjectRef<'a>> {
+        let references = self.json.list("caCertificateRefs");
+        references
+            .iter()
+            .map(move |reference| ObjectRef::new(reference, "", "ConfigMap", self.namespace))
+    }
+
+    /// Whether clients without a valid certificate are accepted too.
+    pub fn allows_insecure_fallback(self) -> bool {
+        self.json.text("mode") == "AllowInsecureFallback"
+    }
+}
+
+impl<'a> Object<'a> {
+    fn new(meta: &'a ObjectMeta, data: &'a Value) -> Self {
+        Self::in_namespace(meta.namespace.as_deref().unwrap_or_default(), data)
+    }
+
+    fn from_json(object: &'a Value) -> Self {
+        Self::in_namespace(object["metadata"].text("namespace"), object)
+    }
+
+    fn in_namespace(namespace: &'a str, object: &'a Value) -> Self {
+        Self {
+            namespace,
+            spec: &object["spec"],
+            status: Status::new(&object["status"]),
+        }
+    }
+
+    fn listeners(self) -> impl Iterator<Item = Listener<'a>> {
+        let listeners = self.spec.list("listeners");
+        listeners
+            .iter()
+            .map(move |listener| Listener::new(listener, self.namespace))
+    }
+}
+
+fn strings(map: &Value) -> impl Iterator<Item = (&str, &str)> {
+    map.as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)))
+}
