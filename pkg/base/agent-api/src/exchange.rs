@@ -3,9 +3,7 @@
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST};
 use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use svcnet_http_client::{Body, Stream, http1};
 
 /// The maximum size of a response. It fits the ruleset of 100,000 Services.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -25,7 +23,7 @@ pub(crate) struct Answer {
 
 /// Closes the connection when it returns.
 pub(crate) async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: impl Stream + 'static,
     question: &Question<'_>,
 ) -> anyhow::Result<Answer> {
     let method = match question.body {
@@ -37,26 +35,11 @@ pub(crate) async fn exchange(
         .uri(question.path)
         .header(HOST, "localhost")
         .header(CONTENT_TYPE, "application/json")
-        .body(Full::new(question.body.clone().unwrap_or_default()))?;
+        .body(Body::from(question.body.clone().unwrap_or_default()))?;
 
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-
-    let answer = async {
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        Ok(Answer {
-            status: head.status,
-            body: body.map_err(anyhow::Error::from_boxed)?.to_bytes(),
-        })
-    };
-
-    // The request reports the errors of the connection.
-    let drive = async {
-        _ = connection.await;
-        std::future::pending().await
-    };
-    tokio::select! {
-        answer = answer => answer,
-        never = drive => never,
-    }
+    let response = http1::fetch(Box::new(stream), request, RESPONSE_BYTES_MAX).await?;
+    Ok(Answer {
+        status: response.status(),
+        body: response.into_body(),
+    })
 }

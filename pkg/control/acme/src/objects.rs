@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use http::{Method, StatusCode};
+use http::StatusCode;
+use kube::api::{GetParams, PostParams};
+use kube::core::{Request, request};
 use serde_json::{Map, Value, json};
 use svcnet_model::Fields as _;
 use svcnet_model::acme::{CHALLENGE_KEY_PREFIX, CONFIG_MAP};
 use svcnet_model::ingress_names::NAMESPACE;
 use svcnet_model::types::ObjectKey;
+use svcnet_runtime::lenient;
+use tokio::time::timeout;
 
 use crate::plan::{Cause, Error, Failure};
 use crate::secret::Secret;
@@ -25,10 +29,9 @@ pub(crate) type Failures = BTreeMap<String, Failure>;
 pub(crate) struct Objects(pub(crate) kube::Client);
 
 /// A failed request to the API server.
-struct RequestError {
-    /// `None` without a response.
-    status: Option<StatusCode>,
-    reason: String,
+enum RequestError {
+    Failed(kube::Error),
+    TimedOut,
 }
 
 impl Objects {
@@ -43,17 +46,19 @@ impl Objects {
         secret: &Secret,
         is_dry_run: bool,
     ) -> Result<(), Error> {
-        let (method, name) = if secret.is_stored() {
-            (Method::PUT, key.name.as_str())
-        } else {
-            (Method::POST, "")
+        let secrets = collection("secrets", &key.namespace);
+        let params = PostParams {
+            dry_run: is_dry_run,
+            ..PostParams::default()
         };
-        let mut path = path("secrets", &key.namespace, name);
-        if is_dry_run {
-            path += "?dryRun=All";
-        }
+        let body = secret.0.to_string().into_bytes();
+        let request = if secret.is_stored() {
+            secrets.replace(&key.name, &params, body)
+        } else {
+            secrets.create(&params, body)
+        };
 
-        self.request(method, path, &secret.0)
+        self.send(request)
             .await
             .map_err(|error| error.during(&format!("write the Secret {key}")))?;
         Ok(())
@@ -90,13 +95,12 @@ impl Objects {
             "data": data,
         });
 
-        let mut written = self
-            .request(Method::PUT, path("configmaps", NAMESPACE, CONFIG_MAP), &map)
-            .await;
+        let maps = collection("configmaps", NAMESPACE);
+        let params = PostParams::default();
+        let body = map.to_string().into_bytes();
+        let mut written = self.send(maps.replace(CONFIG_MAP, &params, body.clone())).await;
         if written.as_ref().is_err_and(RequestError::is_not_found) {
-            written = self
-                .request(Method::POST, path("configmaps", NAMESPACE, ""), &map)
-                .await;
+            written = self.send(maps.create(&params, body)).await;
         }
         written.map_err(|error| error.during(&format!("write the ConfigMap {NAMESPACE}/{CONFIG_MAP}")))?;
         Ok(())
@@ -109,60 +113,46 @@ impl Objects {
             return Err(Error::new(Cause::Refused, reason));
         }
 
-        let path = path(plural, &key.namespace, &key.name);
-        match self.request(Method::GET, path, &Value::Null).await {
+        let request = collection(plural, &key.namespace).get(&key.name, &GetParams::default());
+        match self.send(request).await {
             Ok(object) => Ok(Some(object)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error.during(&format!("read {plural} {key}"))),
         }
     }
 
-    async fn request(&self, method: Method, path: String, body: &Value) -> Result<Value, RequestError> {
-        let body = if body.is_null() {
-            Vec::new()
-        } else {
-            body.to_string().into_bytes()
-        };
-        let request = http::Request::builder()
-            .method(method)
-            .uri(path)
-            .header("content-type", "application/json")
-            .body(body)
-            .map_err(|error| RequestError::without_response(error.to_string()))?;
-
-        match tokio::time::timeout(TIMEOUT, self.0.request(request)).await {
-            Ok(Ok(object)) => Ok(object),
-            Ok(Err(kube::Error::Api(status))) => Err(RequestError {
-                status: StatusCode::from_u16(status.code).ok(),
-                reason: status.message,
-            }),
-            Ok(Err(error)) => Err(RequestError::without_response(svcnet_runtime::reason(&error))),
-            Err(_) => Err(RequestError::without_response(
-                "the API server does not respond".to_string(),
-            )),
-        }
+    async fn send(
+        &self,
+        request: Result<http::Request<Vec<u8>>, request::Error>,
+    ) -> Result<Value, RequestError> {
+        timeout(TIMEOUT, lenient::request(&self.0, request))
+            .await
+            .map_err(|_| RequestError::TimedOut)?
+            .map_err(RequestError::Failed)
     }
 }
 
 impl RequestError {
-    fn without_response(reason: String) -> Self {
-        Self { status: None, reason }
-    }
-
     fn is_not_found(&self) -> bool {
-        self.status == Some(StatusCode::NOT_FOUND)
+        matches!(self, Self::Failed(kube::Error::Api(status)) if status.code == StatusCode::NOT_FOUND)
     }
 
     /// Converts it to the error of an order. `action` completes "cannot ...".
     fn during(self, action: &str) -> Error {
-        let cause = match self.status {
-            Some(status) if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
-                Cause::Refused
+        let (cause, reason) = match self {
+            Self::Failed(kube::Error::Api(status)) if is_refusal(status.code) => {
+                (Cause::Refused, status.message)
             }
-            _ => Cause::Unavailable,
+            Self::Failed(kube::Error::Api(status)) => (Cause::Unavailable, status.message),
+            Self::Failed(error) => (Cause::Unavailable, svcnet_runtime::reason(&error)),
+            Self::TimedOut => (Cause::Unavailable, "the API server does not respond".to_string()),
         };
-        Error::new(cause, format!("cannot {action}: {}", self.reason))
+        Error::new(cause, format!("cannot {action}: {reason}"))
     }
+}
+
+fn is_refusal(code: u16) -> bool {
+    (400..500).contains(&code) && code != StatusCode::TOO_MANY_REQUESTS
 }
 
 fn is_safe_name(name: &str) -> bool {
@@ -172,8 +162,6 @@ fn is_safe_name(name: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
 }
 
-fn path(plural: &str, namespace: &str, name: &str) -> String {
-    format!("/api/v1/namespaces/{namespace}/{plural}/{name}")
-        .trim_end_matches('/')
-        .to_string()
+fn collection(plural: &str, namespace: &str) -> Request {
+    Request::new(format!("/api/v1/namespaces/{namespace}/{plural}"))
 }

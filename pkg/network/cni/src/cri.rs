@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use http_body_util::Full;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use svcnet_grpc::{self as grpc, code};
+use svcnet_http_client::http2;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
@@ -115,28 +115,17 @@ impl Runtime {
                 path: self.socket.clone(),
                 source,
             })?;
-        let io = TokioIo::new(stream);
-        let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), io)
-            .await
-            .map_err(|source| Error::Http {
-                method: method.to_string(),
-                source,
-            })?;
 
-        let driver = svcnet_runtime::task::spawn(connection);
         let response = async {
             let request = grpc::request(format!("http://localhost/runtime.v1.{method}"))
                 .body(Full::new(grpc::frame(request)))
                 .unwrap_or_default();
-            let response = sender
-                .send_request(request)
+            let (response, _connection) = http2::start(Box::new(stream), request)
                 .await
                 .map_err(grpc::Error::Transport)?;
             grpc::Reader::new(response, RESPONSE_BYTES_MAX)?.unary().await
         }
         .await;
-
-        driver.abort();
         response.map_err(|error| call_error(method, error))
     }
 }

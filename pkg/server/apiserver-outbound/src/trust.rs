@@ -3,24 +3,17 @@
 use std::io;
 use std::sync::{Arc, LazyLock};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::ring::default_provider;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::{Resumption, verify_server_name};
 use rustls::server::ParsedCertificate;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use svcnet_apiserver_auth::pki::common_name;
-use svcnet_runtime::any_certificate::AnyCertificate;
+use svcnet_tls::{Unverified, client_config, system_roots, verify_chain};
 
 /// The host's CAs, loaded by the first connection that needs them.
-static SYSTEM: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    Arc::new(roots)
-});
+static SYSTEM: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| Arc::new(system_roots()));
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Trust {
@@ -36,7 +29,6 @@ struct Verifier {
     /// Go accepts a certificate of the bundle as the server's own, even if it is a CA's, as those from
     /// `openssl req -x509` are. webpki does not.
     pinned: Vec<CertificateDer<'static>>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Trust {
@@ -52,27 +44,12 @@ impl Trust {
         &self,
         identity: Option<Arc<CertifiedKey>>,
     ) -> Result<Arc<ClientConfig>, super::Error> {
-        let provider = Arc::new(default_provider());
-        let algorithms = provider.signature_verification_algorithms;
-        let verifier: Arc<dyn ServerCertVerifier> = match self {
-            Self::Any => Arc::new(AnyCertificate::new(provider.clone())),
-            Self::System => Arc::new(Verifier {
-                roots: SYSTEM.clone(),
-                pinned: Vec::new(),
-                algorithms,
-            }),
-            Self::Bundle(pem) => Arc::new(Verifier::of_bundle(pem, algorithms)?),
+        let mut config = match self {
+            Self::Any => client_config(Unverified::default(), identity),
+            Self::System => client_config(Verifier::of_system(), identity),
+            Self::Bundle(pem) => client_config(Verifier::of_bundle(pem)?, identity),
         };
 
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| super::Error(error.to_string()))?
-            .dangerous()
-            .with_custom_certificate_verifier(verifier);
-        let mut config = match identity {
-            Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
-            None => builder.with_no_client_auth(),
-        };
         // The configuration serves one connection.
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
@@ -80,7 +57,14 @@ impl Trust {
 }
 
 impl Verifier {
-    fn of_bundle(pem: &[u8], algorithms: WebPkiSupportedAlgorithms) -> Result<Self, super::Error> {
+    fn of_system() -> Self {
+        Self {
+            roots: SYSTEM.clone(),
+            pinned: Vec::new(),
+        }
+    }
+
+    fn of_bundle(pem: &[u8]) -> Result<Self, super::Error> {
         let pinned: Vec<_> = CertificateDer::pem_slice_iter(pem)
             .map_while(Result::ok)
             .collect();
@@ -95,53 +79,27 @@ impl Verifier {
         Ok(Self {
             roots: Arc::new(roots),
             pinned,
-            algorithms,
         })
     }
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
+impl svcnet_tls::Trust for Verifier {
+    fn verify(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        _: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+    ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
         if self.pinned.iter().any(|pinned| pinned[..] == certificate[..]) {
             check_validity(certificate, now)?;
         } else {
-            let algorithms = self.algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
+            verify_chain(&parsed, &self.roots, intermediates, now)?;
             refuse_kubelet(certificate)?;
         }
 
-        verify_server_name(&parsed, server_name)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        verify_server_name(&parsed, server_name)
     }
 }
 

@@ -3,35 +3,24 @@
 
 mod proxy;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use bytes::Bytes;
 use http::header::{HOST, LOCATION, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Request, Uri};
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use rustls::{CertificateError, ClientConfig, RootCertStore};
+use rustls::{CertificateError, RootCertStore};
 use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
+use svcnet_http_client::{Body, ConnectError, Stream, http1, start_tls};
 
 pub(crate) use self::proxy::Proxies;
 use self::proxy::Proxy;
 use crate::transfer::{Response, unless_stalled};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REDIRECTS_MAX: usize = 10;
 const CLIENT_NAME: &str = concat!("svcnet/", env!("CARGO_PKG_VERSION"));
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 #[derive(Debug, Clone)]
 pub(crate) struct Downloader {
@@ -42,9 +31,10 @@ pub(crate) struct Downloader {
 impl Downloader {
     /// Trusts the host's CAs, and uses the proxies in the environment.
     pub(crate) fn of_host() -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Self::new(roots, Proxies::read(|name| std::env::var(name).ok()))
+        Self::new(
+            svcnet_tls::system_roots(),
+            Proxies::read(|name| std::env::var(name).ok()),
+        )
     }
 
     pub(crate) fn new(roots: RootCertStore, proxies: Proxies) -> Self {
@@ -79,13 +69,13 @@ impl Downloader {
             .header(USER_AGENT, CLIENT_NAME);
 
         let proxy = self.proxies.choose(url)?;
-        let stream: Box<dyn Stream> = match proxy {
+        let stream = match proxy {
             _ if is_https(url) => self.connect_tls(url, proxy.as_ref()).await?,
             Some(proxy) => {
                 request = with_credentials(request.uri(url), &proxy);
-                Box::new(connect(&proxy.url).await.context("cannot use the proxy")?)
+                connect(&proxy.url).await.context("cannot use the proxy")?
             }
-            None => Box::new(connect(url).await?),
+            None => connect(url).await?,
         };
         exchange(stream, request).await
     }
@@ -95,20 +85,16 @@ impl Downloader {
             !self.roots.is_empty(),
             "this host has no CA certificates: install the package ca-certificates, or set SSL_CERT_FILE"
         );
-        let stream: Box<dyn Stream> = match proxy {
+        let stream = match proxy {
             Some(proxy) => tunnel(proxy, url).await.context("cannot use the proxy")?,
-            None => Box::new(connect(url).await?),
+            None => connect(url).await?,
         };
 
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(self.roots.clone())
-            .with_no_client_auth();
+        let config = svcnet_tls::client_config(self.roots.clone(), None);
         let name = ServerName::try_from(host(url).to_string())?;
-        match TlsConnector::from(Arc::new(config)).connect(name, stream).await {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => bail!("TLS with {} failed: {error}{}", host(url), tls_remedy(&error)),
-        }
+        start_tls(stream, Arc::new(config), name)
+            .await
+            .map_err(|error| anyhow!("TLS with {} failed: {error}{}", host(url), tls_remedy(&error)))
     }
 }
 
@@ -151,33 +137,23 @@ fn follow(from: &Uri, location: &str) -> anyhow::Result<Uri> {
     Ok(to)
 }
 
-async fn connect(url: &Uri) -> anyhow::Result<TcpStream> {
+async fn connect(url: &Uri) -> anyhow::Result<Box<dyn Stream>> {
     let host = host(url);
-    let addresses: Vec<SocketAddr> = match host.parse() {
-        Ok(address) => vec![SocketAddr::new(address, 0)],
-        Err(_) => svcnet_runtime::resolve::lookup(host)
-            .await
-            .with_context(|| format!("cannot resolve {host}"))?
-            .collect(),
-    };
-
-    let mut failure = anyhow!("it has no address");
-    for mut address in addresses {
-        address.set_port(port(url));
-        failure = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => error.into(),
-            Err(_) => anyhow!("the connection timed out"),
-        };
+    match svcnet_http_client::connect(host, port(url)).await {
+        Ok(stream) => Ok(Box::new(stream)),
+        Err(ConnectError::Resolve(error)) => Err(error).context(format!("cannot resolve {host}")),
+        Err(ConnectError::NoAddress(_)) => {
+            Err(anyhow!("it has no address").context(format!("cannot connect to {host}")))
+        }
+        Err(error) => Err(error).context(format!("cannot connect to {host}")),
     }
-    Err(failure.context(format!("cannot connect to {host}")))
 }
 
 /// Connects through a proxy (RFC 9110, section 9.3.6).
 async fn tunnel(proxy: &Proxy, url: &Uri) -> anyhow::Result<Box<dyn Stream>> {
     let target = format!("{}:{}", url.host().unwrap_or_default(), port(url));
     let request = with_credentials(Request::connect(&target).header(HOST, &target), proxy);
-    let response = exchange(Box::new(connect(&proxy.url).await?), request).await?;
+    let response = exchange(connect(&proxy.url).await?, request).await?;
 
     let status = response.status();
     ensure!(
@@ -198,10 +174,7 @@ async fn exchange(
     stream: Box<dyn Stream>,
     request: http::request::Builder,
 ) -> anyhow::Result<http::Response<Incoming>> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // The task exits when the response is dropped.
-    svcnet_runtime::task::spawn(connection.with_upgrades());
-    Ok(sender.send_request(request.body(Empty::<Bytes>::new())?).await?)
+    Ok(http1::send(stream, request.body(Body::empty())?).await?)
 }
 
 fn tls_remedy(error: &std::io::Error) -> &'static str {

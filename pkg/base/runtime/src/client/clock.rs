@@ -18,13 +18,12 @@ use std::fmt::Debug;
 use std::sync::{Arc, Once};
 
 use jiff::Timestamp;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
+use svcnet_tls::Trust;
 
 use crate::client::node_kubeconfig::NODE_PREFIX;
 
@@ -86,7 +85,7 @@ fn is_own_authority(der: &[u8]) -> bool {
 /// Verifies the servers of a cluster.
 #[derive(Debug)]
 pub(crate) enum ServerVerifier {
-    Roots(Arc<WebPkiServerVerifier>),
+    Roots(Arc<RootCertStore>),
     /// Trusts the CA in a server's chain whose certificate has this SHA-256 hash.
     Pinned([u8; 32]),
 }
@@ -94,51 +93,43 @@ pub(crate) enum ServerVerifier {
 impl ServerVerifier {
     /// `None` unless svcnet created all of these CAs.
     pub(crate) fn from_roots(authorities: &[Vec<u8>]) -> Option<Self> {
-        if !authorities.iter().all(|der| is_own_authority(der)) {
+        if authorities.is_empty() || !authorities.iter().all(|der| is_own_authority(der)) {
             return None;
         }
 
-        web_pki(authorities.iter().map(|der| der.clone().into()))
+        root_store(authorities.iter().map(|der| der.clone().into()))
             .ok()
             .map(Self::Roots)
     }
 }
 
-fn web_pki(
+fn root_store(
     authorities: impl Iterator<Item = CertificateDer<'static>>,
-) -> Result<Arc<WebPkiServerVerifier>, rustls::Error> {
+) -> Result<Arc<RootCertStore>, rustls::Error> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority)?;
     }
 
-    let provider = Arc::new(ring::default_provider());
-    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
-        .build()
-        .map_err(|error| rustls::Error::General(error.to_string()))
+    Ok(Arc::new(roots))
 }
 
-fn algorithms() -> WebPkiSupportedAlgorithms {
-    ring::default_provider().signature_verification_algorithms
-}
-
-impl ServerCertVerifier for ServerVerifier {
-    fn verify_server_cert(
+impl Trust for ServerVerifier {
+    fn verify(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let verifier = match self {
-            Self::Roots(verifier) => verifier.clone(),
+    ) -> Result<(), rustls::Error> {
+        let roots = match self {
+            Self::Roots(roots) => roots.clone(),
             Self::Pinned(sha256) => {
                 let authority = intermediates
                     .iter()
                     .find(|der| Sha256::digest(der)[..] == *sha256)
                     .ok_or(CertificateError::UnknownIssuer)?;
-                web_pki([authority.clone().into_owned()].into_iter())?
+                root_store([authority.clone().into_owned()].into_iter())?
             }
         };
 
@@ -151,30 +142,8 @@ impl ServerCertVerifier for ServerVerifier {
         leniently(
             now,
             || subject == SERVER_NAME,
-            |now| verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now),
+            |now| roots.verify(end_entity, intermediates, server_name, now),
         )
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, cert, dss, &algorithms())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, cert, dss, &algorithms())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        algorithms().supported_schemes()
     }
 }
 
@@ -299,7 +268,7 @@ mod tests {
         let verifier = ServerVerifier::from_roots(&[ca]).unwrap();
         let verify = |name: &str, now| {
             let name = ServerName::try_from(name.to_string()).unwrap();
-            verifier.verify_server_cert(&server, &[], &name, &[], now)
+            verifier.verify(&server, &[], &name, now)
         };
         assert!(verify("box", year(1970)).is_ok());
         assert!(verify("box", year(2026)).is_ok());
@@ -317,9 +286,7 @@ mod tests {
         for verifier in [ServerVerifier::from_roots(&[ca]).unwrap(), pinned] {
             let accepts = |certificate, name: &'static str| {
                 let name = ServerName::try_from(name).unwrap();
-                verifier
-                    .verify_server_cert(certificate, &chain, &name, &[], year(2060))
-                    .is_ok()
+                verifier.verify(certificate, &chain, &name, year(2060)).is_ok()
             };
             assert!(accepts(&server, "box"));
             assert!(!accepts(&server, "other") && !accepts(&foreign, "box"));
@@ -331,7 +298,7 @@ mod tests {
         let (ca, kubelet) = certificates_of("svcnet-ca@1", "system:node:box");
         let verifier = ServerVerifier::from_roots(&[ca]).unwrap();
         let name = ServerName::try_from("box").unwrap();
-        let verified = verifier.verify_server_cert(&kubelet, &[], &name, &[], year(2026));
+        let verified = verifier.verify(&kubelet, &[], &name, year(2026));
         assert_eq!(verified.unwrap_err(), CertificateError::InvalidPurpose.into());
     }
 
@@ -343,10 +310,6 @@ mod tests {
         let (_, server) = certificates("svcnet-ca@1");
         let name = ServerName::try_from("box").unwrap();
         let verifier = ServerVerifier::from_roots(&[ca]).unwrap();
-        assert!(
-            verifier
-                .verify_server_cert(&server, &[], &name, &[], year(1970))
-                .is_err()
-        );
+        assert!(verifier.verify(&server, &[], &name, year(1970)).is_err());
     }
 }

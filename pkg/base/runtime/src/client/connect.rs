@@ -12,8 +12,8 @@ use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, ResolveSe
 use kube::client::{Body, ConfigExt};
 use kube::config::KubeConfigOptions;
 use rustls::client::Resumption;
-use rustls::crypto::ring;
 use rustls_pki_types::ServerName;
+use svcnet_tls::Verifier;
 use tower::ServiceBuilder;
 
 use crate::client::clock::ServerVerifier;
@@ -99,7 +99,8 @@ fn from_config(
     if !config.accept_invalid_certs
         && let Some(verifier) = config.root_cert.as_deref().and_then(ServerVerifier::from_roots)
     {
-        tls.dangerous().set_certificate_verifier(Arc::new(verifier));
+        tls.dangerous()
+            .set_certificate_verifier(Arc::new(Verifier::from(verifier)));
     }
 
     if let Some(identity) = identity {
@@ -130,12 +131,7 @@ pub fn pinned_client(
     let mut config = kube::Config::new(first.clone());
     config.auth_info.token = Some(token.to_string().into());
 
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ServerVerifier::Pinned(ca_sha256)))
-        .with_no_client_auth();
-
+    let tls = svcnet_tls::client_config(ServerVerifier::Pinned(ca_sha256), None);
     let list = ServerList {
         configured: servers.to_vec(),
         discovered: None,

@@ -8,6 +8,9 @@ use crate::client::causes::causes;
 use crate::client::tls_reason::refused_certificate;
 use crate::client::transport::ConnectFailed;
 
+/// hyper-util does not export the type of this error, so only its text identifies it.
+const TCP_CONNECT_ERROR: &str = "tcp connect error";
+
 /// An error and its causes on one line, without redundant causes.
 ///
 /// Rejected certificates have their own text, with the remedy.
@@ -25,11 +28,11 @@ pub fn reason(error: &(dyn Error + 'static)) -> String {
             || cause.is::<ConnectFailed>()
         {
             text = "cannot connect".to_string();
+            continue;
         }
 
         let cause = short(cause.to_string());
-        let is_layer = ["client error (Connect)", "tcp connect error"].contains(&cause.as_str());
-        if !is_layer && !text.contains(&cause) {
+        if cause != TCP_CONNECT_ERROR && !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
     }

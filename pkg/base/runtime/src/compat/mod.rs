@@ -44,6 +44,14 @@ pub mod private {
     }
 }
 
+pub(crate) mod any_certificate {
+    /// Returns a client configuration that trusts any server.
+    #[deprecated = "replaced by `svcnet_tls::unverified_config`"]
+    pub fn client_config() -> Result<rustls::ClientConfig, rustls::Error> {
+        Ok(svcnet_tls::unverified_config())
+    }
+}
+
 pub(crate) mod health {
     #[deprecated = "renamed to `ComponentStatus`"]
     pub type Part = crate::health::ComponentStatus;
@@ -58,8 +66,9 @@ pub(crate) mod renew {
 mod tests {
     #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
     use crate::{
-        Part as _, health::Part as _, nodes::internal_ips as _, nodes::pod_cidrs as _,
-        private::directory as _, private::replace as _, private::write as _, renew::RenewError as _,
+        Part as _, any_certificate::client_config as _, health::Part as _, nodes::internal_ips as _,
+        nodes::pod_cidrs as _, private::directory as _, private::replace as _, private::write as _,
+        renew::RenewError as _,
     };
 
     #[test]

@@ -19,8 +19,7 @@ use hyper_rustls::DefaultServerNameResolver;
 use hyper_util::client::legacy::Client as HyperClient;
 use hyper_util::rt::TokioExecutor;
 use kube::client::Body;
-use rustls::crypto::ring;
-use rustls::{CertificateError, ClientConfig};
+use rustls::CertificateError;
 use serde::{Deserialize, Serialize};
 use svcnet_model::wellknown::API_PORT;
 use tokio_util::sync::CancellationToken;
@@ -255,12 +254,7 @@ async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, Jo
         .body(Body::from(body.into_bytes()))
         .map_err(|_| JoinError::Url(server.to_string()))?;
 
-    let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| unreachable(server, error))?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ServerVerifier::Pinned(token.ca_sha256)))
-        .with_no_client_auth();
+    let tls = svcnet_tls::client_config(ServerVerifier::Pinned(token.ca_sha256), None);
 
     // Use the same type as `connect`, so that the binary contains the HTTP client's code only once.
     let name = Arc::new(DefaultServerNameResolver::default());

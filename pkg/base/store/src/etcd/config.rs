@@ -115,23 +115,16 @@ impl EtcdConfig {
                 .map_err(|e| file(ca_file, "certificate", flag, &e))?;
         }
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(EtcdTlsError::Pair)?
-            .with_root_certificates(roots);
-
-        let mut config = match &self.client_files {
-            None => builder.with_no_client_auth(),
+        let identity = match &self.client_files {
+            None => None,
             Some((certificate, key)) => {
                 let chain = certificates(certificate, "--datastore-certfile")?;
                 let key = private_key(key, "--datastore-keyfile")?;
-                builder
-                    .with_client_auth_cert(chain, key)
-                    .map_err(EtcdTlsError::Pair)?
+                Some(svcnet_tls::identity(chain, key).map_err(EtcdTlsError::Pair)?)
             }
         };
 
+        let mut config = svcnet_tls::client_config(roots, identity);
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Some(config))
     }

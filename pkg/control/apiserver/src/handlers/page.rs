@@ -16,8 +16,8 @@ use futures::StreamExt as _;
 use http::header::{AUTHORIZATION, HOST, USER_AGENT};
 use http::{HeaderMap, HeaderValue};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
+use svcnet_http_client::http1;
 use tower::BoxError;
 
 use crate::http::connections::{Frontend, serve_requests};
@@ -92,14 +92,11 @@ impl CallerAccess {
         connection.until = *until;
         let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
         svcnet_runtime::task::spawn(serve_requests(self.frontend.clone(), server_end, connection));
-        let (mut sender, http) = hyper::client::conn::http1::handshake(TokioIo::new(client_end)).await?;
-        // Agents are queried through port forwarding.
-        svcnet_runtime::task::spawn(http.with_upgrades());
 
         let headers = request.headers_mut();
         headers.extend(self.credentials.clone());
         headers.insert(HOST, HeaderValue::from_static("localhost"));
         headers.insert(USER_AGENT, HeaderValue::from_static("svcnet-ui"));
-        Ok(sender.send_request(request).await?)
+        Ok(http1::send(Box::new(client_end), request.map(Body::new)).await?)
     }
 }

@@ -13,7 +13,6 @@ use rustls::{ClientConnection, StreamOwned};
 use serde::{Deserialize, Serialize};
 use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::Protocol;
-use svcnet_runtime::any_certificate;
 
 use super::pod_namespace;
 use super::probe::{TIMEOUT, refusal};
@@ -63,7 +62,7 @@ impl Fetch {
             Some("https") => {
                 let name = ServerName::try_from(authority.host().trim_matches(['[', ']']).to_string())?;
                 Some(ClientConnection::new(
-                    Arc::new(any_certificate::client_config()?),
+                    Arc::new(svcnet_tls::unverified_config()),
                     name,
                 )?)
             }

@@ -4,18 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::header::{HOST, LOCATION, USER_AGENT};
 use http::{HeaderName, HeaderValue, Request, StatusCode, Uri};
-use http_body_util::{Empty, Full};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use http_body_util::Full;
 use rustls::pki_types::ServerName;
 use svcnet_grpc as grpc;
-use svcnet_runtime::any_certificate;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use svcnet_http_client::{Body, Stream, http1, http2, start_tls};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::error::PodError;
 use super::view::{Container as ContainerView, Handler, HttpGet};
@@ -41,9 +37,6 @@ struct HealthCheckResponse {
     #[prost(int32, tag = "1")]
     status: i32,
 }
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// The container on which a handler runs.
 #[derive(Clone)]
@@ -182,18 +175,14 @@ async fn read_output(stream: Option<Output>) -> String {
 
 /// Calls the health check of grpc.health.v1.
 pub(crate) async fn check_health(address: SocketAddr, service: &str) -> Result<(), PodError> {
-    let io = TokioIo::new(connect(address).await?);
-    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), io)
-        .await
-        .map_err(PodError::new)?;
-    let _connection = AbortOnDropHandle::new(svcnet_runtime::task::spawn(connection));
+    let stream = connect(address).await?;
 
     let service = service.to_string();
     let request = grpc::request(format!("http://{address}/grpc.health.v1.Health/Check"))
         .header(USER_AGENT, AGENT)
         .body(Full::new(grpc::frame(&HealthCheckRequest { service })))
         .map_err(PodError::new)?;
-    let response = sender.send_request(request).await.map_err(PodError::new)?;
+    let (response, _connection) = http2::start(stream, request).await.map_err(PodError::new)?;
 
     match async { grpc::Reader::new(response, GRPC_RESPONSE_MAX)?.unary().await }.await {
         Ok(HealthCheckResponse { status: SERVING }) => Ok(()),
@@ -210,10 +199,11 @@ pub(crate) async fn check_health(address: SocketAddr, service: &str) -> Result<(
     }
 }
 
-async fn connect(address: SocketAddr) -> Result<TcpStream, PodError> {
-    TcpStream::connect(address)
-        .await
-        .map_err(|error| PodError::new(format!("dial tcp {address}: {error}")))
+async fn connect(address: SocketAddr) -> Result<Box<dyn Stream>, PodError> {
+    match TcpStream::connect(address).await {
+        Ok(stream) => Ok(Box::new(stream)),
+        Err(error) => Err(PodError::new(format!("dial tcp {address}: {error}"))),
+    }
 }
 
 /// Sends a GET request. Returns the status and the redirect location.
@@ -223,19 +213,14 @@ pub(crate) async fn request(
     path: &str,
     get: &HttpGet,
 ) -> Result<(StatusCode, Option<String>), PodError> {
-    let stream = connect(address).await?;
-    let io: Box<dyn Stream> = if is_tls {
-        let config = any_certificate::client_config().map_err(PodError::new)?;
+    let mut stream = connect(address).await?;
+    if is_tls {
+        let config = Arc::new(svcnet_tls::unverified_config());
         let name = ServerName::IpAddress(address.ip().into());
-        let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-        Box::new(connected.map_err(PodError::new)?)
-    } else {
-        Box::new(stream)
-    };
+        stream = start_tls(stream, config, name).await.map_err(PodError::new)?;
+    }
 
-    let mut request = Request::get(path)
-        .body(Empty::<Bytes>::new())
-        .map_err(PodError::new)?;
+    let mut request = Request::get(path).body(Body::empty()).map_err(PodError::new)?;
     let headers = request.headers_mut();
     let host = HeaderValue::try_from(address.to_string()).map_err(PodError::new)?;
     headers.insert(HOST, host);
@@ -247,11 +232,7 @@ pub(crate) async fn request(
         headers.insert(name, value);
     }
 
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io))
-        .await
-        .map_err(PodError::new)?;
-    let _connection = AbortOnDropHandle::new(svcnet_runtime::task::spawn(connection));
-    let response = sender.send_request(request).await.map_err(PodError::new)?;
+    let (response, _driver) = http1::start(stream, request).await.map_err(PodError::new)?;
     if !response.status().is_redirection() {
         return Ok((response.status(), None));
     }

@@ -213,16 +213,8 @@ pub(super) fn backend_config(http2: bool) -> &'static Arc<ClientConfig> {
     if http2 { &HTTP2 } else { &HTTP1 }
 }
 
-#[expect(clippy::expect_used, reason = "ring supports the default protocol versions")]
 fn unverified(protocol: &[u8]) -> Arc<ClientConfig> {
-    let provider = Arc::new(default_provider());
-    let mut config = ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default protocol versions")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyCertificate::new(provider)))
-        .with_no_client_auth();
-
+    let mut config = svcnet_tls::unverified_config();
     config.alpn_protocols = vec![protocol.to_vec()];
     Arc::new(config)
 }

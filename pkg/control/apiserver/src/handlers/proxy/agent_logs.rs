@@ -7,13 +7,12 @@ use axum::body::Body;
 use axum::response::Response;
 use http::header::HOST;
 use http::{Request, StatusCode};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use svcnet_agent_api::Access;
 use svcnet_agent_api::logs::{INGRESS, LogRequest, PROCESS};
 use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS};
 use svcnet_api::{ApiError, Fields as _, Reason};
+use svcnet_http_client::http1;
 use svcnet_runtime::reason;
 use tokio::time::timeout;
 
@@ -102,13 +101,7 @@ pub(super) async fn request(
     let agent = agents::connect(server, node, Access::Full)
         .await
         .ok_or_else(|| unavailable(node, "it is not connected"))?;
-    let exchange = async {
-        let (mut sender, connection) = http1::handshake(TokioIo::new(agent)).await?;
-        // The task exits when the response body is complete, or when the client disconnects.
-        svcnet_runtime::task::spawn(connection);
-        sender.send_request(request).await
-    };
-    let response = timeout(RESPONSE_TIMEOUT, exchange)
+    let response = timeout(RESPONSE_TIMEOUT, http1::send(agent, request))
         .await
         .map_err(|_| unavailable(node, "it does not respond"))?
         .map_err(|error| unavailable(node, &reason(&error)))?;

@@ -17,12 +17,13 @@ use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use svcnet_agent_api::{Access, STANDBY_PATH, STANDBY_PROTOCOL};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Reason};
+use svcnet_http_client::Stream;
 use svcnet_websocket::port_forward::{self, Side};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 use super::tunnel::{self, Client};
-use super::upstream::{Stream, Upstream};
+use super::upstream::Upstream;
 use super::{kubelet, requests_upgrade};
 use crate::auth::{Caller, Role};
 use crate::http::response::notes;

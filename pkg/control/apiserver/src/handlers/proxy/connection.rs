@@ -10,13 +10,10 @@ use std::task::{Context, Poll};
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
-use futures::future::{BoxFuture, Either, select};
 use http::{Request, Response};
 use hyper::body::{Body as _, Frame, Incoming};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-
-use super::upstream::Stream;
+use svcnet_http_client::Stream;
+use svcnet_http_client::http1::{self, Driver};
 
 /// No further chunk is added to a frame of this many bytes. It is the default frame size of HTTP/2.
 const BATCH_SIZE: usize = 16 * 1024;
@@ -24,7 +21,7 @@ const BATCH_SIZE: usize = 16 * 1024;
 /// A connection whose response has begun. It makes progress only through one of its methods.
 pub(super) struct Connection {
     /// `None` if the connection has ended.
-    work: Option<BoxFuture<'static, ()>>,
+    work: Option<Driver>,
 }
 
 /// Sends a request, and returns when the head of its response has arrived.
@@ -32,15 +29,8 @@ pub(super) async fn send(
     stream: Box<dyn Stream>,
     request: Request<Body>,
 ) -> hyper::Result<(Response<Incoming>, Connection)> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The response or its body reports a failure of the connection.
-    let work = connection.with_upgrades().map(drop).boxed();
-    let response = sender.send_request(request).boxed();
-
-    match select(response, work).await {
-        Either::Left((response, work)) => Ok((response?, Connection { work: Some(work) })),
-        Either::Right(((), response)) => Ok((response.await?, Connection { work: None })),
-    }
+    let (response, work) = http1::start(stream, request).await?;
+    Ok((response, Connection { work }))
 }
 
 impl Connection {

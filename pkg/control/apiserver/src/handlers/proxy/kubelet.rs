@@ -10,11 +10,9 @@ use std::sync::Arc;
 
 use axum::body::to_bytes;
 use axum::response::Response;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use serde_json::Value;
@@ -23,7 +21,7 @@ use svcnet_api::registry::by_resource;
 use svcnet_api::wellknown::{ANNOTATION_KUBELET_CERTIFICATE, WIREGUARD_LINKS, is_kubelet};
 use svcnet_api::{ApiError, Fields as _, Kind, Reason, wireguard};
 use svcnet_netlink::Rtnl;
-use svcnet_runtime::any_certificate::AnyCertificate;
+use svcnet_tls::{Trust, Unverified, client_config};
 
 use super::target::Reference;
 use super::upstream::Upstream;
@@ -63,7 +61,7 @@ pub(super) fn of_reference(
         Some(other) if Some(other) != port => Ok(Upstream {
             what: format!("node {name}"),
             addresses: addresses(&node, other)?,
-            tls: super::tls_for(reference)?,
+            tls: super::tls_for(reference),
         }),
         None if !reference.port.is_empty() => Err(ApiError::bad_request(format!(
             "invalid node request {name:?}: {:?} is not a port number",
@@ -192,48 +190,28 @@ pub(super) fn tls_for_servers(server: &Server) -> Result<Arc<ClientConfig>, ApiE
 }
 
 fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<ClientConfig>, ApiError> {
-    let authority = &server.authority;
-    let provider = Arc::new(ring::default_provider());
-    let verifier: Arc<dyn ServerCertVerifier> = match trust {
-        TlsVerification::Any => Arc::new(AnyCertificate::new(provider.clone())),
-        TlsVerification::Verified => {
-            let mut roots = RootCertStore::empty();
-            roots.add(authority.der().clone()).map_err(ApiError::internal)?;
-            let roots = Arc::new(roots);
-            let signed = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
-            let name = object::meta_text(node, "name");
-            Arc::new(KubeletVerifier {
-                node: name.to_string(),
-                reported: node["metadata"]["annotations"]
-                    .text(ANNOTATION_KUBELET_CERTIFICATE)
-                    .to_string(),
-                signed: signed.build().map_err(ApiError::internal)?,
-                members: authority.client_verifier().map_err(ApiError::internal)?,
-                authority: authority.clone(),
-                revocation: server.tokens.revocation(CertificateSubject::Node(name)),
-                provider: provider.clone(),
-            })
-        }
+    let identity = Some(client_identity(server)?);
+    let config = match trust {
+        TlsVerification::Any => client_config(Unverified::default(), identity),
+        TlsVerification::Verified => client_config(KubeletVerifier::new(server, node)?, identity),
     };
+    Ok(Arc::new(config))
+}
 
+/// The certificate that this server presents to kubelets.
+fn client_identity(server: &Server) -> Result<Arc<CertifiedKey>, ApiError> {
     let user = User::apiserver();
     let group = user.groups.first().map_or("", String::as_str);
     let name = ClientName::new(&user.name, group);
     let revoked = server.tokens.revoked_until(CertificateSubject::User(&user.name));
-    let (certificate, key) = authority
+    let (certificate, key) = server
+        .authority
         .client_pair(KUBELET_CLIENT, name, revoked)
         .map_err(ApiError::internal)?;
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(ApiError::internal)?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(ApiError::internal)?;
 
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(ApiError::internal)?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_client_auth_cert(vec![certificate], key)
-        .map_err(ApiError::internal)?;
-    Ok(Arc::new(config))
+    svcnet_tls::identity(vec![certificate], key).map_err(ApiError::internal)
 }
 
 /// Accepts the certificate that the node has reported, the one it joined with, and serving certificates from
@@ -243,14 +221,31 @@ struct KubeletVerifier {
     node: String,
     /// SHA-256 in hexadecimal; may be empty.
     reported: String,
-    signed: Arc<WebPkiServerVerifier>,
+    roots: RootCertStore,
     members: Arc<dyn ClientCertVerifier>,
     authority: Arc<Authority>,
     revocation: Option<Revocation>,
-    provider: Arc<CryptoProvider>,
 }
 
 impl KubeletVerifier {
+    fn new(server: &Server, node: &Value) -> Result<Self, ApiError> {
+        let authority = &server.authority;
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.der().clone()).map_err(ApiError::internal)?;
+
+        let name = object::meta_text(node, "name");
+        Ok(Self {
+            node: name.to_string(),
+            reported: node["metadata"]["annotations"]
+                .text(ANNOTATION_KUBELET_CERTIFICATE)
+                .to_string(),
+            roots,
+            members: authority.client_verifier().map_err(ApiError::internal)?,
+            authority: authority.clone(),
+            revocation: server.tokens.revocation(CertificateSubject::Node(name)),
+        })
+    }
+
     /// Whether the subject of a certificate is this node, and has not been revoked since.
     fn is_this_node(&self, user: &User) -> bool {
         let is_revoked = self.revocation.is_some_and(|revocation| {
@@ -261,17 +256,16 @@ impl KubeletVerifier {
     }
 }
 
-impl ServerCertVerifier for KubeletVerifier {
-    fn verify_server_cert(
+impl Trust for KubeletVerifier {
+    fn verify(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         address: &ServerName<'_>,
-        ocsp: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
+    ) -> Result<(), rustls::Error> {
         if hex(&Sha256::digest(certificate)) == self.reported {
-            return Ok(ServerCertVerified::assertion());
+            return Ok(());
         }
 
         // A node's certificate may cover an address that another host has acquired since it was issued.
@@ -283,18 +277,14 @@ impl ServerCertVerifier for KubeletVerifier {
                 return Err(rustls::Error::General(why));
             }
             if self.members.verify_client_cert(certificate, &[], now).is_ok() {
-                return Ok(ServerCertVerified::assertion());
+                return Ok(());
             }
         }
 
         let node_name = ServerName::try_from(self.node.as_str()).ok();
         for name in std::iter::once(address).chain(&node_name) {
-            if self
-                .signed
-                .verify_server_cert(certificate, intermediates, name, ocsp, now)
-                .is_ok()
-            {
-                return Ok(ServerCertVerified::assertion());
+            if self.roots.verify(certificate, intermediates, name, now).is_ok() {
+                return Ok(());
             }
         }
 
@@ -303,32 +293,6 @@ impl ServerCertVerifier for KubeletVerifier {
              agent` run there? It reports a new certificate within a minute",
             self.node
         )))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
     }
 }
 

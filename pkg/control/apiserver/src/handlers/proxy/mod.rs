@@ -31,7 +31,6 @@ use rustls::ClientConfig;
 use serde_json::Value;
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Kind, Reason};
-use svcnet_runtime::any_certificate;
 
 pub(super) use self::containers::serve as serve_containers;
 use self::links::Links;
@@ -126,18 +125,17 @@ fn upstream(server: &Server, info: &RequestInfo, reference: &Reference<'_>) -> R
     Ok(Upstream {
         what: "service".to_string(),
         addresses: targets(server, info, reference)?,
-        tls: tls_for(reference)?,
+        tls: tls_for(reference),
     })
 }
 
 /// Accepts any server certificate, because pods bring their own.
-fn tls_for(reference: &Reference<'_>) -> Result<Option<Arc<ClientConfig>>, ApiError> {
+fn tls_for(reference: &Reference<'_>) -> Option<Arc<ClientConfig>> {
     if !reference.is_https {
-        return Ok(None);
+        return None;
     }
 
-    let config = any_certificate::client_config().map_err(ApiError::internal)?;
-    Ok(Some(Arc::new(config)))
+    Some(Arc::new(svcnet_tls::unverified_config()))
 }
 
 /// The addresses to try, in random order.

@@ -9,13 +9,14 @@ use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{HeaderMap, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use svcnet_api::{ApiError, Reason};
+use svcnet_http_client::Stream;
 use svcnet_streams::translate::{
     self, COMMAND_SPDY, COMMAND_WEBSOCKET, Channels, PORT_FORWARD_SPDY, PORT_FORWARD_WEBSOCKET,
 };
 use tokio::time::timeout;
 
 use super::tunnel::{self, Client, TunnelGauge};
-use super::upstream::{Stream, Upstream};
+use super::upstream::Upstream;
 use super::{agents, kubelet};
 use crate::http::Query;
 use crate::server::Server;

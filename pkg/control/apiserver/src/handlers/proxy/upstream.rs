@@ -12,11 +12,10 @@ use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use svcnet_api::{ApiError, Reason};
+use svcnet_http_client::{Stream, start_tls};
 use svcnet_runtime::reason;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 use super::connection::{self, Connection};
 use super::tunnel::{self, Client};
@@ -24,9 +23,6 @@ use crate::outbound::dial;
 use crate::server::Server;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// Where a request is forwarded to.
 pub(super) struct Upstream {
@@ -102,9 +98,9 @@ impl Upstream {
         };
 
         let name = ServerName::IpAddress(address.ip().into());
-        let handshake = TlsConnector::from(tls.clone()).connect(name, stream);
+        let handshake = start_tls(Box::new(stream), tls.clone(), name);
         match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-            Ok(Ok(stream)) => Ok(Box::new(stream)),
+            Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) => Err(self.unreachable(address, &reason(&error))),
             Err(_) => Err(self.unreachable(address, "TLS handshake timed out")),
         }

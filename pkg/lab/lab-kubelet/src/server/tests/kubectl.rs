@@ -316,7 +316,7 @@ async fn get(port: u16, config: ClientConfig, path: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_administrators_get_in() {
     let cluster = Cluster::start().await;
-    let without_certificate = || any_certificate::client_config().unwrap();
+    let without_certificate = svcnet_tls::unverified_config;
     assert_eq!(
         get(cluster.port, without_certificate(), "/pods").await,
         "401 Unauthorized"

@@ -5,15 +5,10 @@ mod verifier;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use anyhow::anyhow;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::default_provider;
-use rustls::sign::SingleCertAndKey;
+use anyhow::ensure;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::ServerName;
-use svcnet_runtime::any_certificate::AnyCertificate;
+use svcnet_tls::{Trust, Unverified, client_config};
 
 use crate::routing::certificate::Certificate;
 use crate::routing::secret::Secret;
@@ -37,16 +32,7 @@ impl BackendTls {
         let mut hasher = DefaultHasher::new();
         (host, &verifier, own.map(|own| &own.key.cert)).hash(&mut hasher);
 
-        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()
-            .ok()?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
-        let config = match own {
-            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own.key.clone()))),
-            None => builder.with_no_client_auth(),
-        };
-
+        let config = client_config(verifier, own.map(|own| own.key.clone()));
         Some(Self {
             id: hasher.finish(),
             http1: with_alpn(config.clone(), b"http/1.1"),
@@ -64,49 +50,33 @@ impl BackendTls {
 
     /// Fails with the reason why the Secret cannot be used.
     pub(crate) fn new(name: &str, secret: &Secret, verify: bool) -> anyhow::Result<Self> {
-        let provider = Arc::new(default_provider());
-        let verifier: Arc<dyn ServerCertVerifier> = if verify {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(secret.authorities.iter().cloned());
-            WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone())
-                .build()
-                .map_err(|_| anyhow!("ca.crt contains no CA certificate"))?
-        } else {
-            Arc::new(AnyCertificate::new(provider.clone()))
-        };
-
         let mut hasher = DefaultHasher::new();
         (name, &secret.version, verify).hash(&mut hasher);
-        Ok(Self {
-            id: hasher.finish(),
-            http1: with_alpn(client_config(secret, &provider, &verifier)?, b"http/1.1"),
-            http2: with_alpn(client_config(secret, &provider, &verifier)?, b"h2"),
+        let id = hasher.finish();
+        if !verify {
+            return Ok(Self::of_secret(id, secret, Arc::new(Unverified::default())));
+        }
+
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(secret.authorities.iter().cloned());
+        ensure!(!roots.is_empty(), "ca.crt contains no CA certificate");
+        Ok(Self::of_secret(id, secret, Arc::new(roots)))
+    }
+
+    fn of_secret(id: u64, secret: &Secret, trust: Arc<impl Trust>) -> Self {
+        // A Secret may contain only the CA certificate.
+        let identity = secret.certificate.as_ref().ok().map(|own| own.key.clone());
+        Self {
+            id,
+            http1: with_alpn(client_config(trust.clone(), identity.clone()), b"http/1.1"),
+            http2: with_alpn(client_config(trust, identity), b"h2"),
             server_name: None,
-        })
+        }
     }
 
     pub(crate) fn config(&self, http2: bool) -> &Arc<ClientConfig> {
         if http2 { &self.http2 } else { &self.http1 }
     }
-}
-
-fn client_config(
-    secret: &Secret,
-    provider: &Arc<CryptoProvider>,
-    verifier: &Arc<dyn ServerCertVerifier>,
-) -> Result<ClientConfig, rustls::Error> {
-    let builder = ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier.clone());
-
-    // A Secret may contain only the CA certificate.
-    Ok(match &secret.certificate {
-        Ok(certificate) => {
-            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certificate.key.clone())))
-        }
-        Err(_) => builder.with_no_client_auth(),
-    })
 }
 
 fn with_alpn(mut config: ClientConfig, protocol: &[u8]) -> Arc<ClientConfig> {

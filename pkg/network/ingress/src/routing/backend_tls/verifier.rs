@@ -3,13 +3,11 @@
 use std::hash::{Hash, Hasher};
 use std::sync::LazyLock;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::ring::default_provider;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use svcnet_tls::{Trust, system_roots, verify_chain};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::routing::certificate::wildcard;
@@ -17,8 +15,7 @@ use crate::routing::gateway::AltName;
 
 /// The system CAs, loaded by the first connection that needs them.
 static SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let roots = system_roots();
     if roots.is_empty() {
         tracing::warn!(
             "a BackendTLSPolicy uses the system CAs, but this host has none: install ca-certificates"
@@ -33,7 +30,6 @@ pub(crate) struct PolicyVerifier {
     roots: Option<RootCertStore>,
     /// The certificate must match one of these names, or the server name if the list is empty.
     names: Vec<AltName>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl PolicyVerifier {
@@ -52,7 +48,6 @@ impl PolicyVerifier {
         Some(Self {
             roots,
             names: names.to_vec(),
-            algorithms: default_provider().signature_verification_algorithms,
         })
     }
 
@@ -87,18 +82,17 @@ impl Hash for PolicyVerifier {
     }
 }
 
-impl ServerCertVerifier for PolicyVerifier {
-    fn verify_server_cert(
+impl Trust for PolicyVerifier {
+    fn verify(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        _: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+    ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let roots = self.roots.as_ref().unwrap_or_else(|| &SYSTEM);
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
+        verify_chain(&parsed, roots, intermediates, now)?;
 
         if self.names.is_empty() {
             verify_server_name(&parsed, server_name)?;
@@ -106,28 +100,6 @@ impl ServerCertVerifier for PolicyVerifier {
             return Err(CertificateError::NotValidForName.into());
         }
 
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        Ok(())
     }
 }

@@ -1,0 +1,14 @@
+//! HTTP requests on connections of their own, for clients that need no pool.
+//!
+//! Dropping a future of this crate closes its connection, so callers set a deadline with `tokio::time::timeout`,
+//! around the steps that it should cover. TLS configurations come from `svcnet-tls`.
+//!
+//! Streams and futures are boxed, so that hyper's client is compiled once and not for each caller.
+
+mod connect;
+pub mod http1;
+pub mod http2;
+
+pub use axum::body::Body;
+
+pub use crate::connect::{ConnectError, Stream, connect, start_tls};
