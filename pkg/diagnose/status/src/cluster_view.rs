@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
-use svcnet_model::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_runtime::Status;
 use svcnet_runtime::feature::Feature;
 use svcnet_why::gather::{self, Objects, Settings};
@@ -40,11 +39,6 @@ impl ClusterView {
     /// Reads only what nodes may read. Under another Kubernetes, that includes routes only where the ingress
     /// runs.
     pub(crate) async fn read_as_node(client: &kube::Client, with_routes: bool) -> Result<Self, kube::Error> {
-        // These only matter for the path of a connection.
-        let settings = Settings {
-            proxy: svcnet_proxy::Config::default(),
-            domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
-        };
         let routing = async {
             if with_routes {
                 RoutingObjects::read(client).await
@@ -53,7 +47,7 @@ impl ClusterView {
             }
         };
 
-        let (objects, routing) = tokio::join!(gather::objects(client, settings), routing);
+        let (objects, routing) = tokio::join!(gather::objects(client, Settings::default()), routing);
         Ok(Self::new(objects?, routing))
     }
 

@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use kube::Api;
-use kube::api::{DynamicObject, ListParams};
+use kube::api::DynamicObject;
 use svcnet_agent_api::{Agents, AskError};
 use svcnet_ingress::gateway_view::{GATEWAYS, RouteKind};
 use svcnet_ingress::responses::RESPONSES;
 pub(crate) use svcnet_ingress::responses::RecentResponses;
 use svcnet_runtime::ResourceName;
-use svcnet_runtime::lenient::Lenient as _;
+use svcnet_why::gather::kinds::{INGRESS_CLASSES, INGRESSES};
+use svcnet_why::gather::loader::{Failure, Kind, Listings, Resource};
 
 #[derive(Debug, Default)]
 #[non_exhaustive]
@@ -27,33 +26,35 @@ pub struct RoutingObjects {
 }
 
 impl RoutingObjects {
-    pub(crate) async fn read(client: &kube::Client) -> Self {
-        let all = ListParams::default();
-        let ingresses = Api::<Ingress>::all(client.clone());
-        let classes = Api::<IngressClass>::all(client.clone());
-        let (ingresses, classes, gateways, routes) = tokio::join!(
-            ingresses.list_leniently(&all),
-            classes.list_leniently(&all),
-            list(client, GATEWAYS),
-            join_all(RouteKind::ALL.map(|kind| list(client, kind.resource()))),
-        );
+    /// The kinds that [`Self::take`] needs.
+    pub fn resources() -> Vec<Resource> {
+        let mut resources = vec![
+            INGRESS_CLASSES.resource(),
+            INGRESSES.resource(),
+            gateway_kind(GATEWAYS).resource(),
+        ];
+        resources.extend(RouteKind::ALL.map(|kind| gateway_kind(kind.resource()).resource()));
+        resources
+    }
 
+    pub(crate) async fn read(client: &kube::Client) -> Self {
+        Self::take(&mut Listings::read(client, &Self::resources()).await)
+    }
+
+    pub fn take(listings: &mut Listings) -> Self {
         let mut objects = Self {
-            gateways: gateways.ok(),
+            classes: listings.take_shared(&INGRESS_CLASSES).ok(),
+            gateways: take_if_served(listings, GATEWAYS).ok(),
             ..Self::default()
         };
 
-        match ingresses {
-            Ok(list) => objects.ingresses = list.items.into_iter().map(Arc::new).collect(),
+        match listings.take_shared(&INGRESSES) {
+            Ok(ingresses) => objects.ingresses = ingresses,
             Err(error) => objects.note_failure("Ingresses", &error),
         }
 
-        objects.classes = classes
-            .ok()
-            .map(|list| list.items.into_iter().map(Arc::new).collect());
-
-        for (kind, routes) in RouteKind::ALL.into_iter().zip(routes) {
-            match routes {
+        for kind in RouteKind::ALL {
+            match take_if_served(listings, kind.resource()) {
                 Ok(routes) => objects
                     .routes
                     .extend(routes.into_iter().map(|route| (kind, route))),
@@ -68,20 +69,23 @@ impl RoutingObjects {
     }
 
     fn note_failure(&mut self, what: &str, error: &kube::Error) {
-        let why = match error {
-            kube::Error::Api(status) if status.code == 403 => format!("this user may not list {what}"),
+        let why = match Failure::of(error) {
+            Failure::Refused(_) => format!("this user may not list {what}"),
             _ => format!("cannot list {what}: {}", svcnet_runtime::reason(error)),
         };
         self.unread.get_or_insert(why);
     }
 }
 
+fn gateway_kind(name: ResourceName) -> Kind<DynamicObject> {
+    Kind::optional(name)
+}
+
 /// Empty if the API does not serve the kind.
-async fn list(client: &kube::Client, resource: ResourceName) -> Result<Vec<DynamicObject>, kube::Error> {
-    let api = Api::<DynamicObject>::all_with(client.clone(), &resource.into());
-    match api.list_leniently(&ListParams::default()).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
-        listed => listed.map(|list| list.items),
+fn take_if_served(listings: &mut Listings, name: ResourceName) -> Result<Vec<DynamicObject>, kube::Error> {
+    match listings.take(&gateway_kind(name)) {
+        Err(error) if Failure::of(&error) == Failure::NotServed => Ok(Vec::new()),
+        listed => listed,
     }
 }
 

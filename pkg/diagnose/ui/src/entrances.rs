@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1 as networking;
+use kube::api::DynamicObject;
 use serde::Serialize;
 use svcnet_ingress::gateway_view::rule::{Match, Rule};
 use svcnet_ingress::gateway_view::{self, Listener, Object, Parent, RouteKind, listener_set};
@@ -20,7 +21,6 @@ use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_why::Cluster;
 use svcnet_why::cluster::published_addresses;
 
-use crate::kinds::{Gateway, GatewayRoute, ListenerSet};
 use crate::services::port_text;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -53,9 +53,9 @@ pub(crate) struct Entrance {
 #[derive(Default)]
 pub(crate) struct Routing {
     pub(crate) ingresses: Vec<Arc<networking::Ingress>>,
-    pub(crate) gateways: Vec<Arc<Gateway>>,
-    pub(crate) routes: Vec<Arc<GatewayRoute>>,
-    pub(crate) listener_sets: Vec<Arc<ListenerSet>>,
+    pub(crate) gateways: Vec<Arc<DynamicObject>>,
+    pub(crate) routes: Vec<(RouteKind, Arc<DynamicObject>)>,
+    pub(crate) listener_sets: Vec<Arc<DynamicObject>>,
 }
 
 /// The objects that routes attach to.
@@ -85,8 +85,8 @@ pub(crate) fn entrances(cluster: &Cluster, routing: &Routing) -> BTreeMap<String
     }
 
     let parents = Parents::of(routing);
-    for route in &routing.routes {
-        builder.add_route(route, &parents);
+    for (kind, route) in &routing.routes {
+        builder.add_route(*kind, route, &parents);
     }
 
     let ready_node = cluster
@@ -104,8 +104,7 @@ pub(crate) fn entrances(cluster: &Cluster, routing: &Routing) -> BTreeMap<String
 impl Parents {
     fn of(routing: &Routing) -> Self {
         let mut gateways = HashMap::new();
-        for gateway in &routing.gateways {
-            let Gateway(object) = &**gateway;
+        for object in &routing.gateways {
             gateways.insert(
                 ObjectKey::of(&object.metadata),
                 Object::gateway(object, false).spec,
@@ -113,8 +112,7 @@ impl Parents {
         }
 
         let mut sets = HashMap::new();
-        for set in &routing.listener_sets {
-            let ListenerSet(object) = &**set;
+        for object in &routing.listener_sets {
             sets.insert(
                 ObjectKey::of(&object.metadata),
                 Object::listener_set(object, false).spec,
@@ -222,12 +220,9 @@ impl Builder<'_> {
         self.add(&service, entrance);
     }
 
-    fn add_route(&mut self, object: &GatewayRoute, parents: &Parents) {
-        let Some(kind) = object.kind() else {
-            return;
-        };
-        let route = Object::route(kind, &object.0, true);
-        let origin = format!("{} {}", kind.name(), ObjectKey::of(&object.0.metadata));
+    fn add_route(&mut self, kind: RouteKind, object: &DynamicObject, parents: &Parents) {
+        let route = Object::route(kind, object, true);
+        let origin = format!("{} {}", kind.name(), ObjectKey::of(&object.metadata));
         let references = &route.spec.parents;
 
         let mut places: Vec<(Option<&Listener>, String, &[String])> = Vec::new();

@@ -79,8 +79,8 @@ fn a_route_has_the_port_of_its_listener_and_hides_values_of_headers() {
         },
     });
     let routing = Routing {
-        gateways: vec![Arc::new(Gateway(from_value(gateway).unwrap()))],
-        routes: vec![Arc::new(GatewayRoute(from_value(route).unwrap()))],
+        gateways: vec![Arc::new(from_value(gateway).unwrap())],
+        routes: vec![(RouteKind::Http, Arc::new(from_value(route).unwrap()))],
         ..Routing::default()
     };
     assert_eq!(
@@ -106,11 +106,11 @@ fn a_route_of_a_listener_set_has_the_address_of_its_gateway() {
             "rules": [{"backendRefs": [{"name": name, "port": 80}]}],
         });
         let route = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": metadata(name), "spec": spec});
-        Arc::new(GatewayRoute(from_value(route).unwrap()))
+        (RouteKind::Http, Arc::new(from_value(route).unwrap()))
     };
     let routing = Routing {
-        gateways: vec![Arc::new(Gateway(from_value(gateway).unwrap()))],
-        listener_sets: vec![Arc::new(ListenerSet(from_value(set).unwrap()))],
+        gateways: vec![Arc::new(from_value(gateway).unwrap())],
+        listener_sets: vec![Arc::new(from_value(set).unwrap())],
         routes: vec![route("web", "team"), route("orphan", "missing")],
         ..Routing::default()
     };

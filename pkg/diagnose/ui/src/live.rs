@@ -5,21 +5,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
-use k8s_openapi::api::networking::v1::Ingress;
 use svcnet_agent_api::Agents;
-use svcnet_ingress::gateway_view::RouteKind;
-use svcnet_model::wellknown::DEFAULT_CLUSTER_DOMAIN;
+use svcnet_ingress::gateway_view::{GATEWAYS, LISTENER_SETS, RouteKind};
 use svcnet_status::{Evidence, Inventory, InventoryReader, Reports, RoutingObjects, Survey};
 use svcnet_why::Cluster;
 use svcnet_why::gather::balancing::{self, Balancing};
-use svcnet_why::gather::{Lists, Objects, Settings, workloads};
+use svcnet_why::gather::kinds::{INGRESSES, POLICIES, SERVICES};
+use svcnet_why::gather::loader::{Failure, Need};
+use svcnet_why::gather::{Objects, Settings, workloads};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::MissedTickBehavior;
 
 use crate::address_book::AddressBook;
 use crate::entrances::{Routing, entrances};
-use crate::kinds::{Gateway, GatewayRoute, WatchPriority};
 use crate::node_paths::AgentRow;
 use crate::observations::observed;
 use crate::picture::Picture;
@@ -27,7 +26,7 @@ use crate::policy_matrix::policy_matrix;
 use crate::problems::problems;
 use crate::samples::{INTERVAL_MIN, Samples, Wanted};
 use crate::services;
-use crate::watches::{Failure, Snapshot, Watches};
+use crate::watches::{Snapshot, Watches};
 
 /// The debounce interval, because changes come in bursts.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -203,7 +202,7 @@ impl Builder {
     /// Recomputes the picture, and returns the time that this took.
     async fn update(&mut self, snapshot: Snapshot) -> anyhow::Result<Duration> {
         // Keep the last result: failed requests would return empty lists.
-        let is_reachable = snapshot.failure("services").is_none();
+        let is_reachable = snapshot.failure(SERVICES.resource().name).is_none();
         if self.inventories.has_changed().unwrap_or_default()
             && let Some(inventory) = self.inventories.borrow_and_update().clone()
             && is_reachable
@@ -211,7 +210,9 @@ impl Builder {
             self.inventory = inventory;
         }
 
-        let routes = routing_objects(&snapshot);
+        let mut listings = snapshot.to_listings();
+        let routes = RoutingObjects::take(&mut listings);
+        let routing = routing(&snapshot);
         let balancing = match self.balancing.take() {
             Some((version, known)) if version == snapshot.balancing_version || !is_reachable => {
                 (version, known)
@@ -220,9 +221,17 @@ impl Builder {
         };
         let balancing = self.balancing.insert(balancing).1.clone();
 
-        let may_list_policies = !snapshot.is_refused("networkpolicies");
+        let may_list_policies = !matches!(
+            snapshot.failure(POLICIES.resource().name),
+            Some(Failure::Refused(_))
+        );
         let begun = Instant::now();
-        let (mut objects, routing) = spawn_blocking(move || assemble(&snapshot, balancing)).await?;
+        let mut objects = spawn_blocking(move || {
+            // Freeing a large snapshot takes too long for a worker.
+            drop(snapshot);
+            Objects::take(&mut listings, balancing, Settings::default())
+        })
+        .await??;
         if self.display == Display::Browser {
             objects = self.update_address_book(objects, may_list_policies).await?;
         }
@@ -330,22 +339,22 @@ fn copy_workloads(from: &Cluster, to: &mut Cluster) {
 fn notices(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
     let mut notices = BTreeMap::new();
     for listing in &snapshot.listings {
-        let plural = listing.kind.plural;
-        match (&listing.failure, listing.kind.purpose) {
-            (Some(Failure::Refused(why)), WatchPriority::Essential) => {
+        let plural = listing.kind.resource.name.plural;
+        match (&listing.failure, listing.kind.resource.need) {
+            (Some(Failure::Refused(why)), Need::Essential) => {
                 bail!("The API server denied the request to list {plural}: {why}")
             }
-            (Some(Failure::NotServed), WatchPriority::Essential) => {
+            (Some(Failure::NotServed), Need::Essential) => {
                 bail!("The API server does not serve {plural}.")
             }
-            (Some(Failure::Unreachable(why)), WatchPriority::Essential) if !listing.is_listed => {
+            (Some(Failure::Unreachable(why)), Need::Essential) if !listing.is_listed => {
                 bail!("The API server is not responding: {why}")
             }
-            (Some(Failure::Unreachable(why)), WatchPriority::Essential | WatchPriority::Shown) => {
+            (Some(Failure::Unreachable(why)), Need::Essential | Need::Expected) => {
                 let text = format!("This is the last known state. The API server is not responding: {why}");
                 notices.entry(String::new()).or_insert(text);
             }
-            (Some(Failure::Refused(why)), WatchPriority::Shown) => {
+            (Some(Failure::Refused(why)), Need::Expected) => {
                 notices.insert(plural.to_string(), format!("Not shown: {why}"));
             }
             _ => {}
@@ -354,68 +363,18 @@ fn notices(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(notices)
 }
 
-fn assemble(snapshot: &Snapshot, balancing: Balancing) -> (Objects, Routing) {
-    let pods = match snapshot.failure("pods") {
-        Some(Failure::Refused(why)) => Err(kube::Error::Service(why.clone().into())),
-        _ => Ok(snapshot.all().map(Arc::unwrap_or_clone).collect()),
-    };
-
-    let lists = Lists {
-        services: snapshot.all().collect(),
-        slices: snapshot.all().collect(),
-        pods,
-        nodes: snapshot.all().map(Arc::unwrap_or_clone).collect(),
-        policies: snapshot.all().map(Arc::unwrap_or_clone).collect(),
-        leases: snapshot.all().map(Arc::unwrap_or_clone).collect(),
-        announcements: Vec::new(),
-        balancing,
-    };
-
-    // These only matter for the path of a connection.
-    let settings = Settings {
-        proxy: svcnet_proxy::Config::default(),
-        domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
-    };
-
-    let routing = Routing {
-        ingresses: snapshot.all::<Ingress>().collect(),
-        gateways: snapshot.all().collect(),
-        routes: snapshot.all().collect(),
-        listener_sets: snapshot.all().collect(),
-    };
-    (Objects::of(lists, settings), routing)
-}
-
-/// The input of the findings about routes.
-fn routing_objects(snapshot: &Snapshot) -> RoutingObjects {
-    let mut objects = RoutingObjects::default();
-    objects.ingresses = snapshot.all().collect();
-    objects.routes = snapshot
-        .all::<GatewayRoute>()
-        .filter_map(|route| Some((route.kind()?, route.0.clone())))
-        .collect();
-
-    if !snapshot.is_refused("ingressclasses") {
-        objects.classes = Some(snapshot.all().collect());
-    }
-    if !snapshot.is_refused("gateways") {
-        objects.gateways = Some(
-            snapshot
-                .all::<Gateway>()
-                .map(|gateway| gateway.0.clone())
-                .collect(),
-        );
+fn routing(snapshot: &Snapshot) -> Routing {
+    let mut routes = Vec::new();
+    for kind in RouteKind::ALL {
+        routes.extend(snapshot.all(kind.resource()).map(|route| (kind, route)));
     }
 
-    if snapshot.is_refused("ingresses") {
-        objects.unread = Some("this user may not list Ingresses".to_string());
-    } else if let Some(kind) = RouteKind::ALL
-        .into_iter()
-        .find(|kind| snapshot.is_refused(kind.resource().plural))
-    {
-        objects.unread = Some(format!("this user may not list {}", kind.resource().plural));
+    Routing {
+        ingresses: snapshot.all(INGRESSES.resource().name).collect(),
+        gateways: snapshot.all(GATEWAYS).collect(),
+        routes,
+        listener_sets: snapshot.all(LISTENER_SETS).collect(),
     }
-    objects
 }
 
 fn picture(

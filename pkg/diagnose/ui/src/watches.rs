@@ -3,91 +3,80 @@
 //! The roles' informers are unsuitable here: they log a refusal and wait, whereas a viewer must see it, and
 //! they drop the fields that explain why a pod does not start.
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
+use kube::core::Status;
 use kube::runtime::watcher::{self, Event};
 use serde_json::Value;
 use svcnet_model::meta;
 use svcnet_model::types::ObjectKey;
-use svcnet_runtime::{lenient, reason, watch_text};
+use svcnet_runtime::{ResourceName, watch_text};
+use svcnet_why::gather::loader::{AnyObject, Failure, Listings};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::kinds::{self, Kind, Object, WatchPriority};
+use crate::kinds::{self, OnChange, WatchedKind};
 
 const RETRY_UNREACHABLE: Duration = Duration::from_secs(1);
 /// Permissions and kinds rarely change, and each refusal is a line in the audit log.
 const RETRY_REFUSED: Duration = Duration::from_secs(60);
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Failure {
-    /// The user may not read the kind.
-    Refused(String),
-    NotServed,
-    /// The objects are the last known ones.
-    Unreachable(String),
-}
-
-impl Failure {
-    /// Returns `None` for an expired resource version, which only requires a new list.
-    fn from_error(error: watcher::Error) -> Option<Self> {
-        let error = match error {
-            watcher::Error::InitialListFailed(error)
-            | watcher::Error::WatchStartFailed(error)
-            | watcher::Error::WatchFailed(error) => error,
-            watcher::Error::WatchError(status) if status.code == 410 => return None,
-            watcher::Error::WatchError(status) => return Some(Self::Unreachable(status.message)),
-            watcher::Error::NoResourceVersion => return Some(Self::Unreachable(error.to_string())),
-        };
-
-        Some(match error {
-            kube::Error::Api(status) if status.code == 404 => Self::NotServed,
-            kube::Error::Api(status) if matches!(status.code, 401 | 403) => Self::Refused(status.message),
-            error => Self::Unreachable(reason(&error)),
-        })
-    }
-}
-
 #[derive(Clone)]
 pub(crate) struct Listing {
-    pub(crate) kind: Kind,
-    objects: BTreeMap<ObjectKey, Object>,
+    pub(crate) kind: WatchedKind,
+    objects: BTreeMap<ObjectKey, AnyObject>,
     pub(crate) is_listed: bool,
+    /// While the API server is unreachable, the objects are the last known ones.
     pub(crate) failure: Option<Failure>,
 }
 
 #[derive(Clone)]
 pub(crate) struct Snapshot {
     pub(crate) listings: Vec<Listing>,
-    /// Counts the changes of kinds with [`WatchPriority::Balancing`].
+    /// Counts the changes of kinds with [`OnChange::ReadBalancing`].
     pub(crate) balancing_version: u64,
 }
 
 impl Snapshot {
-    /// Returns the objects of type `T`, ordered by key.
-    pub(crate) fn all<T: Any + Send + Sync>(&self) -> impl Iterator<Item = Arc<T>> {
-        self.listings.iter().flat_map(|listing| {
-            listing
-                .objects
-                .values()
-                .map_while(|object| object.clone().downcast().ok())
-        })
+    /// The objects of a kind, ordered by key.
+    pub(crate) fn all<K: Send + Sync + 'static>(&self, name: ResourceName) -> impl Iterator<Item = Arc<K>> {
+        self.listing(name)
+            .into_iter()
+            .flat_map(|listing| listing.objects.values())
+            .filter_map(|object| object.clone().downcast().ok())
     }
 
-    pub(crate) fn failure(&self, plural: &str) -> Option<&Failure> {
-        let listing = self
-            .listings
+    pub(crate) fn failure(&self, name: ResourceName) -> Option<&Failure> {
+        self.listing(name)?.failure.as_ref()
+    }
+
+    /// What lists would return, except that only a refusal is an error.
+    pub(crate) fn to_listings(&self) -> Listings {
+        let mut listings = Listings::default();
+        for listing in &self.listings {
+            if listing.kind.on_change == OnChange::ReadBalancing {
+                continue;
+            }
+
+            let objects = match &listing.failure {
+                Some(Failure::Refused(why)) => {
+                    let status = Status::failure(why, "Forbidden").with_code(403);
+                    Err(kube::Error::Api(status.boxed()))
+                }
+                _ => Ok(listing.objects.values().cloned().collect()),
+            };
+            listings.insert(listing.kind.resource, objects);
+        }
+        listings
+    }
+
+    fn listing(&self, name: ResourceName) -> Option<&Listing> {
+        self.listings
             .iter()
-            .find(|listing| listing.kind.plural == plural)?;
-        listing.failure.as_ref()
-    }
-
-    pub(crate) fn is_refused(&self, plural: &str) -> bool {
-        matches!(self.failure(plural), Some(Failure::Refused(_)))
+            .find(|listing| listing.kind.resource.name == name)
     }
 }
 
@@ -112,7 +101,7 @@ impl Watches {
     pub(crate) fn start(client: &kube::Client) -> Self {
         let kinds = kinds::all();
         let listings = kinds.iter().map(|kind| Listing {
-            kind: kind.clone(),
+            kind: *kind,
             objects: BTreeMap::new(),
             is_listed: false,
             failure: None,
@@ -158,7 +147,7 @@ struct Watch {
     shared: Arc<Shared>,
     /// The index of this watch's listing in the snapshot.
     index: usize,
-    kind: Kind,
+    kind: WatchedKind,
 }
 
 impl Watch {
@@ -166,7 +155,7 @@ impl Watch {
         loop {
             // A resumed watch does not signal its recovery, so each error starts a new watcher. Its list
             // clears the failure.
-            let Some(failure) = self.follow().await.err().and_then(Failure::from_error) else {
+            let Some(failure) = self.follow().await.err().and_then(failure_of) else {
                 continue;
             };
 
@@ -190,7 +179,8 @@ impl Watch {
     /// Lists and watches until the first error. The watcher renews its request every five minutes, and the
     /// server then checks the user's permissions again.
     async fn follow(&self) -> watcher::Result<()> {
-        let mut events = watch_text(self.client.clone(), &self.kind.resource, self.kind.namespace);
+        let resource = &self.kind.resource;
+        let mut events = watch_text(self.client.clone(), &resource.name.into(), resource.namespace);
         let mut listed = BTreeMap::new();
 
         while let Some(event) = events.try_next().await? {
@@ -213,7 +203,7 @@ impl Watch {
                     }
                 }
                 Event::Delete(json) => {
-                    let key = key(&serde_json::from_str(&json).unwrap_or_default());
+                    let key = key(&json);
                     self.update(|listing| _ = listing.objects.remove(&key));
                 }
             }
@@ -221,22 +211,18 @@ impl Watch {
         Ok(())
     }
 
-    fn last_good(&self, key: &ObjectKey) -> Option<Object> {
+    fn last_good(&self, key: &ObjectKey) -> Option<AnyObject> {
         self.shared.lock().listings[self.index].objects.get(key).cloned()
     }
 
     /// Returns no object if it is undecodable. It then keeps its last good state, and the agents report it.
-    fn decode(&self, json: &str) -> (ObjectKey, Option<Object>) {
-        let mut object: Value = serde_json::from_str(json).unwrap_or_default();
-        // The items of a list may lack their type.
-        let resource = &self.kind.resource;
-        if !resource.kind.is_empty() {
-            object["apiVersion"] = resource.api_version.as_str().into();
-            object["kind"] = resource.kind.as_str().into();
-        }
-
-        let decoded = lenient::decode(&object.to_string(), self.kind.decode).ok();
-        (key(&object), decoded)
+    fn decode(&self, json: &str) -> (ObjectKey, Option<AnyObject>) {
+        let object = if self.kind.on_change == OnChange::ReadBalancing {
+            Some(Arc::new(()) as AnyObject)
+        } else {
+            self.kind.resource.decode(json).ok()
+        };
+        (key(json), object)
     }
 
     fn update(&self, change: impl FnOnce(&mut Listing)) {
@@ -245,17 +231,30 @@ impl Watch {
         let was_listed = listing.is_listed;
         change(listing);
 
-        if self.kind.purpose == WatchPriority::Balancing {
+        if self.kind.on_change == OnChange::ReadBalancing {
             snapshot.balancing_version += 1;
         }
-        if self.kind.purpose != WatchPriority::Background || !was_listed {
+        if self.kind.on_change != OnChange::Ignore || !was_listed {
             self.shared.changed.notify_one();
         }
     }
 }
 
-fn key(object: &Value) -> ObjectKey {
-    ObjectKey::new(meta::namespace(object), meta::name(object))
+/// Returns `None` for an expired resource version, which only requires a new list.
+fn failure_of(error: watcher::Error) -> Option<Failure> {
+    match error {
+        watcher::Error::InitialListFailed(error)
+        | watcher::Error::WatchStartFailed(error)
+        | watcher::Error::WatchFailed(error) => Some(Failure::of(&error)),
+        watcher::Error::WatchError(status) if status.code == 410 => None,
+        watcher::Error::WatchError(status) => Some(Failure::Unreachable(status.message)),
+        watcher::Error::NoResourceVersion => Some(Failure::Unreachable(error.to_string())),
+    }
+}
+
+fn key(json: &str) -> ObjectKey {
+    let object: Value = serde_json::from_str(json).unwrap_or_default();
+    ObjectKey::new(meta::namespace(&object), meta::name(&object))
 }
 
 #[cfg(test)]
@@ -267,11 +266,18 @@ mod tests {
     use http::{StatusCode, Uri};
     use k8s_openapi::api::core::v1::Service;
     use serde_json::json;
+    use svcnet_ingress::gateway_view::RouteKind;
+    use svcnet_status::RoutingObjects;
 
     use super::*;
 
     fn service(name: &str, spec: &Value) -> Value {
         json!({"metadata": {"namespace": "default", "name": name, "resourceVersion": "1"}, "spec": spec})
+    }
+
+    fn name(plural: &str) -> ResourceName {
+        let mut names = kinds::all().into_iter().map(|kind| kind.resource.name);
+        names.find(|name| name.plural == plural).unwrap()
     }
 
     fn status(code: u16) -> Value {
@@ -326,8 +332,8 @@ mod tests {
         let snapshot = tokio::time::timeout(Duration::from_secs(60), listed)
             .await
             .unwrap();
-        let route = snapshot.all::<kinds::GatewayRoute>().next().unwrap();
-        assert_eq!(route.0.types.as_ref().unwrap().kind, "HTTPRoute");
+        let routes = RoutingObjects::take(&mut snapshot.to_listings()).routes;
+        assert!(matches!(routes[..], [(RouteKind::Http, _)]));
     }
 
     #[tokio::test]
@@ -337,7 +343,7 @@ mod tests {
 
         let is_final = |snapshot: &Snapshot| {
             let names = snapshot
-                .all::<Service>()
+                .all::<Service>(name("services"))
                 .filter_map(|service| service.metadata.name.clone());
             names.eq(["b", "d"])
         };
@@ -353,11 +359,11 @@ mod tests {
             .await
             .unwrap();
 
-        assert_eq!(snapshot.failure("services"), None);
+        assert_eq!(snapshot.failure(name("services")), None);
         assert_eq!(
-            snapshot.failure("pods"),
+            snapshot.failure(name("pods")),
             Some(&Failure::Refused("not for you".into()))
         );
-        assert_eq!(snapshot.failure("nodes"), Some(&Failure::NotServed));
+        assert_eq!(snapshot.failure(name("nodes")), Some(&Failure::NotServed));
     }
 }

@@ -12,8 +12,10 @@ mod host_addresses;
 #[cfg_attr(not(feature = "ingress"), path = "gather/without_ingress.rs")]
 mod ingress;
 mod kernel;
+pub mod kinds;
 mod lan_path;
 pub mod lan_query;
+pub mod loader;
 mod lookup;
 mod next_hops;
 mod node_query;

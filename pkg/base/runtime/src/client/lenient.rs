@@ -59,14 +59,9 @@ impl<K: kube::Resource + Clone + DeserializeOwned> Lenient<K> for Api<K> {
         &self,
         params: &ListParams,
     ) -> impl Future<Output = Result<ObjectList<K>, kube::Error>> + Send {
-        let request = Request::new(self.resource_url()).list(params);
+        let request = list_request(self.resource_url(), params);
         let client = self.clone().into_client();
-        async move {
-            let mut request = request.map_err(kube::Error::BuildRequest)?;
-            // The transport recognizes lists by this verb.
-            request.extensions_mut().insert("list");
-            list_from_str(&client.request_text(request).await?).map_err(kube::Error::SerdeError)
-        }
+        async move { list_from_str(&client.request_text(request?).await?).map_err(kube::Error::SerdeError) }
     }
 
     fn get_leniently(&self, name: &str) -> impl Future<Output = Result<Option<K>, kube::Error>> + Send {
@@ -81,7 +76,26 @@ impl<K: kube::Resource + Clone + DeserializeOwned> Lenient<K> for Api<K> {
     }
 }
 
-fn list_from_str<K: Clone + DeserializeOwned>(json: &str) -> serde_json::Result<ObjectList<K>> {
+/// Requests the list at `path`, for [`list_from_str`].
+pub async fn list_text(
+    client: &kube::Client,
+    path: &str,
+    params: &ListParams,
+) -> Result<String, kube::Error> {
+    client.request_text(list_request(path, params)?).await
+}
+
+fn list_request(path: &str, params: &ListParams) -> Result<http::Request<Vec<u8>>, kube::Error> {
+    let mut request = Request::new(path)
+        .list(params)
+        .map_err(kube::Error::BuildRequest)?;
+    // The transport recognizes lists by this verb.
+    request.extensions_mut().insert("list");
+    Ok(request)
+}
+
+/// Decodes a list. An undecodable object is logged and left out.
+pub fn list_from_str<K: Clone + DeserializeOwned>(json: &str) -> serde_json::Result<ObjectList<K>> {
     if let Ok(list) = serde_json::from_str(json) {
         return Ok(list);
     }

@@ -8,24 +8,29 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Event, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::Api;
-use kube::api::ListParams;
 use svcnet_model::types::Pod;
-use svcnet_model::wellknown::NAMESPACE_NODE_LEASE;
-use svcnet_runtime::lenient::Lenient as _;
+use svcnet_model::wellknown::DEFAULT_CLUSTER_DOMAIN;
 
 use super::balancing::{self, Balancing};
-use super::workloads;
+use super::loader::Listings;
+use super::{kinds, workloads};
 use crate::cluster::Cluster;
-
-/// Reason of the Events by which nodes report that they announce an address.
-const REASON_ANNOUNCED: &str = "nodeAssigned";
 
 /// Settings that the API does not contain.
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub proxy: svcnet_proxy::Config,
     pub domain: String,
+}
+
+/// For callers that trace no connection, and so do not depend on the settings.
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            proxy: svcnet_proxy::Config::default(),
+            domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
+        }
+    }
 }
 
 /// The input of [`Objects`], from lists or from watches.
@@ -59,41 +64,11 @@ pub async fn cluster(client: &kube::Client, settings: Settings) -> Result<Cluste
 }
 
 pub async fn objects(client: &kube::Client, settings: Settings) -> Result<Objects, kube::Error> {
-    let services = Api::<Service>::all(client.clone());
-    let slices = Api::<EndpointSlice>::all(client.clone());
-    let pods = Api::<Pod>::all(client.clone());
-    let nodes = Api::<Node>::all(client.clone());
+    let mut resources = kinds::CLUSTER.to_vec();
+    resources.push(kinds::ANNOUNCEMENTS.resource());
+    let (mut listings, balancing) = tokio::join!(Listings::read(client, &resources), balancing::read(client));
 
-    // Events, policies and Leases are optional, because the user may not be allowed to read them.
-    let events = Api::<Event>::all(client.clone());
-    let policies = Api::<NetworkPolicy>::all(client.clone());
-    let leases = Api::<Lease>::namespaced(client.clone(), NAMESPACE_NODE_LEASE);
-
-    let all = ListParams::default();
-    let announced = ListParams::default().fields(&format!("reason={REASON_ANNOUNCED}"));
-    let (services, slices, pods, nodes, events, policies, leases, balancing) = tokio::join!(
-        services.list_leniently(&all),
-        slices.list_leniently(&all),
-        pods.list_leniently(&all),
-        nodes.list_leniently(&all),
-        events.list_leniently(&announced),
-        policies.list_leniently(&all),
-        leases.list_leniently(&all),
-        balancing::read(client),
-    );
-
-    let lists = Lists {
-        services: services?.items.into_iter().map(Arc::new).collect(),
-        slices: slices?.items.into_iter().map(Arc::new).collect(),
-        pods: pods.map(|list| list.items),
-        nodes: nodes?.items,
-        policies: policies.map(|list| list.items).unwrap_or_default(),
-        leases: leases.map(|list| list.items).unwrap_or_default(),
-        announcements: events.map(|list| list.items).unwrap_or_default(),
-        balancing,
-    };
-
-    let mut objects = Objects::of(lists, settings);
+    let mut objects = Objects::take(&mut listings, balancing, settings)?;
     if objects.pods_refused.is_none() {
         workloads::read(client, &mut objects.cluster).await;
     }
@@ -101,6 +76,25 @@ pub async fn objects(client: &kube::Client, settings: Settings) -> Result<Object
 }
 
 impl Objects {
+    /// Like [`Self::of`], from the listings of [`kinds::CLUSTER`]. Fails if an essential kind is unknown.
+    pub fn take(
+        listings: &mut Listings,
+        balancing: Balancing,
+        settings: Settings,
+    ) -> Result<Self, kube::Error> {
+        let lists = Lists {
+            services: listings.take_shared(&kinds::SERVICES)?,
+            slices: listings.take_shared(&kinds::SLICES)?,
+            nodes: listings.take(&kinds::NODES)?,
+            pods: listings.take(&kinds::PODS),
+            policies: listings.take(&kinds::POLICIES).unwrap_or_default(),
+            leases: listings.take(&kinds::LEASES).unwrap_or_default(),
+            announcements: listings.take(&kinds::ANNOUNCEMENTS).unwrap_or_default(),
+            balancing,
+        };
+        Ok(Self::of(lists, settings))
+    }
+
     /// Builds the objects, except the workloads, which [`workloads::read`] adds.
     pub fn of(lists: Lists, settings: Settings) -> Self {
         let Lists {
@@ -166,7 +160,7 @@ fn announcers(events: Vec<Event>) -> BTreeMap<String, String> {
         let Some(node) = event.source.and_then(|source| source.host) else {
             continue;
         };
-        if event.reason.as_deref() != Some(REASON_ANNOUNCED) {
+        if event.reason.as_deref() != Some(kinds::REASON_ANNOUNCED) {
             continue;
         }
 

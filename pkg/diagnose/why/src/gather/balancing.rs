@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
-use kube::api::{DynamicObject, ListParams};
-use kube::core::{ApiResource, GroupVersionKind};
+use kube::api::DynamicObject;
 use kube::{Api, ResourceExt as _};
 use svcnet_controller::{AddressObjects, MissingAddress, missing_addresses};
 use svcnet_model::metallb::layer2::{Advertisement, Announcing, Coverage, Pool, Unadvertised};
-use svcnet_model::metallb::{CONFIG_MAP_NAME, GROUP, IPAddressPool, L2Advertisement, VERSION, bgp};
+use svcnet_model::metallb::{CONFIG_MAP_NAME, IPAddressPool, L2Advertisement, bgp};
 use svcnet_model::node_addresses;
 use svcnet_model::read::service;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::NAMESPACE_METALLB;
-use svcnet_runtime::lenient::Lenient as _;
+
+use super::kinds;
+use super::loader::Listings;
 
 #[derive(Debug, Clone, Default)]
 pub struct Balancing {
@@ -55,49 +56,29 @@ impl Omission {
 
 /// Reads the objects. Errors count as missing objects, because no other result depends on them.
 pub async fn read(client: &kube::Client) -> Balancing {
-    let status_kind = GroupVersionKind::gvk(GROUP, VERSION, "ServiceL2Status");
-    let status_resource = ApiResource::from_gvk_with_plural(&status_kind, "servicel2statuses");
-
-    let pools = Api::<IPAddressPool>::all(client.clone());
-    let advertisements = Api::<L2Advertisement>::all(client.clone());
     let maps = Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE_METALLB);
-    let namespaces = Api::<Namespace>::all(client.clone());
-    let statuses = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE_METALLB, &status_resource);
-
-    let all = ListParams::default();
-    let (pools, advertisements, config_map, namespaces, statuses, bgp) = tokio::join!(
-        pools.list_leniently(&all),
-        advertisements.list_leniently(&all),
-        maps.get_opt(CONFIG_MAP_NAME),
-        namespaces.list_leniently(&all),
-        statuses.list_leniently(&all),
-        bgp_selectors(client)
+    let (mut listings, config_map) = tokio::join!(
+        Listings::read(client, &kinds::BALANCING),
+        maps.get_opt(CONFIG_MAP_NAME)
     );
 
-    let statuses = statuses.map(|list| list.items).unwrap_or_default();
+    let mut advertisements = listings.take(&kinds::L2_ADVERTISEMENTS).ok();
+    if let Some(advertisements) = &mut advertisements {
+        let objects = listings.take(&kinds::BGP_ADVERTISEMENTS).unwrap_or_default();
+        let selectors = objects
+            .iter()
+            .filter_map(|object| bgp::Advertisement::selectors(&object.data).ok());
+        advertisements.extend(selectors);
+    }
+
+    let statuses = listings.take(&kinds::L2_STATUSES).unwrap_or_default();
     Balancing {
-        pools: pools.map(|list| list.items).unwrap_or_default(),
-        advertisements: advertisements.map(|list| [list.items, bgp].concat()).ok(),
+        pools: listings.take(&kinds::POOLS).unwrap_or_default(),
+        advertisements,
         config_map: config_map.ok().flatten(),
-        namespaces: namespaces.map(|list| list.items).unwrap_or_default(),
+        namespaces: listings.take(&kinds::NAMESPACES).unwrap_or_default(),
         announcers: statuses.iter().filter_map(announcer).collect(),
     }
-}
-
-async fn bgp_selectors(client: &kube::Client) -> Vec<L2Advertisement> {
-    let kind = GroupVersionKind::gvk(GROUP, VERSION, "BGPAdvertisement");
-    let resource = ApiResource::from_gvk_with_plural(&kind, "bgpadvertisements");
-    let api = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE_METALLB, &resource);
-
-    let objects = api
-        .list_leniently(&ListParams::default())
-        .await
-        .map(|list| list.items)
-        .unwrap_or_default();
-    objects
-        .iter()
-        .filter_map(|object| bgp::Advertisement::selectors(&object.data).ok())
-        .collect()
 }
 
 fn announcer(object: &DynamicObject) -> Option<(ObjectKey, String)> {

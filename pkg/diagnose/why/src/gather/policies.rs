@@ -5,10 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use anyhow::Context as _;
-use k8s_openapi::api::core::v1::Namespace;
-use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::Api;
-use kube::api::ListParams;
 use svcnet_model::read::pod;
 use svcnet_model::types::Pod;
 use svcnet_netlink::nft::{Family, Socket};
@@ -16,7 +12,8 @@ use svcnet_netlink::{Rtnl, conntrack};
 use svcnet_policy::audit::Flow;
 use svcnet_policy::model::{ObjectKey, Policy, Protocol};
 use svcnet_policy::view::View;
-use svcnet_runtime::lenient::Lenient as _;
+
+use super::kinds;
 
 #[derive(Debug)]
 pub struct PolicyObjects {
@@ -28,18 +25,13 @@ pub struct PolicyObjects {
 }
 
 pub async fn policy_objects(client: &kube::Client) -> Result<PolicyObjects, kube::Error> {
-    let namespaces = Api::<Namespace>::all(client.clone());
-    let pods = Api::<Pod>::all(client.clone());
-    let policies = Api::<NetworkPolicy>::all(client.clone());
-
-    let all = ListParams::default();
     let (namespaces, pods, policies) = tokio::try_join!(
-        namespaces.list_leniently(&all),
-        pods.list_leniently(&all),
-        policies.list_leniently(&all)
+        kinds::NAMESPACES.list(client),
+        kinds::PODS.list(client),
+        kinds::POLICIES.list(client)
     )?;
 
-    let invalid = policies.items.iter().filter_map(|policy| {
+    let invalid = policies.iter().filter_map(|policy| {
         let key = ObjectKey::of(&policy.metadata);
         let error = Policy::parse(&key.namespace, policy).err()?;
         Some(format!("{key}: {error}"))
@@ -47,8 +39,8 @@ pub async fn policy_objects(client: &kube::Client) -> Result<PolicyObjects, kube
 
     Ok(PolicyObjects {
         invalid: invalid.collect(),
-        view: View::of(&namespaces.items, &pods.items, &policies.items),
-        ports: pods.items.iter().map(declared_ports).collect(),
+        view: View::of(&namespaces, &pods, &policies),
+        ports: pods.iter().map(declared_ports).collect(),
     })
 }
 

@@ -4,16 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::Api;
-use kube::api::ListParams;
 use svcnet_ingress::explain::Explanation;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::{CONTROLLER, NAMESPACE};
 use svcnet_model::read::pod;
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_policy::verdict::{ConnectionEnd, Verdict};
-use svcnet_runtime::lenient::Lenient as _;
 
+use super::kinds;
 use crate::SourceArg;
 
 /// Whether a target is a URL rather than `NAME:PORT`.
@@ -82,15 +80,14 @@ impl Policies {
 
 /// `None` without an ingress, or without permission: only operators may be allowed to read policies.
 async fn read_policies(client: kube::Client) -> anyhow::Result<Option<Policies>> {
-    let all = ListParams::default();
-    let pods = Api::<Pod>::all(client.clone()).list_leniently(&all).await?.items;
-    let namespaces = Api::<Namespace>::all(client.clone()).list_leniently(&all).await;
-    let policies = Api::<NetworkPolicy>::all(client).list_leniently(&all).await;
+    let pods = kinds::PODS.list(&client).await?;
+    let namespaces = kinds::NAMESPACES.list(&client).await;
+    let policies = kinds::POLICIES.list(&client).await;
     let Ok(namespaces) = namespaces else {
         return Ok(None);
     };
     let Ok(policies) = policies else {
         return Ok(None);
     };
-    Ok(Policies::of(&namespaces.items, &pods, &policies.items))
+    Ok(Policies::of(&namespaces, &pods, &policies))
 }

@@ -3,17 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::Event;
-use kube::Api;
-use kube::api::ListParams;
-use kube::core::ApiResource;
 use svcnet_model::Fields as _;
 use svcnet_model::types::ObjectKey;
-use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{ResourceName, WholeObject};
 use svcnet_sort::CompactSort as _;
 
-use super::custom_workloads;
+use super::loader::Kind;
+use super::{custom_workloads, kinds};
 use crate::cluster::{Cluster, namespace_of};
 use crate::workload::Workload;
 
@@ -58,16 +54,11 @@ pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, furt
         Some(_) => None,
     };
 
-    let events = match only {
-        Some(namespace) => Api::<Event>::namespaced(client.clone(), namespace),
-        None => Api::<Event>::all(client.clone()),
-    };
-    let all = ListParams::default();
     let workloads = WORKLOADS.map(|resource| list(client, resource, only));
     let (workloads, claims, events) = tokio::join!(
         futures::future::join_all(workloads),
         list(client, CLAIMS, only),
-        events.list_leniently(&all)
+        kinds::EVENTS.list_in(client, only)
     );
 
     cluster.workloads = WORKLOADS
@@ -84,7 +75,7 @@ pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, furt
     custom_workloads::read(client, cluster, &namespaces).await;
 
     cluster.claims = claims.map(|claims| claims.iter().map(claim_phase).collect());
-    cluster.events = events.map(|list| list.items).unwrap_or_default();
+    cluster.events = events.unwrap_or_default();
     cluster.events.compact_sort_by_key(|event| {
         let last = event.last_timestamp.as_ref().map(|time| time.0);
         std::cmp::Reverse(last.or(event.event_time.as_ref().map(|time| time.0)))
@@ -100,11 +91,5 @@ fn claim_phase(claim: &WholeObject) -> (ObjectKey, String) {
 }
 
 async fn list(client: &kube::Client, resource: ResourceName, only: Option<&str>) -> Option<Vec<WholeObject>> {
-    let resource = ApiResource::from(resource);
-    let objects = match only {
-        Some(namespace) => Api::<WholeObject>::namespaced_with(client.clone(), namespace, &resource),
-        None => Api::<WholeObject>::all_with(client.clone(), &resource),
-    };
-    let listed = objects.list_leniently(&ListParams::default()).await;
-    listed.ok().map(|list| list.items)
+    Kind::optional(resource).list_in(client, only).await.ok()
 }
