@@ -19,6 +19,7 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
+use svcnet_runtime::connect::ConnectError;
 
 use settings::{ConfigError, FileRequirement, GivenSettings};
 
@@ -62,8 +63,9 @@ fn main() -> ExitCode {
             Ok(error) => cli::cli_aliases::explain(error, &args).exit(),
             Err(error) => {
                 let text = chain(&error);
+                let remedy = Failure::of(&error, &text).remedy();
                 // Ignore a closed standard error, so that the exit status is preserved.
-                _ = writeln!(svcnet_text::terminal::stderr(), "svcnet: {text}{}", remedy(&text));
+                _ = writeln!(svcnet_text::terminal::stderr(), "svcnet: {text}{remedy}");
                 ExitCode::from(if error.is::<ConfigError>() {
                     USAGE_ERROR
                 } else {
@@ -81,20 +83,40 @@ fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, GivenSettings)> {
     Ok((cli::Cli::from_arg_matches(&matches)?, given))
 }
 
-/// Suggests sudo to ordinary users when the kernel refused an operation, and a server when an agent lacks
-/// the admin kubeconfig.
-fn remedy(text: &str) -> &'static str {
-    // Netlink and file errors share no type, only the C library's wording.
-    let refused = ["Operation not permitted", "Permission denied"]
-        .iter()
-        .any(|words| text.contains(words));
+/// The failures for which any command can suggest a remedy.
+#[derive(Clone, Copy)]
+enum Failure {
+    /// The kernel refused an operation.
+    NotPermitted,
+    NoAdminKubeconfig,
+    Other,
+}
 
-    if refused && !nix::unistd::geteuid().is_root() {
-        " (this needs root: try again with sudo)"
-    } else if text.contains(DEFAULT_KUBECONFIG) && is_agent() {
-        " (this host is an agent: run the command on a server)"
-    } else {
-        ""
+impl Failure {
+    fn of(error: &anyhow::Error, text: &str) -> Self {
+        let lacks_kubeconfig = error.chain().any(|cause| {
+            matches!(cause.downcast_ref(), Some(ConnectError::Read { path, .. }) if path == Path::new(DEFAULT_KUBECONFIG))
+        });
+
+        // The C library's `strerror` for EPERM and EACCES. The code is lost when an error comes from another
+        // process, or passes a library that does not expose its source.
+        if text.contains("Operation not permitted") || text.contains("Permission denied") {
+            Self::NotPermitted
+        } else if lacks_kubeconfig {
+            Self::NoAdminKubeconfig
+        } else {
+            Self::Other
+        }
+    }
+
+    fn remedy(self) -> &'static str {
+        match self {
+            Self::NotPermitted if !nix::unistd::geteuid().is_root() => {
+                " (this needs root: try again with sudo)"
+            }
+            Self::NoAdminKubeconfig if is_agent() => " (this host is an agent: run the command on a server)",
+            _ => "",
+        }
     }
 }
 

@@ -40,6 +40,9 @@ const BUFFER: usize = 64 << 10;
 /// No Node can have this name.
 const NO_NODE: &str = "-";
 
+/// How [`AskError::Silent`] starts for an undecodable response. The released enum cannot get a variant for it.
+const UNDECODABLE: &str = "its response has an unexpected format, probably from another release";
+
 /// Why a query to an agent failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
@@ -62,6 +65,11 @@ pub enum AskError {
 }
 
 impl AskError {
+    /// Whether the agent has responded, but in an unknown format.
+    pub fn is_undecodable(&self) -> bool {
+        matches!(self, Self::Silent { why, .. } if why.starts_with(UNDECODABLE))
+    }
+
     fn no_agent(node: &str) -> Self {
         Self::NoAgent {
             node: node.to_string(),
@@ -298,10 +306,7 @@ fn encode(node: &str, parameters: &impl Serialize) -> Result<Bytes, AskError> {
 }
 
 fn parse<T: DeserializeOwned>(node: &str, body: &[u8]) -> Result<T, AskError> {
-    serde_json::from_slice(body).map_err(|error| {
-        let why = format!("its response has an unexpected format, probably from another release: {error}");
-        AskError::silent(node, why)
-    })
+    serde_json::from_slice(body).map_err(|error| AskError::silent(node, format!("{UNDECODABLE}: {error}")))
 }
 
 #[cfg(test)]

@@ -21,18 +21,24 @@ pub struct Obstacle {
     pub keep: Option<String>,
 }
 
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
+impl Obstacle {
+    /// What drops the packets, without the remedy.
+    pub fn summary(&self) -> String {
+        let dropped = format!(
             "dropped by {} {} {}: {}",
             self.family, self.table, self.chain, self.rule
-        )?;
-        if self.owner != Owner::Unknown {
-            write!(f, " ({})", self.owner)?;
+        );
+        if self.owner == Owner::Unknown {
+            dropped
+        } else {
+            format!("{dropped} ({})", self.owner)
         }
+    }
+}
 
-        write!(f, "; remedy: {}", self.remedy)?;
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; remedy: {}", self.summary(), self.remedy)?;
         match &self.keep {
             Some(place) => write!(f, " (to keep it: {place})"),
             None => Ok(()),

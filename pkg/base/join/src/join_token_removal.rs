@@ -81,6 +81,11 @@ pub fn remove_token(
 impl LeftoverToken {
     /// The line for `svcnet status`; none once the token has expired.
     pub fn note(&self, now: Timestamp) -> Option<String> {
+        Some(format!("Note: {}", self.warning(now)?))
+    }
+
+    /// Like [`Self::note`], without its label.
+    pub fn warning(&self, now: Timestamp) -> Option<String> {
         if self.expires.is_some_and(|end| end <= now) {
             return None;
         }
@@ -92,7 +97,7 @@ impl LeftoverToken {
             format!("the token {id}, which admits any node")
         };
         Some(format!(
-            "Note: {setting} still contains {what}. This node has joined and no longer needs it:\n  remove \
+            "{setting} still contains {what}. This node has joined and no longer needs it:\n  remove \
                 it there, restart svcnet, and run `svcnet token revoke {id}` on the server"
         ))
     }

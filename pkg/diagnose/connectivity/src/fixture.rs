@@ -14,8 +14,8 @@ use svcnet_agent_api::Agents;
 use svcnet_model::node_addresses;
 use svcnet_model::read::{node, pod};
 use svcnet_model::types::Pod;
+use svcnet_runtime::create;
 use svcnet_runtime::lenient::Lenient as _;
-use svcnet_runtime::{create, reason};
 use svcnet_why::cluster::published_addresses;
 use tokio::time::sleep;
 
@@ -137,9 +137,7 @@ impl Fixture {
         let begun = Instant::now();
         loop {
             match create::<Pod>(&self.client, object.clone()).await {
-                Err(error)
-                    if reason(&error).contains("serviceaccount") && begun.elapsed() < ACCOUNT_TIMEOUT =>
-                {
+                Err(error) if lacks_service_account(&error) && begun.elapsed() < ACCOUNT_TIMEOUT => {
                     sleep(POLL).await;
                 }
                 created => return created.map(drop).context("create a pod"),
@@ -289,4 +287,10 @@ fn pod_object(pod: &TestPod, node: &str, image: &str) -> Value {
             }],
         },
     })
+}
+
+/// Whether Kubernetes' admission plugin `ServiceAccount` has rejected a pod. Only its message distinguishes this
+/// from other refusals: `serviceaccount "default" not found`.
+fn lacks_service_account(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.message.contains("serviceaccount"))
 }

@@ -80,7 +80,7 @@ impl HostStatus {
             undecodable: reported(&roles, undecodable::COMPONENT).unwrap_or_default(),
             probes: reported(&roles, "probe"),
             no_pod_address: reported::<svcnet_cni::Facts>(&roles, "cni").and_then(|facts| facts.exhausted),
-            leftover_token: token.and_then(|token| token.note(Timestamp::now())),
+            leftover_token: token.and_then(|token| token.warning(Timestamp::now())),
             roles,
         }
     }
@@ -147,7 +147,7 @@ impl fmt::Display for HostStatus {
         }
 
         if let Some(note) = &self.leftover_token {
-            writeln!(f, "{note}")?;
+            writeln!(f, "Note: {note}")?;
         }
 
         if let Some(overlay) = &self.overlay {

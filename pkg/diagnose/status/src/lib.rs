@@ -6,7 +6,7 @@
 //! | `catalogue`, `finding` | the identifiers, and what a finding consists of |
 //! | `cluster_view`, `routing_objects` | the input of the checks: the objects of the API, and the responses of the agents |
 //! | `inventory`, `extensions` | the input that nothing watches: webhooks, definitions, APIServices, volumes and tokens |
-//! | `evidence` | queries the agents |
+//! | `evidence`, `agent_messages` | queries the agents, and parses the plain text in their responses |
 //! | `node_report`, `build`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
 //! | `checks` | derives the findings: pure |
 //! | `host` | what the svcnet process of one host reports about its roles |
@@ -22,6 +22,7 @@
     allow(dead_code, reason = "some helpers are only needed to check routes")
 )]
 
+mod agent_messages;
 mod build;
 mod catalogue;
 mod checks;

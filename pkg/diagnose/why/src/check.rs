@@ -122,6 +122,24 @@ pub struct Check {
     pub text: String,
     /// Why an unchecked step could not be checked.
     pub doubt: Option<Reason>,
+    /// Why a failed step fails.
+    pub(crate) fault: Option<FaultKey>,
+}
+
+/// Identifies the reason for a failed step, whose text and hint may be extended later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FaultKey {
+    pub(crate) kind: &'static str,
+    is_suspected: bool,
+}
+
+impl FaultKey {
+    pub(crate) fn of(reason: &Reason) -> Self {
+        Self {
+            kind: reason.kind,
+            is_suspected: reason.is_suspected(),
+        }
+    }
 }
 
 impl Check {
@@ -132,12 +150,14 @@ impl Check {
             evidence: Evidence::Observed,
             text: text.into(),
             doubt: None,
+            fault: None,
         }
     }
 
     pub(crate) fn no(stage: Stage, reason: &Reason) -> Self {
         let check = Self {
             mark: Mark::No,
+            fault: Some(FaultKey::of(reason)),
             ..Self::ok(stage, reason.to_string())
         };
         check.inferred_if(reason.is_suspected())
@@ -150,6 +170,7 @@ impl Check {
             evidence: Evidence::Unchecked,
             text: reason.to_string(),
             doubt: Some(reason),
+            fault: None,
         }
     }
 

@@ -35,6 +35,7 @@ mod evidence;
 pub mod explain;
 pub mod findings;
 pub mod gather;
+mod kubernetes_messages;
 mod missing_pods;
 mod names;
 pub mod node_ports;

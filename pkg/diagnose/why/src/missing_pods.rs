@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Service;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
+use crate::kubernetes_messages::PodRejection;
 use crate::reason::{Reason, labels_text, reason};
 use crate::workload::{Controller, NoPodsReason, Workload, display_kind, is_built_in};
 
@@ -123,12 +124,18 @@ fn no_pods_of(
             "check its nodeSelector, affinity and tolerations".to_string(),
         ),
         None => {
-            let why = refusal(cluster, workload)?;
-            let hint = if why.contains("quota") {
-                format!("raise the quota, or delete other pods: kubectl -n {namespace} describe quota")
-            } else {
-                let resource = custom_owner(cluster, workload).map_or(resource, |owner| owner.resource());
-                format!("correct the pod template: kubectl -n {namespace} edit {resource}")
+            let (why, hint) = match refusal(cluster, workload)? {
+                PodRejection::Quota(why) => {
+                    let hint = format!(
+                        "raise the quota, or delete other pods: kubectl -n {namespace} describe quota"
+                    );
+                    (why, hint)
+                }
+                PodRejection::Other(why) => {
+                    let resource = custom_owner(cluster, workload).map_or(resource, |owner| owner.resource());
+                    let hint = format!("correct the pod template: kubectl -n {namespace} edit {resource}");
+                    (why, hint)
+                }
             };
             let why = format!("the API server rejects the pods of its {kind} {name}: {why}");
             (Cause::PodsRefused, why, hint)
@@ -182,7 +189,7 @@ fn no_endpoints(
 }
 
 /// The API server's message when it rejected the last pod.
-fn refusal<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<&'a str> {
+fn refusal<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<PodRejection<'a>> {
     let from_event = cluster
         .events(workload.kind, &workload.namespace, &workload.name)
         .find(|(reason, _)| *reason == "FailedCreate")
@@ -193,11 +200,7 @@ fn refusal<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<&'a str> 
         .or(from_event)
         .or_else(|| refusal_of_owned(cluster, workload))?;
 
-    Some(
-        message
-            .split_once("is forbidden: ")
-            .map_or(message, |(_, why)| why),
-    )
+    Some(PodRejection::parse(message))
 }
 
 /// Unlike a Deployment, a custom owner may not copy the failure of its ReplicaSet.

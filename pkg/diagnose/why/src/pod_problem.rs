@@ -6,30 +6,12 @@ use svcnet_model::types::pod::{ContainerStatus, Terminated, Waiting};
 use svcnet_model::types::{ObjectKey, Pod};
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
+use crate::kubernetes_messages::{
+    ProbeFailure, PullFailure, SchedulingFailure, SchedulingObstacle, is_about_image, is_failure,
+    is_pull_failure, missing_object, pull_error, start_error,
+};
 use crate::reason::{Reason, reason};
 use crate::workload::is_built_in;
-
-/// Hints for the scheduler's messages, by a phrase that they contain.
-const SCHEDULING_REMEDIES: [(&str, &str); 5] = [
-    (
-        "Insufficient",
-        "lower the requests of its containers, or add a node",
-    ),
-    ("taint", "tolerate the taint, or remove it: kubectl taint nodes"),
-    ("unschedulable", "kubectl uncordon a node"),
-    (
-        "affinity/selector",
-        "label a node as the pod's nodeSelector and affinity require, or change these",
-    ),
-    ("free ports", "remove hostPort, or add a node"),
-];
-/// Phrases with which registries and container runtimes report an image that does not exist.
-const UNKNOWN_IMAGE_PHRASES: [&str; 4] = [
-    "not found",
-    "does not exist",
-    "manifest unknown",
-    "invalid reference",
-];
 
 /// Why a Service should not send connections to a pod. `subject` starts the text, as in `its Deployment web`.
 pub(crate) fn pod_problem(cluster: &Cluster, pod: &Pod, subject: &str) -> Option<Reason> {
@@ -118,7 +100,8 @@ impl<'a> PodCheck<'a> {
         let full_message = pod::condition(self.pod, "PodScheduled")
             .and_then(|condition| condition.message.as_deref())
             .unwrap_or_default();
-        if full_message.to_lowercase().contains("persistentvolumeclaim")
+        let failure = SchedulingFailure::parse(full_message);
+        if failure.concerns_claim
             && let Some(reason) = self.claim()
         {
             return reason;
@@ -135,23 +118,15 @@ impl<'a> PodCheck<'a> {
             );
         }
 
-        // kube-scheduler adds what preemption would change.
-        let why = full_message
-            .split(". ")
-            .next()
-            .unwrap_or_default()
-            .trim_end_matches('.');
+        let why = failure.summary;
         if why.is_empty() {
             return reason!(NotScheduled, {pod: self.key()}, "{subject} is not scheduled yet")
                 .hint("check that a scheduler is running: svcnet server, or kube-scheduler");
         }
 
         let reason = reason!(Unschedulable, {pod: self.key(), why}, "no node can run {subject}: {why}");
-        match SCHEDULING_REMEDIES
-            .into_iter()
-            .find(|(phrase, _)| why.contains(phrase))
-        {
-            Some((_, remedy)) => reason.hint(remedy),
+        match failure.obstacle {
+            Some(obstacle) => reason.hint(scheduling_remedy(obstacle)),
             None => reason,
         }
     }
@@ -233,7 +208,7 @@ impl<'a> PodCheck<'a> {
         let full_message = self
             .events()
             .map(|(_, message)| message)
-            .find(|message| message.starts_with("Failed to pull image"))
+            .find(|message| is_pull_failure(message))
             .or(waiting.message.as_deref())
             .unwrap_or_default();
         let why = pull_error(full_message);
@@ -247,18 +222,15 @@ impl<'a> PodCheck<'a> {
         };
         let hint = if waiting.reason.as_deref() == Some("ErrImageNeverPull") {
             format!("load it on {node}, or change imagePullPolicy: Never")
-        } else if UNKNOWN_IMAGE_PHRASES
-            .iter()
-            .any(|phrase| full_message.contains(phrase))
-        {
-            let login = if full_message.contains("authoriz") {
-                "; a private image needs imagePullSecrets"
-            } else {
-                ""
-            };
-            format!("correct its name: kubectl -n {namespace} {correction}{login}")
         } else {
-            format!("check that {node} reaches the registry")
+            let correction = format!("correct its name: kubectl -n {namespace} {correction}");
+            match PullFailure::parse(full_message) {
+                PullFailure::UnknownImage => correction,
+                PullFailure::UnknownOrPrivateImage => {
+                    format!("{correction}; a private image needs imagePullSecrets")
+                }
+                PullFailure::Other => format!("check that {node} reaches the registry"),
+            }
         };
 
         let colon = if why.is_empty() { "" } else { ": " };
@@ -352,9 +324,7 @@ impl<'a> PodCheck<'a> {
             return Some(reason);
         }
 
-        let failure = self
-            .events()
-            .find(|(reason, _)| reason.starts_with("Failed") && *reason != "FailedScheduling");
+        let failure = self.events().find(|(reason, _)| is_failure(reason));
         if let Some((_, message)) = failure {
             return Some(self.cannot_start(message));
         }
@@ -378,12 +348,8 @@ impl<'a> PodCheck<'a> {
         let failed = self
             .events()
             .filter(|(reason, _)| *reason == "Unhealthy")
-            .find_map(|(_, message)| {
-                let (probe, why) = message.split_once(" probe ")?;
-                let (_, why) = why.split_once(": ")?;
-                Some((probe.to_lowercase(), why.lines().next().unwrap_or_default()))
-            });
-        if let Some((probe, why)) = failed {
+            .find_map(|(_, message)| ProbeFailure::parse(message));
+        if let Some(ProbeFailure { probe, why }) = failed {
             return reason!(
                 ProbeFails,
                 {pod: self.key(), probe, why},
@@ -406,6 +372,18 @@ impl<'a> PodCheck<'a> {
     }
 }
 
+fn scheduling_remedy(obstacle: SchedulingObstacle) -> &'static str {
+    match obstacle {
+        SchedulingObstacle::Resources => "lower the requests of its containers, or add a node",
+        SchedulingObstacle::Taint => "tolerate the taint, or remove it: kubectl taint nodes",
+        SchedulingObstacle::Cordon => "kubectl uncordon a node",
+        SchedulingObstacle::Affinity => {
+            "label a node as the pod's nodeSelector and affinity require, or change these"
+        }
+        SchedulingObstacle::HostPort => "remove hostPort, or add a node",
+    }
+}
+
 fn non_empty(text: &Option<String>) -> Option<&str> {
     text.as_deref().filter(|text| !text.is_empty())
 }
@@ -418,48 +396,4 @@ fn last_termination(container: &ContainerStatus) -> Option<(bool, &Terminated)> 
         return Some((true, terminated));
     }
     Some((false, container.last_state.as_ref()?.terminated.as_ref()?))
-}
-
-/// Whether a reason is one of those in `k8s.io/kubernetes/pkg/kubelet/images/types.go`.
-fn is_about_image(why: &str) -> bool {
-    why.contains("Image") || why == "RegistryUnavailable"
-}
-
-/// The last part of a container runtime's pull error. Each of the earlier parts repeats the image.
-fn pull_error(full_message: &str) -> &str {
-    let cause = full_message.rsplit_once("\": ").map_or("", |(_, cause)| cause);
-    if cause.ends_with(": not found") {
-        return "not found";
-    }
-    cause.split(": server message").next().unwrap_or(cause)
-}
-
-/// The last part of a container runtime's error for a container that does not start.
-fn start_error(full_message: &str) -> &str {
-    let parts = ["unable to start container process: ", " desc = "];
-    let cause = parts
-        .into_iter()
-        .find_map(|part| full_message.split_once(part))
-        .map_or(full_message, |(_, cause)| cause);
-    cause.trim_end_matches(": unknown").trim_end()
-}
-
-/// The object that a kubelet's message reports as missing, as in `configmap "web" not found`.
-fn missing_object(message: &str) -> Option<(&'static str, &str)> {
-    let kinds = [
-        ("configmap", "ConfigMap"),
-        ("secret", "Secret"),
-        ("persistentvolumeclaim", "PersistentVolumeClaim"),
-        ("serviceaccount", "ServiceAccount"),
-    ];
-
-    kinds.into_iter().find_map(|(word, kind)| {
-        let (_, quoted) = message.split_once(&format!("{word} \""))?;
-        let (name, rest) = quoted.split_once('"')?;
-        if rest.starts_with(" not found") {
-            Some((kind, name))
-        } else {
-            None
-        }
-    })
 }

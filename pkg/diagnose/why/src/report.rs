@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use svcnet_text::terminal::printable;
 
-use crate::check::{Check, Stage};
+use crate::check::{Check, FaultKey, Stage};
 use crate::explain::{Explanation, Mark, Outcome, ReasonJson, write_hint, write_outcome};
 use crate::reason::Reason;
 
@@ -117,9 +117,16 @@ impl Report {
             .filter(|check| check.mark != Mark::Ok)
             .collect();
 
+        let key = FaultKey::of(cause);
         let check = not_passed
             .iter()
-            .find(|check| check.text == cause.text)
+            .find(|check| check.fault == Some(key) || check.doubt.as_ref() == Some(cause))
+            // Later evidence may have turned the fault into a suspicion.
+            .or_else(|| {
+                not_passed
+                    .iter()
+                    .find(|check| check.fault.is_some_and(|fault| fault.kind == key.kind))
+            })
             .or_else(|| not_passed.iter().rfind(|check| check.mark == Mark::No))
             .or(not_passed.first())?;
         Some(check.stage)

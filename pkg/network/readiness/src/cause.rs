@@ -38,6 +38,21 @@ pub enum Cause {
 }
 
 impl Cause {
+    /// The remedy for [`Self::Route`].
+    pub const ROUTE_REMEDY: &str = "choose another --cluster-cidr";
+
+    /// The text without a separate remedy.
+    pub(crate) fn summary(&self) -> String {
+        match self {
+            Self::Route { link, network } => {
+                format!("replies go to {link}, whose network overlaps this node's pod CIDR {network}")
+            }
+            Self::Leftover { leftover } => format!("{}: {}", leftover.what, leftover.detail),
+            Self::Firewall { obstacle } => obstacle.summary(),
+            Self::SharedAddress { .. } | Self::AddressHere { .. } => self.to_string(),
+        }
+    }
+
     /// Whether the cause is on this host.
     pub fn is_here(&self) -> bool {
         match self {
@@ -50,11 +65,7 @@ impl Cause {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Route { link, network } => write!(
-                f,
-                "replies go to {link}, whose network overlaps this node's pod CIDR {network}; remedy: choose \
-                    another --cluster-cidr"
-            ),
+            Self::Route { .. } => write!(f, "{}; remedy: {}", self.summary(), Self::ROUTE_REMEDY),
             Self::Leftover { leftover } => leftover.fmt(f),
             Self::Firewall { obstacle } => obstacle.fmt(f),
             Self::SharedAddress { shared } => shared.fmt(f),

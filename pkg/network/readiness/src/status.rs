@@ -52,6 +52,30 @@ impl Fault {
             })
             .collect()
     }
+
+    /// The text without the cause's remedy.
+    pub fn summary(&self) -> String {
+        match &self.cause {
+            Some(cause) => format!("{}: {}", self.unreachable(), cause.summary()),
+            None => self.to_string(),
+        }
+    }
+
+    /// As in `pods on n1 cannot reach n2`.
+    fn unreachable(&self) -> String {
+        let mut all: Vec<String> = self
+            .subjects
+            .iter()
+            .filter(|subject| !subject.is_peer())
+            .map(ToString::to_string)
+            .collect();
+
+        let nodes = self.nodes();
+        if !nodes.is_empty() {
+            all.push(list(&nodes));
+        }
+        format!("pods on {} cannot reach {}", self.node, all.join(", "))
+    }
 }
 
 /// The line that all commands print.
@@ -73,20 +97,10 @@ impl fmt::Display for Fault {
             );
         }
 
-        let mut all: Vec<String> = self
-            .subjects
-            .iter()
-            .filter(|subject| !subject.is_peer())
-            .map(ToString::to_string)
-            .collect();
-        if !nodes.is_empty() {
-            all.push(list(&nodes));
-        }
-
-        write!(f, "pods on {} cannot reach {}: ", self.node, all.join(", "))?;
+        let subject = self.unreachable();
         match &self.cause {
-            Some(cause) => cause.fmt(f),
-            None => f.write_str(&self.how),
+            Some(cause) => write!(f, "{subject}: {cause}"),
+            None => write!(f, "{subject}: {}", self.how),
         }
     }
 }

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::config::{Endpoint, EtcdConfig, Resolve};
+use super::refusal::Refusal;
 use crate::error::EtcdTlsError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -50,11 +51,12 @@ pub(crate) enum CallError {
     Leaderless(String),
     /// The member refused the call: gRPC's code and message.
     #[error("{message}")]
-    Refused { code: u32, message: String },
+    Refused {
+        code: u32,
+        message: String,
+        refusal: Refusal,
+    },
 }
-
-/// etcd's message if a request needs a leader and there is none (`rpctypes.ErrGRPCNoLeader`).
-const NO_LEADER: &str = "etcdserver: no leader";
 
 #[derive(Clone)]
 struct Connection {
@@ -341,11 +343,17 @@ fn call_error(method: &str, error: grpc::Error) -> CallError {
     let grpc::Error::Status { code, message } = error else {
         return CallError::Broken(format!("{method}: {}", chain(&error)));
     };
+
+    let refusal = Refusal::parse(&message);
     match code {
-        code::UNAVAILABLE if message == NO_LEADER => CallError::Leaderless(message),
+        code::UNAVAILABLE if refusal == Refusal::NoLeader => CallError::Leaderless(message),
         // The outcome of the call is unknown.
         code::UNAVAILABLE | code::DEADLINE_EXCEEDED => CallError::Broken(message),
-        _ => CallError::Refused { code, message },
+        _ => CallError::Refused {
+            code,
+            message,
+            refusal,
+        },
     }
 }
 

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use tokio::time::timeout;
 
 use super::wire::{Compare, RequestOp, TxnRequest, TxnResponse};
-use super::{Etcd, VISIBILITY_TIMEOUT, refused, values};
+use super::{Etcd, VISIBILITY_TIMEOUT, values};
 use crate::error::CommitError;
 use crate::key::Collection;
 use crate::state::State;
@@ -60,7 +60,7 @@ impl Etcd {
                 .channel
                 .call("/etcdserverpb.KV/Txn", &request)
                 .await
-                .map_err(refused)?;
+                .map_err(|error| self.commit_failed(error))?;
             if answer.succeeded {
                 return Ok(answer);
             }

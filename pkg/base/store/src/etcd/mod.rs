@@ -32,6 +32,7 @@ mod codec;
 mod config;
 mod large;
 mod maintenance;
+mod refusal;
 mod restore;
 mod revisions;
 mod values;
@@ -50,6 +51,7 @@ use tokio_util::task::TaskTracker;
 use self::channel::{CallError, Channel};
 use self::codec::Codec;
 pub use self::config::{Endpoint, EndpointError, EtcdConfig, Resolve};
+use self::refusal::Refusal;
 pub use self::restore::restore_etcd;
 use self::revisions::Revisions;
 pub use self::values::SharedValues;
@@ -75,8 +77,6 @@ const PROGRESS_AFTER: Duration = Duration::from_millis(100);
 /// How long a full etcd is reported after it has refused a write. The controllers' Lease is written more
 /// often.
 const FULL_REPORTED_FOR: Duration = Duration::from_secs(5);
-/// Part of etcd's message while its NOSPACE alarm is raised.
-const NO_SPACE: &str = "space exceeded";
 
 #[derive(Debug)]
 pub(crate) struct Etcd {
@@ -177,12 +177,6 @@ impl Etcd {
             self.commit_plain(&writes, &first).await
         };
 
-        if let Err(CommitError::Disk(why)) = &answer
-            && why.contains(NO_SPACE)
-        {
-            *self.full.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), why.clone()));
-        }
-
         let revision = self.codec.revisions.of_header(answer?.header);
         // Wait, so that the next reader sees the write. If the watch is down, the write is committed anyway.
         _ = timeout(VISIBILITY_TIMEOUT, self.shared.reached(revision)).await;
@@ -215,11 +209,36 @@ impl Etcd {
             .channel
             .call("/etcdserverpb.KV/Txn", &request)
             .await
-            .map_err(refused)?;
+            .map_err(|error| self.commit_failed(error))?;
         if !answer.succeeded {
             return Err(self.conflict(&request, &answer, first));
         }
         Ok(answer)
+    }
+
+    /// Converts the error of a transaction, and records if etcd is full.
+    fn commit_failed(&self, error: CallError) -> CommitError {
+        let (message, refusal) = match error {
+            CallError::Unreachable(why) | CallError::Leaderless(why) => {
+                return CommitError::Unavailable(why.into());
+            }
+            CallError::Broken(why) => return CommitError::Unknown(why.into()),
+            CallError::Refused { message, refusal, .. } => (message, refusal),
+        };
+        let why = match refusal.remedy() {
+            Some(remedy) => format!("{message}: {remedy}"),
+            None => message,
+        };
+
+        // Refused before anything was done, so a retry may succeed.
+        if refusal == Refusal::TooManyRequests {
+            return CommitError::Unavailable(why.into());
+        }
+        if refusal == Refusal::NoSpace {
+            *self.full.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((Instant::now(), why.as_str().into()));
+        }
+        CommitError::Disk(why.into())
     }
 
     fn compare(&self, key: &Key, expect: Option<u64>) -> Compare {
@@ -311,36 +330,6 @@ fn open_error(error: CallError) -> OpenError {
 
 fn closed() -> SyncError {
     SyncError("the store is closed".into())
-}
-
-fn refused(error: CallError) -> CommitError {
-    match error {
-        CallError::Unreachable(why) | CallError::Leaderless(why) => CommitError::Unavailable(why.into()),
-        CallError::Broken(why) => CommitError::Unknown(why.into()),
-        // Refused before anything was done, so a retry may succeed.
-        CallError::Refused { message, .. } if message.contains("too many requests") => {
-            CommitError::Unavailable(
-                format!("{message}: etcd is overloaded; check the write latency of its disks").into(),
-            )
-        }
-        CallError::Refused { message, .. } => CommitError::Disk(match remedy(&message) {
-            Some(remedy) => format!("{message}: {remedy}").into(),
-            None => message.into(),
-        }),
-    }
-}
-
-/// The remedy for a permanent refusal, by etcd's message, as one gRPC code has several causes.
-fn remedy(message: &str) -> Option<&'static str> {
-    if message.contains(NO_SPACE) {
-        Some("free space there with `etcdctl defrag`, then `etcdctl alarm disarm`")
-    } else if message.contains("too large") || message.contains("larger than max") {
-        Some("make the object smaller, or raise etcd's --max-request-bytes")
-    } else if message.contains("too many operations") {
-        Some("raise etcd's --max-txn-ops to 128 or more")
-    } else {
-        None
-    }
 }
 
 /// Requests etcd's revision, once for all concurrent callers.

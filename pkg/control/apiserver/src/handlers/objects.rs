@@ -541,5 +541,5 @@ fn settled(response: Response, mut download: Download) -> Response {
 /// Whether a write failed because its own object does not exist, rather than one that it refers to.
 fn is_missing(request: &WriteRequest, error: &ApiError) -> bool {
     error.reason == Reason::NotFound
-        && error.message == ApiError::not_found(request.kind, &request.name).message
+        && error.details == ApiError::not_found(request.kind, &request.name).details
 }

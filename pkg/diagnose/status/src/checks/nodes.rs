@@ -127,7 +127,7 @@ fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
     let is_silent = match error {
         AskError::NoAgent { .. } => true,
         // The response of another release may not decode.
-        AskError::Silent { why, .. } => !why.contains("another release"),
+        AskError::Silent { .. } => !error.is_undecodable(),
         // In another Kubernetes, the agent's Pod shows its state without a query.
         AskError::Failed { .. } => is_guest(cluster),
         AskError::Forbidden | AskError::NotRoot | AskError::TooOld { .. } => false,

@@ -17,6 +17,7 @@ use svcnet_policy::model::Direction;
 use super::policies::Policies;
 use super::{ServiceIndex, gateways};
 use crate::abbreviated_list;
+use crate::agent_messages::CertificateProblem;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
@@ -91,13 +92,9 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
 
 /// `text` is a problem that the ingress reports, possibly followed by a remedy.
 fn of_certificate(text: &str) -> Finding {
-    let object = ObjectRef::leading(text);
-    let mut finding = match text.split_once(". To create") {
-        Some((cause, rest)) => {
-            Finding::new(Id::CertificateUnusable, object, cause).remedy(format!("to create{rest}"))
-        }
-        None => Finding::new(Id::CertificateUnusable, object, text),
-    };
+    let problem = CertificateProblem::parse(text);
+    let mut finding =
+        Finding::new(Id::CertificateUnusable, problem.object, problem.cause).maybe_remedy(problem.remedy);
     finding.text = text.to_string();
     finding
 }

@@ -4,11 +4,11 @@ use svcnet_overlay::OverlayStatus;
 use svcnet_readiness::{Cause, Fault, ProbeTarget};
 
 use crate::abbreviated_list;
+use crate::agent_messages::{MissingResource, wireguard_cause};
 use crate::catalogue::FindingId as Id;
 use crate::count;
 use crate::finding::Finding;
 use crate::host::HostStatus;
-use crate::missing_resources::DISK_PREFIX;
 use crate::node_report::NodeReport;
 
 /// The findings from the roles' status. Peers that do not respond for an unknown reason are omitted:
@@ -36,11 +36,7 @@ pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
         found.push(Finding::of_node(Id::PodAddressesExhausted, node, cause));
     }
     if let Some(note) = &host.leftover_token {
-        found.push(Finding::of_node(
-            Id::JoinTokenLeft,
-            node,
-            note.trim_start_matches("Note: "),
-        ));
+        found.push(Finding::of_node(Id::JoinTokenLeft, node, note));
     }
 
     if let Some(overlay) = &host.overlay {
@@ -78,10 +74,9 @@ pub(crate) fn of_report(node: &str, report: &NodeReport) -> Vec<Finding> {
     }
 
     for line in &report.missing_resources {
-        let id = if line.starts_with(DISK_PREFIX) {
-            Id::DiskFull
-        } else {
-            Id::PodNetworkLost
+        let id = match MissingResource::parse(line) {
+            MissingResource::Disk => Id::DiskFull,
+            MissingResource::PodNetwork => Id::PodNetworkLost,
         };
         found.push(Finding::of_node(id, node, line));
     }
@@ -122,12 +117,7 @@ pub(crate) fn fault_text(fault: &Fault) -> String {
 }
 
 fn of_fault(node: &str, fault: &Fault) -> Finding {
-    let text = fault.to_string();
-    let (cause, remedy) = match text.split_once("; remedy: ") {
-        Some((cause, remedy)) => (cause, Some(remedy)),
-        None => (text.as_str(), None),
-    };
-
+    let cause = fault.summary();
     match &fault.cause {
         None => Finding::of_node(Id::ProbeFailed, node, cause),
         Some(Cause::Firewall { obstacle }) => Finding::of_node(Id::FirewallDrop, node, cause)
@@ -136,10 +126,10 @@ fn of_fault(node: &str, fault: &Fault) -> Finding {
             Finding::of_node(Id::ConflictingSoftware, node, cause).command(&leftover.remedy, None)
         }
         Some(Cause::Route { .. }) => {
-            Finding::of_node(Id::PodNetworkOverlap, node, cause).maybe_remedy(remedy)
+            Finding::of_node(Id::PodNetworkOverlap, node, cause).remedy(Cause::ROUTE_REMEDY)
         }
         Some(Cause::SharedAddress { .. } | Cause::AddressHere { .. }) => {
-            Finding::of_node(Id::NodeAddressConflict, node, cause).maybe_remedy(remedy)
+            Finding::of_node(Id::NodeAddressConflict, node, cause)
         }
     }
 }
@@ -153,9 +143,8 @@ fn of_overlay(node: &str, overlay: &OverlayStatus) -> Vec<Finding> {
 
     let peers = overlay.wireguard.iter().flat_map(|wireguard| &wireguard.peers);
     for (name, peer) in peers.filter(|(_, peer)| peer.is_broken()) {
-        let why = peer.cause.as_deref().unwrap_or("no handshake");
         // The other nodes' findings are in the same list.
-        let why = why.split(": see svcnet status").next().unwrap_or(why);
+        let why = peer.cause.as_deref().map_or("no handshake", wireguard_cause);
         let cause = format!("no WireGuard path to {name}: {why}");
         found.push(Finding::of_node(Id::WireguardNoPath, node, cause));
     }

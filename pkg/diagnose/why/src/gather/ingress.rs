@@ -325,9 +325,9 @@ fn refusal(cluster: &Cluster, resolution: &Resolution, sentences: &mut Vec<&str>
         Some(_) => (ReasonKind::IngressResponds, 0),
     };
 
-    // A sentence about an expired certificate may follow the response, which `Resolution` does not indicate.
-    let response = sentences.iter().rposition(|text| text.starts_with("responds "));
-    let first = response
+    // Without a response, the last sentence is about an expired certificate.
+    let first = resolution
+        .response_step
         .unwrap_or(sentences.len().saturating_sub(1))
         .saturating_sub(earlier);
     let text = sentences.split_off(first).join("; ");

@@ -168,7 +168,7 @@ impl Record {
         if let Some(refusal) = refusal {
             status["status"] = "Failure".into();
             status["message"] = refusal.message.as_str().into();
-            status["reason"] = format!("{:?}", refusal.reason).into();
+            status["reason"] = refusal.reason.as_str().into();
         }
 
         let sources: Vec<String> = self.from.iter().map(|from| from.ip().to_string()).collect();

@@ -21,7 +21,7 @@ struct InspectedImage {
 pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<Stored>> {
     let text = match engine.run(["image", "inspect", "--", &name.to_string()]) {
         Ok(text) => text,
-        // The exit code is 125 for all errors.
+        // The exit code is 125 for all errors. The message is `ErrImageUnknown` of containers/storage.
         Err(error) if error.to_string().contains("image not known") => return Ok(None),
         Err(error) => return Err(error),
     };

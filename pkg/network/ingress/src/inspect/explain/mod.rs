@@ -116,7 +116,10 @@ fn resolve(
     let mut steps = Vec::new();
     let outcome = follow(view, &desired, &request, client.is_some(), &mut steps)
         .and_then(|backend| admitted(backend, denied, &mut steps).map(|()| backend));
+
+    let mut response_step = None;
     if let Err(answer) = &outcome {
+        response_step = Some(steps.len());
         let location = answer
             .location
             .as_ref()
@@ -142,6 +145,7 @@ fn resolve(
         &request,
         outcome,
         explanation,
+        response_step,
     ))
 }
 

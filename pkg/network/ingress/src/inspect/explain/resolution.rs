@@ -32,6 +32,8 @@ pub struct Resolution {
     pub has_other_backends: bool,
     /// Why the ingress responds itself instead of forwarding the request.
     pub refusal: Option<Reason>,
+    /// The index of the explanation's step that describes that response.
+    pub response_step: Option<usize>,
     /// Whether the result depends on Secrets that the user may not read.
     pub assumes_secrets: bool,
     /// The canaries and weighted backends that get requests besides `backend`.
@@ -68,6 +70,7 @@ impl Resolution {
         request: &Request<'_>,
         outcome: Result<&Backend, Answer>,
         explanation: Explanation,
+        response_step: Option<usize>,
     ) -> Self {
         let host = request.host_name();
         let route = table.find(request).ok().map(|found| found.route);
@@ -109,6 +112,7 @@ impl Resolution {
             has_other_backends: shares.is_some_and(|shares| shares.len() > 1)
                 || route.is_some_and(|route| !route.canaries.is_empty()),
             refusal: outcome.err().map(|answer| answer.reason),
+            response_step,
             assumes_secrets: false,
             other_backends: route.map_or_else(Vec::new, |route| other_backends(route, backend)),
             certificate: served_certificate(table, request),

@@ -1,0 +1,158 @@
+//! Parses the messages in the statuses and Events of pods and workloads. Kubernetes has no codes for their causes.
+
+/// The message of the condition `PodScheduled`, from kube-scheduler (`FitError`) or from svcnet's scheduler.
+pub(crate) struct SchedulingFailure<'a> {
+    /// The first sentence. kube-scheduler adds what preemption would change.
+    pub(crate) summary: &'a str,
+    pub(crate) obstacle: Option<SchedulingObstacle>,
+    pub(crate) concerns_claim: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum SchedulingObstacle {
+    Resources,
+    Taint,
+    Cordon,
+    Affinity,
+    HostPort,
+}
+
+/// Why a registry or a container runtime does not deliver an image.
+pub(crate) enum PullFailure {
+    UnknownImage,
+    UnknownOrPrivateImage,
+    Other,
+}
+
+/// A kubelet's Event `Unhealthy`, as in `Readiness probe failed: …`.
+pub(crate) struct ProbeFailure<'a> {
+    pub(crate) probe: String,
+    pub(crate) why: &'a str,
+}
+
+/// The API server's rejection of a pod, as a workload's controller reports it.
+pub(crate) enum PodRejection<'a> {
+    Quota(&'a str),
+    Other(&'a str),
+}
+
+impl<'a> SchedulingFailure<'a> {
+    pub(crate) fn parse(message: &'a str) -> Self {
+        const PHRASES: [(&str, SchedulingObstacle); 5] = [
+            ("Insufficient", SchedulingObstacle::Resources),
+            ("taint", SchedulingObstacle::Taint),
+            ("unschedulable", SchedulingObstacle::Cordon),
+            ("affinity/selector", SchedulingObstacle::Affinity),
+            ("free ports", SchedulingObstacle::HostPort),
+        ];
+
+        let summary = message
+            .split(". ")
+            .next()
+            .unwrap_or_default()
+            .trim_end_matches('.');
+        let found = PHRASES.into_iter().find(|(phrase, _)| summary.contains(phrase));
+        Self {
+            summary,
+            obstacle: found.map(|(_, obstacle)| obstacle),
+            concerns_claim: message.to_lowercase().contains("persistentvolumeclaim"),
+        }
+    }
+}
+
+impl PullFailure {
+    pub(crate) fn parse(message: &str) -> Self {
+        const UNKNOWN_IMAGE: [&str; 4] = [
+            "not found",
+            "does not exist",
+            "manifest unknown",
+            "invalid reference",
+        ];
+
+        if !UNKNOWN_IMAGE.iter().any(|phrase| message.contains(phrase)) {
+            Self::Other
+        } else if message.contains("authoriz") {
+            Self::UnknownOrPrivateImage
+        } else {
+            Self::UnknownImage
+        }
+    }
+}
+
+impl<'a> ProbeFailure<'a> {
+    pub(crate) fn parse(message: &'a str) -> Option<Self> {
+        let (probe, rest) = message.split_once(" probe ")?;
+        let (_, why) = rest.split_once(": ")?;
+        Some(Self {
+            probe: probe.to_lowercase(),
+            why: why.lines().next().unwrap_or_default(),
+        })
+    }
+}
+
+impl<'a> PodRejection<'a> {
+    pub(crate) fn parse(message: &'a str) -> Self {
+        let why = message
+            .split_once("is forbidden: ")
+            .map_or(message, |(_, why)| why);
+        if why.contains("quota") {
+            Self::Quota(why)
+        } else {
+            Self::Other(why)
+        }
+    }
+}
+
+/// Whether the reason of an Event is one of a kubelet's failures (`k8s.io/kubernetes/pkg/kubelet/events`).
+pub(crate) fn is_failure(reason: &str) -> bool {
+    reason.starts_with("Failed") && reason != "FailedScheduling"
+}
+
+/// Whether a kubelet's Event has the container runtime's pull error.
+pub(crate) fn is_pull_failure(message: &str) -> bool {
+    message.starts_with("Failed to pull image")
+}
+
+/// Whether a reason is one of those in `k8s.io/kubernetes/pkg/kubelet/images/types.go`.
+pub(crate) fn is_about_image(why: &str) -> bool {
+    why.contains("Image") || why == "RegistryUnavailable"
+}
+
+/// The last part of a container runtime's pull error. Each of the earlier parts repeats the image.
+pub(crate) fn pull_error(full_message: &str) -> &str {
+    let cause = full_message.rsplit_once("\": ").map_or("", |(_, cause)| cause);
+    if cause.ends_with(": not found") {
+        return "not found";
+    }
+    cause.split(": server message").next().unwrap_or(cause)
+}
+
+/// The last part of a container runtime's error for a container that does not start.
+pub(crate) fn start_error(full_message: &str) -> &str {
+    let parts = ["unable to start container process: ", " desc = "];
+    let cause = parts
+        .into_iter()
+        .find_map(|part| full_message.split_once(part))
+        .map_or(full_message, |(_, cause)| cause);
+    cause.trim_end_matches(": unknown").trim_end()
+}
+
+/// The object that a kubelet's message reports as missing, as in `configmap "web" not found`.
+pub(crate) fn missing_object(message: &str) -> Option<(&'static str, &str)> {
+    let kinds = [
+        ("configmap", "ConfigMap"),
+        ("secret", "Secret"),
+        ("persistentvolumeclaim", "PersistentVolumeClaim"),
+        ("serviceaccount", "ServiceAccount"),
+    ];
+
+    kinds.into_iter().find_map(|(word, kind)| {
+        let (_, quoted) = message.split_once(&format!("{word} \""))?;
+        let (name, rest) = quoted.split_once('"')?;
+        if rest.starts_with(" not found") {
+            Some((kind, name))
+        } else {
+            None
+        }
+    })
+}
