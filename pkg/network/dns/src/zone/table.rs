@@ -17,6 +17,8 @@ type Shard<V> = Arc<[Arc<V>]>;
 #[derive(Debug)]
 pub(crate) struct Table<V> {
     shards: Arc<[Shard<V>]>,
+    /// Shared by all empty shards. Separate allocations would keep pages all over the heap resident.
+    empty: Shard<V>,
     length: usize,
 }
 
@@ -24,6 +26,7 @@ impl<V> Clone for Table<V> {
     fn clone(&self) -> Self {
         Self {
             shards: self.shards.clone(),
+            empty: self.empty.clone(),
             length: self.length,
         }
     }
@@ -33,7 +36,8 @@ impl<V: Entry> Default for Table<V> {
     fn default() -> Self {
         let empty: Shard<V> = Arc::from(Vec::new());
         Self {
-            shards: vec![empty; SHARDS].into(),
+            shards: vec![empty.clone(); SHARDS].into(),
+            empty,
             length: 0,
         }
     }
@@ -97,11 +101,16 @@ impl<V: Entry> Table<V> {
             }
 
             length += entries.len();
-            shards[number] = entries.into();
+            shards[number] = if entries.is_empty() {
+                self.empty.clone()
+            } else {
+                entries.into()
+            };
         }
 
         Self {
             shards: shards.into(),
+            empty: self.empty.clone(),
             length,
         }
     }
@@ -126,6 +135,15 @@ mod tests {
 
     #[derive(Debug, PartialEq)]
     struct Pair(Vec<u8>, u32);
+
+    #[test]
+    fn a_shard_that_becomes_empty_has_no_allocation_of_its_own() {
+        let table = Table::default()
+            .with(vec![Change::Put(Arc::new(Pair(vec![1], 1)))])
+            .with(vec![Change::Remove([1].into())]);
+
+        assert!(table.shards.iter().all(|shard| Arc::ptr_eq(shard, &table.empty)));
+    }
 
     impl Entry for Pair {
         fn key(&self) -> &[u8] {
