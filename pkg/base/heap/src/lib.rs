@@ -16,16 +16,18 @@
 
 #![expect(unsafe_code, reason = "an allocator")]
 
+mod aligned;
 mod cache;
 mod class;
+mod large;
 mod list;
 mod pages;
 mod slabs;
 
-use std::alloc::{GlobalAlloc, Layout, System};
+use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::{self, NonNull};
 
-use crate::class::Class;
+use crate::class::{ALIGNMENT, Class};
 
 /// The allocator, for `#[global_allocator]`. All its values share one heap.
 #[derive(Debug, Default)]
@@ -39,34 +41,38 @@ impl Allocator {
 }
 
 // SAFETY: a layout always has the same class, so each block returns to the allocator that it came from. A
-// block of a class has at least the layout's size and alignment. No call unwinds or uses this allocator.
+// block has at least the layout's size and alignment. No call unwinds or uses this allocator.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match Class::of(layout) {
             Some(class) => cache::allocate(class).map_or(ptr::null_mut(), NonNull::as_ptr),
-            // SAFETY: the caller's guarantees are passed on.
-            None => unsafe { System.alloc(layout) },
+            None if layout.align() > ALIGNMENT => allocate_aligned(layout, Self::alloc),
+            None => large::allocate(layout.size()),
         }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        match Class::of(layout) {
-            Some(class) => {
-                let block = pages::with_chunk_provenance(block);
-                // SAFETY: the block was allocated with this layout, and so with this class.
-                unsafe { cache::free(class, NonNull::new_unchecked(block)) };
+        // SAFETY: the block was allocated with this layout, and so in the same arm of `alloc`.
+        unsafe {
+            match Class::of(layout) {
+                Some(class) => {
+                    let block = pages::with_chunk_provenance(block);
+                    cache::free(class, NonNull::new_unchecked(block));
+                }
+                None if layout.align() > ALIGNMENT => free_aligned(block, layout),
+                None => large::free(block),
             }
-            // SAFETY: the caller's guarantees are passed on.
-            None => unsafe { System.dealloc(block, layout) },
         }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if layout.align() > ALIGNMENT {
+            return allocate_aligned(layout, Self::alloc_zeroed);
+        }
         if Class::of(layout).is_none() {
-            // SAFETY: the caller's guarantees are passed on. calloc(3) does not touch fresh pages.
-            return unsafe { System.alloc_zeroed(layout) };
+            return large::allocate_zeroed(layout.size());
         }
 
         // SAFETY: the caller's guarantees are passed on, and the new block has `layout.size()` bytes.
@@ -84,9 +90,11 @@ unsafe impl GlobalAlloc for Allocator {
         let new_layout = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
 
         match (Class::of(layout), Class::of(new_layout)) {
-            // SAFETY: the caller's guarantees are passed on.
-            (None, None) => unsafe { System.realloc(block, layout, new_size) },
-            (old, new) if old == new => pages::with_chunk_provenance(block),
+            (Some(old), Some(new)) if old == new => pages::with_chunk_provenance(block),
+            // SAFETY: the block is a large one, of this size.
+            (None, None) if layout.align() <= ALIGNMENT => unsafe {
+                large::resize(block, layout.size(), new_size)
+            },
             // SAFETY: both blocks have at least the copied size, and do not overlap.
             _ => unsafe {
                 let new_block = self.alloc(new_layout);
@@ -97,6 +105,28 @@ unsafe impl GlobalAlloc for Allocator {
                 new_block
             },
         }
+    }
+}
+
+/// For a layout whose alignment exceeds `ALIGNMENT`. `allocate` provides the ordinary block.
+#[inline(never)]
+fn allocate_aligned(layout: Layout, allocate: unsafe fn(&Allocator, Layout) -> *mut u8) -> *mut u8 {
+    let Some(outer_layout) = aligned::outer_layout(layout) else {
+        return ptr::null_mut();
+    };
+
+    // SAFETY: the outer layout is not empty, and the new block has it.
+    unsafe { aligned::place(allocate(&Allocator, outer_layout), layout) }
+}
+
+/// # Safety
+///
+/// The block must come from `allocate_aligned` with this layout, and must not be used any more.
+#[inline(never)]
+unsafe fn free_aligned(block: *mut u8, layout: Layout) {
+    if let Some(outer_layout) = aligned::outer_layout(layout) {
+        // SAFETY: the outer block was allocated with this layout.
+        unsafe { Allocator.dealloc(aligned::outer(block), outer_layout) };
     }
 }
 

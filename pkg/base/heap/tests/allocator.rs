@@ -1,7 +1,10 @@
-//! Uses the allocator through `Vec`, as the global allocator of this test program.
+//! Uses the allocator as the global allocator of this test program.
 
+#![expect(unsafe_code, reason = "tests of an allocator")]
+
+use std::alloc::{self, Layout};
 use std::sync::{Mutex, mpsc};
-use std::thread;
+use std::{slice, thread};
 
 use proptest::prelude::*;
 
@@ -82,6 +85,57 @@ fn blocks_are_aligned() {
         assert!(std::hint::black_box(vec![1_u128; count].as_ptr()).is_aligned());
         assert!(std::hint::black_box(vec![Wide(1); count].as_ptr()).is_aligned());
     }
+}
+
+#[test]
+fn aligned_blocks_are_zeroed_and_keep_their_contents() {
+    let _serial = SERIAL.lock().unwrap();
+    for alignment in [16, 32, 128, 4096, 8192] {
+        for (size, new_size) in [(1, 100), (100, 900), (900, 5000), (5000, 10), (600_000, 900_000)] {
+            let layout = Layout::from_size_align(size, alignment).unwrap();
+            let new_layout = Layout::from_size_align(new_size, alignment).unwrap();
+
+            // SAFETY: each block is used within its layout, and freed once.
+            unsafe {
+                let block = alloc::alloc_zeroed(layout);
+                assert_eq!(block.addr() % alignment, 0);
+                assert!(slice::from_raw_parts(block, size).iter().all(|byte| *byte == 0));
+                block.write_bytes(7, size);
+
+                let block = alloc::realloc(block, layout, new_size);
+                assert_eq!(block.addr() % alignment, 0);
+                let kept = slice::from_raw_parts(block, size.min(new_size));
+                assert!(kept.iter().all(|byte| *byte == 7));
+                block.write_bytes(9, new_size);
+                alloc::dealloc(block, new_layout);
+            }
+        }
+    }
+}
+
+/// glibc counts the chunks in a thread's cache as allocated.
+#[test]
+#[cfg(target_env = "gnu")]
+fn no_remainders_stay_in_the_cache_of_the_c_library() {
+    #[derive(Clone)]
+    #[repr(align(128))]
+    struct Wide(#[expect(dead_code, reason = "only its layout matters")] u8);
+
+    let _serial = SERIAL.lock().unwrap();
+    // SAFETY: mallinfo2(3) takes no pointers.
+    let allocated = || unsafe { libc::mallinfo2() }.uordblks;
+    let before = allocated();
+
+    for number in 0..1000 {
+        let mut shrunk = std::hint::black_box(vec![1_u8; 3000]);
+        shrunk.truncate(2000 + number);
+        shrunk.shrink_to_fit();
+        let aligned = vec![Wide(1); 1 + number % 20];
+        std::hint::black_box((shrunk, aligned));
+    }
+
+    // A full cache has 230 KB.
+    assert!(allocated() < before + (64 << 10));
 }
 
 #[test]
