@@ -67,6 +67,7 @@ async fn keep_status(registry: &Registry, kind: &'static Kind) {
                 .is_some_and(|name| !has_conversion_webhook(&all, name))
         });
         drop(all);
+        drop(before);
 
         is_failing = report(
             failure,
