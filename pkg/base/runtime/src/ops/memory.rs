@@ -18,7 +18,7 @@ const GROWTH_KIB: u64 = 16 << 10;
 /// The number of checks between two inspections of the heap, which block allocations for a moment.
 const CHECKS_PER_INSPECTION: u32 = 3;
 /// The heap is not inspected while the process is within this much of its smallest size.
-const SLACK_KIB: u64 = 2 << 10;
+const SLACK_KIB: u64 = 1 << 10;
 /// The minimum of freed memory that is worth returning: this much, and at least 1/128 of the allocated memory.
 /// It is small because a few scattered blocks keep many pages resident.
 const FREED_KIB: u64 = 128;
