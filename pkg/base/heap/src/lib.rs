@@ -5,7 +5,8 @@
 //! between them resident. mimalloc is fast, but keeps 64 KiB for each size and thread, which doubled the
 //! server's memory after churn. jemalloc needs `make`, and snmalloc a C++ compiler.
 //!
-//! - A block of up to 1,008 bytes is rounded up to a size class. Larger ones are left to the C library.
+//! - A block of up to 1,008 bytes is rounded up to a size class. Larger ones are left to the C library, and
+//!   the largest are mapped.
 //! - A *slab* is one page of blocks of one class. Blocks have no header: Rust passes the size to `dealloc`,
 //!   and the slab's header is at the start of the page.
 //! - One mutex protects all slabs. A *cache* for each core keeps a few free blocks of each class, so that
@@ -62,7 +63,7 @@ unsafe impl GlobalAlloc for Allocator {
                     cache::free(class, NonNull::new_unchecked(block));
                 }
                 None if layout.align() > ALIGNMENT => free_aligned(block, layout),
-                None => large::free(block),
+                None => large::free(block, layout.size()),
             }
         }
     }
@@ -138,6 +139,9 @@ pub fn allocated_bytes() -> usize {
 /// Returns all empty slabs to the kernel. Other threads can allocate meanwhile.
 pub fn trim() {
     cache::flush_all();
+    for class in Class::all() {
+        slabs::lock().sort(class);
+    }
 
     // Bounded, since busy threads keep emptying slabs.
     let count = slabs::lock().pages.resident_count();

@@ -6,6 +6,7 @@
 use std::ptr::{self, NonNull};
 use std::sync::OnceLock;
 
+use crate::large;
 use crate::list::FreeList;
 
 /// A multiple of every page size.
@@ -155,21 +156,15 @@ impl Pages {
 }
 
 fn map_chunk() -> Option<NonNull<u8>> {
-    let protection = libc::PROT_READ | libc::PROT_WRITE;
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-    // SAFETY: a new mapping at an address of the kernel's choice affects no other memory.
-    let chunk = unsafe { libc::mmap(ptr::null_mut(), CHUNK_BYTES, protection, flags, -1, 0) };
-    if chunk == libc::MAP_FAILED {
-        return None;
-    }
+    let chunk = NonNull::new(large::map(CHUNK_BYTES))?;
 
     // khugepaged would make released pages resident again. A kernel without huge pages refuses the advice.
     // SAFETY: the advice does not change the contents of the mapping.
-    unsafe { libc::madvise(chunk, CHUNK_BYTES, libc::MADV_NOHUGEPAGE) };
+    unsafe { libc::madvise(chunk.as_ptr().cast(), CHUNK_BYTES, libc::MADV_NOHUGEPAGE) };
 
     // For `with_chunk_provenance`.
     chunk.expose_provenance();
-    NonNull::new(chunk.cast())
+    Some(chunk)
 }
 
 #[cfg(test)]

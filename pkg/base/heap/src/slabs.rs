@@ -3,6 +3,7 @@
 //! The slabs of a class that have both used and free blocks are in a doubly linked list. A full slab is in no
 //! list, and an empty one becomes an unused page at once. A slab joins its list at the front, when it is
 //! nearly full, and blocks are taken from the front. So the sparse slabs at the back get time to drain.
+//! After many blocks were freed, that order is lost, and [`Slabs::sort`] restores it.
 
 use std::ptr::NonNull;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -104,6 +105,32 @@ impl Slabs {
         }
     }
 
+    /// Orders the partly used slabs of a class roughly by their number of used blocks, the fullest first.
+    pub(crate) fn sort(&mut self, class: Class) {
+        const BUCKET_COUNT: usize = 16;
+
+        let mut buckets: [Option<NonNull<Header>>; BUCKET_COUNT] = [None; BUCKET_COUNT];
+        let mut unsorted = self.partial[class.index()].take();
+
+        // SAFETY: all these slabs exist, and `self` is borrowed exclusively. Each is in one bucket, which is
+        // linked through `next`, until it is in the list of its class again.
+        unsafe {
+            while let Some(mut slab) = unsorted {
+                let free_bytes = slab.as_ref().free.len() * class.size();
+                let bucket = &mut buckets[free_bytes * BUCKET_COUNT / pages::size()];
+                unsorted = slab.as_ref().next;
+                slab.as_mut().next = bucket.replace(slab);
+            }
+
+            for mut bucket in buckets.into_iter().rev() {
+                while let Some(slab) = bucket {
+                    bucket = slab.as_ref().next;
+                    self.link(class, slab);
+                }
+            }
+        }
+    }
+
     fn add_slab(&mut self, class: Class) -> Option<NonNull<Header>> {
         let start = self.pages.take()?.into_raw();
         let capacity = (pages::size() - size_of::<Header>()) / class.size();
@@ -157,5 +184,34 @@ impl Slabs {
                 next.as_mut().previous = previous;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::alloc::Layout;
+
+    use super::*;
+
+    #[test]
+    fn after_sorting_the_fullest_slab_is_used_first() {
+        let class = Class::of(Layout::new::<[u8; 256]>()).unwrap();
+        let capacity = (pages::size() - size_of::<Header>()) / class.size();
+        let mut slabs = Slabs::new();
+        let blocks: Vec<_> = (0..3 * capacity)
+            .map(|_| slabs.allocate(class).unwrap())
+            .collect();
+
+        // The slab that gets its first free block last is at the front.
+        for (slab, freed) in blocks.chunks(capacity).zip([1, capacity / 2, capacity - 1]) {
+            for &block in &slab[..freed] {
+                // SAFETY: the block is from this class, and is freed once.
+                unsafe { slabs.free(class, block) };
+            }
+        }
+        slabs.sort(class);
+
+        assert_eq!(slabs.allocate(class), Some(blocks[0]));
+        assert!(blocks[capacity..2 * capacity].contains(&slabs.allocate(class).unwrap()));
     }
 }

@@ -41,12 +41,13 @@ fn anonymous_bytes() -> usize {
     line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() << 10
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+#[test]
+fn blocks_keep_their_contents() {
+    // Generating the operations allocates too.
+    let _serial = SERIAL.lock().unwrap();
+    let config = ProptestConfig::with_cases(32);
 
-    #[test]
-    fn blocks_keep_their_contents(operations in prop::collection::vec(operation(), 0..2000)) {
-        let _serial = SERIAL.lock().unwrap();
+    proptest!(config, |(operations in prop::collection::vec(operation(), 0..2000))| {
         let mut blocks: Vec<(u8, Vec<u8>)> = Vec::new();
 
         for (number, operation) in operations.into_iter().enumerate() {
@@ -71,7 +72,7 @@ proptest! {
         for (byte, block) in blocks {
             prop_assert!(block.iter().all(|found| *found == byte));
         }
-    }
+    });
 }
 
 #[test]
@@ -136,6 +137,22 @@ fn no_remainders_stay_in_the_cache_of_the_c_library() {
 
     // A full cache has 230 KB.
     assert!(allocated() < before + (64 << 10));
+}
+
+#[test]
+fn a_large_zeroed_block_is_not_resident_although_the_heap_has_room_for_it() {
+    const MIB: usize = 1 << 20;
+
+    let _serial = SERIAL.lock().unwrap();
+    let mut blocks: Vec<Vec<u8>> = (0..1024).map(|_| Vec::with_capacity(64 << 10)).collect();
+    let last = blocks.pop();
+    drop(blocks);
+    let before = anonymous_bytes();
+
+    let zeroed = std::hint::black_box(vec![0_u8; 32 * MIB]);
+
+    assert!(anonymous_bytes() < before + 8 * MIB);
+    drop((zeroed, last));
 }
 
 #[test]

@@ -16,8 +16,7 @@ pub fn configure_allocator() {
     #[cfg(target_env = "gnu")]
     {
         /// Blocks of this size are mapped separately, so that freeing one returns it to the kernel. The
-        /// buffers of connections and packets are smaller. sled's 42 histograms have exactly this size and
-        /// are never written, so that they take no memory when they are mapped.
+        /// buffers of connections and packets are smaller. `svcnet_heap` has the same threshold.
         const MMAP_THRESHOLD_BYTES: libc::c_int = 512 << 10;
         /// The free memory that may stay at the end of each arena.
         const TRIM_THRESHOLD_BYTES: libc::c_int = 1 << 20;
