@@ -22,6 +22,9 @@ const SLACK_KIB: u64 = 1 << 10;
 /// The minimum of freed memory that is worth returning: this much, and at least 1/128 of the allocated memory.
 /// It is small because a few scattered blocks keep many pages resident.
 const FREED_KIB: u64 = 128;
+/// The number of further inspections that return memory once some was freed: two minutes. Short-lived blocks,
+/// such as the history of Leases, keep sparse pages resident until their successors are in fuller ones.
+const FOLLOW_UP_TRIMS: u32 = 20;
 
 /// Periodically returns free memory to the kernel, until shutdown.
 pub async fn give_back(shutdown: CancellationToken) {
@@ -63,6 +66,8 @@ struct Heap {
     trimmed: u64,
     /// The most memory that was allocated at an inspection since then.
     allocated_max: u64,
+    /// What remains of `FOLLOW_UP_TRIMS`.
+    follow_ups: u32,
 }
 
 impl Heap {
@@ -78,13 +83,24 @@ impl Heap {
     /// Returns free memory to the kernel if there is enough of it. Blocks.
     fn inspect(mut self, held: u64) -> Self {
         if let Some(allocated) = memory::allocated_kib()
-            && self.has_free_memory(held, allocated)
+            && self.should_trim(held, allocated)
         {
             memory::trim_heap();
             self.trimmed = memory::held_kib().unwrap_or(held);
             self.allocated_max = allocated;
         }
         self
+    }
+
+    fn should_trim(&mut self, held: u64, allocated: u64) -> bool {
+        if self.has_free_memory(held, allocated) {
+            self.follow_ups = FOLLOW_UP_TRIMS;
+            return true;
+        }
+
+        let is_follow_up = self.follow_ups > 0;
+        self.follow_ups = self.follow_ups.saturating_sub(1);
+        is_follow_up
     }
 
     /// Whether memory was freed since the last trim: the allocations have fallen, or the process has grown,
@@ -165,6 +181,21 @@ mod tests {
 
         heap.allocated_max = 90_000;
         assert!(heap.has_free_memory(110_000, 90_000), "a short peak");
+    }
+
+    #[test]
+    fn trimming_continues_for_a_while_after_memory_was_freed() {
+        let mut heap = Heap {
+            trimmed: 100_000,
+            allocated_max: 90_000,
+            ..Heap::default()
+        };
+        assert!(!heap.should_trim(100_000, 90_000));
+        assert!(heap.should_trim(100_000, 50_000));
+
+        heap.allocated_max = 50_000;
+        let trims = (0..100).filter(|_| heap.should_trim(100_000, 50_000)).count();
+        assert_eq!(trims, FOLLOW_UP_TRIMS as usize);
     }
 
     #[test]
