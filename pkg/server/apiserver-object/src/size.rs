@@ -16,6 +16,8 @@ const OBJECT_BYTES_MAX: usize = 3 << 19;
 const ESCAPE_FACTOR_MAX: usize = 6;
 /// The weight of a status with some dozen conditions and containers.
 const SMALL_STATUS_WEIGHT_MAX: usize = 256 << 10;
+/// The weight of some dozen labels, such as those of the node's topology.
+const SMALL_BINDING_WEIGHT_MAX: usize = 16 << 10;
 /// The tag of a protobuf field, and its length or a small value.
 const FIELD_BYTES: usize = 2;
 
@@ -57,6 +59,15 @@ pub fn is_small_status_change(old: &Value, new: &Value) -> bool {
         .into_iter()
         .all(|field| old["metadata"][field] == new["metadata"][field]);
     has_same_metadata && weight::of(&new["status"]) <= SMALL_STATUS_WEIGHT_MAX
+}
+
+/// Whether a binding adds only a few labels and annotations to a pod. That is allowed at any size, so that a
+/// pod that was accepted just below a limit still gets a node.
+pub fn is_small_binding(old: &Value, new: &Value) -> bool {
+    ["annotations", "labels"].into_iter().all(|field| {
+        let before = weight::of(&old["metadata"][field]);
+        weight::of(&new["metadata"][field]) <= before + SMALL_BINDING_WEIGHT_MAX
+    })
 }
 
 fn check_size(kind: &Kind, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {

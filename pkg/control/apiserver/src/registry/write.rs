@@ -183,8 +183,8 @@ impl Registry {
             return Ok(());
         }
 
-        // A pod is bound only once. One that was accepted just below a limit must still get a node.
-        if request.subresource == "binding" {
+        // A pod is bound only once, so these cannot add up either.
+        if request.subresource == "binding" && old.is_some_and(|old| size::is_small_binding(old, new)) {
             return Ok(());
         }
 
