@@ -51,6 +51,7 @@ pub use error::{CompileError, EvalError};
 pub use escape::{escape, unescape};
 pub use eval::Activation;
 pub use program::{Env, Program};
+pub use scalar::{is_base64, is_date, is_uuid};
 pub use svcnet_regex::Pattern;
 pub use types::{ListKind, ObjectType, Opaque, Type};
 pub use value::{Fields, List, Map, Text, Value};

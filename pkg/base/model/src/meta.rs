@@ -1,4 +1,4 @@
-//! Accessors for the metadata of objects held as JSON.
+//! Accessors for the metadata of objects held as JSON, and the numeric form of a resource version.
 
 use serde_json::Value;
 
@@ -10,6 +10,14 @@ pub fn name(object: &Value) -> &str {
 /// Empty if missing.
 pub fn namespace(object: &Value) -> &str {
     text(object, "namespace")
+}
+
+/// The number that prints as this `resourceVersion`, so that it can be kept instead of the text.
+pub fn canonical_revision(resource_version: &str) -> Option<u64> {
+    if resource_version.starts_with(['0', '+']) {
+        return None;
+    }
+    resource_version.parse().ok()
 }
 
 pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {

@@ -29,41 +29,125 @@ pub enum NameRule {
     Address,
 }
 
+/// A format of names that both the API's validation and CEL's `format` library check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NameFormat {
+    Label,
+    Subdomain,
+    Label1035,
+    QualifiedName,
+    LabelValue,
+}
+
+/// The variant of the messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Wording {
+    Api,
+    /// Lengths are in "characters", and a label with dots has a message of its own.
+    Cel,
+}
+
+impl NameFormat {
+    pub fn validate(self, value: &str, wording: Wording) -> Vec<String> {
+        let (length_max, syntax_problem) = match self {
+            Self::Label => (63, label_problem(value, wording)),
+            Self::Subdomain => (253, subdomain_problem(value)),
+            Self::Label1035 => (63, label_1035_problem(value)),
+            Self::LabelValue => (63, label_value_problem(value)),
+            Self::QualifiedName => return qualified_name_problems(value, wording),
+        };
+
+        let mut problems = wording.too_long(value, length_max);
+        problems.extend(syntax_problem);
+        problems
+    }
+}
+
+impl Wording {
+    fn too_long(self, value: &str, max: usize) -> Vec<String> {
+        if value.len() <= max {
+            return Vec::new();
+        }
+
+        let unit = match self {
+            Self::Api => "bytes",
+            Self::Cel => "characters",
+        };
+        vec![format!("must be no more than {max} {unit}")]
+    }
+}
+
 /// RFC 1123 label: port names, namespaces, container names.
 pub fn dns_label(value: &str) -> Vec<String> {
-    let mut problems = too_long(value, 63);
-    if !is_label(value) {
-        let message = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and \
-                       must start and end with an alphanumeric character";
-        problems.push(regex_message(message, LABEL_1123, &["my-name", "123-abc"]));
-    }
-    problems
+    NameFormat::Label.validate(value, Wording::Api)
 }
 
 /// RFC 1123 subdomain: most object names.
 pub fn dns_subdomain(value: &str) -> Vec<String> {
-    let mut problems = too_long(value, 253);
-    if !value.split('.').all(is_label) {
-        let message = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or \
-                       '.', and must start and end with an alphanumeric character";
-        problems.push(regex_message(message, SUBDOMAIN_1123, &["example.com"]));
-    }
-    problems
+    NameFormat::Subdomain.validate(value, Wording::Api)
 }
 
 /// RFC 1035 label: Service names.
 pub fn dns_label_1035(value: &str) -> Vec<String> {
-    let mut problems = too_long(value, 63);
-    if !(is_label(value) && value.starts_with(|c: char| c.is_ascii_lowercase())) {
-        let message = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an \
-                       alphabetic character, and end with an alphanumeric character";
-        problems.push(regex_message(message, LABEL_1035, &["my-name", "abc-123"]));
-    }
-    problems
+    NameFormat::Label1035.validate(value, Wording::Api)
 }
 
 /// `name` or `prefix/name`: label and annotation keys, load balancer classes.
 pub fn qualified_name(value: &str) -> Vec<String> {
+    NameFormat::QualifiedName.validate(value, Wording::Api)
+}
+
+pub fn label_value(value: &str) -> Vec<String> {
+    NameFormat::LabelValue.validate(value, Wording::Api)
+}
+
+fn label_problem(value: &str, wording: Wording) -> Option<String> {
+    if is_label(value) {
+        return None;
+    }
+    if wording == Wording::Cel && is_subdomain(value) {
+        return Some("must not contain dots".to_string());
+    }
+
+    let message = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and \
+                   must start and end with an alphanumeric character";
+    Some(regex_message(message, LABEL_1123, &["my-name", "123-abc"]))
+}
+
+fn subdomain_problem(value: &str) -> Option<String> {
+    if is_subdomain(value) {
+        return None;
+    }
+
+    let message = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or \
+                   '.', and must start and end with an alphanumeric character";
+    Some(regex_message(message, SUBDOMAIN_1123, &["example.com"]))
+}
+
+fn label_1035_problem(value: &str) -> Option<String> {
+    if is_label(value) && value.starts_with(|c: char| c.is_ascii_lowercase()) {
+        return None;
+    }
+
+    let message = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an \
+                   alphabetic character, and end with an alphanumeric character";
+    Some(regex_message(message, LABEL_1035, &["my-name", "abc-123"]))
+}
+
+fn label_value_problem(value: &str) -> Option<String> {
+    if value.is_empty() || is_qualified(value) {
+        return None;
+    }
+
+    let message = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or \
+                   '.', and must start and end with an alphanumeric character";
+    let regex = format!("({QUALIFIED})?");
+    Some(regex_message(message, &regex, &["MyValue", "my_value", "12345"]))
+}
+
+fn qualified_name_problems(value: &str, wording: Wording) -> Vec<String> {
     let mut problems = Vec::new();
     let parts: Vec<&str> = value.split('/').collect();
     let name = match parts.as_slice() {
@@ -73,7 +157,8 @@ pub fn qualified_name(value: &str) -> Vec<String> {
                 problems.push("prefix part must be non-empty".to_string());
             } else {
                 problems.extend(
-                    dns_subdomain(prefix)
+                    NameFormat::Subdomain
+                        .validate(prefix, wording)
                         .into_iter()
                         .map(|m| format!("prefix part {m}")),
                 );
@@ -91,7 +176,12 @@ pub fn qualified_name(value: &str) -> Vec<String> {
     if name.is_empty() {
         problems.push("name part must be non-empty".to_string());
     } else {
-        problems.extend(too_long(name, 63).into_iter().map(|m| format!("name part {m}")));
+        problems.extend(
+            wording
+                .too_long(name, 63)
+                .into_iter()
+                .map(|m| format!("name part {m}")),
+        );
     }
     if !is_qualified(name) {
         let message = regex_message(QUALIFIED_MESSAGE, QUALIFIED, &["MyName", "my.name", "123-abc"]);
@@ -101,23 +191,9 @@ pub fn qualified_name(value: &str) -> Vec<String> {
     problems
 }
 
-pub fn label_value(value: &str) -> Vec<String> {
-    let mut problems = too_long(value, 63);
-    if !(value.is_empty() || is_qualified(value)) {
-        let message = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or \
-                       '.', and must start and end with an alphanumeric character";
-        problems.push(regex_message(
-            message,
-            &format!("({QUALIFIED})?"),
-            &["MyValue", "my_value", "12345"],
-        ));
-    }
-    problems
-}
-
 /// Key of a ConfigMap or Secret.
 pub fn config_key(value: &str) -> Vec<String> {
-    let mut problems = too_long(value, 253);
+    let mut problems = Wording::Api.too_long(value, 253);
     if !consists_of(value, "-._") {
         let message = "a valid config key must consist of alphanumeric characters, '-', '_' or '.'";
         problems.push(regex_message(
@@ -139,7 +215,7 @@ pub fn config_key(value: &str) -> Vec<String> {
 
 /// Name of a container port (an IANA service name, RFC 6335).
 pub fn port_name(value: &str) -> Vec<String> {
-    let mut problems = too_long(value, 15);
+    let mut problems = Wording::Api.too_long(value, 15);
     if value.is_empty() || !value.chars().all(|c| is_lowercase_alphanumeric(c) || c == '-') {
         problems.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_string());
     }
@@ -204,9 +280,9 @@ pub fn strict_cidr(value: &str) -> Vec<String> {
 
 /// A host name whose first label is `*`: `*.example.com` (`IsWildcardDNS1123Subdomain`).
 pub fn wildcard_subdomain(value: &str) -> Vec<String> {
-    let mut problems = too_long(value, 253);
+    let mut problems = Wording::Api.too_long(value, 253);
     let rest = value.strip_prefix("*.");
-    if !rest.is_some_and(|rest| rest.split('.').all(is_label)) {
+    if !rest.is_some_and(is_subdomain) {
         let message = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must \
                        consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character";
         let regex = format!("\\*\\.{SUBDOMAIN_1123}");
@@ -316,6 +392,10 @@ fn is_label(value: &str) -> bool {
         && value.chars().all(|c| is_lowercase_alphanumeric(c) || c == '-')
 }
 
+fn is_subdomain(value: &str) -> bool {
+    value.split('.').all(is_label)
+}
+
 fn is_sysctl_segment(segment: &str) -> bool {
     segment.starts_with(is_lowercase_alphanumeric)
         && segment.ends_with(is_lowercase_alphanumeric)
@@ -343,14 +423,6 @@ fn is_qualified(value: &str) -> bool {
         && bytes
             .iter()
             .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(b))
-}
-
-fn too_long(value: &str, max: usize) -> Vec<String> {
-    if value.len() > max {
-        vec![format!("must be no more than {max} bytes")]
-    } else {
-        Vec::new()
-    }
 }
 
 fn regex_message(message: &str, regex: &str, examples: &[&str]) -> String {

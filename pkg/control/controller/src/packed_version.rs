@@ -1,6 +1,7 @@
 //! A [`Version`] without allocations, for indexes of all pods: 32 bytes instead of 128.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use svcnet_api::meta::canonical_revision;
 
 use crate::versioned_index::{StoredVersion, Version};
 
@@ -33,7 +34,7 @@ impl PackedVersion {
 impl StoredVersion for PackedVersion {
     fn from_metadata(meta: &ObjectMeta) -> Self {
         let uid = meta.uid.as_deref().and_then(parse_uuid);
-        let revision = meta.resource_version.as_deref().and_then(parse_revision);
+        let revision = meta.resource_version.as_deref().and_then(canonical_revision);
         match (uid, revision) {
             (Some(uid), Some(revision)) => Self::Usual { uid, revision },
             _ => Self::Other(Box::new(Version::of(meta))),
@@ -55,13 +56,6 @@ impl StoredVersion for PackedVersion {
             _ => self.unpack().is_newer_than(&other.unpack()),
         }
     }
-}
-
-fn parse_revision(text: &str) -> Option<u64> {
-    if text.starts_with(['0', '+']) {
-        return None;
-    }
-    text.parse().ok()
 }
 
 fn parse_uuid(text: &str) -> Option<[u8; 16]> {

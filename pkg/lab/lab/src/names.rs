@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
+use svcnet_model::names::{dns_label, dns_label_1035};
 
 /// The network of nodes and client.
 pub const SEGMENT: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 30, 0, 0), 24);
@@ -87,8 +88,7 @@ impl FromStr for LabName {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let is_valid =
-            (1..=20).contains(&text.len()) && is_label(text) && text.starts_with(char::is_alphabetic);
+        let is_valid = text.len() <= 20 && dns_label_1035(text).is_empty();
         if is_valid {
             Ok(Self(text.to_string()))
         } else {
@@ -326,7 +326,7 @@ impl FromStr for Member {
             return Err(NameError::Node(text.to_string()));
         }
 
-        if (1..=63).contains(&text.len()) && is_label(text) {
+        if dns_label(text).is_empty() {
             Ok(Self::Pod(PodName(text.to_string())))
         } else {
             Err(NameError::Member(text.to_string()))
@@ -370,14 +370,6 @@ serde_as_text!(LabName, NodeId, PodName, Member);
 pub(crate) fn ip_list(addresses: &[IpNet]) -> String {
     let texts: Vec<String> = addresses.iter().map(|net| net.addr().to_string()).collect();
     texts.join(",")
-}
-
-/// Whether the text is a DNS label (RFC 1123), regardless of its length.
-fn is_label(text: &str) -> bool {
-    text.bytes()
-        .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
-        && !text.starts_with('-')
-        && !text.ends_with('-')
 }
 
 #[cfg(test)]

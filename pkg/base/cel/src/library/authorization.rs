@@ -1,8 +1,9 @@
 //! Kubernetes' library for authorization checks. Each step returns a copy of the request with one more attribute.
 
+use svcnet_model::names;
+
 use crate::error::{EvalError, Result, fail};
 use crate::functions::Function as F;
-use crate::scalar::{is_dns_label, is_dns_subdomain};
 use crate::types::Opaque::{Authorizer, GroupCheck, PathCheck, ResourceCheck};
 use crate::value::{Extension, Value};
 
@@ -27,10 +28,10 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>]) -> Result<Value<'a>
         (F::Group, Authorizer) => (GroupCheck, &mut request.group),
         (F::ServiceAccount, Authorizer) => {
             let name = string_argument(arguments, 2)?;
-            if !is_dns_subdomain(name) {
+            if !names::dns_subdomain(name).is_empty() {
                 fail!("Invalid service account name");
             }
-            if !is_dns_label(value) {
+            if !names::dns_label(value).is_empty() {
                 fail!("Invalid service account namespace");
             }
 

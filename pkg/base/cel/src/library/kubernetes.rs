@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use crate::budget::{Meter, regex_cost};
 use crate::error::{EvalError, Result, fail};
 use crate::functions::{Declaration, Function as F};
-use crate::scalar::{Format, Quantity, ScalarError, Semver, Url};
+use crate::scalar::{Format, Quantity, Semver, Url};
 use crate::value::{Extension, List, Map, Value};
 
 pub(super) fn url<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
@@ -91,9 +91,7 @@ pub(super) fn measure<'a>(function: F, arguments: &[Value<'a>], meter: &mut Mete
 
 fn parse_measure<'a>(function: F, text: &str, rest: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
     let parsed = match (function, rest) {
-        (F::ToQuantity | F::IsQuantity, []) => Quantity::parse(text)
-            .map(Extension::Quantity)
-            .map_err(ScalarError::from),
+        (F::ToQuantity | F::IsQuantity, []) => Quantity::parse(text).map(Extension::Quantity),
         (F::ToSemver | F::IsSemver, [] | [Value::Bool(false)]) => Semver::parse(text).map(Extension::Semver),
         (F::ToSemver | F::IsSemver, [Value::Bool(true)]) => {
             Semver::parse_normalized(text).map(Extension::Semver)

@@ -1,23 +1,9 @@
 //! The named formats of `format.named()`, with Kubernetes' messages.
 
+use svcnet_model::names::{NameFormat, Wording};
+
 use super::time::{Timestamp, parse_date};
 use super::url::Url;
-
-const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must \
-    start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is \
-    '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
-const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or \
-    '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is \
-    '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const LABEL_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an \
-    alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for \
-    validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
-const NAME: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
-    alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
-    '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-const LABEL_VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or \
-    '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex \
-    used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Format {
@@ -28,11 +14,7 @@ pub struct Format {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Syntax {
-    Label,
-    Subdomain,
-    Label1035,
-    QualifiedName,
-    LabelValue,
+    Name(NameFormat),
     Uri,
     Uuid,
     Byte,
@@ -43,11 +25,11 @@ enum Syntax {
 impl Format {
     pub(crate) fn named(name: &str) -> Option<Self> {
         let syntax = match name {
-            "dns1123Label" | "dns1123LabelPrefix" => Syntax::Label,
-            "dns1123Subdomain" | "dns1123SubdomainPrefix" => Syntax::Subdomain,
-            "dns1035Label" | "dns1035LabelPrefix" => Syntax::Label1035,
-            "qualifiedName" => Syntax::QualifiedName,
-            "labelValue" => Syntax::LabelValue,
+            "dns1123Label" | "dns1123LabelPrefix" => Syntax::Name(NameFormat::Label),
+            "dns1123Subdomain" | "dns1123SubdomainPrefix" => Syntax::Name(NameFormat::Subdomain),
+            "dns1035Label" | "dns1035LabelPrefix" => Syntax::Name(NameFormat::Label1035),
+            "qualifiedName" => Syntax::Name(NameFormat::QualifiedName),
+            "labelValue" => Syntax::Name(NameFormat::LabelValue),
             "uri" => Syntax::Uri,
             "uuid" => Syntax::Uuid,
             "byte" => Syntax::Byte,
@@ -65,9 +47,9 @@ impl Format {
     /// The length of the regular expression with which Kubernetes validates the format, which determines the cost.
     pub(crate) fn pattern_size(self) -> u64 {
         match self.syntax {
-            Syntax::Label | Syntax::Label1035 => 30,
-            Syntax::Subdomain | Syntax::QualifiedName => 60,
-            Syntax::LabelValue => 40,
+            Syntax::Name(NameFormat::Label | NameFormat::Label1035) => 30,
+            Syntax::Name(NameFormat::LabelValue) => 40,
+            Syntax::Name(_) => 60,
             Syntax::Uri => 1103,
             Syntax::Uuid => 70,
             Syntax::Byte => 84,
@@ -85,106 +67,38 @@ impl Format {
             text = &masked;
         }
 
-        let (length_max, is_valid, message) = match self.syntax {
-            Syntax::Label if has_subdomain_syntax(text) => (63, !text.contains('.'), "must not contain dots"),
-            Syntax::Label => (63, false, LABEL),
-            Syntax::Subdomain => (253, has_subdomain_syntax(text), SUBDOMAIN),
-            Syntax::Label1035 => (
-                63,
-                has_label_syntax(text) && text.starts_with(|c: char| c.is_ascii_lowercase()),
-                LABEL_1035,
-            ),
-            Syntax::LabelValue => (63, text.is_empty() || has_name_syntax(text), LABEL_VALUE),
-            Syntax::QualifiedName => return qualified_name(text),
+        let (is_valid, message) = match self.syntax {
+            Syntax::Name(format) => return format.validate(text, Wording::Cel),
             Syntax::Uri => {
                 return match Url::check(text) {
                     Ok(()) => Vec::new(),
                     Err(error) => vec![error.to_string()],
                 };
             }
-            Syntax::Uuid => (usize::MAX, is_uuid(text), "does not match the UUID format"),
-            Syntax::Byte => (usize::MAX, is_base64(text), "invalid base64"),
-            Syntax::Date => (usize::MAX, parse_date(text).is_some(), "invalid date"),
+            Syntax::Uuid => (is_uuid(text), "does not match the UUID format"),
+            Syntax::Byte => (is_base64(text), "invalid base64"),
+            Syntax::Date => (is_date(text), "invalid date"),
             Syntax::DateTime => (
-                usize::MAX,
                 Timestamp::parse(&text.to_ascii_uppercase()).is_some(),
                 "invalid datetime",
             ),
         };
 
-        problems(text, length_max, is_valid, message)
-    }
-}
-
-pub(crate) fn is_dns_label(text: &str) -> bool {
-    text.len() <= 63 && has_label_syntax(text)
-}
-
-pub(crate) fn is_dns_subdomain(text: &str) -> bool {
-    text.len() <= 253 && has_subdomain_syntax(text)
-}
-
-fn problems(text: &str, length_max: usize, is_valid: bool, message: &str) -> Vec<String> {
-    let mut problems = Vec::new();
-    if text.len() > length_max {
-        problems.push(format!("must be no more than {length_max} characters"));
-    }
-    if !is_valid {
-        problems.push(message.to_owned());
-    }
-
-    problems
-}
-
-fn qualified_name(text: &str) -> Vec<String> {
-    let (prefix, name) = match text.split_once('/') {
-        Some((prefix, name)) => (Some(prefix), name),
-        None => (None, text),
-    };
-    if name.contains('/') {
-        let rest = "with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
-        return vec![format!("a qualified name {NAME} {rest}")];
-    }
-
-    let mut all = Vec::new();
-    match prefix {
-        None => {}
-        Some("") => all.push("prefix part must be non-empty".to_owned()),
-        Some(prefix) => {
-            for problem in problems(prefix, 253, has_subdomain_syntax(prefix), SUBDOMAIN) {
-                all.push(format!("prefix part {problem}"));
-            }
+        if is_valid {
+            Vec::new()
+        } else {
+            vec![message.to_owned()]
         }
     }
-
-    if name.is_empty() {
-        all.push("name part must be non-empty".into());
-    }
-    for problem in problems(name, 63, has_name_syntax(name), NAME) {
-        all.push(format!("name part {problem}"));
-    }
-
-    all
 }
 
-fn has_name_syntax(text: &str) -> bool {
-    text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.ends_with(|c: char| c.is_ascii_alphanumeric())
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+/// The OpenAPI format `date`: `2006-01-02`.
+pub fn is_date(text: &str) -> bool {
+    parse_date(text).is_some()
 }
 
-fn has_label_syntax(text: &str) -> bool {
-    has_name_syntax(text) && !text.contains(|c: char| c.is_ascii_uppercase() || c == '_' || c == '.')
-}
-
-fn has_subdomain_syntax(text: &str) -> bool {
-    text.split('.').all(has_label_syntax)
-}
-
-/// Each dash is optional.
-fn is_uuid(text: &str) -> bool {
+/// The OpenAPI format `uuid`. Each dash is optional.
+pub fn is_uuid(text: &str) -> bool {
     let mut rest = text;
     for (index, length) in [8, 4, 4, 4, 12].into_iter().enumerate() {
         if index > 0 {
@@ -199,7 +113,8 @@ fn is_uuid(text: &str) -> bool {
     rest.is_empty()
 }
 
-fn is_base64(text: &str) -> bool {
+/// The OpenAPI format `byte`.
+pub fn is_base64(text: &str) -> bool {
     let digits = text.trim_end_matches('=');
     !text.is_empty()
         && text.len().is_multiple_of(4)

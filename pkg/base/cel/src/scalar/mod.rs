@@ -11,7 +11,8 @@ mod url;
 
 pub(crate) use double::parse_double;
 pub(crate) use error::ScalarError;
-pub(crate) use format::{Format, is_dns_label, is_dns_subdomain};
+pub(crate) use format::Format;
+pub use format::{is_base64, is_date, is_uuid};
 pub(crate) use quantity::Quantity;
 pub(crate) use semver::Semver;
 pub(crate) use text::{Piece, check_clause, decode_base64, escape_letter, format_double, next_piece, quote};

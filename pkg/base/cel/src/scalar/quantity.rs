@@ -2,9 +2,10 @@
 
 use std::cmp::Ordering;
 
-const NOT_A_QUANTITY: &str =
-    "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
-const UNKNOWN_SUFFIX: &str = "unable to parse quantity's suffix";
+use svcnet_model::types::{QuantityError, QuantityParts};
+
+use super::error::ScalarError;
+
 /// Kubernetes has no limit, and spends minutes on `1e2000000000`.
 const DIGITS_MAX: usize = 1000;
 /// The decimal places that a quantity has.
@@ -26,24 +27,22 @@ impl Quantity {
         quantity
     }
 
-    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
-        let (whole, rest) = split_digits(unsigned);
-        let (fraction, suffix) = rest.strip_prefix('.').map_or(("", rest), split_digits);
-        let exponent = suffix.trim_start_matches(|c| "eEinumkKMGTP".contains(c));
-        let (_, trailing) = split_digits(exponent.strip_prefix(['-', '+']).unwrap_or(exponent));
-        if text.is_empty() || !trailing.is_empty() {
-            return Err(NOT_A_QUANTITY);
+    pub(crate) fn parse(text: &str) -> Result<Self, ScalarError> {
+        if text.is_empty() {
+            return Err(QuantityError::Format.to_string().into());
         }
 
-        let (tens, kibis) = parse_suffix(suffix).ok_or(UNKNOWN_SUFFIX)?;
-        let whole = whole.trim_start_matches('0');
+        let parts = QuantityParts::parse(text).map_err(|error| error.to_string())?;
+        let QuantityParts { whole, fraction, .. } = parts;
+        let tens = parts.decimal_exponent();
+        let kibis = parts.binary_exponent() as usize / 10;
+
         let length = whole.len().max(1) + fraction.len();
         if length.saturating_add(tens.max(0) as usize) > DIGITS_MAX {
-            return Err("quantity has too many digits");
+            return Err("quantity has too many digits".into());
         }
 
-        let scale = i64::from(tens) - fraction.len() as i64;
+        let scale = tens - fraction.len() as i64;
         let is_compact = match kibis {
             0 => length <= 18 && scale >= -(PLACES as i64),
             _ => fraction.is_empty() && length + 3 * kibis <= 14,
@@ -51,11 +50,7 @@ impl Quantity {
 
         let compact_scale = if is_compact { Some(scale as i32) } else { None };
 
-        let mut quantity = Self::new(
-            text.starts_with('-'),
-            &format!("{whole}{fraction}"),
-            compact_scale,
-        );
+        let mut quantity = Self::new(parts.negative, &format!("{whole}{fraction}"), compact_scale);
         for _ in 0..kibis * 10 {
             quantity.digits = add(&quantity.digits, &quantity.digits, 1);
         }
@@ -181,26 +176,6 @@ impl Quantity {
 
         text
     }
-}
-
-fn split_digits(text: &str) -> (&str, &str) {
-    text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
-}
-
-/// The powers of 10 and of 1024.
-fn parse_suffix(suffix: &str) -> Option<(i32, usize)> {
-    const DECIMAL: [&str; 10] = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];
-    const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
-
-    if let Some(index) = DECIMAL.iter().position(|known| *known == suffix) {
-        return Some((index as i32 * 3 - 9, 0));
-    }
-    if let Some(index) = BINARY.iter().position(|known| *known == suffix) {
-        return Some((0, index + 1));
-    }
-
-    let exponent = suffix.strip_prefix(['e', 'E'])?.parse().ok()?;
-    Some((exponent, 0))
 }
 
 fn compare(left: &[u8], right: &[u8]) -> Ordering {

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use svcnet_api::names;
 use svcnet_api::types::{GoDuration, legacy};
-use svcnet_cel::Pattern;
+use svcnet_cel::{Pattern, is_base64, is_date, is_uuid};
 
 #[derive(Clone, Copy)]
 pub(super) struct Format(fn(&str) -> bool);
@@ -44,7 +44,7 @@ impl Format {
             "rgbcolor" => is_rgb_color,
             "ssn" => |text| matches_pattern!(text, r"^\d{3}[- ]\d{2}[- ]\d{4}$"),
             "uri" => is_request_uri,
-            "uuid" => |text| uuid_digits(text).is_some(),
+            "uuid" => is_uuid,
             "uuid3" => |text| uuid_digits(text).is_some_and(|digits| digits[12] == b'3'),
             "uuid4" => |text| is_rfc_uuid(text, b'4'),
             "uuid5" => |text| is_rfc_uuid(text, b'5'),
@@ -69,33 +69,8 @@ fn is_digits(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn is_base64(text: &str) -> bool {
-    let data = text.trim_end_matches('=');
-    !text.is_empty()
-        && text.len().is_multiple_of(4)
-        && text.len() - data.len() <= 2
-        && data
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/')
-}
-
-/// Each dash is optional.
-fn uuid_digits(mut text: &str) -> Option<Vec<u8>> {
-    let mut digits = Vec::new();
-    for length in [8, 4, 4, 4, 12] {
-        if !digits.is_empty() {
-            text = text.strip_prefix('-').unwrap_or(text);
-        }
-
-        let (group, rest) = text.split_at_checked(length)?;
-        if !is_hex(group) {
-            return None;
-        }
-        digits.extend(group.bytes());
-        text = rest;
-    }
-
-    if text.is_empty() { Some(digits) } else { None }
+fn uuid_digits(text: &str) -> Option<Vec<u8>> {
+    is_uuid(text).then(|| text.bytes().filter(u8::is_ascii_hexdigit).collect())
 }
 
 fn is_rfc_uuid(text: &str, version: u8) -> bool {
@@ -113,40 +88,6 @@ fn has_mac_groups(text: &str, separator: char, width: usize) -> bool {
         && text
             .split(separator)
             .all(|group| group.len() == width && is_hex(group))
-}
-
-fn is_date(text: &str) -> bool {
-    let Some((year, month, day)) = date_parts(text) else {
-        return false;
-    };
-
-    let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let days = match month {
-        2 if is_leap => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => 0,
-    };
-    (1..=days).contains(&day)
-}
-
-/// The year, month and day of `2006-01-02`.
-fn date_parts(text: &str) -> Option<(u16, u16, u16)> {
-    let (year, rest) = text.split_once('-')?;
-    let (month, day) = rest.split_once('-')?;
-    Some((
-        fixed_width(year, 4)?,
-        fixed_width(month, 2)?,
-        fixed_width(day, 2)?,
-    ))
-}
-
-fn fixed_width(digits: &str, width: usize) -> Option<u16> {
-    if digits.len() != width || !is_digits(digits) {
-        return None;
-    }
-    digits.parse().ok()
 }
 
 /// Like Kubernetes, this accepts any character for the decimal point, and ignores what follows a second `T`.

@@ -29,7 +29,7 @@ pub use pod_requests::{PodWithRequests, ResourceAmounts, is_pod_level};
 pub use pod_resize::ResizeStatus;
 pub use port::{NodePort, NodePortRange};
 pub use protocol::Protocol;
-pub use quantity::{QuantityError, Total, Usage, canonical_quantity, nano_quantity};
+pub use quantity::{QuantityError, QuantityParts, Total, Usage, canonical_quantity, nano_quantity};
 
 use std::fmt;
 

@@ -54,11 +54,54 @@ const BINARY: [(&str, u32); 6] = [
     ("Ei", 60),
 ];
 
-struct QuantityParts<'a> {
-    negative: bool,
-    whole: &'a str,
-    fraction: &'a str,
+/// The syntax of a quantity, whatever its magnitude.
+pub struct QuantityParts<'a> {
+    pub negative: bool,
+    /// The digits before the point, without leading zeros.
+    pub whole: &'a str,
+    pub fraction: &'a str,
     format: Format,
+}
+
+impl<'a> QuantityParts<'a> {
+    /// Missing digits count as 0, even in an empty text.
+    pub fn parse(text: &'a str) -> Result<Self, QuantityError> {
+        let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+        let (whole, rest) = split_digits(unsigned);
+        let (fraction, suffix) = match rest.strip_prefix('.') {
+            Some(rest) => split_digits(rest),
+            None => ("", rest),
+        };
+
+        let after_letters = suffix.trim_start_matches(|c| "eEinumkKMGTP".contains(c));
+        let exponent = after_letters.strip_prefix(['+', '-']).unwrap_or(after_letters);
+        if !exponent.bytes().all(|b| b.is_ascii_digit()) {
+            return Err(QuantityError::Format);
+        }
+
+        Ok(Self {
+            negative: text.starts_with('-'),
+            whole: whole.trim_start_matches('0'),
+            fraction,
+            format: format(suffix).ok_or(QuantityError::Suffix)?,
+        })
+    }
+
+    /// The power of ten that the suffix stands for.
+    pub fn decimal_exponent(&self) -> i64 {
+        match self.format {
+            Format::Decimal(exponent) | Format::Exponent(exponent) => exponent,
+            Format::Binary(_) => 0,
+        }
+    }
+
+    /// The power of two that the suffix stands for.
+    pub fn binary_exponent(&self) -> u32 {
+        match self.format {
+            Format::Decimal(_) | Format::Exponent(_) => 0,
+            Format::Binary(exponent) => exponent,
+        }
+    }
 }
 
 /// Converts `0.5` to `500m`, and `1024Mi` to `1Gi`. Rounds up to billionths.
@@ -68,7 +111,7 @@ pub fn canonical_quantity(text: &str) -> Result<String, QuantityError> {
         return Err(QuantityError::Format);
     }
 
-    let parts = parse(text)?;
+    let parts = QuantityParts::parse(text)?;
     if is_kept(&parts) {
         return Ok(text.to_string());
     }
@@ -124,7 +167,7 @@ impl Total {
 
     /// Parses a quantity. Invalid and negative quantities count as 0.
     pub fn of(text: &str) -> Self {
-        match parse(text.trim()) {
+        match QuantityParts::parse(text.trim()) {
             Ok(parts) if !parts.negative => Self {
                 nano: nano(&parts),
                 is_binary: matches!(parts.format, Format::Binary(_)),
@@ -178,31 +221,9 @@ impl fmt::Display for Total {
 
 /// The amount in billionths, for comparisons. It saturates at Go's maximum.
 pub fn nano_quantity(text: &str) -> Result<i128, QuantityError> {
-    let parts = parse(text.trim())?;
+    let parts = QuantityParts::parse(text.trim())?;
     let nano = i128::try_from(nano(&parts)).unwrap_or(i128::MAX);
     Ok(if parts.negative { -nano } else { nano })
-}
-
-fn parse(text: &str) -> Result<QuantityParts<'_>, QuantityError> {
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let (whole, rest) = split_digits(unsigned);
-    let (fraction, suffix) = match rest.strip_prefix('.') {
-        Some(rest) => split_digits(rest),
-        None => ("", rest),
-    };
-
-    let after_letters = suffix.trim_start_matches(|c| "eEinumkKMGTP".contains(c));
-    let exponent = after_letters.strip_prefix(['+', '-']).unwrap_or(after_letters);
-    if !exponent.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(QuantityError::Format);
-    }
-
-    Ok(QuantityParts {
-        negative: text.starts_with('-'),
-        whole: whole.trim_start_matches('0'),
-        fraction,
-        format: format(suffix).ok_or(QuantityError::Suffix)?,
-    })
 }
 
 /// Splits `text` after its leading digits.
@@ -261,11 +282,8 @@ fn nano(parts: &QuantityParts<'_>) -> u128 {
     let kept = &digits[..digits.len().min(36)];
     let cut = i64::try_from(digits.len() - kept.len()).unwrap_or(i64::MAX);
     let fraction = i64::try_from(parts.fraction.len()).unwrap_or(i64::MAX);
-    let (exponent, factor) = match parts.format {
-        Format::Decimal(exponent) | Format::Exponent(exponent) => (exponent, 1),
-        Format::Binary(exponent) => (0, 1_u128 << exponent),
-    };
-    let scale = exponent + NANO + cut - fraction;
+    let factor = 1_u128 << parts.binary_exponent();
+    let scale = parts.decimal_exponent() + NANO + cut - fraction;
 
     let Some(value) = kept
         .parse::<u128>()

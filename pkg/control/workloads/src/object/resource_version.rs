@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use svcnet_api::meta::canonical_revision;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ResourceVersion {
     Number(u64),
@@ -11,9 +13,9 @@ pub(crate) enum ResourceVersion {
 
 impl ResourceVersion {
     pub(crate) fn of(text: &str) -> Self {
-        match text.parse() {
-            Ok(number) if !text.starts_with(['0', '+']) => Self::Number(number),
-            _ => Self::Text(text.into()),
+        match canonical_revision(text) {
+            Some(number) => Self::Number(number),
+            None => Self::Text(text.into()),
         }
     }
 

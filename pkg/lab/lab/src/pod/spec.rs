@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use svcnet_model::names::port_name;
 use svcnet_model::types::{NodeIps, Protocol};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -65,7 +66,7 @@ impl FromStr for ContainerPort {
             return Err(SpecError::Port(text.to_string()));
         };
         if let Some(name) = name
-            && !is_port_name(name)
+            && !port_name(name).is_empty()
         {
             return Err(SpecError::PortName(name.to_string()));
         }
@@ -86,18 +87,6 @@ impl fmt::Display for ContainerPort {
         }
         Ok(())
     }
-}
-
-/// An IANA service name (RFC 6335), as Kubernetes validates it.
-fn is_port_name(name: &str) -> bool {
-    (1..=15).contains(&name.len())
-        && name
-            .bytes()
-            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
-        && name.contains(|c: char| c.is_ascii_lowercase())
-        && !name.starts_with('-')
-        && !name.ends_with('-')
-        && !name.contains("--")
 }
 
 /// Splits KEY=VALUE. The API server validates both parts.
