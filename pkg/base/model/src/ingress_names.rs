@@ -1,6 +1,8 @@
 //! Names of the objects and files that the ingress creates. Builds without the ingress need them too, to
 //! recognize what other nodes or an earlier installation created.
 
+use svcnet_fnv::{BASIS_32, fnv1a_32};
+
 /// The namespace of ingress-nginx, where users and their tools expect the ingress.
 pub const NAMESPACE: &str = "ingress-nginx";
 /// The name of the ingress's Service and ConfigMap, and the prefix of its Pods.
@@ -34,10 +36,19 @@ pub fn label_value(gateway: &str) -> String {
 }
 
 fn shortened(name: &str, gateway: &str) -> String {
-    // FNV-1a, which distinguishes names that are cut or differ by dots only.
-    let hash = gateway.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
-        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-    });
+    // The hash distinguishes names that are cut or differ by dots only.
+    let hash = fnv1a_32(BASIS_32, gateway.as_bytes());
     let start: String = name.replace('.', "-").chars().take(NAME_MAX - 9).collect();
     format!("{}-{hash:08x}", start.trim_end_matches('-'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A Gateway would get another Service, and another address, if this changed.
+    #[test]
+    fn the_hash_in_a_name_is_fixed() {
+        assert_eq!(service_name("a.b"), "svcnet-gateway-a-b-108bf50c");
+    }
 }

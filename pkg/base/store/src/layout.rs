@@ -1,6 +1,8 @@
 //! The keys of the store's records, and the summary that each batch writes. The crate's documentation has the
 //! table.
 
+use svcnet_fnv::{BASIS_64, fnv1a_64};
+
 use crate::log::Record;
 
 pub(crate) const KEY_LIMIT: &[u8] = b"mlimit";
@@ -86,13 +88,8 @@ impl Totals {
 
 /// A hash of an object and its revision (FNV-1a, mixed so that sums differ).
 pub(crate) fn mark(key: &[u8], revision: u64) -> u64 {
-    let revision = revision.to_be_bytes();
-    let hash = key
-        .iter()
-        .chain(&revision)
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+    let hash = fnv1a_64(BASIS_64, key);
+    let hash = fnv1a_64(hash, &revision.to_be_bytes());
     (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
@@ -111,4 +108,15 @@ pub(crate) fn last_change_key(collection: &str) -> Vec<u8> {
 /// The associated data of an object's encrypted value: its key, and the revision at which it was written.
 pub(crate) fn place(collection: &str, path: &str, revision: u64) -> Vec<u8> {
     [&object_key(collection, path)[..], &revision.to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Existing stores would fail verification if this changed.
+    #[test]
+    fn the_mark_of_an_object_is_fixed() {
+        assert_eq!(mark(b"key", 7), 0x7e3d_2871_8372_88fd);
+    }
 }

@@ -1,13 +1,15 @@
 //! Hashes in names, in the form that Kubernetes gives them: `nginx-7f456874f4`.
 
+use svcnet_fnv::{BASIS_32, fnv1_32, fnv1a_32};
+
 /// The characters of `SafeEncodeString` (apimachinery, util/rand): none of them forms a word.
 const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// Hashes a string for use in a name. `collisions` counts other objects that had the same name.
 pub(crate) fn name_hash(text: &str, collisions: Option<i32>) -> String {
-    let mut hash = fnv1a(0x811c_9dc5, text.as_bytes());
+    let mut hash = fnv1a_32(BASIS_32, text.as_bytes());
     if let Some(collisions) = collisions {
-        hash = fnv1a(hash, &i64::from(collisions).to_le_bytes());
+        hash = fnv1a_32(hash, &i64::from(collisions).to_le_bytes());
     }
     encode(hash)
 }
@@ -15,8 +17,8 @@ pub(crate) fn name_hash(text: &str, collisions: Option<i32>) -> String {
 /// The hash in the name of a ControllerRevision, as in Kubernetes (`HashControllerRevision`): it covers the
 /// data and the collision count in decimal.
 pub(crate) fn revision_hash(data: &str, collisions: i32) -> String {
-    let hash = fnv1(0x811c_9dc5, data.as_bytes());
-    encode(fnv1(hash, collisions.to_string().as_bytes()))
+    let hash = fnv1_32(BASIS_32, data.as_bytes());
+    encode(fnv1_32(hash, collisions.to_string().as_bytes()))
 }
 
 fn encode(hash: u32) -> String {
@@ -24,21 +26,6 @@ fn encode(hash: u32) -> String {
         .bytes()
         .map(|digit| char::from(ALPHABET[usize::from(digit) % ALPHABET.len()]))
         .collect()
-}
-
-const PRIME: u32 = 0x0100_0193;
-
-fn fnv1a(start: u32, bytes: &[u8]) -> u32 {
-    bytes
-        .iter()
-        .fold(start, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(PRIME))
-}
-
-/// Go's `fnv.New32`, which multiplies first.
-fn fnv1(start: u32, bytes: &[u8]) -> u32 {
-    bytes
-        .iter()
-        .fold(start, |hash, byte| hash.wrapping_mul(PRIME) ^ u32::from(*byte))
 }
 
 #[cfg(test)]
@@ -53,8 +40,13 @@ mod tests {
             "{hash}"
         );
         assert_ne!(hash, name_hash("{}", Some(1)));
-        // The test vectors of FNV for "a".
-        assert_eq!(fnv1a(0x811c_9dc5, b"a"), 0xe40c_292c);
-        assert_eq!(fnv1(0x811c_9dc5, b"a"), 0x050c_5d7e);
+    }
+
+    /// The hashes are in the names and labels of stored objects.
+    #[test]
+    fn hashes_are_fixed() {
+        assert_eq!(name_hash("{}", None), "5859f96865");
+        assert_eq!(name_hash("{}", Some(1)), "648d6bd896");
+        assert_eq!(revision_hash("{}", 1), "cccc864bb");
     }
 }

@@ -5,6 +5,7 @@
 //! etcd therefore cover them without knowing their definitions.
 
 use svcnet_api::Kind;
+use svcnet_fnv::{BASIS_32, fnv1a_32};
 use svcnet_store::{Collection, Event, Key, ListError, Range, Snapshot, Store};
 
 /// Kinds in one collection share its history, and wake each other's watches. Part of the store's format.
@@ -66,9 +67,7 @@ pub(super) fn resource_of(path: &str) -> &str {
 
 /// 32-bit FNV-1a, folded. Part of the store's format.
 fn shard(resource: &str) -> usize {
-    let hash = resource.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
-        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-    });
+    let hash = fnv1a_32(BASIS_32, resource.as_bytes());
     usize::try_from((hash ^ (hash >> 16)) % SHARED_COLLECTIONS).unwrap_or_default()
 }
 

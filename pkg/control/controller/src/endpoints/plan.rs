@@ -6,6 +6,7 @@ use std::fmt;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use svcnet_api::types::ObjectKey;
+use svcnet_fnv::{BASIS_64, fnv1a_64};
 
 use super::desired::{Desired, Group, sorted};
 use super::model::{ANNOTATION_OVER_CAPACITY, Endpoint, Endpoints, Family, ForeignMetadata, Labels, Slice};
@@ -356,7 +357,7 @@ fn free_name(service: &str, owner: &str, family: Family, taken: &HashSet<String>
     let base: String = service.chars().take(NAME_BASE_MAX).collect();
     let mut number = 0u64;
     loop {
-        let mut hash = fnv1a(format!("{owner}/{}/{number}", family.as_str()).as_bytes());
+        let mut hash = name_hash(format!("{owner}/{}/{number}", family.as_str()).as_bytes());
         let mut name = format!("{base}-");
         for _ in 0..5 {
             let length = NAME_ALPHABET.len() as u64;
@@ -375,10 +376,8 @@ fn free_name(service: &str, owner: &str, family: Family, taken: &HashSet<String>
 }
 
 /// FNV-1a with a final mix: stable across builds, and well distributed.
-fn fnv1a(bytes: &[u8]) -> u64 {
-    let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    });
+fn name_hash(bytes: &[u8]) -> u64 {
+    let hash = fnv1a_64(BASIS_64, bytes);
     (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 8
 }
 

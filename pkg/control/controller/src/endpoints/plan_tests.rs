@@ -484,3 +484,9 @@ fn outdated_hints_are_removed() {
     let text = held.converge(&desired(&service(json!({})), &pods));
     assert!(text.starts_with("update slice"), "{text}");
 }
+
+/// Servers of different versions must choose the same name for a slice.
+#[test]
+fn the_hash_in_a_name_is_fixed() {
+    assert_eq!(name_hash(b"uid/IPv4/0"), 0x00f5_f5d5_0706_48fa);
+}

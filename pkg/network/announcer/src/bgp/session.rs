@@ -13,6 +13,7 @@ use ipnet::IpNet;
 use k8s_openapi::ByteString;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject};
+use svcnet_fnv::{BASIS_32, fnv1a_32};
 use svcnet_model::metallb::bgp::{Password, Peer, RemoteAsn};
 use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::backoff::Backoff;
@@ -188,10 +189,11 @@ impl Session {
             });
 
         // On IPv6-only nodes, any number that is unique in the AS will do (RFC 6286).
-        self.peer
-            .router_id
-            .or(ipv4)
-            .unwrap_or_else(|| fnv1a(&self.context.node_name).max(1).into())
+        self.peer.router_id.or(ipv4).unwrap_or_else(|| {
+            fnv1a_32(BASIS_32, self.context.node_name.as_bytes())
+                .max(1)
+                .into()
+        })
     }
 
     async fn negotiate(&self, connection: &mut Connection, is_first: bool) -> Result<Negotiated, Failure> {
@@ -385,12 +387,6 @@ fn password_of(secret: &DynamicObject) -> Option<String> {
     let encoded = secret.data.pointer("/data/password")?;
     let ByteString(bytes) = serde_json::from_value(encoded.clone()).ok()?;
     String::from_utf8(bytes).ok().filter(|text| !text.is_empty())
-}
-
-fn fnv1a(text: &str) -> u32 {
-    text.bytes().fold(0x811c_9dc5, |hash, byte| {
-        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-    })
 }
 
 fn deadline_after(timeout: Option<Duration>) -> Option<Instant> {

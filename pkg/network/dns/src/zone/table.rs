@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use svcnet_fnv::{BASIS_64, fnv1a_64};
+
 const SHARDS: usize = 1024;
 
 /// A value that contains its own key.
@@ -119,9 +121,7 @@ impl<V: Entry> Table<V> {
 /// The shard of a key, by folded FNV-1a. Crafted names can fill one shard, but lookups in it stay
 /// logarithmic.
 fn shard_of(key: &[u8]) -> usize {
-    let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, &byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
+    let hash = fnv1a_64(BASIS_64, key);
     ((hash >> 32) ^ hash) as usize % SHARDS
 }
 

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use http::HeaderValue;
 use jiff::Timestamp;
+use svcnet_fnv::{BASIS_64, fnv1a_64};
 
 use crate::routing::request::Scheme;
 use crate::routing::settings::Affinity;
@@ -46,9 +47,7 @@ pub(super) fn next(endpoints: &[SocketAddr], tried: &[SocketAddr], order: Order)
 
 /// FNV-1a, which is stable across nodes and versions.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
-    mix(bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
-    }))
+    mix(fnv1a_64(BASIS_64, bytes))
 }
 
 /// The MurmurHash3 finalizer, which spreads the hashes of similar strings.
@@ -190,5 +189,11 @@ mod tests {
             ),
             "{cookie:?}"
         );
+    }
+
+    /// Clients would lose their affinity in an upgrade if this changed.
+    #[test]
+    fn the_hash_is_fixed() {
+        assert_eq!(hash(b"10.0.0.1:80"), 0x5ed8_f827_5e47_a14a);
     }
 }

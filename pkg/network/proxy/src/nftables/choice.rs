@@ -8,6 +8,7 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use svcnet_fnv::{BASIS_64, fnv1a_64};
 use svcnet_netlink::nft::ChosenBy;
 
 use super::maglev;
@@ -84,20 +85,13 @@ fn lane(key: FrontendKey) -> u8 {
 
 /// A hash that is the same on every node and in every build: FNV-1a with the finalizer of SplitMix64.
 pub(crate) fn hash(ip: IpAddr, port: u16, salt: u64) -> u64 {
-    let mut hash = 0xcbf2_9ce4_8422_2325 ^ salt;
+    let mut hash = BASIS_64 ^ salt;
     hash = match ip {
-        IpAddr::V4(ip) => fnv1a(hash, &ip.octets()),
-        IpAddr::V6(ip) => fnv1a(hash, &ip.octets()),
+        IpAddr::V4(ip) => fnv1a_64(hash, &ip.octets()),
+        IpAddr::V6(ip) => fnv1a_64(hash, &ip.octets()),
     };
-    hash = fnv1a(hash, &port.to_be_bytes());
+    hash = fnv1a_64(hash, &port.to_be_bytes());
     mix(hash)
-}
-
-fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
-    for byte in bytes {
-        hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    hash
 }
 
 /// Whether each endpoint has exactly one index. Endpoints then keep their indexes, and a change moves few
@@ -262,5 +256,11 @@ mod tests {
         for scheduler in [Scheduler::Wrr, Scheduler::Mh] {
             assert!(table(scheduler, many).len() <= ENDPOINTS_MAX, "{scheduler}");
         }
+    }
+
+    /// Nodes of different versions must choose the same endpoint.
+    #[test]
+    fn the_hash_is_fixed() {
+        assert_eq!(hash(IpAddr::from([10, 0, 0, 1]), 80, 6), 0x1178_d2e3_1486_570f);
     }
 }
