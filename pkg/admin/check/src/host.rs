@@ -1,10 +1,10 @@
 //! Checks outside the kernel: directories, ports, other software, and programs that administrators use.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
+use svcnet_files::search_path;
 use svcnet_firewall::{Settings, leftovers};
 use svcnet_model::wellknown::{
     API_PORT, DEFAULT_DATA_DIR, DEFAULT_RUN_DIR, RELAYED_NAME, VPN_NAME, VXLAN_NAME, WIREGUARD_LINKS,
@@ -254,10 +254,7 @@ fn writable(dir: &Path) -> anyhow::Result<()> {
 }
 
 fn on_path(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path)
-        .map(|dir| dir.join(program))
-        .find(|file| {
-            std::fs::metadata(file).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
-        })
+    search_path::candidates(program)
+        .into_iter()
+        .find(|file| search_path::is_program(file))
 }

@@ -6,50 +6,27 @@ use std::{fs, io};
 use anyhow::bail;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
+use svcnet_files::mountinfo::{self, Mount};
 
-/// A line of proc_pid_mountinfo(5).
-struct Mount<'a> {
-    id: &'a str,
-    parent: &'a str,
-    device: &'a str,
-    /// The mounted directory, within its file system.
-    root: PathBuf,
-    point: PathBuf,
-}
-
-impl<'a> Mount<'a> {
-    fn parse(line: &'a str) -> Option<Self> {
-        let mut fields = line.split(' ');
-        Some(Self {
-            id: fields.next()?,
-            parent: fields.next()?,
-            device: fields.next()?,
-            root: unescaped(fields.next()?),
-            point: unescaped(fields.next()?),
-        })
-    }
-
-    /// Whether it shows the directory that it covers.
-    fn is_bound_to_itself(&self, parent: &Self) -> bool {
-        let covered = self.point.strip_prefix(&parent.point);
-        self.device == parent.device && covered.is_ok_and(|covered| parent.root.join(covered) == self.root)
-    }
+/// Whether a mount shows the directory that it covers.
+fn is_bound_to_itself(mount: &Mount, parent: &Mount) -> bool {
+    let covered = mount.point.strip_prefix(&parent.point);
+    mount.device == parent.device && covered.is_ok_and(|covered| parent.root.join(covered) == mount.root)
 }
 
 /// The mounts of a kubelet with this root directory, the innermost first. Unless the directory is on a shared
 /// mount, the kubelet binds it to itself. Any other mount of the directory is the administrator's.
 pub(crate) fn of_kubelet(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let resolved = dir.canonicalize().unwrap_or_else(|_| dir.into());
-    Ok(of_kubelet_in(&mountinfo()?, &resolved))
+    Ok(of_kubelet_in(&mountinfo::read()?, &resolved))
 }
 
-fn of_kubelet_in(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
-    let all: Vec<Mount<'_>> = mountinfo.lines().filter_map(Mount::parse).collect();
+fn of_kubelet_in(all: &[Mount], dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     // Later mounts may be inside earlier ones, or cover them.
     for mount in all.iter().rev().filter(|mount| mount.point.starts_with(dir)) {
-        let parent = all.iter().find(|parent| parent.id == mount.parent);
-        if mount.point != dir || parent.is_some_and(|parent| mount.is_bound_to_itself(parent)) {
+        let parent = all.iter().find(|parent| parent.id == mount.parent_id);
+        if mount.point != dir || parent.is_some_and(|parent| is_bound_to_itself(mount, parent)) {
             found.push(mount.point.clone());
         }
     }
@@ -58,12 +35,7 @@ fn of_kubelet_in(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
 }
 
 pub(crate) fn points() -> io::Result<Vec<PathBuf>> {
-    let text = mountinfo()?;
-    Ok(text
-        .lines()
-        .filter_map(Mount::parse)
-        .map(|mount| mount.point)
-        .collect())
+    Ok(mountinfo::read()?.into_iter().map(|mount| mount.point).collect())
 }
 
 /// Whether a directory is or contains a mount point. Unknown counts as yes.
@@ -74,20 +46,6 @@ pub(crate) fn has_mounts(path: &Path) -> bool {
     };
 
     points.iter().any(|point| point.starts_with(&resolved))
-}
-
-fn mountinfo() -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
-}
-
-/// Decodes the octal escapes that the kernel uses for spaces and backslashes.
-fn unescaped(text: &str) -> PathBuf {
-    let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    let mut text = text.to_string();
-    for (code, character) in codes {
-        text = text.replace(code, character);
-    }
-    text.into()
 }
 
 /// Succeeds if the mount is gone, as it is after the removal of a peer that it was propagated from.
@@ -103,11 +61,7 @@ pub(crate) fn is_removable(path: &Path) -> bool {
     let Ok(mut entries) = fs::read_dir(path) else {
         return false;
     };
-    let text = mountinfo().unwrap_or_default();
-    let is_mount_point = text
-        .lines()
-        .filter_map(Mount::parse)
-        .any(|mount| mount.point == path);
+    let is_mount_point = points().unwrap_or_default().iter().any(|point| point == path);
 
     entries.next().is_some() || !is_mount_point
 }
@@ -115,13 +69,11 @@ pub(crate) fn is_removable(path: &Path) -> bool {
 /// Removes a directory, but never the contents of a mount inside it.
 pub(crate) fn remove_directory(path: &Path) -> anyhow::Result<()> {
     let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
-    let text = mountinfo()?;
-    let inner = text
-        .lines()
-        .filter_map(Mount::parse)
-        .find(|mount| mount.point.starts_with(&resolved) && mount.point != resolved);
-    if let Some(mount) = inner {
-        bail!("{} is mounted inside it", mount.point.display());
+    let inner = points()?
+        .into_iter()
+        .find(|point| point.starts_with(&resolved) && *point != resolved);
+    if let Some(point) = inner {
+        bail!("{} is mounted inside it", point.display());
     }
 
     match fs::remove_dir_all(path) {
@@ -139,7 +91,8 @@ mod tests {
     const ROOT: &str = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n";
 
     fn found(lines: &str) -> Vec<PathBuf> {
-        of_kubelet_in(&format!("{ROOT}{lines}"), Path::new("/var/lib/kubelet"))
+        let mounts = mountinfo::parse(format!("{ROOT}{lines}").as_bytes());
+        of_kubelet_in(&mounts, Path::new("/var/lib/kubelet"))
     }
 
     #[test]

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use svcnet_cni::cri::{Error, Runtime, SOCKETS};
+use svcnet_files::search_path::is_program;
 use svcnet_programs::Component;
 
 use crate::container_runtime::{self, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
-use crate::search::{is_program, managed, of_host, of_services};
+use crate::search::{managed, of_host, of_services};
 
 /// The state of the container runtime that svcnet did not install.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use svcnet_check::{Finding, Verdict};
 use svcnet_cni::cri::{Error, Runtime};
+use svcnet_files::search_path::is_program;
 use svcnet_model::Fields as _;
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 use svcnet_programs::Component;
@@ -16,7 +17,7 @@ use crate::containerd::{SOCKET, foreign};
 use crate::findings::{finding, fine, missing};
 use crate::kubelet_fields::KUBELET_CONFIGURATION;
 use crate::schema::Kind;
-use crate::search::{find, is_program, of_host};
+use crate::search::{find, of_host};
 use crate::{PORT, files, host_programs};
 
 /// Written by kubeadm when a host joins a cluster.

@@ -1,11 +1,10 @@
 //! Searches for programs, among those that svcnet has installed and on the host.
 
-use std::ffi::OsStr;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use svcnet_files::search_path::{is_program, with_fallbacks};
 use svcnet_programs::Directory;
 
 /// Additional directories to search. systemd's default PATH lacks the last one, which systems with a
@@ -41,7 +40,7 @@ pub(crate) fn of_services(program: &str) -> Option<PathBuf> {
         return of_host(program);
     };
     find_in(
-        &with_more_directories(path.as_ref()),
+        &with_fallbacks(path.as_ref(), &MORE_DIRECTORIES),
         program,
         Directory::standard().path(),
     )
@@ -56,20 +55,7 @@ fn systemd_path() -> Option<String> {
 
 /// The directories of the host's programs.
 pub(crate) fn search_path() -> Vec<PathBuf> {
-    with_more_directories(&std::env::var_os("PATH").unwrap_or_default())
-}
-
-fn with_more_directories(path: &OsStr) -> Vec<PathBuf> {
-    let mut directories: Vec<PathBuf> = std::env::split_paths(path)
-        .filter(|dir| dir.is_absolute())
-        .collect();
-    for dir in MORE_DIRECTORIES.map(PathBuf::from) {
-        if !directories.contains(&dir) {
-            directories.push(dir);
-        }
-    }
-
-    directories
+    with_fallbacks(&std::env::var_os("PATH").unwrap_or_default(), &MORE_DIRECTORIES)
 }
 
 /// Searches the directories, and skips links into `ignored`.
@@ -79,10 +65,6 @@ fn find_in(directories: &[PathBuf], program: &str, ignored: &Path) -> Option<Pat
         .iter()
         .map(|dir| dir.join(program))
         .find(|file| is_program(file) && fs::canonicalize(file).is_ok_and(|real| !real.starts_with(&ignored)))
-}
-
-pub(crate) fn is_program(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
 #[cfg(test)]

@@ -3,6 +3,11 @@
 //!
 //! Exceptions are files that are synced otherwise or never: leases of pods (`cni::ipam`) and the journal of
 //! watched objects (`runtime::watch::journal`).
+//!
+//! [`mountinfo`] lists the mounts, and [`search_path`] finds programs.
+
+pub mod mountinfo;
+pub mod search_path;
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};

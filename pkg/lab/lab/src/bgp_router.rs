@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use svcnet_files::search_path;
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::sysctl;
 
@@ -20,10 +21,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Finds BIRD, so that `lab up` can fail before it creates anything.
 pub fn program() -> anyhow::Result<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .chain(["/usr/sbin".into()])
-        .map(|directory| directory.join("bird"))
+    search_path::candidates("bird")
+        .into_iter()
+        .chain(["/usr/sbin/bird".into()])
         .find(|bird| bird.is_file())
         .context("--bgp needs BIRD 2 or later: install it, for example with `apt install bird2`")
 }

@@ -1,12 +1,11 @@
 //! Files for the administrator's convenience: shell completion, and root's kubeconfig. svcnet works without
 //! them.
 
-use std::env;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use serde_json::Value;
-use svcnet_files::{PRIVATE, READABLE};
+use svcnet_files::{PRIVATE, READABLE, search_path};
 use svcnet_model::wellknown::API_PORT;
 
 use super::disk::DesiredFile;
@@ -50,8 +49,7 @@ pub(crate) fn completion_files() -> Vec<DesiredFile> {
 }
 
 pub(crate) fn has_program(name: &str) -> bool {
-    let path = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&path).any(|dir| dir.join(name).is_file())
+    search_path::candidates(name).iter().any(|file| file.is_file())
 }
 
 /// Root's default kubeconfig on a server.

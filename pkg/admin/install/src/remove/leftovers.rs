@@ -1,9 +1,7 @@
 //! Releases what svcnet's containerd has left: processes and mounts. After a successful cleanup, these belong
 //! to containers that were not the kubelet's, or to a containerd that was started by hand.
 
-use std::ffi::OsString;
 use std::fs;
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -11,6 +9,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use svcnet_files::mountinfo::{self, Mount};
 use svcnet_programs::Directory;
 
 use crate::host::disk;
@@ -26,7 +25,7 @@ pub(super) fn release(directories: &[PathBuf]) -> anyhow::Result<()> {
         _ = kill(pid, Signal::SIGKILL);
     }
 
-    let table = fs::read("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;
+    let table = mountinfo::read().context("read /proc/self/mountinfo")?;
     for dir in directories {
         let Ok(dir) = fs::canonicalize(dir) else { continue };
         for mount in mounts_below(&table, &dir).iter().rev() {
@@ -85,38 +84,12 @@ fn children(pid: Pid) -> Vec<Pid> {
 }
 
 /// The mount points strictly below a directory, in the order of mounting.
-fn mounts_below(mountinfo: &[u8], dir: &Path) -> Vec<PathBuf> {
-    mountinfo
-        .split(|byte| *byte == b'\n')
-        .filter_map(|line| line.split(|byte| *byte == b' ').nth(4))
-        .map(unescape)
+fn mounts_below(table: &[Mount], dir: &Path) -> Vec<PathBuf> {
+    table
+        .iter()
+        .map(|mount| mount.point.clone())
         .filter(|mount| mount.starts_with(dir) && mount != dir)
         .collect()
-}
-
-/// The kernel writes blanks and backslashes as three octal digits after a backslash.
-fn unescape(field: &[u8]) -> PathBuf {
-    let mut bytes = Vec::new();
-    let mut rest = field;
-    loop {
-        match rest {
-            [] => return OsString::from_vec(bytes).into(),
-            [
-                b'\\',
-                high @ b'0'..=b'3',
-                middle @ b'0'..=b'7',
-                low @ b'0'..=b'7',
-                tail @ ..,
-            ] => {
-                bytes.push(((high - b'0') << 6) | ((middle - b'0') << 3) | (low - b'0'));
-                rest = tail;
-            }
-            [byte, tail @ ..] => {
-                bytes.push(*byte);
-                rest = tail;
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -128,7 +101,7 @@ mod tests {
         let table = b"1 0 8:1 / /my\\040data/containerd rw - ext4 /dev/sdb rw\n\
             2 1 0:2 / /my\\040data/containerd/a/rootfs rw - overlay overlay rw\n\
             3 0 0:3 / /my\\040data/containerd2 rw - tmpfs tmpfs rw\n";
-        let mounts = mounts_below(table, Path::new("/my data/containerd"));
+        let mounts = mounts_below(&mountinfo::parse(table), Path::new("/my data/containerd"));
         assert_eq!(mounts, [Path::new("/my data/containerd/a/rootfs")]);
     }
 }

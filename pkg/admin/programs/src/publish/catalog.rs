@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError};
 
 use serde_json::json;
 use svcnet_api::{ApiError, Reason};
+use svcnet_files::search_path::with_fallbacks;
 
 use crate::bundle;
 use crate::checksum::{Checksum, Fingerprint};
@@ -53,10 +54,7 @@ pub(crate) struct Catalog {
 impl Catalog {
     pub(crate) fn of_host(releases: PathBuf, is_core: bool) -> Self {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let search_path = std::env::split_paths(&path)
-            .chain(USUAL_DIRECTORIES.map(PathBuf::from))
-            .filter(|directory| directory.is_absolute())
-            .collect();
+        let search_path = with_fallbacks(&path, &USUAL_DIRECTORIES);
 
         Self {
             is_core,

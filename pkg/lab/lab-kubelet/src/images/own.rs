@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use svcnet_files::READABLE;
+use svcnet_files::search_path;
 use svcnet_sort::CompactSort as _;
 
 use super::reference::{InvalidReference, Reference};
@@ -142,11 +143,8 @@ impl OwnImage {
             }
             *program = path.display().to_string();
             files.push(path);
-        } else {
-            let dirs = std::env::var_os("PATH").unwrap_or_default();
-            if !std::env::split_paths(&dirs).any(|dir| dir.join(&program).is_file()) {
-                return Err(OwnImageError::NoProgram(program.clone()));
-            }
+        } else if !search_path::candidates(program).iter().any(|file| file.is_file()) {
+            return Err(OwnImageError::NoProgram(program.clone()));
         }
 
         // For example the script of an interpreter.

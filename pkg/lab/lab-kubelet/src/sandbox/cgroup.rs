@@ -15,6 +15,7 @@ use anyhow::Context as _;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
+use svcnet_files::mountinfo::{self, Mount};
 
 use crate::container::Limits;
 
@@ -211,21 +212,18 @@ fn settings(limits: &Limits, is_unified: bool) -> Vec<(&'static str, Vec<(&'stat
 
 impl Hierarchies {
     fn find() -> anyhow::Result<Self> {
-        let mounts = fs::read_to_string("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;
+        let mounts = mountinfo::read().context("read /proc/self/mountinfo")?;
         let own = fs::read_to_string("/proc/self/cgroup").context("read /proc/self/cgroup")?;
         let found = Self::of_version_1(&mounts, &own);
         if !found.controllers.is_empty() {
             return Ok(found);
         }
 
-        let top = mounts
-            .lines()
-            .filter_map(Mount::parse)
-            .find(|mount| mount.kind == "cgroup2");
-        Ok(top.map(|top| Self::of_version_2(&top.path)).unwrap_or_default())
+        let top = mounts.iter().find(|mount| mount.fs_type == "cgroup2");
+        Ok(top.map(|top| Self::of_version_2(&top.point)).unwrap_or_default())
     }
 
-    fn of_version_1(mounts: &str, own: &str) -> Self {
+    fn of_version_1(mounts: &[Mount], own: &str) -> Self {
         let mut controllers = BTreeMap::new();
         for line in own.lines() {
             // 4:memory:/user.slice
@@ -237,13 +235,13 @@ impl Hierarchies {
                 .split(',')
                 .filter(|name| [MEMORY, PROCESSES, CPU].contains(name))
             {
-                let mount = mounts.lines().filter_map(Mount::parse).find(|mount| {
-                    mount.kind == "cgroup" && mount.options.split(',').any(|option| option == name)
+                let mount = mounts.iter().find(|mount| {
+                    mount.fs_type == "cgroup" && mount.super_options.split(',').any(|option| option == name)
                 });
                 if let Some(mount) = mount
-                    && let Ok(below) = Path::new(group).strip_prefix(mount.root)
+                    && let Ok(below) = Path::new(group).strip_prefix(&mount.root)
                 {
-                    controllers.insert(name.to_string(), mount.path.join(below));
+                    controllers.insert(name.to_string(), mount.point.join(below));
                 }
             }
         }
@@ -274,29 +272,6 @@ impl Hierarchies {
     }
 }
 
-/// A line of /proc/PID/mountinfo.
-struct Mount<'a> {
-    root: &'a str,
-    path: PathBuf,
-    kind: &'a str,
-    options: &'a str,
-}
-
-impl<'a> Mount<'a> {
-    /// Reads `36 35 98:0 /root /path rw,noatime master:1 - cgroup cgroup rw,memory`.
-    fn parse(line: &'a str) -> Option<Self> {
-        let (mount, filesystem) = line.split_once(" - ")?;
-        let mut mount = mount.split(' ').skip(3);
-        let mut filesystem = filesystem.split(' ');
-        Some(Self {
-            root: mount.next()?,
-            path: mount.next()?.into(),
-            kind: filesystem.next()?,
-            options: filesystem.nth(1)?,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -311,7 +286,7 @@ mod tests {
 ";
         let own =
             "4:memory:/user.slice\n3:cpu,cpuacct:/\n2:pids:/docker/1/lab\n1:name=systemd:/\n0::/user.slice\n";
-        let found = Hierarchies::of_version_1(mounts, own);
+        let found = Hierarchies::of_version_1(&mountinfo::parse(mounts.as_bytes()), own);
         let paths: Vec<(&str, &str)> = found
             .controllers
             .iter()

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kube::api::{Api, ListParams};
+use svcnet_files::mountinfo;
 use svcnet_model::read::pod;
 use svcnet_model::types::{MacAddr, Pod};
 use svcnet_model::wellknown::BRIDGE_NAME;
@@ -251,13 +252,11 @@ fn pod_addresses(observed: &[IpNet], mac: Option<MacAddr>, networks: &[IpNet]) -
 /// Maps the ID of each peer network namespace to a path. A bind mount is preferred to a process, whose pid
 /// may be reused.
 fn namespace_paths(rt: &mut Rtnl) -> BTreeMap<i32, PathBuf> {
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let mounts = mounts
-        .lines()
-        .filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
-            [_, path, "nsfs", ..] => Some(PathBuf::from(path)),
-            _ => None,
-        });
+    let mounts = mountinfo::read()
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|mount| mount.fs_type == "nsfs")
+        .map(|mount| mount.point);
     let processes = fs::read_dir("/proc")
         .into_iter()
         .flatten()
