@@ -1,13 +1,14 @@
 //! The phase between stopping the roles and exiting, in which a process forks a keeper or becomes one.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use svcnet_handover::replace::{self, Listener, Predecessor, Successor};
 use svcnet_handover::{Forked, Keeper, Part, Timeouts};
 use svcnet_runtime::output;
+use svcnet_sync::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -66,10 +67,6 @@ impl Restart {
         self.config.takes_over
     }
 
-    fn peers(&self) -> std::sync::MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// With `--take-over`, stops the roles of the running process, and cancels `stopping` when the next one
     /// requests the same.
     pub(crate) async fn replace_running(&self, stopping: CancellationToken) -> anyhow::Result<()> {
@@ -78,7 +75,7 @@ impl Restart {
         }
 
         match replace::request(&self.config.run_dir).await {
-            Ok(predecessor) => self.peers().predecessor = predecessor,
+            Ok(predecessor) => self.peers.lock().predecessor = predecessor,
             Err(error) => tracing::warn!(%error, "the running process has not confirmed the takeover"),
         }
 
@@ -87,7 +84,7 @@ impl Restart {
         svcnet_runtime::task::spawn(async move {
             if let Some(successor) = stopping.run_until_cancelled(listener.accept()).await {
                 tracing::info!("another process is taking over");
-                this.peers().successor = Some(successor);
+                this.peers.lock().successor = Some(successor);
                 stopping.cancel();
             }
         });
@@ -98,7 +95,7 @@ impl Restart {
     pub(crate) fn stop_requested(&self) {
         self.must_exit.cancel();
         let is_in_container = self.config.takes_over || std::process::id() == 1;
-        if is_in_container && self.peers().successor.is_none() {
+        if is_in_container && self.peers.lock().successor.is_none() {
             self.keeper.terminate();
         }
     }
@@ -114,7 +111,7 @@ impl Restart {
     /// in a keeper.
     pub(crate) fn finish(&self) -> anyhow::Result<()> {
         let has_offers = self.keeper.has_offers();
-        let successor = self.peers().successor.take();
+        let successor = self.peers.lock().successor.take();
         if let Some(successor) = successor {
             return self.stand_by(successor);
         }

@@ -1,7 +1,7 @@
 //! The agent's handlers below `/inspect/`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -14,6 +14,7 @@ use http::{Method, StatusCode, header};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use svcnet_runtime::serve::Peer;
+use svcnet_sync::RwLock;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
@@ -108,7 +109,7 @@ impl Routes {
             handler(parameters).map_err(|error| (StatusCode::UNPROCESSABLE_ENTITY, format!("{error:#}")))
         });
 
-        let mut handlers = self.handlers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut handlers = self.handlers.write();
         handlers.insert(path, (needs, handler));
     }
 
@@ -179,7 +180,7 @@ impl Routes {
     }
 
     fn handler(&self, path: &str) -> Result<(Access, Handler), Refusal> {
-        let handlers = self.handlers.read().unwrap_or_else(PoisonError::into_inner);
+        let handlers = self.handlers.read();
         handlers.get(path).cloned().ok_or_else(|| {
             let paths: Vec<&str> = handlers.keys().copied().collect();
             (StatusCode::NOT_FOUND, format!("try {}", paths.join(", ")))

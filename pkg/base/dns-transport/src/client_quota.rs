@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use svcnet_sync::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A client may always hold this many permits, even if fewer are free.
@@ -42,7 +43,7 @@ impl ClientQuota {
 
     /// Acquires a permit; `None` if the client has used its share, or if all permits are taken.
     pub fn take(&self, client: IpAddr) -> Option<Permit> {
-        let mut held = self.held();
+        let mut held = self.0.held.lock();
         let count = held.get(&client).copied().unwrap_or_default();
         if count >= CLIENT_MIN.max(self.0.free.available_permits()) {
             return None;
@@ -63,15 +64,11 @@ impl ClientQuota {
         // Fails only for a closed semaphore, and this one is never closed.
         _ = self.0.free.acquire_many(all).await;
     }
-
-    fn held(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.0.held.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut held = self.quota.held();
+        let mut held = self.quota.0.held.lock();
         if let Some(count) = held.get_mut(&self.client) {
             *count -= 1;
             if *count == 0 {
@@ -105,7 +102,7 @@ mod tests {
         assert!(take_all(&quota, 2).len() > 50, "freed permits are shared again");
         drop((second, third));
         quota.all_free().await;
-        assert!(quota.held().is_empty());
+        assert!(quota.0.held.lock().is_empty());
     }
 
     #[test]

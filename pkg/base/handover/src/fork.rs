@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use nix::unistd::ForkResult;
 
 use crate::keeper::Keeper;
-use crate::lock::lock;
 use crate::threads::Thread;
 
 /// How long the parts may take to pause, including their blocking tasks. Their clients wait meanwhile.
@@ -46,7 +45,7 @@ impl Keeper {
     ) -> io::Result<Option<Forked>> {
         loop {
             wait_for_threads(deadline, |name| {
-                let is_part = lock(&self.0.threads).iter().any(|thread| thread.is_named(name));
+                let is_part = self.0.threads.lock().iter().any(|thread| thread.is_named(name));
                 !is_part && !ended_by_around.contains(&name) && !self.0.all_threads.is_empty()
             })?;
             if self.0.all_threads.is_empty() {
@@ -69,7 +68,7 @@ impl Keeper {
     /// thread before that.
     pub fn fork(&self, around: impl FnOnce(Fork) -> io::Result<ForkResult>) -> io::Result<Forked> {
         let (mut is_ready, in_child) = io::pipe()?;
-        let threads = lock(&self.0.threads).clone();
+        let threads = self.0.threads.lock().clone();
         let (urgent, others): (Vec<_>, Vec<_>) = threads.into_iter().partition(|thread| thread.is_urgent);
 
         let forked = pause(&others)
@@ -77,7 +76,7 @@ impl Keeper {
             .and_then(|()| around(fork_when_alone));
         if let Ok(ForkResult::Parent { .. }) = forked {
             // Dropping a socket would remove it from the epoll instance, which the child shares.
-            lock(&self.0.threads).clear();
+            self.0.threads.lock().clear();
             std::mem::forget((urgent, others));
             drop(in_child);
             _ = is_ready.read(&mut [0]);
@@ -86,7 +85,7 @@ impl Keeper {
 
         if forked.is_ok() {
             // The parts can serve without this.
-            _ = svcnet_netlink::descriptors::release_locks_and_listeners(&lock(&self.0.retained));
+            _ = svcnet_netlink::descriptors::release_locks_and_listeners(&self.0.retained.lock());
             self.detach();
         }
 

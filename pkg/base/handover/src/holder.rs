@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::keeper::Keeper;
-use crate::lock::lock;
 use crate::part::PartId;
 use crate::shared::Timeouts;
 
@@ -36,7 +35,7 @@ impl Keeper {
             .arg(COMMAND)
             .arg(run_dir)
             .arg(self.0.timeouts.grace.as_millis().to_string());
-        for state in lock(&self.0.parts).iter() {
+        for state in self.0.parts.lock().iter() {
             if state.part.has_sockets() && state.is_offered.load(Ordering::SeqCst) {
                 command.arg(state.part.name());
             }

@@ -13,7 +13,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::{self, Address};
 use crate::handover::Handover;
-use crate::lock::lock;
 use crate::part::{Part, PartId, Release};
 use crate::shared::{Shared, Timeouts};
 use crate::terminate;
@@ -44,7 +43,7 @@ impl Keeper {
     /// Stops the parts of the previous process for which this one has no [`Handover`], because their roles
     /// are now disabled. Blocks.
     pub fn release_unused_parts(&self) {
-        let used: Vec<PartId> = lock(&self.0.parts).iter().map(|state| state.part).collect();
+        let used: Vec<PartId> = self.0.parts.lock().iter().map(|state| state.part).collect();
         let other = Self(Shared::new(self.0.run_dir.clone(), self.0.timeouts));
 
         for part in PartId::ALL.into_iter().filter(|part| !used.contains(part)) {
@@ -55,7 +54,7 @@ impl Keeper {
     /// Ends the grace period of a part.
     pub fn expire(&self, part: Part) {
         let part = PartId::Basic(part);
-        for state in lock(&self.0.parts).iter().filter(|state| state.part == part) {
+        for state in self.0.parts.lock().iter().filter(|state| state.part == part) {
             state.release(Release::Expired);
         }
     }
@@ -68,7 +67,7 @@ impl Keeper {
     /// Releases the parts that were not offered, and returns whether any part was offered. Call it after all
     /// roles have stopped.
     pub fn has_offers(&self) -> bool {
-        let parts = lock(&self.0.parts);
+        let parts = self.0.parts.lock();
         for state in parts.iter() {
             if !state.is_offered.load(Ordering::SeqCst) {
                 state.abandoned.cancel();
@@ -86,7 +85,7 @@ impl Keeper {
         _ = setsid();
         if let Some(run_dir) = &self.0.run_dir {
             let address = terminate::address(run_dir, std::process::id());
-            *lock(&self.0.control) = address.listen().ok().map(|listener| (address, listener));
+            *self.0.control.lock() = address.listen().ok().map(|listener| (address, listener));
         }
 
         _ = release_pipes();
@@ -98,7 +97,7 @@ impl Keeper {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let (address, control) = lock(&self.0.control).take().unzip();
+        let (address, control) = self.0.control.lock().take().unzip();
 
         let served = runtime.block_on(async {
             let mut sigterm = signal(SignalKind::terminate())?;

@@ -38,7 +38,6 @@ mod fork;
 mod handover;
 pub mod holder;
 mod keeper;
-mod lock;
 mod part;
 pub mod replace;
 mod shared;

@@ -5,16 +5,16 @@ use std::os::fd::BorrowedFd;
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use svcnet_sync::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::address::Address;
-use crate::lock::lock;
 use crate::part::{Part, PartId, State};
 use crate::threads::Thread;
 
@@ -67,7 +67,7 @@ impl Shared {
     }
 
     pub(crate) fn register(&self, state: Arc<State>) {
-        lock(&self.parts).push(state);
+        self.parts.lock().push(state);
     }
 
     pub(crate) fn has_grace_period(&self) -> bool {
@@ -83,7 +83,7 @@ impl Shared {
 
     pub(crate) fn retain<'a>(&self, sockets: impl Iterator<Item = BorrowedFd<'a>>) {
         let inodes = sockets.filter_map(|socket| nix::sys::stat::fstat(socket).ok());
-        lock(&self.retained).extend(inodes.map(|file| file.st_ino));
+        self.retained.lock().extend(inodes.map(|file| file.st_ino));
     }
 
     pub(crate) fn spawn(
@@ -100,7 +100,7 @@ impl Shared {
         tokens.push(self.all_threads.token());
 
         let (thread, handle) = Thread::spawn(name, is_urgent, future, tokens)?;
-        lock(&self.threads).push(thread);
+        self.threads.lock().push(thread);
         Ok(handle)
     }
 }

@@ -5,14 +5,13 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use svcnet_sync::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio_util::task::task_tracker::TaskTrackerToken;
-
-use crate::lock::lock;
 
 /// How long a thread that cannot be started is retried. Its clients wait meanwhile.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,7 +80,7 @@ impl Thread {
 
     /// Withdraws the request to pause, and starts a new thread if the previous one has complied.
     pub(crate) fn resume(self: &Arc<Self>) {
-        let parked = lock(&self.parked);
+        let parked = self.parked.lock();
         self.must_pause.send_replace(false);
         if parked.is_none() {
             return;
@@ -92,7 +91,7 @@ impl Thread {
         while let Err(error) = self.start() {
             if Instant::now() >= deadline {
                 tracing::error!(thread = self.name, %error, "cannot resume a thread: closing its connections");
-                let work = lock(&self.parked).take();
+                let work = self.parked.lock().take();
                 return drop(work);
             }
             std::thread::sleep(RESUME_RETRY);
@@ -109,7 +108,7 @@ impl Thread {
     }
 
     fn run(&self) {
-        let Some(mut work) = lock(&self.parked).take() else {
+        let Some(mut work) = self.parked.lock().take() else {
             return;
         };
         let mut must_pause = self.must_pause.subscribe();
@@ -127,7 +126,7 @@ impl Thread {
             }
 
             // The lock orders this decision and `resume`, so that no work is parked unnoticed.
-            let mut parked = lock(&self.parked);
+            let mut parked = self.parked.lock();
             if *self.must_pause.borrow() {
                 *parked = Some(work);
                 return;
@@ -174,7 +173,7 @@ mod tests {
             assert_eq!(sum, [expected]);
 
             thread.pause();
-            while lock(&thread.parked).is_none() {
+            while thread.parked.lock().is_none() {
                 std::thread::sleep(Duration::from_millis(1));
             }
         }

@@ -3,7 +3,9 @@
 //! The kernel's notifications arrive later, so a role would report a change as applied while a cache still
 //! bypasses it.
 
-use std::sync::{PoisonError, RwLock, Weak};
+use std::sync::Weak;
+
+use svcnet_sync::RwLock;
 
 static SUBSCRIBERS: RwLock<Vec<Weak<dyn Subscriber>>> = RwLock::new(Vec::new());
 
@@ -14,13 +16,13 @@ pub trait Subscriber: Send + Sync {
 
 /// Subscribes to the changes in all network namespaces, until the subscriber is dropped.
 pub fn subscribe(subscriber: Weak<dyn Subscriber>) {
-    let mut subscribers = SUBSCRIBERS.write().unwrap_or_else(PoisonError::into_inner);
+    let mut subscribers = SUBSCRIBERS.write();
     subscribers.retain(|subscriber| subscriber.strong_count() > 0);
     subscribers.push(subscriber);
 }
 
 pub(crate) fn notify() {
-    let subscribers = SUBSCRIBERS.read().unwrap_or_else(PoisonError::into_inner);
+    let subscribers = SUBSCRIBERS.read();
     for subscriber in subscribers.iter().filter_map(Weak::upgrade) {
         subscriber.changed();
     }

@@ -15,8 +15,8 @@
 use std::fmt::Display;
 use std::io;
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -29,6 +29,7 @@ use netlink_sys::AsyncSocket as _;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::errno::Errno;
 use rtnetlink::Handle;
+use svcnet_sync::Mutex;
 
 use crate::attr::Reader;
 use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, RawMessage};
@@ -193,7 +194,7 @@ impl Transport {
                 let mut bytes = vec![0; request.buffer_len()];
                 request.serialize(&mut bytes);
 
-                let mut socket = socket.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut socket = socket.lock();
                 socket
                     .dump_once(&mut bytes, |message| {
                         if let Some(message) = parse(message) {

@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use svcnet_files::READABLE;
 use svcnet_sort::CompactSort as _;
+use svcnet_sync::Mutex;
 
 use crate::sysctl;
 
@@ -35,7 +36,7 @@ struct Lock {
 
 impl Lock {
     fn of(path: &Path) -> Self {
-        let threads = FILE.lock().unwrap_or_else(PoisonError::into_inner);
+        let threads = FILE.lock();
         let dir = path.parent().and_then(|dir| File::open(dir).ok());
         Self {
             _threads: threads,

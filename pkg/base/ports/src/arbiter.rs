@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use svcnet_handover::{Handover, Keeper, Part, Timeouts};
@@ -12,6 +12,7 @@ use svcnet_model::node_addresses::Grants;
 use svcnet_runtime::Context;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::task::{spawn, spawn_blocking};
+use svcnet_sync::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -174,7 +175,7 @@ impl Arbiter {
 
     /// Returns whether the claims need a decision.
     fn enqueue(&self, role: Role, claims: Vec<Claim>, former: &Grants) -> bool {
-        let mut pending = lock(&self.0.pending);
+        let mut pending = self.0.pending.lock();
         if !pending.contains_key(&role) && self.ledger().has_claims(role, &claims) {
             return false;
         }
@@ -216,7 +217,7 @@ impl Arbiter {
 
 impl Shared {
     fn refresh(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let has_keeper = self.keepers.iter().any(Handover::has_predecessor);
         // Other processes do not wait for this slow step.
         let updated = state.scanner.update();
@@ -225,7 +226,7 @@ impl Shared {
         let published = self.ledger.borrow().clone();
         let before = state.load(&published);
         let mut ledger = before.clone();
-        if state.decided.is_none() || !Arc::ptr_eq(&before, &published) || !lock(&self.pending).is_empty() {
+        if state.decided.is_none() || !Arc::ptr_eq(&before, &published) || !self.pending.lock().is_empty() {
             state.decided = None;
             self.take_claims(Arc::make_mut(&mut ledger));
         }
@@ -262,7 +263,7 @@ impl Shared {
         if !ledger.has_claims(self.process, &self.listeners) {
             ledger.submit(self.process, self.process, self.listeners.clone(), &Grants::new());
         }
-        let pending = std::mem::take(&mut *lock(&self.pending));
+        let pending = std::mem::take(&mut *self.pending.lock());
         for (role, (claims, former)) in pending {
             ledger.submit(self.process, role, claims, &former);
         }
@@ -350,9 +351,4 @@ fn log_refusals(before: &Ledger, after: &Ledger) {
             tracing::info!(claimant = %entry.claim.holder, reason = %refusal, "waiting for a port of the node");
         }
     }
-}
-
-/// Ignores poisoning: a decision changes nothing before it is complete.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,10 @@
 //! Sets of characters. All patterns share the tables of Unicode classes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use regex_syntax::hir::{self, ClassUnicode, ClassUnicodeRange, HirKind};
+use svcnet_sync::Mutex;
 
 /// No later character has another case.
 const LAST_CASED: u32 = 0x1_ffff;
@@ -170,7 +171,7 @@ fn shared_table(name: &str, ignores_case: bool) -> Option<Table> {
     }
 
     let key = (name, ignores_case);
-    let mut tables = TABLES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut tables = TABLES.lock();
     if let Some(table) = tables.get(&key) {
         return Some(table.clone());
     }

@@ -9,10 +9,12 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
+
+use svcnet_sync::Mutex;
 
 const THREAD_PREFIX: &str = "sled-io-";
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
@@ -39,7 +41,7 @@ struct Exit {
 /// Opening a store fails from then on. A temporary directory is created in `scratch_dir`.
 pub fn stop_io_threads(scratch_dir: &Path, deadline: Instant) -> io::Result<()> {
     loop {
-        let mut pool = lock();
+        let mut pool = POOL.lock();
         match *pool {
             Pool::Unused | Pool::Stopped => return Ok(()),
             Pool::Running { databases: 0 } => {
@@ -102,13 +104,9 @@ fn pause(deadline: Instant, reason: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn lock() -> MutexGuard<'static, Pool> {
-    POOL.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl PoolUse {
     pub(crate) fn new() -> io::Result<Self> {
-        let mut pool = lock();
+        let mut pool = POOL.lock();
         match &mut *pool {
             Pool::Unused => *pool = Pool::Running { databases: 1 },
             Pool::Running { databases } => *databases += 1,
@@ -120,7 +118,7 @@ impl PoolUse {
 
 impl Drop for PoolUse {
     fn drop(&mut self) {
-        if let Pool::Running { databases } = &mut *lock() {
+        if let Pool::Running { databases } = &mut *POOL.lock() {
             *databases -= 1;
         }
     }

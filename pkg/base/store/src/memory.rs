@@ -1,8 +1,9 @@
 //! The store's memory: all readable data, and the watchers of its changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock, RwLockReadGuard, RwLockWriteGuard};
 
+use svcnet_sync::RwLock;
 use tokio::sync::watch;
 
 use crate::history::{self, Event, History};
@@ -26,11 +27,11 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 
     pub(crate) fn new(
@@ -95,7 +96,7 @@ impl Shared {
 
     /// Records why the disk is full, or clears that state. Returns whether the state changed.
     pub(crate) fn set_disk_full(&self, why: Option<&Arc<str>>) -> bool {
-        let mut disk_full = self.disk_full.write().unwrap_or_else(PoisonError::into_inner);
+        let mut disk_full = self.disk_full.write();
         let has_changed = disk_full.is_some() != why.is_some();
         *disk_full = why.cloned();
         has_changed
@@ -103,10 +104,7 @@ impl Shared {
 
     /// The error message, while the disk is full.
     pub(crate) fn disk_full(&self) -> Option<Arc<str>> {
-        self.disk_full
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.disk_full.read().clone()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The HTTPS client for the CA. Requests are rare, so each has its own connection.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
@@ -15,6 +15,7 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, ServerName};
 use svcnet_http_client::{Body, connect, http1, start_tls};
+use svcnet_sync::Mutex;
 use tokio::time::timeout;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,7 +49,7 @@ impl Https {
     /// The status of the last response, and when it asks to retry, in seconds since the epoch. `None` if the
     /// last request got no response.
     pub(crate) fn last_response(&self) -> Option<LastResponse> {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last.lock()
     }
 
     async fn send(&self, mut request: Request<BodyWrapper<Bytes>>) -> anyhow::Result<Response<Full<Bytes>>> {
@@ -86,7 +87,7 @@ impl HttpClient for Https {
                 .as_ref()
                 .ok()
                 .map(|response| (response.status(), retry_at(response)));
-            *this.last.lock().unwrap_or_else(PoisonError::into_inner) = last;
+            *this.last.lock() = last;
 
             response
                 .map(Into::into)

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 use memchr::memmem::Finder;
 use svcnet_store::{Collection, Event, Store, Watcher};
+use svcnet_sync::Mutex;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -64,7 +65,7 @@ impl NodeWatches {
             skippable: AtomicU64::new(u64::MAX),
         });
 
-        let mut state = dispatcher.index.state();
+        let mut state = dispatcher.index.state.lock();
         state
             .signals
             .entry(node.clone())
@@ -82,7 +83,7 @@ impl NodeWatches {
     }
 
     fn dispatcher(&self, store: &Store, pods: Collection) -> Arc<Dispatcher> {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         if let Some(dispatcher) = current.upgrade() {
             return dispatcher;
         }
@@ -111,7 +112,7 @@ impl Subscription {
         let covers_watcher = self.covers(watcher);
         let index = &self.dispatcher.index;
 
-        let state = index.state();
+        let state = index.state.lock();
         let skippable = self.signal.skippable.swap(u64::MAX, Ordering::Relaxed);
         let target = skippable.min(state.position);
         self.since = state.position;
@@ -139,7 +140,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut state = self.dispatcher.index.state();
+        let mut state = self.dispatcher.index.state.lock();
         let Some(signals) = state.signals.get_mut(&self.node) else {
             return;
         };
@@ -154,23 +155,19 @@ impl Drop for Subscription {
 impl Index {
     async fn run(self: Arc<Self>) {
         loop {
-            let position = self.state().position;
+            let position = self.state.lock().position;
             if let Ok(mut watcher) = self.store.watch(self.pods, position) {
                 while let Ok(pending) = watcher.next().await {
-                    self.state().dispatch(&pending.events, pending.revision);
+                    self.state.lock().dispatch(&pending.events, pending.revision);
                     drop(pending);
                     tokio::task::consume_budget().await;
                 }
             }
 
             // The missed changes may concern any node. Each watch finds out whether it has missed them too.
-            self.state().signal_all(self.store.revision());
+            self.state.lock().signal_all(self.store.revision());
             tokio::task::yield_now().await;
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -265,7 +262,7 @@ mod tests {
             let pod = json!({"metadata": {"labels": {"nodeName": "other"}}, "spec": {"nodeName": node}});
             pods.put(name, &pod, revision).await.unwrap();
 
-            while self.subscription.dispatcher.index.state().position < self.store.revision() {
+            while self.subscription.dispatcher.index.state.lock().position < self.store.revision() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }
@@ -306,7 +303,7 @@ mod tests {
         }
 
         drop(fixture.subscription);
-        assert!(fixture.watches.0.lock().unwrap().upgrade().is_none());
+        assert!(fixture.watches.0.lock().upgrade().is_none());
     }
 
     #[tokio::test]

@@ -1,10 +1,11 @@
 //! The state that all endpoints share.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use svcnet_api::Kind;
 use svcnet_store::Store;
+use svcnet_sync::Mutex;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -105,14 +106,14 @@ impl Server {
 
     /// Registers a task for [`is_running`](Self::is_running).
     pub(crate) fn track(&self, task: Task, handle: JoinHandle<()>) -> JoinHandle<()> {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         tasks.push((task, handle.abort_handle()));
         handle
     }
 
     /// Whether a task has started, and has neither exited nor panicked.
     pub(crate) fn is_running(&self, task: Task) -> bool {
-        let tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let tasks = self.tasks.lock();
         tasks
             .iter()
             .any(|(known, handle)| *known == task && !handle.is_finished())

@@ -1,10 +1,10 @@
 //! The connections that agents keep open, so that this server can forward requests to them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use svcnet_agent_api::Access;
+use svcnet_sync::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{timeout, timeout_at};
@@ -29,14 +29,10 @@ enum Standby {
 }
 
 impl Standbys {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Standby>> {
-        self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Replaces and closes the node's previous connection.
     pub(crate) fn put(&self, node: &str) -> oneshot::Receiver<DuplexStream> {
         let (sender, receiver) = oneshot::channel();
-        let mut all = self.lock();
+        let mut all = self.by_node.lock();
         all.retain(|_, standby| match standby {
             Standby::Idle(sender) => !sender.is_closed(),
             Standby::Taken(at) => at.elapsed() < AGENT_TIMEOUT,
@@ -52,7 +48,7 @@ impl Standbys {
         loop {
             let opened = self.opened.notified();
             let taken = {
-                let mut all = self.lock();
+                let mut all = self.by_node.lock();
                 let standby = all.get_mut(node)?;
                 match std::mem::replace(standby, Standby::Taken(Instant::now())) {
                     Standby::Idle(sender) => {

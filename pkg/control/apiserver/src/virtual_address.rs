@@ -1,8 +1,9 @@
 //! What the election for the virtual address (`--api-address`) needs from the API server.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use svcnet_sync::Mutex;
 use tokio::net::TcpListener;
 
 use crate::http::drain::{Gate, VirtualConnections};
@@ -49,7 +50,7 @@ impl VirtualAddress {
     /// Closes the connections to the address gracefully, in about six seconds at most, and leaves new ones
     /// unanswered from then on. The server must still be running.
     pub async fn drain(&self) {
-        let gates = std::mem::take(&mut *self.gates.lock().unwrap_or_else(PoisonError::into_inner));
+        let gates = std::mem::take(&mut *self.gates.lock());
         self.connections.drain(&gates).await;
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -17,6 +17,7 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use svcnet_agent_api::Agents;
 use svcnet_runtime::{Context, Health};
+use svcnet_sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -112,7 +113,7 @@ impl FindingsGauge {
     }
 
     fn latest(&self, age_max: Duration) -> Option<String> {
-        let latest = self.0.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = self.0.latest.lock();
         let (at, text) = latest.as_ref()?;
         if at.elapsed() < age_max {
             Some(text.clone())
@@ -123,7 +124,7 @@ impl FindingsGauge {
 
     /// Starts a computation unless one is running. The channel closes when it is done.
     fn refresh(&self, source: &Source) -> watch::Receiver<()> {
-        let mut running = self.0.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.0.running.lock();
         if let Some(done) = running.as_ref()
             && done.has_changed().is_ok()
         {
@@ -135,7 +136,7 @@ impl FindingsGauge {
         let findings = source();
         svcnet_runtime::task::spawn(async move {
             let text = render(&findings.await, Timestamp::now());
-            *inner.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), text));
+            *inner.latest.lock() = Some((Instant::now(), text));
             drop(sender);
         });
 

@@ -2,7 +2,6 @@
 //! `svcnet status` reads it once, and the live views read it periodically.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
@@ -10,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use svcnet_model::read::volume::Volume;
 use svcnet_runtime::WholeObject;
+use svcnet_sync::Mutex;
 
 use crate::extensions::{Conversion, Definition, Extensions, UnavailableApi, Webhook};
 
@@ -116,7 +116,7 @@ impl InventoryReader {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &'static str) -> Option<T> {
-        let refused_at = self.refused().get(path).copied();
+        let refused_at = self.refused.lock().get(path).copied();
         if refused_at.is_some_and(|at| at.elapsed() < RETRY_REFUSED) {
             return None;
         }
@@ -125,15 +125,11 @@ impl InventoryReader {
         match self.client.request_text(request).await {
             Ok(text) => serde_json::from_str(&text).ok(),
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
-                self.refused().insert(path, Instant::now());
+                self.refused.lock().insert(path, Instant::now());
                 None
             }
             Err(_) => None,
         }
-    }
-
-    fn refused(&self) -> MutexGuard<'_, BTreeMap<&'static str, Instant>> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Polls each agent independently, so that an unresponsive one delays no other.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
@@ -10,6 +10,7 @@ use svcnet_ingress::responses::RESPONSES;
 use svcnet_policy::drops::DROPS;
 use svcnet_proxy::inspect::{EndpointConnections, answers};
 use svcnet_status::{Evidence, Inquiry, Reports};
+use svcnet_sync::Mutex;
 use svcnet_why::Cluster;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -54,12 +55,6 @@ pub(crate) struct Wanted {
 #[derive(Clone, Default)]
 struct Shared(Arc<Mutex<Answers>>);
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Answers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// The samples of all agents. Dropping it stops the polling.
 pub(crate) struct Samples {
     agents: Agents,
@@ -86,7 +81,7 @@ impl Samples {
         }
         while self.tasks.try_join_next().is_some() {}
 
-        let mut answers = self.shared.lock();
+        let mut answers = self.shared.0.lock();
         answers.evidence.retain(|name, _| nodes.contains_key(name));
         answers.reports.retain(|name, _| nodes.contains_key(name));
         answers.traffic.retain(|name, _| nodes.contains_key(name));
@@ -111,12 +106,12 @@ impl Samples {
     }
 
     pub(crate) fn observe(&self, wanted: Wanted) {
-        self.shared.lock().wanted = Some(wanted);
+        self.shared.0.lock().wanted = Some(wanted);
     }
 
     /// Returns an entry for every node.
     pub(crate) fn observations(&self) -> BTreeMap<String, NodeObservations> {
-        let answers = self.shared.lock();
+        let answers = self.shared.0.lock();
         answers
             .nodes
             .keys()
@@ -128,17 +123,17 @@ impl Samples {
     }
 
     pub(crate) fn has_new_reports(&self) -> bool {
-        self.shared.lock().has_new_reports
+        self.shared.0.lock().has_new_reports
     }
 
     pub(crate) fn reports(&self) -> (Reports, BTreeMap<String, Evidence>) {
-        let mut answers = self.shared.lock();
+        let mut answers = self.shared.0.lock();
         answers.has_new_reports = false;
         (answers.reports.clone(), answers.evidence.clone())
     }
 
     pub(crate) fn traffic(&self) -> BTreeMap<String, ServiceTraffic> {
-        let answers = self.shared.lock();
+        let answers = self.shared.0.lock();
         let nodes = answers
             .traffic
             .values()
@@ -166,6 +161,7 @@ impl Sampler {
 
             let error = self
                 .shared
+                .0
                 .lock()
                 .reports
                 .get(&self.node)
@@ -175,7 +171,7 @@ impl Sampler {
             }
             self.observe(sample == 0, error.as_ref()).await;
 
-            let nodes = u32::try_from(self.shared.lock().nodes.len()).unwrap_or(u32::MAX);
+            let nodes = u32::try_from(self.shared.0.lock().nodes.len()).unwrap_or(u32::MAX);
             let rest = (begun.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
             pause = match error {
                 Some(AskError::Forbidden) => RETRY_FORBIDDEN / SAMPLES_PER_REPORT,
@@ -186,10 +182,10 @@ impl Sampler {
     }
 
     async fn report(&self) {
-        let inquiry = self.shared.lock().nodes.get(&self.node).cloned();
+        let inquiry = self.shared.0.lock().nodes.get(&self.node).cloned();
         let (report, evidence) = inquiry.unwrap_or_default().ask(&self.agents, &self.node).await;
 
-        let mut answers = self.shared.lock();
+        let mut answers = self.shared.0.lock();
         answers.evidence.insert(self.node.clone(), evidence);
         if report.is_err() {
             answers.traffic.remove(&self.node);
@@ -202,7 +198,7 @@ impl Sampler {
     /// queried if `with_flows` is set. `error` is the error of the latest report.
     async fn observe(&self, with_flows: bool, error: Option<&AskError>) {
         let (wanted, has_routes, mut known) = {
-            let answers = self.shared.lock();
+            let answers = self.shared.0.lock();
             let known = answers.observations.get(&self.node).cloned();
             (
                 answers.wanted.clone(),
@@ -221,7 +217,7 @@ impl Sampler {
                 known.drops = Some(self.query_role("policy", DROPS, wanted.has_policies).await);
             }
         }
-        self.shared.lock().observations.insert(self.node.clone(), known);
+        self.shared.0.lock().observations.insert(self.node.clone(), known);
     }
 
     /// Queries a role's handler. The result is empty if it is not needed or the agent does not run the role,
@@ -232,7 +228,7 @@ impl Sampler {
         path: &str,
         is_needed: bool,
     ) -> Answer<T> {
-        let has_role = match self.shared.lock().reports.get(&self.node) {
+        let has_role = match self.shared.0.lock().reports.get(&self.node) {
             Some(Ok(report)) => report.roles.contains_key(role),
             _ => true,
         };
@@ -247,7 +243,7 @@ impl Sampler {
     /// next report shows that.
     async fn sample_traffic(&mut self) {
         let connections = self.agents.get(&self.node, answers::CONNECTIONS).await;
-        let has_routes = self.shared.lock().has_routes;
+        let has_routes = self.shared.0.lock().has_routes;
         let counts: Option<RequestCounts> = if has_routes {
             self.agents.get(&self.node, REQUESTS).await.ok()
         } else {
@@ -265,6 +261,6 @@ impl Sampler {
         self.requests = requests;
 
         let sample = (connections.unwrap_or_default(), rates);
-        self.shared.lock().traffic.insert(self.node.clone(), sample);
+        self.shared.0.lock().traffic.insert(self.node.clone(), sample);
     }
 }

@@ -4,7 +4,7 @@
 //! they drop the fields that explain why a pod does not start.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
@@ -14,6 +14,7 @@ use serde_json::Value;
 use svcnet_model::meta;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::{ResourceName, watch_text};
+use svcnet_sync::Mutex;
 use svcnet_why::gather::loader::{AnyObject, Failure, Listings};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -85,12 +86,6 @@ struct Shared {
     changed: Notify,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Snapshot> {
-        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Dropping this stops the watches.
 pub(crate) struct Watches {
     shared: Arc<Shared>,
@@ -133,7 +128,7 @@ impl Watches {
 
     /// `None` until each kind is listed, or has failed.
     pub(crate) fn snapshot(&self) -> Option<Snapshot> {
-        let snapshot = self.shared.lock();
+        let snapshot = self.shared.snapshot.lock();
         let is_complete = snapshot
             .listings
             .iter()
@@ -212,7 +207,10 @@ impl Watch {
     }
 
     fn last_good(&self, key: &ObjectKey) -> Option<AnyObject> {
-        self.shared.lock().listings[self.index].objects.get(key).cloned()
+        self.shared.snapshot.lock().listings[self.index]
+            .objects
+            .get(key)
+            .cloned()
     }
 
     /// Returns no object if it is undecodable. It then keeps its last good state, and the agents report it.
@@ -226,7 +224,7 @@ impl Watch {
     }
 
     fn update(&self, change: impl FnOnce(&mut Listing)) {
-        let mut snapshot = self.shared.lock();
+        let mut snapshot = self.shared.snapshot.lock();
         let listing = &mut snapshot.listings[self.index];
         let was_listed = listing.is_listed;
         change(listing);

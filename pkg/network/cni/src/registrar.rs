@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -25,6 +25,7 @@ use svcnet_model::wellknown::{
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{create, reason};
+use svcnet_sync::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -122,7 +123,7 @@ impl Registrar {
     }
 
     fn pending(&self) -> MutexGuard<'_, BTreeMap<Key, Pending>> {
-        self.inner.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.pending.lock()
     }
 
     /// Sends reports until shutdown. First deletes the objects of pods that terminated while the daemon was

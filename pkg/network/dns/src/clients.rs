@@ -12,7 +12,6 @@
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -24,6 +23,7 @@ use svcnet_netlink::link::{Kind, Link};
 use svcnet_netlink::route::{Packet, RouteFilter, RouteLookup};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_runtime::{Change, Index};
+use svcnet_sync::Mutex;
 use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
 
@@ -83,7 +83,7 @@ impl Clients {
             return true;
         }
 
-        let mut kernel = self.kernel.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kernel = self.kernel.lock();
         kernel.is_on_this_host(client, &nodes)
     }
 

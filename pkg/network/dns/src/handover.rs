@@ -9,12 +9,12 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use svcnet_dns_transport::Sockets;
 use svcnet_handover::{Keeper, Part, Timeouts};
 use svcnet_netlink::descriptors;
+use svcnet_sync::Mutex;
 
 /// Timeouts for a process without a [`Keeper`]. Resolvers give up after two attempts of 5 s.
 const HOLD: Timeouts = Timeouts {
@@ -141,7 +141,7 @@ impl Inherited {
 
     /// The sockets of an address that `fits` accepts.
     pub(crate) fn claim(&self, fits: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
         if let Some(taken) = self.handover.as_ref().and_then(|handover| handover.part.take()) {
             *held = taken;
         }
@@ -151,7 +151,7 @@ impl Inherited {
 
     /// Like [`claim`](Self::claim), but only among the sockets that have already been taken.
     pub(crate) fn claim_taken(&self, fits: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
         let address = held.addresses().find(fits)?;
         Sockets::claim(&mut held, address)
     }

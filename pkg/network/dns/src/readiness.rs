@@ -1,9 +1,10 @@
 //! Readiness of the server, for `/readyz`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use svcnet_runtime::Component;
+use svcnet_sync::Mutex;
 
 /// The steps that remain before the server is ready. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -35,7 +36,7 @@ impl Readiness {
     }
 
     fn update(&self, change: impl FnOnce(&mut BTreeMap<String, String>)) {
-        let mut missing = self.missing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut missing = self.missing.lock();
         change(&mut missing);
 
         if missing.is_empty() {

@@ -1,12 +1,13 @@
 //! The state that all flows depend on. Other roles start a new epoch from their own threads, through
 //! [`svcnet_netlink::forwarding`], before they report a change as applied.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aya::maps::{Array, MapData};
 use nix::time::{ClockId, clock_gettime};
 use svcnet_netlink::forwarding::{self, Subscriber};
+use svcnet_sync::Mutex;
 
 use crate::abi::{State, StateBytes};
 use crate::view::Links;
@@ -53,7 +54,7 @@ impl Epoch {
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
-        let (state, map) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (state, map) = &mut *self.0.lock();
         change(state);
         // Writing an array allocates nothing. If it fails regardless, the lease expires.
         if let Err(error) = map.set(0, state.encode(), 0) {

@@ -2,7 +2,7 @@
 
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use svcnet_netlink::changes::{ChangeListener, Notification, Topic};
 use svcnet_netlink::monitor::{ChangeKind, Event, Group};
+use svcnet_sync::Mutex;
 use tokio::sync::Notify;
 
 use crate::Config;
@@ -52,15 +53,11 @@ struct Timers {
 impl SharedCache {
     /// Blocks during a renewal.
     pub(crate) fn with<T>(&self, access: impl FnOnce(&mut Cache) -> T) -> Option<T> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_mut()
-            .map(access)
+        self.0.lock().as_mut().map(access)
     }
 
     fn set(&self, cache: Option<Cache>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = cache;
+        *self.0.lock() = cache;
     }
 }
 

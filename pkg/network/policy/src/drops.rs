@@ -7,13 +7,13 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 use svcnet_netlink::nft::{Error, Family, Fields, ObservedElement, Socket};
 use svcnet_runtime::ops::shrink::Shrink as _;
+use svcnet_sync::Mutex;
 
 use crate::layout::{self, DROPS_MAX, RETENTION};
 use crate::model::{Direction, Protocol};
@@ -71,7 +71,7 @@ struct Denials {
 impl DenialLog {
     /// Records a denial without ever blocking the data plane: among concurrent denials, only one is recorded.
     pub(crate) fn record(&self, denial: Denial, now: Instant) {
-        let Ok(mut denials) = self.0.try_lock() else {
+        let Some(mut denials) = self.0.try_lock() else {
             return;
         };
 
@@ -91,7 +91,7 @@ impl DenialLog {
 
     /// The recent denials, each with its age.
     pub(crate) fn recent(&self, now: Instant) -> Vec<(Denial, Duration)> {
-        let denials = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let denials = self.0.lock();
         denials
             .latest
             .iter()

@@ -3,9 +3,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::ops::Deref;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLockReadGuard, RwLockWriteGuard};
 
 use svcnet_runtime::ops::shrink::Shrink as _;
+use svcnet_sync::RwLock;
 
 use crate::model::{ObjectKey, Policy};
 use crate::ref_counts::RefCounts;
@@ -88,11 +89,11 @@ pub(crate) struct SharedView(Arc<RwLock<IndexedView>>);
 
 impl SharedView {
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, IndexedView> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, IndexedView> {
-        let mut view = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut view = self.0.write();
         view.version += 1;
         view
     }

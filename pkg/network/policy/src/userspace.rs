@@ -8,13 +8,14 @@
 //! Node's conditions say that it has relays or serves Ingresses.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use svcnet_api::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
 use svcnet_api::types::PodCidr;
 use svcnet_netlink::nft::{Error, Family, Socket};
+use svcnet_sync::Mutex;
 use tokio::sync::watch;
 
 use crate::drops::{self, Denial, DenialLog, RecentDrops};
@@ -97,7 +98,7 @@ impl Evaluator {
 
         // From any other address, the endpoint's node would apply the policies of a pod that is unknown here.
         let is_remote = to.pod.is_some_and(|(_, pod)| !pod.local);
-        let sources = self.0.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let sources = self.0.sources.lock();
         let from = if is_remote {
             sources
                 .iter()
@@ -111,7 +112,7 @@ impl Evaluator {
 
     pub(crate) fn set_networks(&self, networks: &[PodCidr]) {
         let sources = networks.iter().filter_map(|network| network.relay()).collect();
-        *self.0.sources.lock().unwrap_or_else(PoisonError::into_inner) = sources;
+        *self.0.sources.lock() = sources;
     }
 
     /// Notifies subscribers of changes to the view, once all lists have arrived.

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use svcnet_netlink::sysctls;
 pub use svcnet_netlink::sysctls::Error;
+use svcnet_sync::Mutex;
 
 use crate::proxy_mode::Mode;
 
@@ -41,13 +42,9 @@ impl Sysctls {
         self.written.former()
     }
 
-    fn needs(&self) -> MutexGuard<'_, Needs> {
-        self.needs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the parameters that a mode needs, regardless of who has set them.
     pub(crate) fn need(&self, by: Mode, names: impl IntoIterator<Item = &'static str>, needed: bool) {
-        let mut needs = self.needs();
+        let mut needs = self.needs.lock();
         for name in names {
             if needed {
                 needs.insert((name.into(), by));
@@ -60,7 +57,7 @@ impl Sysctls {
     /// The changed parameters that no mode needs any more.
     pub(crate) fn unneeded(&self, names: impl Iterator<Item = &'static str>) -> Vec<&'static str> {
         let previous = self.former();
-        let needs = self.needs();
+        let needs = self.needs.lock();
         names
             .filter(|name| previous.contains_key(*name) && !is_needed(&needs, name))
             .collect()
@@ -68,7 +65,7 @@ impl Sysctls {
 
     /// Sets a parameter for a mode, and records its original value.
     pub fn set(&self, by: Mode, name: &'static str, value: &str) -> Result<(), Error> {
-        let mut needs = self.needs();
+        let mut needs = self.needs.lock();
         needs.insert((name.into(), by));
         self.written.set(name, value)
     }
@@ -86,7 +83,7 @@ impl Sysctls {
     /// Restores the parameters of a mode, except for those that another mode needs. Returns whether any
     /// changed.
     pub fn restore(&self, by: Mode, names: &[&'static str]) -> Result<bool, Error> {
-        let mut needs = self.needs();
+        let mut needs = self.needs.lock();
         for name in names {
             needs.remove(&((*name).into(), by));
         }

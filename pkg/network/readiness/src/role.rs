@@ -4,7 +4,7 @@ mod evaluate;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -17,6 +17,7 @@ use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::shared_address::SharedAddress;
 use svcnet_runtime::{Change, Component, Context, Health, NodeCondition, NodePart, Scope, one_node};
+use svcnet_sync::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -103,7 +104,7 @@ impl Prober {
     /// Skips pod CIDRs outside of this verified cluster CIDR.
     #[must_use]
     pub fn with_known_range(self, pods: CidrList) -> Self {
-        lock(&self.state.view).range = Some(pods);
+        self.state.view.lock().range = Some(pods);
         self
     }
 
@@ -273,10 +274,10 @@ impl State {
             _ if !self.config.peers => Peers::new(),
             ProbeSelection::Local(_) => Peers::new(),
             ProbeSelection::Failed => {
-                peer_selection::retried(&lock(&self.view), &self.failures, &self.servers)
+                peer_selection::retried(&self.view.lock(), &self.failures, &self.servers)
             }
             ProbeSelection::Regular => {
-                peer_selection::next(&lock(&self.view), &self.failures, &mut self.cursor)
+                peer_selection::next(&self.view.lock(), &self.failures, &mut self.cursor)
             }
         };
         let timeout = match selection {
@@ -347,7 +348,7 @@ impl State {
             }
         }
 
-        let view = lock(&self.view);
+        let view = self.view.lock();
         let now = Instant::now();
         round::record(
             &mut self.failures,
@@ -370,7 +371,7 @@ async fn follow(
         if let Some(node) = one_node(&change, &own) {
             condition.send_replace(node.map(|node| NodeCondition::of(node, CONDITION_POD_NETWORK)));
         }
-        lock(&view).take(change);
+        view.lock().take(change);
     }
 }
 
@@ -378,10 +379,6 @@ async fn follow(
 fn can_probe(probe_source: &ProbeSource, address: IpAddr) -> bool {
     let own = probe_source.addresses();
     own.is_empty() || own.iter().any(|own| own.is_ipv4() == address.is_ipv4())
-}
-
-fn lock(view: &Mutex<View>) -> MutexGuard<'_, View> {
-    view.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn address(service: &Service) -> Option<SocketAddr> {

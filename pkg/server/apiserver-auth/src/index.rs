@@ -6,12 +6,13 @@
 //! nothing. For a collection that changes all the time, [`Synced::follow`] does that work in the background.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use serde_json::Value;
 use svcnet_apiserver_object::projection;
 use svcnet_store::{Collection, Range, Store, Watcher};
+use svcnet_sync::Mutex;
 
 /// Minimum interval of background updates. An object that changes repeatedly within it is parsed once.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(250);
@@ -96,7 +97,7 @@ impl<T: Table> Synced<T> {
 
     /// Applies recent changes if the index is built, so that it drops deleted objects without a lookup.
     pub(super) fn refresh(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if !self.apply_changes(&mut state) {
             state.clear();
         }
@@ -121,7 +122,7 @@ impl<T: Table> Synced<T> {
     }
 
     fn current(&self) -> MutexGuard<'_, State<T>> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if !self.apply_changes(&mut state) {
             self.rebuild(&mut state);
         }
@@ -272,7 +273,7 @@ mod tests {
         assert_eq!(PARSED.load(Ordering::Relaxed), 101);
         balls.delete("7", revision("7").unwrap()).await.unwrap();
         index.refresh();
-        assert_eq!(index.state.lock().unwrap().table.keys.len(), 99);
+        assert_eq!(index.state.lock().table.keys.len(), 99);
         assert!(!index.contains("blue") && index.contains("red"));
 
         paint("8", "white").await;

@@ -4,12 +4,13 @@
 //! decoded as a whole, and a large one is read once for each revision.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use svcnet_store::{Entry, Key};
+use svcnet_sync::Mutex;
 
 use super::node::MARKERS;
 
@@ -52,23 +53,19 @@ impl TokenSubjects {
         if entry.value.len() <= SMALL_BYTES_MAX {
             return summarize(&entry.value);
         }
-        if let Some((revision, summary)) = self.lock().get(&key)
+        if let Some((revision, summary)) = self.large.lock().get(&key)
             && *revision == entry.revision
         {
             return Some(summary.clone());
         }
 
         let summary = summarize(&entry.value)?;
-        let mut large = self.lock();
+        let mut large = self.large.lock();
         if large.len() >= CACHED_MAX {
             large.clear();
         }
         large.insert(key, (entry.revision, summary.clone()));
         Some(summary)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, (u64, Arc<Value>)>> {
-        self.large.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,7 +6,6 @@
 //! Tokens are records, not objects, so the object API does not expose them. A watch is closed when its token
 //! expires or is revoked (`Tokens::invalidated`).
 
-use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -17,6 +16,7 @@ use svcnet_api::{ApiError, Reason, names};
 use svcnet_apiserver_object::records::Records;
 use svcnet_sort::CompactSort as _;
 use svcnet_store::CommitError;
+use svcnet_sync::RwLock;
 use tokio::time::sleep;
 
 use super::identity::{
@@ -121,7 +121,7 @@ impl Tokens {
     }
 
     fn server(&self) -> pki::Token {
-        self.server.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.server.read().clone()
     }
 
     /// Whether this is the server's token. Servers that share a datastore compare with the record there.
@@ -233,7 +233,7 @@ impl Tokens {
                 .map_err(ApiError::internal)?;
         }
 
-        *self.server.write().unwrap_or_else(PoisonError::into_inner) = after.clone();
+        *self.server.write() = after.clone();
         after.write().map_err(ApiError::internal)?;
         self.forget_server_token().await;
         Ok(())

@@ -1,12 +1,13 @@
 //! The memory of responses, which the server holds for as long as their clients take to read them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use svcnet_api::ApiError;
+use svcnet_sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -55,7 +56,7 @@ impl Downloads {
     /// Disconnects the clients that have held memory for too long. The write timeout of a connection does not
     /// notice an HTTP/2 stream that stalls, or a client that reads very slowly.
     fn evict(&self) {
-        for (since, abort) in self.started().values() {
+        for (since, abort) in self.started.lock().values() {
             if since.elapsed() < self.age_max {
                 return;
             }
@@ -65,10 +66,6 @@ impl Downloads {
                 abort.cancel();
             }
         }
-    }
-
-    fn started(&self) -> MutexGuard<'_, BTreeMap<u64, (Instant, CancellationToken)>> {
-        self.started.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -150,14 +147,14 @@ impl Download {
         let downloads = &self.allowance.lane.downloads;
         let id = downloads.next_id.fetch_add(1, Ordering::Relaxed);
         let start = (Instant::now(), self.allowance.abort.clone());
-        downloads.started().insert(id, start);
+        downloads.started.lock().insert(id, start);
         self.id = Some(id);
     }
 
     fn release(&mut self) {
         self.reservation = Reservation::default();
         if let Some(id) = self.id.take() {
-            self.allowance.lane.downloads.started().remove(&id);
+            self.allowance.lane.downloads.started.lock().remove(&id);
         }
     }
 }

@@ -6,12 +6,13 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 
 use svcnet_api::ApiError;
 use svcnet_apiserver_object::weight;
 use svcnet_store::Entry;
+use svcnet_sync::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::Lane;
@@ -88,9 +89,9 @@ impl Job {
 
     async fn drive<T>(&self, mut future: Pin<&mut (dyn Future<Output = T> + Send + '_)>) -> T {
         loop {
-            let is_offloaded = self.state().is_offloaded;
+            let is_offloaded = self.0.state.lock().is_offloaded;
             // Others may be waiting for the overdraft, so its one holder does not queue.
-            let holds_overdraft = self.state().reservation.is_overdraft();
+            let holds_overdraft = self.0.state.lock().reservation.is_overdraft();
             let turn = if is_offloaded && !holds_overdraft {
                 Some(self.0.lane.turns.take(&self.0.client, 1).await)
             } else {
@@ -125,7 +126,7 @@ impl Job {
 
     /// Moves the rest of the job off the runtime's threads.
     pub async fn offload(&self) {
-        if !std::mem::replace(&mut self.state().is_offloaded, true) {
+        if !std::mem::replace(&mut self.0.state.lock().is_offloaded, true) {
             tokio::task::yield_now().await;
         }
     }
@@ -137,7 +138,7 @@ impl Job {
             let held = self.reserved();
             let Inner { lane, client, .. } = &*self.0;
             let grant = lane.jobs.take(client, held, bytes - held).await?;
-            self.state().reservation.add(grant);
+            self.0.state.lock().reservation.add(grant);
         }
 
         if bytes > INLINE_MEMORY_MAX {
@@ -153,7 +154,7 @@ impl Job {
             reservation,
             is_committed,
             ..
-        } = &mut *self.state();
+        } = &mut *self.0.state.lock();
         let missing = reservation.missing(bytes);
         if missing == 0 {
             return true;
@@ -171,23 +172,23 @@ impl Job {
 
     /// From now on the job is not refused, because its client would repeat a write that has succeeded.
     pub fn note_commit(&self) {
-        self.state().is_committed = true;
+        self.0.state.lock().is_committed = true;
     }
 
     /// Whether the job has left the runtime's workers.
     pub fn is_offloaded(&self) -> bool {
-        self.state().is_offloaded
+        self.0.state.lock().is_offloaded
     }
 
     pub fn reserved(&self) -> usize {
-        self.state().reservation.bytes()
+        self.0.state.lock().reservation.bytes()
     }
 
     /// Call before scanning or parsing this much text. Offloads a job that has much to parse, and ends its turn
     /// from time to time.
     pub async fn pace(&self, bytes: usize) {
         let must_yield = {
-            let mut state = self.state();
+            let mut state = self.0.state.lock();
             state.parsed = state.parsed.saturating_add(bytes);
             let allowed = if state.is_offloaded {
                 TURN_BYTES
@@ -224,11 +225,11 @@ impl Job {
     }
 
     pub fn heaviest_read(&self) -> usize {
-        self.state().heaviest_read
+        self.0.state.lock().heaviest_read
     }
 
     fn note_read(&self, weight: usize) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         state.heaviest_read = state.heaviest_read.max(weight);
     }
 
@@ -245,14 +246,14 @@ impl Job {
         }
 
         self.reserve(weight.saturating_mul(WRITE_COPIES)).await?;
-        self.state().covered = revision;
+        self.0.state.lock().covered = revision;
         Ok(())
     }
 
     /// Whether a write of this stored object is prepared, or could be prepared without waiting.
     pub fn try_prepare_write(&self, stored: &Entry) -> bool {
         let is_offloaded = {
-            let state = self.state();
+            let state = self.0.state.lock();
             if state.covered == Some(stored.revision) {
                 return true;
             }
@@ -269,7 +270,7 @@ impl Job {
 
     /// Releases the job's memory. The caller must hold no decoded objects.
     pub fn release(&self) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         let reservation = std::mem::take(&mut state.reservation);
         let is_offloaded = state.is_offloaded;
         state.covered = None;
@@ -279,10 +280,6 @@ impl Job {
         if is_offloaded && (reservation.is_overdraft() || reservation.bytes() >= TRIM_BYTES_MIN) {
             svcnet_netlink::memory::trim_heap();
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

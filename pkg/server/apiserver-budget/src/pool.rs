@@ -4,9 +4,10 @@
 //! resource while others waited (start-time fair queueing). The requests of one client are served in order.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
+use svcnet_sync::Mutex;
 use tokio::sync::oneshot;
 
 /// A client may hold a third of what remains free (the dynamic threshold of Choudhury and Hahne). One client
@@ -121,7 +122,7 @@ impl Pool {
     /// Takes a share if the client has room for it now.
     pub(super) fn try_take(&self, client: &Arc<str>, amount: usize) -> Option<Share> {
         let holder = Holder::new(client, amount);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !self.has_room(&state, &holder, amount) {
             return None;
         }
@@ -138,7 +139,7 @@ impl Pool {
         let holder = Holder::new(client, amount);
         let (grant, granted) = oneshot::channel();
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if self.has_room(&state, &holder, amount) {
                 return self.grant(&mut state, holder, amount);
             }
@@ -166,7 +167,7 @@ impl Pool {
     pub(super) fn charge(&self, client: &Arc<str>, amount: usize) -> Share {
         // A debt beyond the client's own part would delay all others.
         let amount = amount.min(self.amount_max());
-        self.grant(&mut self.state(), Holder::new(client, amount), amount)
+        self.grant(&mut self.state.lock(), Holder::new(client, amount), amount)
     }
 
     fn has_room(&self, state: &State, holder: &Holder, amount: usize) -> bool {
@@ -188,7 +189,7 @@ impl Pool {
     }
 
     fn release(&self, share: &Share) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.used -= share.amount;
         let is_contended = state.waiters > 0;
         if let Some(usage) = state.holders.get_mut(&share.holder) {
@@ -261,10 +262,6 @@ impl Pool {
         state.clock = state.clock.max(usage.service);
         Some((holder.clone(), waiter))
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Share {
@@ -277,7 +274,7 @@ impl Drop for Place<'_> {
     fn drop(&mut self) {
         if !self.is_served {
             self.granted.close();
-            self.pool.serve_waiters(self.pool.state());
+            self.pool.serve_waiters(self.pool.state.lock());
         }
     }
 }
@@ -309,18 +306,18 @@ mod tests {
     fn a_client_gets_a_quarter_and_others_still_find_room() {
         let pool = Pool::new(Capacity::Bytes(32 * MIB));
         let first = fill(&pool, "first");
-        assert_eq!(pool.state().used, 8 * MIB);
+        assert_eq!(pool.state.lock().used, 8 * MIB);
         assert!(
             pool.try_take(&"first".into(), 1024).is_some(),
             "small requests pass"
         );
 
         let others: Vec<_> = (0..100).map(|index| fill(&pool, &index.to_string())).collect();
-        assert!(pool.state().used < 32 * MIB);
+        assert!(pool.state.lock().used < 32 * MIB);
         assert!(pool.try_take(&"newcomer".into(), 64 << 10).is_some());
 
         drop((first, others));
-        assert_eq!(pool.state().used, 0);
+        assert_eq!(pool.state.lock().used, 0);
     }
 
     #[test]
@@ -404,7 +401,7 @@ mod tests {
                     }
                 }
                 requests.retain_mut(|request| request.now_or_never().map(|share| held.push(share)).is_none());
-                prop_assert!(pool.state().used <= 32 * MIB);
+                prop_assert!(pool.state.lock().used <= 32 * MIB);
             }
 
             held.clear();
@@ -413,7 +410,7 @@ mod tests {
                 requests.retain_mut(|request| request.now_or_never().is_none());
                 prop_assert!(requests.len() < before);
             }
-            let state = pool.state();
+            let state = pool.state.lock();
             prop_assert_eq!((state.used, state.waiters, state.holders.len()), (0, 0, 0));
         }
     }

@@ -1,9 +1,9 @@
 //! The callers whose last call failed.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jiff::Timestamp;
+use svcnet_sync::Mutex;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -21,7 +21,7 @@ pub(super) struct Failures(Mutex<BTreeMap<String, Failure>>);
 
 impl Failures {
     pub(super) fn record(&self, caller: &str, error: Option<&str>) {
-        let mut failures = self.lock();
+        let mut failures = self.0.lock();
         match (failures.get_mut(caller), error) {
             (None, None) => {}
             (Some(failure), Some(message)) => failure.message = message.to_string(),
@@ -42,15 +42,11 @@ impl Failures {
     }
 
     pub(super) fn list(&self) -> Vec<Failure> {
-        self.lock().values().cloned().collect()
+        self.0.lock().values().cloned().collect()
     }
 
     pub(super) fn forget(&self, is_gone: &dyn Fn(&str) -> bool) {
-        self.lock().retain(|caller, _| !is_gone(caller));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Failure>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().retain(|caller, _| !is_gone(caller));
     }
 }
 

@@ -1,11 +1,12 @@
 //! Idle connections. A task closes those that have been unused for long, and runs only while there are any.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::body::Body;
 use hyper::client::conn::http1::SendRequest;
+use svcnet_sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::endpoints::Route;
@@ -64,7 +65,7 @@ impl Connection {
 impl Pool {
     /// Takes the most recently used connection whose peer still belongs to the target.
     pub(super) fn take(&self, target: &Target, route: &Route) -> Option<Connection> {
-        let idle = &mut self.lock().idle;
+        let idle = &mut self.0.lock().idle;
         idle.retain(|(_, connection)| !connection.sender.is_closed());
         let index = idle
             .iter()
@@ -73,7 +74,7 @@ impl Pool {
     }
 
     pub(super) fn put(self: &Arc<Self>, connection: Connection) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if state.idle.len() == IDLE_MAX {
             state.idle.remove(0);
         }
@@ -84,10 +85,6 @@ impl Pool {
             svcnet_runtime::task::spawn(sweep(Arc::downgrade(self)));
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 async fn sweep(pool: Weak<Pool>) {
@@ -95,7 +92,7 @@ async fn sweep(pool: Weak<Pool>) {
         sleep(IDLE_TIMEOUT).await;
         let Some(pool) = pool.upgrade() else { return };
 
-        let mut state = pool.lock();
+        let mut state = pool.0.lock();
         state.idle.retain(|(used, _)| used.elapsed() < IDLE_TIMEOUT);
         if state.idle.is_empty() {
             state.is_swept = false;

@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use serde_json::json;
 use svcnet_api::{ApiError, Reason};
 use svcnet_files::search_path::with_fallbacks;
+use svcnet_sync::Mutex;
 
 use crate::bundle;
 use crate::checksum::{Checksum, Fingerprint};
@@ -227,7 +227,7 @@ impl Catalog {
             metadata.ctime_nsec(),
         );
 
-        let mut known = self.fingerprints.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.fingerprints.lock();
         if let Some((hashed, fingerprint)) = known.get(path)
             && *hashed == stamp
         {

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -10,6 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
 use svcnet_api::{ApiError, Reason};
+use svcnet_sync::Mutex;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -36,7 +37,7 @@ pub(super) struct Slot {
 
 impl Slots {
     pub(super) fn acquire(&self, user: &str) -> Result<Slot, ApiError> {
-        let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.0.lock();
         let held = users.iter().filter(|holder| *holder == user).count();
         if users.len() >= SLOTS_MAX || held >= SLOTS_PER_USER_MAX {
             let why = "too many hosts are downloading from this server; try again later";
@@ -53,7 +54,7 @@ impl Slots {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut users = self.slots.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.slots.0.lock();
         if let Some(index) = users.iter().position(|holder| *holder == self.user) {
             users.swap_remove(index);
         }
@@ -113,9 +114,9 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         file.set_len(8 * CHUNK_BYTES as u64).unwrap();
         let _unread = respond(file, slots.acquire("a").unwrap()).unwrap();
-        assert_eq!(slots.0.lock().unwrap().len(), 1);
+        assert_eq!(slots.0.lock().len(), 1);
 
         tokio::time::sleep(STALL_TIMEOUT * 3).await;
-        assert!(slots.0.lock().unwrap().is_empty());
+        assert!(slots.0.lock().is_empty());
     }
 }

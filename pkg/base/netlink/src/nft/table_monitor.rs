@@ -2,9 +2,10 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use svcnet_sync::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
@@ -49,7 +50,7 @@ impl TableMonitor {
             resumed: Notify::new(),
         });
 
-        let mut monitors = lock(&MONITORS);
+        let mut monitors = MONITORS.lock();
         monitors.retain(|monitor| monitor.strong_count() > 0);
         monitors.push(Arc::downgrade(&shared));
 
@@ -89,7 +90,7 @@ impl TableMonitor {
     /// Returns whether a pending notification concerns the tables.
     fn drain(&self) -> bool {
         let mut has_changed = false;
-        let drained = lock(&self.shared.watch).drain(|event| match event {
+        let drained = self.shared.watch.lock().drain(|event| match event {
             Event::Changed { table, .. } => has_changed |= table.name == self.name,
             Event::Overrun => has_changed = true,
         });
@@ -105,23 +106,19 @@ impl std::fmt::Debug for TableMonitor {
 
 pub(super) fn pause_all() -> io::Result<()> {
     for monitor in all() {
-        lock(&monitor.watch).0.pause()?;
+        monitor.watch.lock().0.pause()?;
     }
     Ok(())
 }
 
 pub(super) fn resume_all() -> io::Result<()> {
     for monitor in all() {
-        lock(&monitor.watch).0.resume()?;
+        monitor.watch.lock().0.resume()?;
         monitor.resumed.notify_one();
     }
     Ok(())
 }
 
 fn all() -> Vec<Arc<Shared>> {
-    lock(&MONITORS).iter().filter_map(Weak::upgrade).collect()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    MONITORS.lock().iter().filter_map(Weak::upgrade).collect()
 }

@@ -4,10 +4,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use svcnet_files::PRIVATE;
+use svcnet_sync::Mutex;
 
 use super::{Cache, block_in_place, sync_directory};
 use crate::task::{spawn, spawn_blocking};
@@ -31,7 +32,7 @@ struct Handle {
 
 impl CacheFile {
     pub(super) fn new(cache: Cache, path: PathBuf) -> Self {
-        *cache.lock().in_use.entry(path.clone()).or_default() += 1;
+        *cache.0.state.lock().in_use.entry(path.clone()).or_default() += 1;
         Self(Arc::new(Handle {
             cache,
             path,
@@ -55,7 +56,7 @@ impl CacheFile {
         }
 
         block_in_place(|| {
-            let mut unwritten = self.unwritten();
+            let mut unwritten = self.0.unwritten.lock();
             if self.write(&content) {
                 *unwritten = None;
             } else if unwritten.replace(content).is_none() {
@@ -67,7 +68,7 @@ impl CacheFile {
     /// Blocks like [`Self::store`].
     pub fn remove(&self) {
         block_in_place(|| {
-            let mut unwritten = self.unwritten();
+            let mut unwritten = self.0.unwritten.lock();
             *unwritten = None;
             self.0.cache.discard(&self.0.path);
             self.0.cache.0.problems.forget(&self.0.path);
@@ -85,19 +86,15 @@ impl CacheFile {
 
     /// Returns whether nothing is left to write.
     fn write_again(&self) -> bool {
-        let mut unwritten = self.unwritten();
+        let mut unwritten = self.0.unwritten.lock();
         if unwritten.as_ref().is_some_and(|content| self.write(content)) {
             *unwritten = None;
         }
         unwritten.is_none()
     }
 
-    fn unwritten(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
-        self.0.unwritten.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_outdated(&self) -> bool {
-        self.0.cache.lock().outdated.contains(&self.0.path)
+        self.0.cache.0.state.lock().outdated.contains(&self.0.path)
     }
 
     pub(crate) fn cache(&self) -> &Cache {
@@ -159,7 +156,7 @@ impl CacheFile {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        let mut state = self.cache.lock();
+        let mut state = self.cache.0.state.lock();
         match state.in_use.get_mut(&self.path) {
             Some(handles) if *handles > 1 => *handles -= 1,
             _ => {

@@ -25,11 +25,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use svcnet_files::PRIVATE;
+use svcnet_sync::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 pub use self::file::CacheFile;
@@ -98,7 +99,7 @@ impl Cache {
 
         let files = layout.files();
         let was_rolled_back = recorded.is_some() && has_earlier_journal(layout);
-        *cache.lock() = State {
+        *cache.0.state.lock() = State {
             needs_sweep: true,
             was_rejected: objection.is_some(),
             is_exhaustive: !was_rolled_back && (recorded.is_some() || files.is_empty()),
@@ -145,13 +146,13 @@ impl Cache {
 
     /// Keeps the unused files of a kind until [`Self::sweep_secrets`]. Call it before the watches start.
     pub fn keep_secrets(&self, kind: SecretKind) {
-        self.lock().kept_secrets.push(kind);
+        self.0.state.lock().kept_secrets.push(kind);
     }
 
     /// Ends [`Self::keep_secrets`], when the role has the handles that it needs. The other files of the kind
     /// are discarded once the server has responded. Further calls do nothing.
     pub fn sweep_secrets(&self, kind: SecretKind) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         let is_due = state.is_swept && state.kept_secrets.contains(&kind);
         state.kept_secrets.retain(|kept| *kept != kind);
         drop(state);
@@ -170,16 +171,16 @@ impl Cache {
     /// Whether a missing file means that the state is unknown, so that its role must wait for the server.
     /// Earlier releases cached less: after an upgrade, roles start without the files that are new.
     pub fn is_exhaustive(&self) -> bool {
-        self.lock().is_exhaustive
+        self.0.state.lock().is_exhaustive
     }
 
     pub(crate) fn needs_sweep(&self) -> bool {
-        self.lock().needs_sweep
+        self.0.state.lock().needs_sweep
     }
 
     /// Discards the files that no role uses, once. Call it when the server has responded. Blocks.
     pub(crate) fn sweep(&self) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         if !std::mem::take(&mut state.needs_sweep) {
             return;
         }
@@ -210,7 +211,7 @@ impl Cache {
     }
 
     fn discard_unused(&self, is_selected: impl Fn(&Path) -> bool) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         let drafts: BTreeSet<PathBuf> = state
             .in_use
             .keys()
@@ -234,7 +235,7 @@ impl Cache {
 
     fn discard_if_outdated(&self, path: &Path) {
         let is_marked = self.0.layout.marker(path).is_some_and(|marker| marker.exists());
-        let was_rejected = self.lock().was_rejected;
+        let was_rejected = self.0.state.lock().was_rejected;
         if is_marked || was_rejected {
             self.discard(path);
         }
@@ -245,7 +246,7 @@ impl Cache {
             return;
         }
 
-        self.remove_or_mark(&mut self.lock(), path);
+        self.remove_or_mark(&mut self.0.state.lock(), path);
         // A power failure must not bring the file back.
         if let Some(directory) = path.parent() {
             _ = sync_directory(directory);
@@ -271,9 +272,9 @@ impl Cache {
 
     /// Completes what earlier failures have left undone, so that `path` can be written.
     fn prepare(&self, path: &Path) -> io::Result<()> {
-        let outdated = self.lock().outdated.clone();
+        let outdated = self.0.state.lock().outdated.clone();
         for other in &outdated {
-            let mut state = self.lock();
+            let mut state = self.0.state.lock();
             // Another thread may have replaced the file meanwhile.
             if state.outdated.contains(other) {
                 self.remove_or_mark(&mut state, other);
@@ -287,7 +288,7 @@ impl Cache {
         }
 
         let mut unrecorded_owner = self.unrecorded_owner();
-        let outdated = self.lock().outdated.clone();
+        let outdated = self.0.state.lock().outdated.clone();
         // The files of the former owner would pass for those of the new one.
         let is_blocked = unrecorded_owner.is_some() && !outdated.is_empty();
         if is_blocked || outdated.contains(path) {
@@ -306,14 +307,7 @@ impl Cache {
     }
 
     fn unrecorded_owner(&self) -> MutexGuard<'_, Option<Owner>> {
-        self.0
-            .unrecorded_owner
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.unrecorded_owner.lock()
     }
 }
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use svcnet_sync::Mutex;
 
 use crate::Health;
 use crate::feature::{Feature, Problem, ProblemId};
@@ -36,7 +37,7 @@ impl Problems {
     }
 
     pub(super) fn write_failed(&self, path: &Path, error: &io::Error) {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         if files.failing.is_empty() {
             tracing::warn!(
                 path = %path.display(),
@@ -50,7 +51,7 @@ impl Problems {
     }
 
     pub(super) fn written(&self, path: &Path) {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         if files.failing.remove(path).is_none() {
             return;
         }
@@ -62,7 +63,7 @@ impl Problems {
     }
 
     pub(super) fn set_awaited(&self, path: &Path, is_awaited: bool) {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         if is_awaited && files.awaited.is_empty() {
             tracing::warn!(
                 path = %path.display(),
@@ -83,7 +84,7 @@ impl Problems {
 
     /// Call when a file is no longer needed.
     pub(super) fn forget(&self, path: &Path) {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         let was_failing = files.failing.remove(path).is_some();
         if files.awaited.remove(path) || was_failing {
             self.publish(&files);
@@ -118,9 +119,5 @@ impl Problems {
 
     fn problem(&self, cause: String, remedy: &str) -> Problem {
         Problem::new(ProblemId::CacheUnavailable, ("Node", &self.node), cause, remedy)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

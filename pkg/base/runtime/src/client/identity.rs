@@ -2,7 +2,7 @@
 //! renewed one needs no restart.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +14,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use secrecy::ExposeSecret as _;
+use svcnet_sync::Mutex;
 
 use crate::client::kubeconfig::{self, certificate_pem, current_user};
 
@@ -38,7 +39,7 @@ impl ResolvesClientCert for ClientIdentity {
     /// Connections are rare and wait for the network, so reading a small file does not matter.
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let config = kubeconfig::read(&self.path).ok();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if let Some(key) = config.as_ref().and_then(current_user).and_then(certified_key) {
             *last = key;
         }

@@ -1,10 +1,10 @@
 //! A bearer token in a file that is replaced when the token is renewed, as for service accounts.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::HeaderValue;
+use svcnet_sync::Mutex;
 
 use crate::client::kubeconfig::{Error, check_token};
 
@@ -28,7 +28,7 @@ impl TokenFile {
 
     /// The value of `Authorization`. If the file cannot be read, the last token stays.
     pub(crate) fn header(&self) -> HeaderValue {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if last.1.elapsed() >= REREAD_AFTER {
             last.1 = Instant::now();
             match read(&self.path) {

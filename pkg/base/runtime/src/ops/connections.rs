@@ -6,9 +6,10 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use svcnet_sync::Mutex;
 
 /// The cap on file descriptors. More connections would not fit into a node's memory.
 const FILES_MAX: u64 = 1 << 20;
@@ -84,7 +85,7 @@ impl Connections {
     /// Counts a new connection, or refuses it and logs the first refusal.
     pub fn admit(&self, from: IpAddr) -> Result<Permit, Refused> {
         let client = client(from);
-        let mut open = self.open();
+        let mut open = self.0.open.lock();
         let count = open.by_client.get(&client).copied().unwrap_or_default();
         let refused = if open.total >= self.0.total_max {
             Refused::Total(open.total)
@@ -104,16 +105,12 @@ impl Connections {
         }
         Err(refused)
     }
-
-    fn open(&self) -> MutexGuard<'_, Open> {
-        self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         let half = self.connections.0.total_max / 2;
-        let mut open = self.connections.open();
+        let mut open = self.connections.0.open.lock();
         open.total = open.total.saturating_sub(1);
 
         if let Some(count) = open.by_client.get_mut(&self.client) {
@@ -167,7 +164,7 @@ mod tests {
         drop(first);
         connections.admit(ip("192.0.2.1")).unwrap();
         drop(others);
-        assert!(connections.open().by_client.is_empty() && !connections.open().reported);
+        assert!(connections.0.open.lock().by_client.is_empty() && !connections.0.open.lock().reported);
     }
 
     #[test]

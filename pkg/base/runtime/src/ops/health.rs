@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 pub use crate::compat::health::*;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use svcnet_sync::Mutex;
 use tokio::sync::watch;
 
 /// The health of all components of a process. Cheap to clone.
@@ -64,16 +65,16 @@ impl Health {
                     reason: None,
                     facts,
                 };
-                self.lock().insert(name, component)
+                self.components.lock().insert(name, component)
             }
-            None => self.lock().remove(name),
+            None => self.components.lock().remove(name),
         };
     }
 
     /// Whether all components are ready, and the text of `/readyz`: `[+]proxy ok`, `[-]dns failed: no address
     /// yet`.
     pub fn report(&self) -> (bool, String) {
-        let components = self.lock();
+        let components = self.components.lock();
         let mut text = String::new();
         for (name, component) in components.iter() {
             match &component.reason {
@@ -89,7 +90,7 @@ impl Health {
 
     /// Why a component is not ready.
     pub fn reason(&self, component: &str) -> Option<String> {
-        self.lock().get(component)?.reason.clone()
+        self.components.lock().get(component)?.reason.clone()
     }
 
     pub async fn until_ready(&self, components: &[&str]) {
@@ -101,12 +102,15 @@ impl Health {
     }
 
     fn is_ready(&self, name: &str) -> bool {
-        self.lock().get(name).is_some_and(|component| component.ready)
+        self.components
+            .lock()
+            .get(name)
+            .is_some_and(|component| component.ready)
     }
 
     /// What `/status` reports.
     pub fn components(&self) -> Status {
-        let components = self.lock();
+        let components = self.components.lock();
         components
             .iter()
             .map(|(name, component)| (name.to_string(), component.clone()))
@@ -115,11 +119,7 @@ impl Health {
 
     /// The JSON of `/status`.
     pub fn status(&self) -> String {
-        serde_json::to_string(&*self.lock()).unwrap_or_default()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, ComponentStatus>> {
-        self.components.lock().unwrap_or_else(PoisonError::into_inner)
+        serde_json::to_string(&*self.components.lock()).unwrap_or_default()
     }
 }
 
@@ -129,7 +129,7 @@ impl Component {
     }
 
     fn update(&self, update: impl FnOnce(&mut ComponentStatus)) {
-        update(self.health.lock().entry(self.name).or_default());
+        update(self.health.components.lock().entry(self.name).or_default());
     }
 
     pub fn ready(&self) {

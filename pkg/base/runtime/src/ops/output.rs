@@ -6,12 +6,13 @@
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use svcnet_sync::Mutex;
 use svcnet_text::terminal::Escaping;
 
 /// The name of the thread that writes the lines.
@@ -48,12 +49,12 @@ static WRITER: Mutex<Option<Writer>> = Mutex::new(None);
 /// When the write in progress began, as Unix time in seconds. Zero between writes.
 static WRITING_SINCE: AtomicU64 = AtomicU64::new(0);
 
-fn lock() -> MutexGuard<'static, Option<Writer>> {
-    WRITER.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn send(message: Message) {
-    _ = lock().get_or_insert_with(Writer::start).queue.try_send(message);
+    _ = WRITER
+        .lock()
+        .get_or_insert_with(Writer::start)
+        .queue
+        .try_send(message);
 }
 
 impl Writer {
@@ -144,7 +145,7 @@ pub fn say(text: impl Into<String>) {
 
 /// Waits until all queued lines are written, for a second at most.
 pub fn flush() {
-    let queue = lock().as_ref().map(|writer| writer.queue.clone());
+    let queue = WRITER.lock().as_ref().map(|writer| writer.queue.clone());
     if let Some(queue) = queue {
         flush_queue(&queue);
     }
@@ -152,7 +153,7 @@ pub fn flush() {
 
 /// Ends the thread, even if a full pipe blocks it, and then runs `fork`. The next line starts another thread.
 pub fn suspend<T>(fork: impl FnOnce() -> T) -> T {
-    let writer = lock().take();
+    let writer = WRITER.lock().take();
     if let Some(writer) = writer {
         writer.stop();
     }

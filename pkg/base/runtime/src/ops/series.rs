@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use svcnet_sync::Mutex;
 
 /// The number of series in one chunk of a scrape. An ingress histogram takes about 4 KB of text.
 const CHUNK_SERIES_MAX: usize = 16;
@@ -117,7 +119,7 @@ impl Series {
             name,
             labels: labels.clone(),
         };
-        let mut registry = registry();
+        let mut registry = REGISTRY.lock();
         if let Some(series) = registry.get(&key).and_then(Weak::upgrade) {
             return series;
         }
@@ -186,7 +188,7 @@ impl Series {
 
 impl Drop for Series {
     fn drop(&mut self) {
-        let mut registry = registry();
+        let mut registry = REGISTRY.lock();
         // Another thread may already have opened a new series with this key.
         let entry = registry.get(&self.key);
         if entry.is_some_and(|series| series.strong_count() == 0) {
@@ -200,7 +202,8 @@ impl Iterator for Chunks {
 
     fn next(&mut self) -> Option<String> {
         let start = self.last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let batch: Vec<Arc<Series>> = registry()
+        let batch: Vec<Arc<Series>> = REGISTRY
+            .lock()
             .range((start, Bound::Unbounded))
             .filter_map(|(_, series)| series.upgrade())
             .take(CHUNK_SERIES_MAX)
@@ -219,10 +222,6 @@ impl Iterator for Chunks {
         }
         Some(text)
     }
-}
-
-fn registry() -> MutexGuard<'static, BTreeMap<Key, Weak<Series>>> {
-    REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn escaped(value: &str) -> String {
@@ -256,7 +255,7 @@ mod tests {
 
         drop(second);
         assert!(lines_of(NAME).is_empty());
-        assert!(registry().keys().all(|key| key.name != NAME));
+        assert!(REGISTRY.lock().keys().all(|key| key.name != NAME));
     }
 
     #[test]

@@ -10,12 +10,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kube::Api;
 use kube::api::ListParams;
 use kube::runtime::watcher;
+use svcnet_sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backoff::Backoff;
@@ -154,7 +155,7 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
     loop {
         sleep(RECOVERY_POLL_INTERVAL).await;
         let last = {
-            let mut outage = shared.lock();
+            let mut outage = shared.0.lock();
             let Some((_, last)) = outage.span else {
                 outage.is_polling = false;
                 return None;
@@ -182,7 +183,7 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
             Err(_) => false,
         };
 
-        let mut outage = shared.lock();
+        let mut outage = shared.0.lock();
         let has_failed_since = outage.span.is_some_and(|(_, latest)| latest != last);
         if is_served && !has_failed_since {
             outage.is_polling = false;
@@ -211,7 +212,7 @@ pub(crate) struct RetryDecision {
 impl WatchFailures {
     pub(crate) fn new(subject: WatchedKind, shared: Arc<Shared>) -> Self {
         let id = {
-            let mut outage = shared.lock();
+            let mut outage = shared.0.lock();
             outage.watches += 1;
             outage.watches
         };
@@ -280,13 +281,9 @@ impl WatchFailures {
 }
 
 impl Shared {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Outage> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether to report the failure.
     fn record_failure(&self, watch: u64, reason: &str) -> bool {
-        let mut outage = self.lock();
+        let mut outage = self.0.lock();
         let now = Instant::now();
         outage.failing.insert(watch);
         let previous = outage.span;
@@ -300,22 +297,22 @@ impl Shared {
 
     /// Whether the API has just become unavailable, so that the caller must run [`until_recovered`].
     pub(crate) fn should_poll_recovery(&self) -> bool {
-        let mut outage = self.lock();
+        let mut outage = self.0.lock();
         outage.span.is_some() && !std::mem::replace(&mut outage.is_polling, true)
     }
 
     /// Whether this was the last watch to recover from a reported failure.
     fn record_recovery(&self, watch: u64) -> bool {
-        let mut outage = self.lock();
+        let mut outage = self.0.lock();
         outage.failing.remove(&watch) && outage.failing.is_empty() && outage.end()
     }
 
     fn mark_not_served(&self, report: &Report) -> bool {
-        self.lock().not_served.insert(report.to_string())
+        self.0.lock().not_served.insert(report.to_string())
     }
 
     fn mark_served(&self, report: &Report) {
-        self.lock().not_served.remove(&report.to_string());
+        self.0.lock().not_served.remove(&report.to_string());
     }
 }
 

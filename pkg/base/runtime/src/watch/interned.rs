@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use svcnet_model::types::ObjectKey;
+use svcnet_sync::Mutex;
 
 type Labels = BTreeMap<String, String>;
 
@@ -50,15 +51,11 @@ impl<T> Pool<T> {
     pub const fn empty() -> Self {
         Self(Mutex::new(BTreeSet::new()))
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<Arc<T>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl<T: Internable> Interned<T> {
     pub fn of(value: &T) -> Self {
-        let mut pool = T::pool().lock();
+        let mut pool = T::pool().0.lock();
         if let Some(shared) = pool.get(value) {
             return Self(Some(shared.clone()));
         }
@@ -118,7 +115,7 @@ impl<T: Internable> Drop for Interned<T> {
         let Some(value) = self.0.take() else { return };
 
         // References are released under the lock, so exactly one thread sees that only the pool has another.
-        let mut pool = T::pool().lock();
+        let mut pool = T::pool().0.lock();
         if Arc::strong_count(&value) == 2 {
             pool.remove(&*value);
         }
@@ -141,8 +138,8 @@ mod tests {
         assert!(first < SharedKey::of(&ObjectKey::new("interned", "b")));
 
         drop((first, second));
-        assert!(ObjectKey::pool().lock().contains(&key));
+        assert!(ObjectKey::pool().0.lock().contains(&key));
         drop(third);
-        assert!(!ObjectKey::pool().lock().contains(&key));
+        assert!(!ObjectKey::pool().0.lock().contains(&key));
     }
 }

@@ -2,9 +2,9 @@
 //! so nothing else shows that these are outdated.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
+use svcnet_sync::Mutex;
 
 use crate::Health;
 use crate::watch::failures::Report;
@@ -31,7 +31,7 @@ impl ForbiddenWatches {
     }
 
     pub(crate) fn take(&self, report: &Report) {
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.refused.lock();
         match report {
             Report::Forbidden(subject, _) => _ = refused.0.insert(subject.plural.clone(), report.to_string()),
             Report::Watched(subject) if refused.0.remove(&subject.plural).is_some() => {}

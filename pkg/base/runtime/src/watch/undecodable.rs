@@ -4,10 +4,11 @@
 //! A list contains that state if there is a journal, and otherwise a [placeholder](is_placeholder).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
+use svcnet_sync::Mutex;
 
 use crate::Health;
 
@@ -56,7 +57,7 @@ impl Registry {
     }
 
     fn add(&self, object: String, error: &str) {
-        let mut objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut objects = self.objects.lock();
         let (_, watches) = objects.entry(object).or_insert_with_key(|object| {
             tracing::warn!(
                 object,
@@ -70,7 +71,7 @@ impl Registry {
     }
 
     fn remove(&self, object: &str) {
-        let mut objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut objects = self.objects.lock();
         match objects.get_mut(object) {
             Some((_, watches)) if *watches > 1 => *watches -= 1,
             _ => _ = objects.remove(object),

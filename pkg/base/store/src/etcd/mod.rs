@@ -39,10 +39,11 @@ mod values;
 mod watcher;
 mod wire;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use svcnet_sync::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -160,7 +161,7 @@ impl Etcd {
 
     /// Why etcd refuses all writes, if it has just done so.
     pub(crate) fn failure(&self) -> Option<Arc<str>> {
-        let full = self.full.lock().unwrap_or_else(PoisonError::into_inner);
+        let full = self.full.lock();
         let (at, why) = full.as_ref()?;
         (at.elapsed() < FULL_REPORTED_FOR).then(|| why.clone())
     }
@@ -235,8 +236,7 @@ impl Etcd {
             return CommitError::Unavailable(why.into());
         }
         if refusal == Refusal::NoSpace {
-            *self.full.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some((Instant::now(), why.as_str().into()));
+            *self.full.lock() = Some((Instant::now(), why.as_str().into()));
         }
         CommitError::Disk(why.into())
     }

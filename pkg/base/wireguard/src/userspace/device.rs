@@ -7,7 +7,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::unistd::geteuid;
 use svcnet_netlink::{signal, tun};
+use svcnet_sync::RwLock;
 
 use super::control::{self, Identity, Request};
 use super::offload::{self, Coalescer};
@@ -115,7 +116,7 @@ impl Server {
         }
 
         // The exclusive lock waits for the timers, which could start a handshake.
-        let state = server.table_mut().export();
+        let state = server.table.write().export();
         let successor =
             upgrade::hand_over(&stream, [server.tun.as_fd(), server.socket.descriptor()], &state)?;
 
@@ -156,7 +157,7 @@ impl Server {
         };
 
         while let Some(datagram) = successor.receive(&mut buffer) {
-            if let Some(packet) = self.open_datagram(&self.table(), (datagram, from), &mut opened) {
+            if let Some(packet) = self.open_datagram(&self.table.read(), (datagram, from), &mut opened) {
                 coalescer.push(packet, |packet| self.write_to_tun(packet));
             }
             coalescer.flush(|packet| self.write_to_tun(packet));
@@ -184,14 +185,6 @@ impl Server {
         self.is_replaced.load(Ordering::SeqCst)
     }
 
-    fn table(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn table_mut(&self) -> RwLockWriteGuard<'_, Table> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn encrypt(&self) -> Option<Stop> {
         let mut buffer = vec![0; PACKET_BYTES];
         let mut scratch = Vec::new();
@@ -204,7 +197,7 @@ impl Server {
                 Err(_) => return Some(Stop::LinkDeleted),
             };
 
-            let table = self.table();
+            let table = self.table.read();
             let to = read.get(offload::HEADER..).and_then(Tunn::dst_address);
             let Some(mut peer) = to.and_then(|to| table.peer(table.owner(to)?)) else {
                 continue;
@@ -233,7 +226,7 @@ impl Server {
                 continue;
             };
 
-            let table = self.table();
+            let table = self.table.read();
             for datagram in buffer[..run.length].chunks(run.size) {
                 if let Some(packet) = self.open_datagram(&table, (datagram, run.from), &mut opened) {
                     coalescer.push(packet, |packet| self.write_to_tun(packet));
@@ -249,7 +242,7 @@ impl Server {
         loop {
             std::thread::sleep(TICK);
 
-            let table = self.table();
+            let table = self.table.read();
             if self.is_replaced() {
                 return None;
             }
@@ -257,7 +250,7 @@ impl Server {
             drop(table);
 
             if !expired.is_empty() {
-                self.table_mut().forget(&expired);
+                self.table.write().forget(&expired);
             }
         }
     }
@@ -281,11 +274,11 @@ impl Server {
         match control::receive(&stream)? {
             Request::Identity => control::send(&stream, &Identity::this(self.port))?,
             Request::Read => {
-                let device = self.table().read(self.port);
+                let device = self.table.read().read(self.port);
                 control::send(&stream, &device)?;
             }
             Request::Change(changes) => {
-                let mut table = self.table_mut();
+                let mut table = self.table.write();
                 let result = changes
                     .iter()
                     .try_for_each(|change| table.change(change, &self.socket));

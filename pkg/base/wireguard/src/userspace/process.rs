@@ -6,10 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, bail};
 use svcnet_netlink::listening_process::listening_processes;
+use svcnet_sync::Mutex;
 
 use super::Server;
 
@@ -95,7 +95,7 @@ fn spawn(name: &str, port: u16, socket: &Path, more: &[&str]) -> anyhow::Result<
 fn reap_later(child: Child) {
     static CHILDREN: Mutex<Vec<Child>> = Mutex::new(Vec::new());
 
-    let mut children = CHILDREN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut children = CHILDREN.lock();
     children.push(child);
     children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
 }

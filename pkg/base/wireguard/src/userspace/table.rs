@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
@@ -10,6 +10,7 @@ use boringtun::noise::{Packet, Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
 use ipnet::IpNet;
 use svcnet_netlink::wireguard::{self, Change, Device, Key, PeerChange};
+use svcnet_sync::Mutex;
 
 use super::peer::{Peer, Tunnel};
 use super::socket::{Endpoint, Socket};
@@ -35,10 +36,6 @@ pub(super) struct Table {
     lengths: BTreeSet<u8>,
 }
 
-fn lock(peer: &Mutex<Peer>) -> MutexGuard<'_, Peer> {
-    peer.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Table {
     /// Returns the peer with the longest prefix that contains an address.
     pub(super) fn owner(&self, address: IpAddr) -> Option<&Key> {
@@ -49,7 +46,7 @@ impl Table {
     }
 
     pub(super) fn peer(&self, key: &Key) -> Option<MutexGuard<'_, Peer>> {
-        self.peers.get(key).map(lock)
+        self.peers.get(key).map(Mutex::lock)
     }
 
     /// Handles a datagram, and returns the packet in it. Senders that do not know the public key get no
@@ -151,7 +148,7 @@ impl Table {
         }
         self.peers
             .values()
-            .filter_map(|peer| lock(peer).tick(socket))
+            .filter_map(|peer| peer.lock().tick(socket))
             .collect()
     }
 
@@ -165,7 +162,7 @@ impl Table {
             allowed.entry(key).or_default().push(*net);
         }
 
-        let peers = self.peers.values().map(lock).map(|peer| wireguard::Peer {
+        let peers = self.peers.values().map(Mutex::lock).map(|peer| wireguard::Peer {
             key: peer.key,
             endpoint: peer.endpoint.map(|endpoint| endpoint.remote),
             keepalive_seconds: peer.keepalive_seconds,

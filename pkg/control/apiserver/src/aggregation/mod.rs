@@ -23,13 +23,14 @@ mod remote;
 mod resource;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use svcnet_api::Kind;
 use svcnet_api::registry::by_resource;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::task::spawn;
+use svcnet_sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::local::are_built_ins_registered;
@@ -71,7 +72,8 @@ impl Aggregator {
 
     /// The extension API server of a group version. Built-in groups never have one.
     pub(crate) fn remote(&self, group: &str, version: &str) -> Option<Arc<Remote>> {
-        self.table()
+        self.remotes
+            .read()
             .values()
             .find(|remote| remote.api.is(group, version))
             .filter(|remote| !remote.is_ignored)
@@ -79,7 +81,8 @@ impl Aggregator {
     }
 
     pub(crate) fn remotes(&self) -> Vec<Arc<Remote>> {
-        self.table()
+        self.remotes
+            .read()
             .values()
             .filter(|remote| !remote.is_ignored)
             .cloned()
@@ -100,13 +103,9 @@ impl Aggregator {
         apis
     }
 
-    fn table(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Remote>>> {
-        self.remotes.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Updates the table from the store. A `Remote` is replaced only if its spec has changed.
     fn load(&self, registry: &Registry) {
-        let mut before = self.table().clone();
+        let mut before = self.remotes.read().clone();
         let mut after = BTreeMap::new();
         for object in registry.objects(local::api_services(), None) {
             if object["spec"]["service"].is_null() {
@@ -123,7 +122,7 @@ impl Aggregator {
             after.insert(name.to_string(), remote);
         }
 
-        *self.remotes.write().unwrap_or_else(PoisonError::into_inner) = after;
+        *self.remotes.write() = after;
         for replaced in before.values() {
             replaced.retired.cancel();
         }
@@ -131,7 +130,12 @@ impl Aggregator {
 
     /// Starts a probing task for each remote APIService that has none.
     fn start_probes(&self, registry: &Arc<Registry>, shutdown: &CancellationToken) {
-        for remote in self.table().values().filter(|remote| remote.claim_probing()) {
+        for remote in self
+            .remotes
+            .read()
+            .values()
+            .filter(|remote| remote.claim_probing())
+        {
             let probing = availability::run(registry.clone(), remote.clone());
             let probing = remote.retired.clone().run_until_cancelled_owned(probing);
             spawn(shutdown.clone().run_until_cancelled_owned(probing));

@@ -1,7 +1,7 @@
 //! An extension API server, and how requests are sent to it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use axum::body::Body;
 use base64::Engine as _;
@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use svcnet_api::{ApiError, Fields as _};
+use svcnet_sync::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -117,7 +118,7 @@ impl Remote {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Observed> {
-        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.observed.lock()
     }
 
     pub(super) fn host(&self) -> String {

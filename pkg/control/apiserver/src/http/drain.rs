@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::header::CONNECTION;
 use http::{HeaderValue, Response, StatusCode, Version};
 use socket2::{SockRef, Socket};
 use svcnet_netlink::listeners::clients_of;
+use svcnet_sync::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -114,7 +114,7 @@ impl VirtualConnections {
     /// Adds a connection, if its local address is the virtual one.
     pub(super) fn enrol(&self, local: IpAddr, closing: &mut Closing, abort: &mut CancellationToken) {
         if local.to_canonical() == self.address {
-            let generation = self.current();
+            let generation = self.current.lock();
             closing.begun = generation.closing.child_token();
             *abort = generation.abort.child_token();
         }
@@ -135,7 +135,7 @@ impl VirtualConnections {
             return;
         }
 
-        self.current().closing.cancel();
+        self.current.lock().closing.cancel();
         let is_drained = self.until(gates, begun + HOLD_TIMEOUT, BTreeSet::is_empty).await;
         if is_drained {
             return;
@@ -154,7 +154,7 @@ impl VirtualConnections {
         // The kernel keeps the sockets of dead clients after they are closed.
         self.hold_back(gates);
         first.abort.cancel();
-        self.current().closing.cancel();
+        self.current.lock().closing.cancel();
         let deadline = Instant::now() + HOLD_TIMEOUT;
         let has_second_ended = self.until(gates, deadline, |open| open.is_subset(&slow)).await;
 
@@ -202,11 +202,7 @@ impl VirtualConnections {
 
     /// Starts a generation, and returns the previous one.
     fn next_generation(&self) -> Generation {
-        std::mem::take(&mut *self.current())
-    }
-
-    fn current(&self) -> MutexGuard<'_, Generation> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut *self.current.lock())
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use http_body_util::BodyExt as _;
 use svcnet_api::ApiError;
+use svcnet_sync::Mutex;
 
 use super::measurements::Running;
 use crate::auth::User;
@@ -71,7 +72,7 @@ impl InFlight {
         };
 
         let counted = (client, what);
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let count = counts.get(&counted).copied().unwrap_or_default();
         if count >= limit {
             return Err(too_many_requests());
@@ -125,7 +126,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         if let Some(count) = counts.get_mut(&self.counted) {
             *count -= 1;
             if *count == 0 {
@@ -176,6 +177,6 @@ mod tests {
                 .unwrap(),
         );
         drop(held);
-        assert!(all.counts.lock().unwrap().is_empty());
+        assert!(all.counts.lock().is_empty());
     }
 }

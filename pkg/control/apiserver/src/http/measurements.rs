@@ -4,12 +4,13 @@
 //! all come from the table of kinds, or from the CustomResourceDefinitions.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
 use svcnet_api::Kind;
 use svcnet_runtime::ops::series::{self, Gauge};
+use svcnet_sync::Mutex;
 
 /// Limit on the label sets, each of which takes about 600 bytes. Further requests are counted without their
 /// resource.
@@ -222,13 +223,13 @@ impl Measurements {
         let labels = series::Labels::new(&[("resource", kind.plural)]);
         let gauge = Gauge::join("svcnet_apiserver_watches", &labels);
         if kind.defined.is_none() {
-            self.totals().watches.insert(kind.plural, gauge.clone());
+            self.0.lock().watches.insert(kind.plural, gauge.clone());
         }
         gauge
     }
 
     pub(crate) fn begin(&self, labels: Labels) -> Running {
-        *self.totals().in_flight(labels) += 1;
+        *self.0.lock().in_flight(labels) += 1;
         Running {
             measurements: self.clone(),
             labels,
@@ -236,7 +237,7 @@ impl Measurements {
     }
 
     pub(crate) fn record(&self, mut labels: Labels, sample: Sample) {
-        let mut totals = self.totals();
+        let mut totals = self.0.lock();
         if let Some(seconds) = sample.certificate_lifetime {
             totals.certificate_lifetimes.record(seconds as f64);
         }
@@ -257,21 +258,17 @@ impl Measurements {
 
     /// Removes the series of custom resources that are no longer served, and returns a copy of the rest.
     pub(crate) fn collect(&self, is_served: impl Fn(&Labels) -> bool) -> Totals {
-        let mut totals = self.totals();
+        let mut totals = self.0.lock();
         totals
             .requests
             .retain(|labels, _| !labels.is_custom || is_served(labels));
         totals.clone()
     }
-
-    fn totals(&self) -> MutexGuard<'_, Totals> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let mut totals = self.measurements.totals();
+        let mut totals = self.measurements.0.lock();
         let count = totals.in_flight(self.labels);
         *count -= 1;
         if *count == 0 {

@@ -6,11 +6,12 @@
 //! any age, as it can from kube-apiserver's watch cache.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use svcnet_store::{Compacted, ListError, Range, Snapshot};
+use svcnet_sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{Place, Registry};
@@ -32,14 +33,14 @@ pub(crate) struct UnfinishedLists(Mutex<BTreeMap<u64, usize>>);
 
 impl UnfinishedLists {
     pub(crate) fn begin(&self, revision: u64) {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.0.lock();
         if lists.len() < UNFINISHED_REVISIONS_MAX || lists.contains_key(&revision) {
             *lists.entry(revision).or_default() += 1;
         }
     }
 
     pub(crate) fn finish(&self, revision: u64) {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.0.lock();
         if let Some(count) = lists.remove(&revision)
             && count > 1
         {
@@ -49,7 +50,7 @@ impl UnfinishedLists {
 
     /// The revision of the oldest one. Forgets those that have expired.
     fn oldest(&self, oldest_listable: u64) -> Option<u64> {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.0.lock();
         lists.retain(|revision, _| *revision >= oldest_listable);
         lists.keys().next().copied()
     }

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use svcnet_sync::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 #[derive(Debug)]
@@ -38,7 +39,7 @@ impl<K> Default for Locks<K> {
 impl<K: Eq + Hash + Clone> Locks<K> {
     pub(super) async fn lock(&self, key: K) -> Guard<'_, K> {
         let mutex = {
-            let mut in_use = self.in_use();
+            let mut in_use = self.in_use.lock();
             let lock = in_use.entry(key.clone()).or_default();
             lock.users += 1;
             lock.mutex.clone()
@@ -55,17 +56,11 @@ impl<K: Eq + Hash + Clone> Locks<K> {
     }
 }
 
-impl<K> Locks<K> {
-    fn in_use(&self) -> MutexGuard<'_, HashMap<K, Lock>> {
-        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl<K: Eq + Hash> Drop for Guard<'_, K> {
     fn drop(&mut self) {
         self.held = None;
 
-        let mut in_use = self.locks.in_use();
+        let mut in_use = self.locks.in_use.lock();
         if let Some(lock) = in_use.get_mut(&self.key) {
             lock.users -= 1;
             if lock.users == 0 {
@@ -94,6 +89,6 @@ mod tests {
         drop(held);
         assert!(locks.lock(7).now_or_never().is_none(), "the waiter is next");
         assert!(waiting.now_or_never().is_some());
-        assert!(locks.in_use().is_empty());
+        assert!(locks.in_use.lock().is_empty());
     }
 }

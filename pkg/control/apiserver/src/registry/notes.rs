@@ -1,8 +1,10 @@
 //! Warnings and audit annotations of admission, which the handler reads after the write has succeeded or
 //! failed.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use svcnet_sync::Mutex;
 
 /// Clones share their content.
 #[derive(Debug, Clone, Default)]
@@ -18,7 +20,7 @@ struct Content {
 impl AdmissionNotes {
     /// Adds a warning, unless an earlier attempt of the same write has added it.
     pub(crate) fn warn(&self, warning: String) {
-        let warnings = &mut self.content().warnings;
+        let warnings = &mut self.0.lock().warnings;
         if !warnings.contains(&warning) {
             warnings.push(warning);
         }
@@ -26,7 +28,7 @@ impl AdmissionNotes {
 
     /// Adds an audit annotation, or replaces that of an earlier attempt of the same write.
     pub(crate) fn annotate(&self, key: String, value: String) {
-        let annotations = &mut self.content().annotations;
+        let annotations = &mut self.0.lock().annotations;
         annotations.retain(|(known, _)| *known != key);
         annotations.push((key, value));
     }
@@ -42,23 +44,19 @@ impl AdmissionNotes {
     }
 
     pub(crate) fn take_warnings(&self) -> Vec<String> {
-        std::mem::take(&mut self.content().warnings)
+        std::mem::take(&mut self.0.lock().warnings)
     }
 
     pub(crate) fn take_annotations(&self) -> Vec<(String, String)> {
-        std::mem::take(&mut self.content().annotations)
+        std::mem::take(&mut self.0.lock().annotations)
     }
 
     /// Records a wait for webhooks, which the server's latency objective excludes.
     pub(super) fn waited_for_webhooks(&self, since: Instant) {
-        self.content().webhook_duration += since.elapsed();
+        self.0.lock().webhook_duration += since.elapsed();
     }
 
     pub(crate) fn webhook_duration(&self) -> Duration {
-        self.content().webhook_duration
-    }
-
-    fn content(&self) -> MutexGuard<'_, Content> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().webhook_duration
     }
 }

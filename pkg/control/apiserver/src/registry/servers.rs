@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
 
 use serde_json::{Value, json};
 use svcnet_store::{Store, Watcher};
+use svcnet_sync::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -76,7 +77,7 @@ impl Servers {
         let key = self.records.key(&format!("{address}_{port}"));
         let present = self.records.store.present(&key, &record);
 
-        let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut announced = self.announced.lock();
         if let Some(previous) = std::mem::replace(&mut *announced, present) {
             previous.cancel();
         }
@@ -85,7 +86,7 @@ impl Servers {
     /// Withdraws this server's record, before it stops.
     pub(crate) fn leave(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
-        let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
+        let announced = self.announced.lock();
         if let Some(token) = &*announced {
             token.cancel();
         }

@@ -8,12 +8,13 @@
 //! The allocators follow the records. If they lag behind, a write only needs another try.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use svcnet_api::registry::stored_kinds;
 use svcnet_api::{Claims, Reservation};
 use svcnet_store::{Change, CommitError, Key, Range, Store, Template, Watcher, Write};
+use svcnet_sync::Mutex;
 
 use super::{Registry, WriteRequest};
 use crate::config::Config;
@@ -97,7 +98,7 @@ impl SharedAllocations {
             return;
         }
 
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         for (path, exists) in known.changes(&self.records) {
             self.observe(records::name(&path), exists);
         }

@@ -12,7 +12,7 @@
 //! only assigned on request.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde_json::{Value, json};
@@ -20,6 +20,7 @@ use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, FINALIZER_SERVICE_CIDR};
 use svcnet_api::{
     ApiError, Claims, FieldError, FieldPath, Fields as _, Kind, Operation, Request, Reservation, meta,
 };
+use svcnet_sync::Mutex;
 
 use super::addresses::AddressRangeError;
 use super::allocators::{Allocations, Allocators, address_claim, listening_claim, network_claim};
@@ -325,7 +326,7 @@ pub(super) struct Pending {
 
 impl Pending {
     pub(super) fn new(allocators: Arc<Mutex<Allocators>>, change: AllocationChange) -> Self {
-        let claims = change.claims(&allocators.lock().unwrap_or_else(PoisonError::into_inner));
+        let claims = change.claims(&allocators.lock());
         Self {
             allocators,
             change,
@@ -347,7 +348,7 @@ impl Reservation for Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        let mut allocators = self.allocators.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allocators = self.allocators.lock();
         let addresses = &mut allocators.addresses;
 
         match (&self.change, self.committed) {

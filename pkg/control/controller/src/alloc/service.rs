@@ -7,12 +7,13 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde_json::Value;
 use svcnet_api::types::{CidrList, NodePortRange};
 use svcnet_api::{Admission, ApiError, Kind, Operation, Request, Reservation, meta};
+use svcnet_sync::Mutex;
 
 use super::addresses::AddressRangeError;
 use super::allocators::{Allocations, Allocators, Failure};
@@ -123,11 +124,7 @@ impl ServiceAllocator {
     /// The new warnings about stored Services since the last call. They are already logged, and the
     /// controllers report them in Events.
     pub fn take_warnings(&self) -> Vec<Restored> {
-        std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Allocators> {
-        self.allocators.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut self.warnings.lock())
     }
 
     /// Allocates what `new` needs and `old` does not have. Defaults have already copied the numbers of `old`
@@ -147,7 +144,7 @@ impl ServiceAllocator {
         }
 
         let mut taken = Allocations::default();
-        let mut allocators = self.lock();
+        let mut allocators = self.allocators.lock();
         if let Err(failure) = allocators.take(new, old, &mut taken) {
             allocators.release(&taken);
             return Err(failure);
@@ -193,7 +190,7 @@ impl Admission for ServiceAllocator {
     ) -> Result<Option<Box<dyn Reservation>>, ApiError> {
         let change = match AllocationKind::of(request.kind) {
             Some(AllocationKind::Service) => self.admit_service(request, new)?,
-            Some(subject) => objects::admit(&mut self.lock(), subject, request, new)?,
+            Some(subject) => objects::admit(&mut self.allocators.lock(), subject, request, new)?,
             None => None,
         };
         let Some(change) = change else {
@@ -220,13 +217,13 @@ impl Admission for ServiceAllocator {
     }
 
     fn observe(&self, claim: &str, taken: bool) {
-        self.lock().observe(claim, taken);
+        self.allocators.lock().observe(claim, taken);
     }
 
     fn restore(&self, kind: &'static Kind, object: &Value) {
         match AllocationKind::of(kind) {
             Some(AllocationKind::Service) => {}
-            Some(subject) => return objects::restore(&mut self.lock(), subject, object),
+            Some(subject) => return objects::restore(&mut self.allocators.lock(), subject, object),
             None => return,
         }
 
@@ -234,8 +231,8 @@ impl Admission for ServiceAllocator {
             return;
         };
 
-        let found = self.lock().restore(&Allocations::of(&fields));
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = self.allocators.lock().restore(&Allocations::of(&fields));
+        let mut warnings = self.warnings.lock();
         for warning in found {
             tracing::warn!(
                 object.kind = "Service",

@@ -458,7 +458,7 @@ proptest! {
             restored.restore(kind(), service);
         }
         prop_assert_eq!(restored.take_warnings(), vec![]);
-        let (live, restored) = (live.lock(), restored.lock());
+        let (live, restored) = (live.allocators.lock(), restored.allocators.lock());
         prop_assert_eq!(&live.addresses, &restored.addresses);
         prop_assert_eq!(&live.ports, &restored.ports);
     }

@@ -2,7 +2,6 @@
 //! control pods or other workloads.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -12,6 +11,7 @@ use serde_json::Value;
 use svcnet_model::Fields as _;
 use svcnet_runtime::WholeObject;
 use svcnet_runtime::lenient::Lenient as _;
+use svcnet_sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::{Cluster, namespace_of};
@@ -199,7 +199,7 @@ async fn get(client: &kube::Client, request: http::request::Builder) -> Option<V
 fn interned(kind: &str) -> Option<&'static str> {
     static KINDS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 
-    let mut kinds = KINDS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut kinds = KINDS.lock();
     if !kinds.contains(kind) && kinds.len() < INTERNED_KINDS_MAX {
         kinds.insert(kind.to_string().leak());
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -14,6 +14,7 @@ use futures::Stream;
 use serde_json::{Value, json};
 use svcnet_netlink::netns::NetNs;
 use svcnet_sort::CompactSort as _;
+use svcnet_sync::RwLock;
 use tokio::net::TcpStream;
 
 use super::entry::PodEntry;
@@ -28,22 +29,22 @@ pub struct Pods(RwLock<HashMap<String, Arc<PodEntry>>>);
 
 impl Pods {
     pub(crate) fn insert(&self, uid: String, entry: Arc<PodEntry>) {
-        let mut pods = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = self.0.write();
         pods.insert(uid, entry);
     }
 
     pub(crate) fn remove(&self, uid: &str) {
-        let mut pods = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = self.0.write();
         pods.remove(uid);
     }
 
     pub(crate) fn get(&self, uid: &str) -> Option<Arc<PodEntry>> {
-        let pods = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let pods = self.0.read();
         pods.get(uid).cloned()
     }
 
     fn all(&self) -> Vec<Arc<PodEntry>> {
-        let pods = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let pods = self.0.read();
         pods.values().cloned().collect()
     }
 

@@ -1,10 +1,11 @@
 //! The state of a pod that is shared with `kubectl exec`, `logs` and similar requests.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use svcnet_netlink::netns;
 use svcnet_runtime::WholeObject;
+use svcnet_sync::Mutex;
 
 use super::files::PodFiles;
 use super::view::PodView;
@@ -24,10 +25,6 @@ pub(crate) struct LatestPod {
     pub(crate) view: Arc<PodView>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl PodEntry {
     pub(crate) fn new(files: PodFiles, netns: Option<String>, latest: LatestPod) -> Self {
         Self {
@@ -39,24 +36,24 @@ impl PodEntry {
     }
 
     pub(crate) fn latest(&self) -> LatestPod {
-        lock(&self.latest).clone()
+        self.latest.lock().clone()
     }
 
     pub(crate) fn set_latest(&self, latest: LatestPod) {
-        *lock(&self.latest) = latest;
+        *self.latest.lock() = latest;
     }
 
     /// The last run of a container, which may have exited.
     pub(crate) fn container(&self, name: &str) -> Option<Arc<dyn Container>> {
-        lock(&self.containers).get(name).cloned()
+        self.containers.lock().get(name).cloned()
     }
 
     pub(crate) fn containers(&self) -> BTreeMap<String, Arc<dyn Container>> {
-        lock(&self.containers).clone()
+        self.containers.lock().clone()
     }
 
     pub(crate) fn set_container(&self, name: &str, container: Arc<dyn Container>) {
-        lock(&self.containers).insert(name.to_string(), container);
+        self.containers.lock().insert(name.to_string(), container);
     }
 
     /// Whether the pod's network namespace exists.

@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::{Change, Context};
+use svcnet_sync::RwLock;
 
 use super::environment::Capacity;
 use super::resolver::ClusterDns;
@@ -94,12 +95,12 @@ impl Shared {
     }
 
     pub(crate) fn take_services(&self, change: Change<Service>) {
-        let mut services = self.services.write().unwrap_or_else(PoisonError::into_inner);
+        let mut services = self.services.write();
         services.take(change);
     }
 
     pub(crate) fn with_services<T>(&self, read: impl FnOnce(&ServiceTable) -> T) -> T {
-        read(&self.services.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.services.read())
     }
 
     /// Writes an Event about a pod, or about one of its containers.

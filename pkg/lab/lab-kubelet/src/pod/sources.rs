@@ -2,7 +2,7 @@
 //! watch. The pods of this node share it, and it is closed when the last of them is removed.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -13,6 +13,7 @@ use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::core::Request;
 use serde::Deserialize;
 use svcnet_runtime::backoff::Backoff;
+use svcnet_sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -88,7 +89,7 @@ impl SourceWatches {
 
     /// Watches the objects that a pod uses, as long as the result exists.
     pub(crate) fn of_pod(&self, namespace: &str, sources: impl IntoIterator<Item = Source>) -> PodSources {
-        let mut watches = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watches = self.watches.lock();
         watches.retain(|_, watch| watch.strong_count() > 0);
 
         let mut all = Vec::new();

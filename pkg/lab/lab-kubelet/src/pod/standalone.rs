@@ -10,7 +10,7 @@
 //! - writes no Events, and no status while it is being created.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use svcnet_model::read::{node, pod};
 use svcnet_model::types::Pod;
 use svcnet_runtime::{Change, Informers, Scope, WholeObject};
+use svcnet_sync::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -132,7 +133,7 @@ impl StandalonePod {
             )),
         }
 
-        let failure = driver.facts().failure.take();
+        let failure = driver.facts.lock().failure.take();
         failure.map_or(Ok(()), Err)
     }
 }
@@ -182,13 +183,9 @@ struct Facts {
 }
 
 impl StandaloneDriver {
-    fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Terminates the pod, and keeps the first error for the caller.
     fn fail(&self, error: anyhow::Error) {
-        self.facts().failure.get_or_insert(error);
+        self.facts.lock().failure.get_or_insert(error);
         self.stopping.cancel();
     }
 
@@ -217,7 +214,7 @@ impl StandaloneDriver {
 
     /// Corrects the readiness if another client has changed it, as the controllers do for a lost node.
     fn observe_pod(&self, pod: &Pod) {
-        let reported = self.facts().reported;
+        let reported = self.facts.lock().reported;
         if reported.is_some_and(|health| (health == Health::Ready) != pod::is_ready(pod)) {
             self.outdated.notify_one();
         }
@@ -227,7 +224,7 @@ impl StandaloneDriver {
         let is_lost = node
             .and_then(node::ready)
             .is_some_and(|ready| ready.status == "Unknown");
-        let was_lost = std::mem::replace(&mut self.facts().is_node_lost, is_lost);
+        let was_lost = std::mem::replace(&mut self.facts.lock().is_node_lost, is_lost);
         if was_lost && !is_lost {
             self.outdated.notify_one();
         }
@@ -241,7 +238,7 @@ impl Driver for StandaloneDriver {
     }
 
     fn now(&self) -> Timestamp {
-        self.facts().clock.read(Timestamp::now(), Instant::now())
+        self.facts.lock().clock.read(Timestamp::now(), Instant::now())
     }
 
     fn record_event(&self, _: &PodView, notice: Notice) {
@@ -288,7 +285,7 @@ impl Driver for StandaloneDriver {
             StartError::Failed(message)
         })?;
 
-        self.facts().last_check = None;
+        self.facts.lock().last_check = None;
         self.started.notify_one();
         Ok(Launched {
             container,
@@ -299,7 +296,7 @@ impl Driver for StandaloneDriver {
 
     async fn probe(&self, _: &Target, _: &Probe) -> Result<(), PodError> {
         let result = self.pod.host.check_ready().map_err(PodError::new);
-        self.facts().last_check = Some(result.clone());
+        self.facts.lock().last_check = Some(result.clone());
         result
     }
 
@@ -311,7 +308,7 @@ impl Driver for StandaloneDriver {
     }
 
     fn prepare_status(&self, mut status: Value) -> Option<Value> {
-        let facts = self.facts();
+        let facts = self.facts.lock();
         let state = ContainerStatus::of(&status).state;
         let is_running = state.running.is_some();
         // These states last only milliseconds, and are not worth a write.
@@ -340,7 +337,7 @@ impl Driver for StandaloneDriver {
         api::write_status(&self.pod.client, view, status).await?;
 
         let health = health_of(status);
-        self.facts().reported = Some(health);
+        self.facts.lock().reported = Some(health);
         // The host may already have released the pod.
         if !self.stopping.is_cancelled()
             && let Err(error) = self.pod.host.reported(health)

@@ -2,7 +2,7 @@
 //! CA verifies clients.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use base64::Engine as _;
@@ -16,6 +16,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use secrecy::ExposeSecret as _;
 use svcnet_runtime::clock::Lenient;
 use svcnet_runtime::kubeconfig;
+use svcnet_sync::Mutex;
 use tokio_rustls::TlsAcceptor;
 
 #[derive(Debug)]
@@ -41,7 +42,7 @@ impl Identity {
     /// renewed certificate needs no restart.
     pub(super) async fn acceptor(&self) -> TlsAcceptor {
         let config = server_config(&self.kubeconfig).await;
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if let Ok(config) = config {
             *last = config;
         }

@@ -3,8 +3,8 @@
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -13,6 +13,7 @@ use svcnet_lab_kubelet::cni;
 use svcnet_lab_kubelet::container::Container;
 use svcnet_lab_kubelet::pod::standalone::{Health, PodHost};
 use svcnet_netlink::netns::NetNs;
+use svcnet_sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::cleanup_record::{CleanupRecord, Stage};
@@ -43,17 +44,13 @@ impl ProcessHost {
             pid: AtomicU32::new(0),
         }
     }
-
-    fn record(&self) -> MutexGuard<'_, CleanupRecord> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[async_trait]
 impl PodHost for ProcessHost {
     async fn connect(&self, stopping: CancellationToken) -> anyhow::Result<Vec<IpAddr>> {
         let netns = NetNs::open(&self.spec.netns)?;
-        let attachment = self.record().attachment();
+        let attachment = self.record.lock().attachment();
         let run_dir = self.spec.run_dir.clone();
         let deadline = Instant::now() + AGENT_TIMEOUT;
 
@@ -77,14 +74,14 @@ impl PodHost for ProcessHost {
         }
 
         let addresses = added.addresses();
-        let mut record = self.record();
+        let mut record = self.record.lock();
         record.address = addresses.first().copied();
         record.write(&self.spec.run_dir)?;
         Ok(addresses)
     }
 
     fn start(&self) -> anyhow::Result<Arc<dyn Container>> {
-        let uid = self.record().uid.clone().unwrap_or_default();
+        let uid = self.record.lock().uid.clone().unwrap_or_default();
         let program = Program::start(&self.spec, &PodLogs::new(&self.spec.run_dir, &uid)?)?;
         self.pid.store(program.pid, Ordering::Relaxed);
         Ok(Arc::new(program))
@@ -99,7 +96,7 @@ impl PodHost for ProcessHost {
     }
 
     fn reported(&self, health: Health) -> anyhow::Result<()> {
-        let mut record = self.record();
+        let mut record = self.record.lock();
         let stage = match health {
             Health::Ready => Stage::Ready,
             Health::BackingOff => Stage::Waiting,
@@ -117,12 +114,12 @@ impl PodHost for ProcessHost {
     }
 
     async fn withdraw(&self) {
-        let record = self.record().clone();
+        let record = self.record.lock().clone();
         teardown::withdraw(&self.client, &record).await;
     }
 
     async fn release(&self) -> anyhow::Result<()> {
-        let record = self.record().clone();
+        let record = self.record.lock().clone();
         teardown::release(&record, &self.spec.run_dir).await
     }
 }

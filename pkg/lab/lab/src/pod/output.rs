@@ -6,7 +6,7 @@
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::Child;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use svcnet_lab_kubelet::container::LogOptions;
 use svcnet_lab_kubelet::sandbox::log::{Entries, Log};
 use svcnet_lab_kubelet::server::logs::{self, LogStream};
+use svcnet_sync::Mutex;
 
 /// How often a reader that follows the log checks whether the attempt is over.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -112,7 +113,7 @@ fn copy(mut from: impl Read, mut to: impl Write, mut entries: Entries, log: &Mut
 }
 
 fn append(log: &Mutex<Option<Log>>, entries: &[u8]) {
-    if let Some(log) = log.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+    if let Some(log) = log.lock().as_mut() {
         _ = log.append(entries);
     }
 }

@@ -2,13 +2,13 @@
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::bail;
 use async_trait::async_trait;
 use nix::sys::signal::Signal;
 use svcnet_lab_kubelet::container::{Container, Exit, Io, Session};
+use svcnet_sync::Mutex;
 use tokio::sync::watch;
 
 use super::output::PodLogs;
@@ -67,12 +67,8 @@ impl Program {
         })
     }
 
-    fn signalled(&self) -> MutexGuard<'_, Vec<ProcessId>> {
-        self.signalled.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_terminating(&self) -> bool {
-        self.signalled().iter().any(|process| process.is_alive())
+        self.signalled.lock().iter().any(|process| process.is_alive())
     }
 }
 
@@ -109,7 +105,7 @@ impl Container for Program {
             processes.push(main);
         }
 
-        self.signalled().clone_from(&processes);
+        self.signalled.lock().clone_from(&processes);
         for process in processes {
             process.signal(signal);
         }

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use ipnet::IpNet;
 use svcnet_model::metallb::bgp::Attributes;
+use svcnet_sync::Mutex;
 use tokio::sync::Notify;
 
 use super::desired::Desired;
@@ -71,7 +72,7 @@ impl<T> Shared<T> {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, T> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Completes once the table has been written since the last completion.

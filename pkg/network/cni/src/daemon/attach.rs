@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-use super::serve::{Network, Server, lock, not_ready_error};
+use super::serve::{Network, Server, not_ready_error};
 use crate::ipam::{self, AddressRequest, Lease, RangeSet, Unsynced};
 use crate::isolation::IsolatedContainer;
 use crate::link::{self, CreatedLink, PodLink, default_route};
@@ -80,7 +80,7 @@ impl Server {
 
         let complete = link::check(rt, netns, &pod_link(&lease, network)).is_ok_and(|wrong| wrong.is_empty());
         // A link repair also completes the link of an interrupted ADD, whose caller has no result yet.
-        let was_repaired = lock(&self.repaired).remove(attachment);
+        let was_repaired = self.repaired.lock().remove(attachment);
         if complete && !was_repaired {
             return Err(exists(&link::Error::Exists(attachment.ifname().to_string())));
         }
@@ -119,7 +119,7 @@ impl Server {
         });
 
         // Hold the lock, so that the agent does not reclaim its address before the container has it.
-        let mut probe = lock(&self.probe_namespace);
+        let mut probe = self.probe_namespace.lock();
         let is_probe_deleted = refused.code != code::PORT_TAKEN
             && self.delete_probe(&mut probe).unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot release the agent's own address");

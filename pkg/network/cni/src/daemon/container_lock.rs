@@ -1,9 +1,9 @@
 //! Serialises the requests for each container.
 
 use std::collections::HashSet;
-use std::sync::{Condvar, Mutex};
+use std::sync::Condvar;
 
-use super::serve::lock;
+use svcnet_sync::Mutex;
 
 /// The containers with a request in progress.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl ContainerLocks {
                 return lock;
             }
 
-            let containers = lock(&self.containers);
+            let containers = self.containers.lock();
             drop(
                 self.released
                     .wait_while(containers, |containers| containers.contains(container)),
@@ -37,7 +37,7 @@ impl ContainerLocks {
     /// Returns `None` while another request for the container is in progress.
     pub(super) fn try_lock(&self, container: &str) -> Option<ContainerLock<'_>> {
         let container = container.to_string();
-        let is_free = lock(&self.containers).insert(container.clone());
+        let is_free = self.containers.lock().insert(container.clone());
         // Create the guard only for the holder: dropping it releases the lock.
         if !is_free {
             return None;
@@ -52,7 +52,7 @@ impl ContainerLocks {
 
 impl Drop for ContainerLock<'_> {
     fn drop(&mut self) {
-        lock(&self.locks.containers).remove(&self.container);
+        self.locks.containers.lock().remove(&self.container);
         self.locks.released.notify_all();
     }
 }

@@ -10,7 +10,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::Link;
 use svcnet_netlink::netns::NetNs;
 
-use super::serve::{Server, lock};
+use super::serve::Server;
 use crate::ipam::Lease;
 use crate::isolation::IsolatedContainer;
 use crate::protocol::{Attachment, CniError, Context, Request, code};
@@ -51,7 +51,7 @@ impl Server {
         }
 
         self.unmap_and_release(attachment, lease.as_ref())?;
-        lock(&self.repaired).remove(attachment);
+        self.repaired.lock().remove(attachment);
         Ok(lease)
     }
 
@@ -137,7 +137,7 @@ impl Server {
             .collect();
         for link in live.iter().map(|l| &l.name) {
             let has_lease = self.ipam().leases().any(|l| has_link(l, link));
-            if !has_lease && lock(&self.unleased).insert(link.clone()) {
+            if !has_lease && self.unleased.lock().insert(link.clone()) {
                 tracing::warn!(%link, "the link of a running container has neither a lease nor an address");
             }
         }

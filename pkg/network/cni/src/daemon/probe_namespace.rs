@@ -12,7 +12,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::probe_source::ProbeSource;
 
-use super::serve::{Network, Server, lock};
+use super::serve::{Network, Server};
 use crate::ipam::RangeSet;
 use crate::link::{self, PodLink, mac_of};
 use crate::link_repair;
@@ -29,7 +29,7 @@ impl Server {
     /// Creates the namespace, or replaces it after a change of the network or the loss of its link.
     pub(super) fn update_probe_namespace(&self, network: &Network) -> Result<(), link::Error> {
         let rt = &mut Rtnl::open()?;
-        let mut current = lock(&self.probe_namespace);
+        let mut current = self.probe_namespace.lock();
         let is_current = current
             .as_ref()
             .is_some_and(|current| current.cidrs == network.cidrs && current.mtu == network.mtu);
@@ -82,7 +82,7 @@ impl Server {
     }
 
     pub(super) fn delete_probe_namespace(&self) -> Result<bool, link::Error> {
-        self.delete_probe(&mut lock(&self.probe_namespace))
+        self.delete_probe(&mut self.probe_namespace.lock())
     }
 
     /// Deletes the namespace, and returns whether it existed. Its addresses stay free as long as the caller

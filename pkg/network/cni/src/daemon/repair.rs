@@ -19,7 +19,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::attach::pod_link;
-use super::serve::{Network, Server, lock};
+use super::serve::{Network, Server};
 use crate::ipam::Lease;
 use crate::isolation::IsolatedContainer;
 use crate::link::{self, PodLink};
@@ -195,7 +195,7 @@ impl Server {
                 Ok(false) => {}
                 Ok(true) => {
                     tracing::info!(%attachment, address = ?lease.addresses, "repaired the link of a container");
-                    lock(&self.repaired).insert(attachment);
+                    self.repaired.lock().insert(attachment);
                 }
                 Err(error) => _ = failures.insert(hash, Some(format!("{attachment}: {error:#}"))),
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use svcnet_model::types::PodCidr;
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_ports::Arbiter;
 use svcnet_runtime::Component;
+use svcnet_sync::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::container_lock::ContainerLocks;
@@ -86,11 +87,6 @@ pub(super) struct Server {
     pub(super) probe_source: watch::Sender<Option<ProbeSource>>,
 }
 
-/// Locks a mutex, ignoring poisoning: the data behind these locks is consistent even after a panic.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Server {
     pub(super) fn new(ipam: Ipam, config: &Config, client: kube::Client, component: Component) -> Self {
         let resolv_conf = config.resolv_conf.clone();
@@ -121,14 +117,14 @@ impl Server {
     }
 
     pub(super) fn ipam(&self) -> MutexGuard<'_, Ipam> {
-        lock(&self.ipam)
+        self.ipam.lock()
     }
 
     /// Called when the pod network is ready.
     pub(super) fn set_network(&self, network: Network) {
-        *lock(&self.not_ready_reason) = None;
+        *self.not_ready_reason.lock() = None;
 
-        let mut current = lock(&self.network);
+        let mut current = self.network.lock();
         if current.as_ref() == Some(&network) {
             return;
         }
@@ -157,11 +153,11 @@ impl Server {
 
     /// Called when the pod network stops working.
     pub(super) fn set_not_ready(&self, why: &str) {
-        *lock(&self.not_ready_reason) = Some(why.to_string());
+        *self.not_ready_reason.lock() = Some(why.to_string());
     }
 
     pub(super) fn network(&self) -> Option<Network> {
-        lock(&self.network).clone()
+        self.network.lock().clone()
     }
 
     /// All attachments with a lease.
@@ -180,7 +176,7 @@ impl Server {
 
     /// Syncs the host ports with the leases, including changes by other programs.
     pub(super) fn verify_host_ports(&self, empty: EmptyTables) -> Result<(), hostport::Error> {
-        let mut host_ports = lock(&self.host_ports);
+        let mut host_ports = self.host_ports.lock();
         host_ports.invalidate();
 
         let desired = self.claim_host_ports(None);
@@ -196,7 +192,7 @@ impl Server {
             return Ok(());
         }
 
-        let mut host_ports = lock(&self.host_ports);
+        let mut host_ports = self.host_ports.lock();
         let desired = self.claim_host_ports(None);
         self.check_held(lease)?;
         self.ports_mapped.notify_one();
@@ -212,7 +208,7 @@ impl Server {
         // Hold the lock until the lease is deleted: otherwise another request could map its ports again.
         let mut host_ports;
         if lease.is_some_and(|lease| !lease.runtime.port_mappings.is_empty()) {
-            host_ports = lock(&self.host_ports);
+            host_ports = self.host_ports.lock();
             let desired = self.claim_host_ports(Some(attachment));
             sync(&mut host_ports, &desired, EmptyTables::Keep)
                 .context(code::KERNEL, "failed to unmap host ports")?;
@@ -291,7 +287,7 @@ impl Server {
 
     /// Reports in `/status` whether the node has addresses for more pods.
     fn report_exhausted(&self, why: Option<String>) {
-        let mut exhausted = lock(&self.exhausted);
+        let mut exhausted = self.exhausted.lock();
         if *exhausted != why {
             self.component.tell(Facts {
                 exhausted: why.clone(),
@@ -301,7 +297,7 @@ impl Server {
     }
 
     fn is_ready(&self) -> bool {
-        self.network().is_some() && lock(&self.not_ready_reason).is_none()
+        self.network().is_some() && self.not_ready_reason.lock().is_none()
     }
 
     /// Whether the pod network is ready. A lack of free addresses is not an error here: it would make the
@@ -312,7 +308,7 @@ impl Server {
         }
 
         let network = self.network().ok_or_else(|| not_ready_error(code::UNAVAILABLE))?;
-        if let Some(why) = lock(&self.not_ready_reason).clone() {
+        if let Some(why) = self.not_ready_reason.lock().clone() {
             let has_containers = self.ipam().leases().next().is_some();
             let code = if has_containers {
                 code::CUT_OFF

@@ -27,7 +27,7 @@ fn api() -> (kube::Client, Arc<Mutex<BTreeSet<String>>>) {
             _ => (StatusCode::OK, json!({"metadata": {}})),
         };
         if *request.method() == Method::POST && !refused {
-            seen.lock().unwrap().insert(path);
+            seen.lock().insert(path);
         }
         let answer = Body::from(answer.to_string().into_bytes());
         std::future::ready(Ok::<_, Infallible>(
@@ -82,5 +82,5 @@ async fn a_refused_pod_does_not_delay_others() {
     registrar.register(&lease("toys"), None);
     registrar.report_due(&reporter, &mut backoff).await;
     assert_eq!(waiting(), ["nowhere"]);
-    assert_eq!(created.lock().unwrap().len(), 2);
+    assert_eq!(created.lock().len(), 2);
 }

@@ -1,10 +1,11 @@
 //! A bounded cache of upstream responses, which are kept for as long as their TTLs allow.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use svcnet_runtime::ops::shrink::Shrink as _;
+use svcnet_sync::Mutex;
 
 use super::lookup::Lookup;
 use super::response::Response;
@@ -33,7 +34,7 @@ struct Entry {
 
 impl Cache {
     pub(crate) fn get(&self, lookup: &Lookup, now: Instant) -> Option<Arc<Response>> {
-        let mut entries = self.entries();
+        let mut entries = self.0.lock();
         let entry = entries
             .by_lookup
             .get_mut(lookup)
@@ -53,7 +54,7 @@ impl Cache {
             used: false,
         };
 
-        let mut entries = self.entries();
+        let mut entries = self.0.lock();
         if entries.by_lookup.insert(lookup.clone(), entry).is_none() {
             entries.order.push_back(lookup);
             entries.evict(now);
@@ -62,7 +63,7 @@ impl Cache {
 
     /// The number of positive and of negative responses, including expired ones.
     pub(crate) fn count(&self) -> (usize, usize) {
-        let entries = self.entries();
+        let entries = self.0.lock();
         let negative = entries
             .by_lookup
             .values()
@@ -73,7 +74,7 @@ impl Cache {
 
     /// Frees the expired responses once they are a quarter of the cache, because queries wait meanwhile.
     pub(crate) fn remove_expired(&self, now: Instant) {
-        let Entries { by_lookup, order } = &mut *self.entries();
+        let Entries { by_lookup, order } = &mut *self.0.lock();
         let expired = by_lookup.values().filter(|entry| entry.until <= now).count();
         if expired <= by_lookup.len() / 4 {
             return;
@@ -83,10 +84,6 @@ impl Cache {
         by_lookup.shrink_if_sparse();
         order.retain(|lookup| by_lookup.contains_key(lookup));
         order.shrink_to_fit();
-    }
-
-    fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -138,7 +135,7 @@ mod tests {
         cache.remove_expired(now + Duration::from_secs(59));
         assert_eq!(cache.count(), (ENTRIES_MAX, 0));
         cache.remove_expired(now + Duration::from_secs(60));
-        let entries = cache.entries();
+        let entries = cache.0.lock();
         assert_eq!((entries.by_lookup.capacity(), entries.order.capacity()), (0, 0));
     }
 }

@@ -18,12 +18,13 @@ mod upstream_metrics;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use hickory_proto::rr::rdata::opt::EdnsOption;
 use svcnet_dns_transport::{ClientQuota, Permit};
+use svcnet_sync::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::config::Config;
@@ -91,12 +92,6 @@ struct Inner {
     configured: Option<Vec<SocketAddr>>,
     resolv_conf: PathBuf,
     own_addresses: Vec<SocketAddr>,
-}
-
-impl Inner {
-    fn in_flight(&self) -> MutexGuard<'_, HashMap<Lookup, watch::Receiver<Option<Outcome>>>> {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Forwarder {
@@ -196,7 +191,7 @@ impl Forwarder {
     /// Joins the query in flight, or starts one. It runs in its own task, so that a client that disconnects
     /// does not cancel it for the others.
     fn share(&self, lookup: Lookup) -> watch::Receiver<Option<Outcome>> {
-        let mut in_flight = self.0.in_flight();
+        let mut in_flight = self.0.in_flight.lock();
         if let Some(receiver) = in_flight.get(&lookup) {
             return receiver.clone();
         }
@@ -210,7 +205,7 @@ impl Forwarder {
             if let Ok(response) = &outcome {
                 this.0.cache.put(lookup.clone(), response.clone(), Instant::now());
             }
-            this.0.in_flight().remove(&lookup);
+            this.0.in_flight.lock().remove(&lookup);
             _ = sender.send(Some(outcome));
         });
         receiver

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use hickory_server::net::xfer::Protocol;
 use svcnet_runtime::histogram::Histogram;
 use svcnet_runtime::ops::series::{Counter, Labels};
+use svcnet_sync::Mutex;
 
 use crate::stats::TIMES;
 
@@ -31,7 +32,7 @@ pub(super) struct UpstreamMetrics {
 
 impl UpstreamMetrics {
     pub(super) fn of(address: SocketAddr) -> Arc<Self> {
-        let mut all = BY_ADDRESS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = BY_ADDRESS.lock();
         if let Some(known) = all.get(&address).and_then(Weak::upgrade) {
             return known;
         }
@@ -52,7 +53,7 @@ impl UpstreamMetrics {
             .get_or_init(|| counter("coredns_forward_requests_total", &[to]))
             .increment(1);
 
-        let mut outcomes = self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outcomes = self.outcomes.lock();
         let (responses, times) = outcomes.entry(rcode).or_insert_with(|| {
             let labels = Labels::new(&[PROXY_NAME, to, ("rcode", rcode)]);
             (

@@ -2,7 +2,7 @@
 //! service can shorten or prevent this with headers.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -10,6 +10,7 @@ use http::response::Parts;
 use ring::digest::{SHA256, digest};
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::ops::shrink::Shrink as _;
+use svcnet_sync::Mutex;
 
 use super::live_routes::LiveRoutes;
 use crate::routing::RouteMatch;
@@ -59,7 +60,7 @@ impl AuthCache {
         service: &Arc<AuthService>,
         request_headers: &HeaderMap,
     ) -> Option<Arc<Parts>> {
-        let cached = self.lock();
+        let cached = self.0.lock();
         let cached = cached.get(ingress)?.get(key)?;
 
         let is_same = Arc::ptr_eq(&cached.service, service) || cached.service.settings == service.settings;
@@ -103,7 +104,7 @@ impl AuthCache {
             expires,
         };
 
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let all = all.entry(ingress.clone()).or_default();
 
         if all.len() >= RESPONSES_MAX && !all.contains_key(&key) {
@@ -122,7 +123,7 @@ impl AuthCache {
     /// Removes expired responses.
     pub(super) fn clean(&self) {
         let now = Instant::now();
-        self.lock().retain(|_, all| {
+        self.0.lock().retain(|_, all| {
             all.retain(|_, cached| cached.expires > now);
             !all.is_empty()
         });
@@ -130,13 +131,9 @@ impl AuthCache {
 
     /// Forgets the responses for deleted Ingresses, which may have been cached for days.
     pub(super) fn retain(&self, live: &LiveRoutes<'_>) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.retain(|ingress, _| live.has_object(ingress));
         all.shrink_if_sparse();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<ObjectKey, HashMap<Key, CachedResponse>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::ops::shrink::Shrink as _;
+use svcnet_sync::Mutex;
 
 use super::live_routes::LiveRoutes;
 use crate::routing::settings;
@@ -46,7 +47,7 @@ pub(super) enum LimitExceeded {
 impl Limits {
     /// Forgets the rates of deleted Ingresses, and of clients that are within their limit.
     pub(super) fn retain(&self, live: &LiveRoutes<'_>, now: Instant) {
-        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.0.lock();
         clients
             .rates
             .retain(|((ingress, _), _), paid_until| *paid_until > now && live.has_object(ingress));
@@ -68,7 +69,7 @@ impl Limits {
         }
 
         let key = (ingress.clone(), client);
-        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.0.lock();
         let burst = limits.burst.unwrap_or(BURST);
         for (rate, per) in [(limits.per_second, 1), (limits.per_minute, 60)] {
             if let Some(rate) = rate {
@@ -127,7 +128,7 @@ impl Clients {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut clients = self.limits.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.limits.0.lock();
         if let Some(open) = clients.open.get_mut(&self.key) {
             *open -= 1;
             if *open == 0 {

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener as StdListener};
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::Request;
@@ -109,13 +109,13 @@ impl Server {
     /// Stores the listeners inherited from the previous process. [`listen_for`](Self::listen_for) uses them
     /// instead of new sockets.
     pub(crate) fn inherit(&self, inherited: Inherited) {
-        *self.inherited.lock().unwrap_or_else(PoisonError::into_inner) = inherited;
+        *self.inherited.lock() = inherited;
     }
 
     /// Returns the bound address and at least one socket per worker. All inherited sockets are kept, because
     /// closing one would reset the connections in its accept queue.
     fn sockets(&self, address: SocketAddr) -> io::Result<(SocketAddr, Vec<Socket>)> {
-        let mut inherited = self.inherited.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inherited = self.inherited.lock();
         let claimed = inherited.claim(Type::STREAM, address);
         let mut sockets: Vec<Socket> = claimed.into_iter().map(Socket::from).collect();
 

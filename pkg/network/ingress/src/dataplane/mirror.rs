@@ -2,8 +2,8 @@
 //! their responses are discarded.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::{HeaderValue, header};
@@ -11,6 +11,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::ops::series::{Counter, Labels};
+use svcnet_sync::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -77,13 +78,13 @@ impl Default for Mirrors {
 impl Mirrors {
     /// Drops the series of deleted routes.
     pub(super) fn retain(&self, live: &LiveRoutes<'_>) {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         failures.retain(|(key, _), _| live.has_object(key));
     }
 
     /// Counts a request that a mirror did not receive, or only in part.
     fn missed(&self, key: &ObjectKey, reason: &'static str) {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         let counter = failures.entry((key.clone(), reason)).or_insert_with(|| {
             let labels = [
                 ("exported_namespace", key.namespace.as_str()),
@@ -96,7 +97,7 @@ impl Mirrors {
     }
 
     fn admit(&self, key: &ObjectKey) -> Option<Permit> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         let total: u32 = open.values().sum();
         let own = open.get(key).copied().unwrap_or_default();
         if total >= IN_FLIGHT_MAX || own >= IN_FLIGHT_PER_ROUTE_MAX {
@@ -113,7 +114,7 @@ impl Mirrors {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut open = self.mirrors.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.mirrors.open.lock();
         match open.get_mut(&self.key) {
             Some(count) if *count > 1 => *count -= 1,
             _ => _ = open.remove(&self.key),
@@ -286,6 +287,6 @@ mod tests {
         open.pop();
         assert!(mirrors.admit(&a).is_some());
         open.clear();
-        assert!(mirrors.open.lock().unwrap().is_empty());
+        assert!(mirrors.open.lock().is_empty());
     }
 }

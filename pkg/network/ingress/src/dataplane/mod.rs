@@ -38,7 +38,7 @@ mod upgrade;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -48,6 +48,7 @@ use svcnet_api::connection_policy::{Client, ConnectionPolicy, HostNetworkPod, Po
 use svcnet_api::types::Protocol;
 use svcnet_handover::{Handover, Inherited, Part};
 use svcnet_runtime::connections::{Connections, files_max};
+use svcnet_sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -1,7 +1,7 @@
 //! Basic authentication.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,6 +9,7 @@ use http::HeaderMap;
 use md5::{Digest as _, Md5};
 use ring::digest::{Digest, SHA1_FOR_LEGACY_USE_ONLY, digest};
 use ring::hmac;
+use svcnet_sync::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::routing::request::credentials;
@@ -51,7 +52,7 @@ impl Passwords {
         let pair = hmac::sign(&self.key, format!("{hash}\0{password}").as_bytes())
             .as_ref()
             .to_vec();
-        if self.verified().contains(&pair) {
+        if self.verified.lock().contains(&pair) {
             return true;
         }
 
@@ -66,7 +67,7 @@ impl Passwords {
         let matches = hashing.await.unwrap_or(false);
 
         if matches {
-            let mut verified = self.verified();
+            let mut verified = self.verified.lock();
             if verified.len() >= VERIFIED_MAX {
                 verified.clear();
             }
@@ -74,10 +75,6 @@ impl Passwords {
         }
 
         matches
-    }
-
-    fn verified(&self) -> MutexGuard<'_, HashSet<Vec<u8>>> {
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -229,7 +226,7 @@ mod tests {
         let pair = format!("Basic {}", STANDARD.encode("u:secret"));
         headers.insert(http::header::AUTHORIZATION, pair.parse().unwrap());
         assert!(passwords.verify(&headers, &users).await && passwords.verify(&headers, &users).await);
-        assert_eq!(passwords.verified.lock().unwrap().len(), 1);
+        assert_eq!(passwords.verified.lock().len(), 1);
         let changed = Users::from([("u".to_string(), HASHES[1].replace('a', "b"))]);
         assert!(!passwords.verify(&headers, &changed).await);
     }

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
@@ -11,6 +11,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls_pki_types::ServerName;
 use svcnet_runtime::ops::shrink::Shrink as _;
+use svcnet_sync::Mutex;
 use tokio_rustls::TlsConnector;
 
 use super::body::Upload;
@@ -66,7 +67,7 @@ impl Pool {
     /// Takes an open connection from the pool. For requests that must not be sent twice, `check_socket` also
     /// checks the socket's state in the kernel.
     pub(super) fn take(&self, peer: &Peer, check_socket: bool) -> Option<Sender> {
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         let idle = peers.get_mut(peer)?;
         while let Some(IdleConnection { mut sender, .. }) = idle.pop() {
             if sender.is_open(check_socket) {
@@ -81,7 +82,7 @@ impl Pool {
     }
 
     pub(super) fn put(&self, peer: &Peer, sender: Sender) {
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         let idle = match peers.get_mut(peer) {
             Some(idle) => idle,
             None => peers.entry(peer.clone()).or_default(),
@@ -93,7 +94,7 @@ impl Pool {
 
     /// Closes connections that were idle for too long or whose endpoint was removed.
     pub(super) fn clean(&self, endpoints: &HashSet<SocketAddr>, before: &HashSet<SocketAddr>) {
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         peers.retain(|peer, idle| {
             let gone = before.contains(&peer.address) && !endpoints.contains(&peer.address);
             idle.retain_mut(|idle| {
@@ -103,10 +104,6 @@ impl Pool {
             !idle.is_empty()
         });
         peers.shrink_if_sparse();
-    }
-
-    fn peers(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
 use http::{HeaderName, StatusCode, Version, header};
 use jiff::Timestamp;
+use svcnet_sync::Mutex;
 
 use crate::routing::log_format::{Entry, local_time};
 use crate::routing::request::{Request, credentials};
@@ -218,14 +219,10 @@ impl Ring {
 }
 
 impl RecentLines {
-    fn lock(&self) -> MutexGuard<'_, Ring> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn push(&self, mut line: Stored) {
         let now = Timestamp::now();
         let text = std::mem::take(line.text_mut());
-        self.lock().push(now, line, &text);
+        self.0.lock().push(now, line, &text);
     }
 
     /// Streams batches of timestamped lines: the last `tail` lines, or all. With `follow`, the stream
@@ -235,7 +232,7 @@ impl RecentLines {
         tail: Option<u64>,
         follow: bool,
     ) -> impl Stream<Item = Vec<(Timestamp, String)>> + use<> {
-        let ring = self.lock();
+        let ring = self.0.lock();
         let present = ring.first + ring.lines.len() as u64;
         let start = present.saturating_sub(tail.unwrap_or(u64::MAX)).max(ring.first);
         let end = if follow { u64::MAX } else { present };
@@ -254,7 +251,7 @@ impl RecentLines {
 
     /// Advances `next` past the returned lines.
     fn batch(&self, next: &mut u64, end: u64) -> Vec<(Timestamp, String)> {
-        let ring = self.lock();
+        let ring = self.0.lock();
         let missed = ring.first.min(end).saturating_sub(*next);
         *next += missed;
         let offset = usize::try_from(next.saturating_sub(ring.first)).unwrap_or(usize::MAX);
@@ -318,7 +315,7 @@ mod tests {
         for length in (120..4000).step_by(3) {
             recent.push(Stored::Formatted("x".repeat(length)));
         }
-        assert!(recent.lock().texts.capacity() <= BYTES_MAX + GROWTH_BYTES);
+        assert!(recent.0.lock().texts.capacity() <= BYTES_MAX + GROWTH_BYTES);
     }
 
     #[tokio::test]
@@ -327,12 +324,12 @@ mod tests {
         push(&recent, 0..3);
         let (slow, mut followed) = (recent.read(None, false), Box::pin(recent.read(None, true)));
         push(&recent, 3..50_000);
-        let used = recent.lock().bytes();
+        let used = recent.0.lock().bytes();
         assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&used), "{used}");
 
         let gap = |missed| format!("svcnet: {missed} lines were dropped before they could be read");
         assert_eq!(texts(slow.concat().await), [gap(3)]);
-        let first = recent.lock().first;
+        let first = recent.0.lock().first;
         assert_eq!(
             texts(followed.next().await.unwrap())[..2],
             [gap(first), first.to_string()]

@@ -3,11 +3,12 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use svcnet_sync::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body::Source;
@@ -101,7 +102,7 @@ impl HttpBody for Tee {
 impl Writer {
     /// Copies the bytes, because the connection could not reuse its buffer otherwise.
     fn push(&self, data: &[u8]) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         if state.end.is_some() {
             return;
         }
@@ -142,13 +143,9 @@ impl Drop for Writer {
 }
 
 impl BodyCopy {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Finishes the copy. Only the first call has an effect.
     fn end(&self, end: Result<(), io::ErrorKind>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.end.is_some() {
             return;
         }
@@ -171,7 +168,7 @@ impl HttpBody for Reader {
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let copied = self.copied.clone();
-        let mut state = copied.lock();
+        let mut state = copied.state.lock();
         self.quota = state.quota.take();
 
         if !state.data.is_empty() {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
@@ -13,6 +13,7 @@ use metrics::Gauge;
 use svcnet_runtime::histogram::Histogram;
 use svcnet_runtime::ops::series::{Counter, Labels};
 use svcnet_runtime::ops::shrink::Shrink as _;
+use svcnet_sync::Mutex;
 use tokio::sync::broadcast;
 
 use super::balance;
@@ -378,13 +379,13 @@ impl Metrics {
     }
 
     pub(super) fn for_each_window(&self, mut visit: impl FnMut(&Window)) {
-        let known = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.series.lock();
         known.values().for_each(|counters| visit(&counters.recent));
     }
 
     /// Drops the series of deleted routes.
     pub(super) fn retain(&self, live: &LiveRoutes<'_>) {
-        let mut known = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.series.lock();
         let deleted: Vec<_> = known
             .extract_if(|_, counters| counters.route.is_some_and(|route| !live.has_route(route)))
             .collect();
@@ -429,7 +430,7 @@ impl Metrics {
             .map(|backend| (&backend.service, &backend.port))
             .hash(&mut hasher);
 
-        let mut known = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.series.lock();
         let counters = known.entry(hasher.finish()).or_insert_with(|| {
             let id = route.map(|route| route_id(route, trace.backend.map(Arc::as_ref)));
             Box::new(Counters {

@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use base64::Engine as _;
@@ -150,7 +150,7 @@ impl ClientAuth {
             return false;
         };
 
-        let mut verdict = handshake.verdict.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut verdict = handshake.verdict.lock();
         match *verdict {
             Some((id, trusted)) if id == self.id => trusted,
             _ => {

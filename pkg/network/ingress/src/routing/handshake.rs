@@ -1,8 +1,7 @@
 //! The parts of a TLS handshake that requests need later.
 
-use std::sync::Mutex;
-
 use rustls_pki_types::CertificateDer;
+use svcnet_sync::Mutex;
 
 /// What a client sent when it opened a TLS connection.
 #[derive(Debug)]

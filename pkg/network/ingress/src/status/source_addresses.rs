@@ -4,13 +4,14 @@
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use svcnet_api::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
 use svcnet_api::types::Protocol;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::{Rtnl, rt};
+use svcnet_sync::Mutex;
 use tokio::sync::watch;
 
 /// Wraps `policy`, and adds the source addresses that its decisions contain to this host.
@@ -32,7 +33,7 @@ impl SourceAddresses {
 
     /// Keeps the addresses of the previous process, whose connections are draining.
     pub(crate) fn adopt(&self) {
-        let mut rtnl = self.rtnl.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rtnl = self.rtnl.lock();
         if let Ok(addresses) = rtnl.local_addresses(LocalFor::IngressSource) {
             self.local.store(Arc::new(addresses));
         }
@@ -44,7 +45,7 @@ impl SourceAddresses {
             return Some(address);
         }
 
-        let mut rtnl = self.rtnl.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rtnl = self.rtnl.lock();
         if let Err(error) = rtnl.claim_local_address(LocalFor::IngressSource, address) {
             tracing::debug!(%error, "cannot add the source address of the ingress");
             return None;
@@ -62,7 +63,7 @@ impl SourceAddresses {
 
     /// Restores addresses that other programs deleted.
     pub(crate) fn restore(&self) {
-        let mut rtnl = self.rtnl.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rtnl = self.rtnl.lock();
         for address in self.local.load().iter() {
             if let Err(error) = rtnl.claim_local_address(LocalFor::IngressSource, *address) {
                 tracing::warn!(%error, "cannot restore the address that other nodes expect from the ingress");
@@ -72,7 +73,7 @@ impl SourceAddresses {
 
     /// Releases the addresses, including those of an earlier process. This breaks their connections.
     pub(crate) fn release(&self) {
-        let mut rtnl = self.rtnl.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rtnl = self.rtnl.lock();
         self.local.store(Arc::default());
         let released = rtnl.local_addresses(LocalFor::IngressSource).and_then(|left| {
             left.iter()

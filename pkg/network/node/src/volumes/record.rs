@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use svcnet_files::PRIVATE;
 use svcnet_model::wellknown::CLAIMS_DIR;
+use svcnet_sync::Mutex;
 
 use super::storage_path::volume_name;
 
@@ -94,7 +94,7 @@ impl Record {
     }
 
     pub(super) fn update(data_dir: &Path, change: impl FnOnce(&mut Self)) -> io::Result<()> {
-        let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = UPDATE.lock();
         let before = Self::read(data_dir)?;
         let mut record = before.clone();
         change(&mut record);

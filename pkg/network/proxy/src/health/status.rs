@@ -1,10 +1,11 @@
 //! Whether the proxy keeps up with changes, shared between the worker and the health endpoints.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use svcnet_model::read::node;
+use svcnet_sync::Mutex;
 
 /// A pending change is overdue after this time: twice the sync period, as in kube-proxy.
 const SYNC_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
@@ -31,18 +32,14 @@ pub(crate) struct HealthStatus {
 }
 
 impl ProxyHealth {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that a change was received.
     pub(crate) fn queued(&self, now: Timestamp) {
-        self.lock().waiting_since.get_or_insert(now);
+        self.0.lock().waiting_since.get_or_insert(now);
     }
 
     /// Records that all received changes are programmed.
     pub(crate) fn updated(&self, now: Timestamp) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.waiting_since = None;
         state.updated = Some(now);
     }
@@ -52,11 +49,11 @@ impl ProxyHealth {
         let marked = node::taints(node)
             .iter()
             .any(|taint| taint.key == TAINT_TO_BE_DELETED);
-        self.lock().being_deleted = deleted || marked;
+        self.0.lock().being_deleted = deleted || marked;
     }
 
     pub(crate) fn status(&self, now: Timestamp) -> HealthStatus {
-        let state = self.lock();
+        let state = self.0.lock();
         // No change is overdue before the first update.
         let late = state.updated.is_some()
             && state

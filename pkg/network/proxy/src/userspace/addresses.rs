@@ -8,11 +8,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_runtime::ops::shrink::Shrink as _;
+use svcnet_sync::Mutex;
 
 use super::SYSCTLS;
 use crate::proxy_mode::Mode;
@@ -68,13 +69,9 @@ impl Addresses {
         Ok(Self(Arc::new(Mutex::new(inner))))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes an address local, if it is not.
     pub(crate) fn place(&self, ip: IpAddr) -> Result<(), rt::Error> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         if inner.local.is_empty() {
             // Set before any host can send an ARP request for the first address.
             for (name, value) in SYSCTLS {
@@ -96,7 +93,7 @@ impl Addresses {
     }
 
     pub(crate) fn release(&self, ip: IpAddr) -> Result<(), rt::Error> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         if let Some(address) = inner.local.get_mut(&ip)
             && address.holds > 0
         {
@@ -108,7 +105,7 @@ impl Addresses {
 
     /// Returns a guard for the address, or `None` if this process did not make it local.
     pub(crate) fn hold(&self, ip: IpAddr) -> Option<AddressGuard> {
-        self.lock().local.get_mut(&ip)?.holds += 1;
+        self.0.lock().local.get_mut(&ip)?.holds += 1;
         Some(AddressGuard {
             addresses: self.clone(),
             ip,
@@ -118,7 +115,7 @@ impl Addresses {
     /// The addresses made local by this process, except for those that only wait for their last connection to
     /// close.
     pub(crate) fn observe(&self) -> Result<BTreeSet<IpAddr>, rt::Error> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let mut observed: BTreeSet<IpAddr> = inner
             .rtnl
             .local_addresses(LocalFor::Relays)?
@@ -131,7 +128,7 @@ impl Addresses {
 
 impl Drop for AddressGuard {
     fn drop(&mut self) {
-        let mut inner = self.addresses.lock();
+        let mut inner = self.addresses.0.lock();
         let Some(address) = inner.local.get_mut(&self.ip) else {
             return;
         };

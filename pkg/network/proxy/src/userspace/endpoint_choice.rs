@@ -1,11 +1,12 @@
 //! Selects endpoints for the connections of a frontend, as policies allow.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use ipnet::IpNet;
 use svcnet_model::connection_policy::{self, ConnectionPolicy, PolicyDecision};
+use svcnet_sync::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::addresses::Addresses;
@@ -114,13 +115,9 @@ impl EndpointChoice {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the rules for new connections.
     pub(crate) fn direct(&self, rules: Arc<Rules>) {
-        self.lock().rules = rules;
+        self.state.lock().rules = rules;
     }
 
     /// Selects an endpoint for a connection to `local` that the client may reach, except for those in `not`,
@@ -131,7 +128,7 @@ impl EndpointChoice {
         local: SocketAddr,
         not: &[SocketAddr],
     ) -> Result<SelectedEndpoint, NoEndpointReason> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let rules = state.rules.clone();
 
         // Only checked if necessary, because it takes a system call.
@@ -217,6 +214,6 @@ impl SelectedEndpoint {
 
 impl Drop for SelectedEndpoint {
     fn drop(&mut self) {
-        self.choice.lock().balancer.end(self.at);
+        self.choice.state.lock().balancer.end(self.at);
     }
 }

@@ -38,7 +38,7 @@ mod threads;
 mod udp;
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
@@ -47,6 +47,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::changes::{ChangeMonitor, Notification, Topic};
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::monitor::{Event, Group};
+use svcnet_sync::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -171,12 +172,8 @@ impl Userspace {
     fn run<T>(&self, body: impl FnOnce(&mut Inner) -> T) -> T {
         // Sockets belong to the runtime in which they were created.
         let _in_runtime = self.relays.shared.threads.first().enter();
-        body(&mut lock(&self.inner))
+        body(&mut self.inner.lock())
     }
-}
-
-fn lock(inner: &Mutex<Inner>) -> MutexGuard<'_, Inner> {
-    inner.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Inner {
@@ -332,7 +329,7 @@ async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
         let Some(inner) = inner.upgrade() else { return };
         sources.repair();
 
-        let mut inner = lock(&inner);
+        let mut inner = inner.lock();
         let needed = match &disturbed {
             None => inner.held.has_unserved(),
             Some(Err(_)) => true,

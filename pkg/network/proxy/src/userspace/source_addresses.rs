@@ -11,10 +11,11 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::{Rtnl, rt};
+use svcnet_sync::Mutex;
 
 struct Inner {
     rtnl: Rtnl,
@@ -44,13 +45,9 @@ impl Sources {
         Ok(Self(Arc::new(Mutex::new(inner))))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes the address local and returns a guard, or `None` on failure. Requires CAP_NET_ADMIN.
     pub(crate) fn hold(&self, ip: IpAddr) -> Option<Source> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         if !inner.held.contains_key(&ip) {
             if let Err(error) = inner.rtnl.claim_local_address(LocalFor::RelaySource, ip) {
                 tracing::debug!(%error, "cannot add a source address for relays");
@@ -69,24 +66,24 @@ impl Sources {
 
     /// Whether a backend or a connection still needs source addresses.
     pub(crate) fn are_held(&self) -> bool {
-        !self.lock().held.is_empty()
+        !self.0.lock().held.is_empty()
     }
 
     /// Records that a backend was opened.
     pub(crate) fn begin(&self) {
-        self.lock().backends += 1;
+        self.0.lock().backends += 1;
     }
 
     /// Records that a backend was closed. After the last one, addresses are kept only for open connections.
     pub(crate) fn end(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.backends = inner.backends.saturating_sub(1);
         inner.tidy();
     }
 
     /// Restores addresses that other programs deleted.
     pub(crate) fn repair(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         for ip in inner.held.keys().copied().collect::<Vec<_>>() {
             if let Err(error) = inner.rtnl.claim_local_address(LocalFor::RelaySource, ip) {
                 tracing::warn!(%error, "cannot restore the source address that other nodes expect from relays");
@@ -116,7 +113,7 @@ impl Inner {
 
 impl Drop for Source {
     fn drop(&mut self) {
-        let mut inner = self.sources.lock();
+        let mut inner = self.sources.0.lock();
         if let Some(count) = inner.held.get_mut(&self.ip) {
             *count -= 1;
         }

@@ -4,14 +4,15 @@ use std::collections::HashMap;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::libc;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg};
 use socket2::{Domain, SockRef, Socket, Type};
 use svcnet_runtime::ops::shrink::Shrink as _;
+use svcnet_sync::Mutex;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -91,10 +92,6 @@ impl UdpRelay {
         &self.socket
     }
 
-    fn clients(&self) -> MutexGuard<'_, HashMap<Peer, Client>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the rules for new clients, and for clients whose endpoint was removed.
     pub(crate) fn direct(&self, rules: &Rules) {
         self.keep(|session| rules.has(session.chosen.at));
@@ -104,7 +101,7 @@ impl UdpRelay {
     fn permit(&self) -> Option<OwnedSemaphorePermit> {
         let sessions = &self.choice.shared.sessions;
         let permit = sessions.clone().try_acquire_owned().ok();
-        let mut shortage = self.shortage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shortage = self.shortage.lock();
         if permit.is_some() {
             shortage.reported &= sessions.available_permits() == 0;
             return permit;
@@ -137,7 +134,7 @@ impl UdpRelay {
     fn keep(&self, stays: impl Fn(&Session) -> bool) {
         // Drop them after releasing the lock, since dropping takes other locks.
         let gone: Vec<(Peer, Client)> = {
-            let mut clients = self.clients();
+            let mut clients = self.clients.lock();
             clients.extract_if(|_, client| !stays(&client.session)).collect()
         };
         for (_, client) in &gone {
@@ -172,7 +169,7 @@ impl UdpRelay {
         if self.drains_on_close.load(Ordering::Relaxed) {
             tokio::time::sleep(UDP_DRAIN).await;
         }
-        for (_, client) in self.clients().drain() {
+        for (_, client) in self.clients.lock().drain() {
             client.task.abort();
         }
     }
@@ -197,7 +194,11 @@ impl UdpRelay {
 
     /// Forwards a client's datagram. On failure the datagram is dropped, as UDP allows.
     fn forward(self: &Arc<Self>, peer: Peer, datagram: &[u8]) {
-        let known = self.clients().get(&peer).map(|client| client.session.clone());
+        let known = self
+            .clients
+            .lock()
+            .get(&peer)
+            .map(|client| client.session.clone());
         let Some(session) = known.or_else(|| self.admit(peer)) else {
             return;
         };
@@ -234,7 +235,7 @@ impl UdpRelay {
         };
 
         // Hold the lock while spawning the task, so that it finds its entry when it exits.
-        let mut clients = self.clients();
+        let mut clients = self.clients.lock();
         let task = svcnet_runtime::task::spawn(self.clone().answer(peer, session.clone())).abort_handle();
         clients.insert(
             peer,
@@ -271,7 +272,7 @@ impl UdpRelay {
             }
         }
 
-        let mut clients = self.clients();
+        let mut clients = self.clients.lock();
         clients.remove(&peer);
         clients.shrink_if_sparse();
     }
@@ -297,11 +298,11 @@ impl UdpRelay {
 
 impl Session {
     fn touch(&self) {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.used.lock() = Instant::now();
     }
 
     fn used(&self) -> Instant {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.used.lock()
     }
 
     fn deadline(&self) -> Instant {

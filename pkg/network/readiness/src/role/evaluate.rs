@@ -7,7 +7,7 @@ use svcnet_firewall::Flow;
 use svcnet_runtime::shared_address::SharedAddress;
 use tokio::time::Instant;
 
-use super::{CAUSES_INTERVAL, START_TIMEOUT, State, can_probe, lock};
+use super::{CAUSES_INTERVAL, START_TIMEOUT, State, can_probe};
 use crate::cause::{self, Cause, ProbeContext};
 use crate::condition::condition;
 use crate::peer_selection;
@@ -19,7 +19,7 @@ use crate::view::View;
 impl State {
     /// Forgets the failures of targets that are no longer probed.
     fn forget_obsolete_failures(&mut self) {
-        let view = lock(&self.view);
+        let view = self.view.lock();
         let probe_source = self.config.probe_source.borrow();
 
         self.failures.retain(|target| {
@@ -41,7 +41,7 @@ impl State {
         self.find_causes(now).await;
 
         let (faults, expected, shared) = {
-            let view = lock(&self.view);
+            let view = self.view.lock();
             let causes = self.known_causes(&view, now);
             let faults = faults(
                 &self.node,
@@ -140,7 +140,7 @@ impl State {
     /// Searches for the causes of failures when the failures change, and periodically.
     async fn find_causes(&mut self, now: Instant) {
         let failed: Vec<ProbeTarget> = {
-            let view = lock(&self.view);
+            let view = self.view.lock();
             self.failures
                 .failed(now)
                 .map(|(target, _)| target)
@@ -173,14 +173,14 @@ impl State {
             },
         };
 
-        let silent = peer_selection::silent(&lock(&self.view), &self.failures);
+        let silent = peer_selection::silent(&self.view.lock(), &self.failures);
         self.causes = cause::find(&context, &failed, &silent).await;
         self.searched = Some((failed, now));
     }
 
     /// Unresponsive peers and their node addresses.
     fn hosts(&self, failed: &[ProbeTarget]) -> Vec<(String, IpAddr)> {
-        let view = lock(&self.view);
+        let view = self.view.lock();
         failed
             .iter()
             .filter_map(|target| match target {
@@ -199,7 +199,7 @@ impl State {
         let port = self.wireguard_port.unwrap_or(self.config.host.vxlan.1);
         let hosts = self.hosts(failed);
         // Tracing the packets of healthy peers would reduce throughput.
-        if hosts.len() >= lock(&self.view).peers().count() {
+        if hosts.len() >= self.view.lock().peers().count() {
             return vec![Flow::any().udp(port)];
         }
 

@@ -10,7 +10,7 @@ pub(super) mod signing_request;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -26,6 +26,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
 use svcnet_runtime::clock::{AUTHORITY_NAME, Extensions, Lenient};
+use svcnet_sync::Mutex;
 use x509_parser::certificate::{Validity, X509Certificate};
 use x509_parser::x509::X509Name;
 
@@ -272,7 +273,7 @@ impl Authority {
         };
         let period = self.period(verified_by, after);
 
-        let _lock = self.client_files.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = self.client_files.lock();
         let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
         if let Some((cert, key)) = kept
             && self.is_reusable(&cert, period, |certificate| {

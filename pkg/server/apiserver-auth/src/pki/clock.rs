@@ -13,10 +13,10 @@
 //! the later time was the wrong one.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use svcnet_sync::Mutex;
 use tokio::sync::Notify;
 
 use super::files;
@@ -116,7 +116,7 @@ impl Clock {
 
     /// Reads the clock, and records a jump since the last reading.
     pub(crate) fn read(&self) -> Reading {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (now, monotonic) = (self.source)();
         let (before, then) = std::mem::replace(&mut state.previous, (now, monotonic));
         if now.abs_diff(before.saturating_add_unsigned((monotonic - then).as_secs())) > STEP_MIN {
@@ -158,7 +158,7 @@ impl Clock {
 
     /// When a node's certificate expires, given the jumps since it was issued.
     pub(super) fn extended(&self, issued: i64, mut expiry: i64) -> i64 {
-        for Jump { from, to } in self.state().history.jumps.iter().copied() {
+        for Jump { from, to } in self.state.lock().history.jumps.iter().copied() {
             // After a restart, `from` is the saved time, which lags.
             let lag = if from == PRESENT_MIN {
                 0
@@ -202,10 +202,6 @@ impl Clock {
             tracing::warn!(reason = format!("{error:#}"), "cannot save the time");
         }
         state.saved = Some(history.clone());
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

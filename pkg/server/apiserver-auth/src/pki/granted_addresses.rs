@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+
+use svcnet_sync::Mutex;
 
 /// Enough for a dual-stack node that is renumbered several times.
 const PER_NODE_MAX: usize = 16;
@@ -16,7 +17,7 @@ pub struct GrantedAddresses(Mutex<HashMap<String, BTreeSet<IpAddr>>>);
 impl GrantedAddresses {
     /// Records the address, unless the node has reached its limit with others.
     pub fn try_grant(&self, node: &str, address: IpAddr) -> bool {
-        let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.0.lock();
         let granted = nodes.entry(node.to_string()).or_default();
         if granted.len() >= PER_NODE_MAX {
             return granted.contains(&address);

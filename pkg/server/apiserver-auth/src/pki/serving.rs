@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, MutexGuard};
 
 use anyhow::{Context as _, anyhow};
 use base64::Engine as _;
@@ -16,6 +16,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
 use svcnet_runtime::clock::SERVER_NAME;
+use svcnet_sync::{Mutex, RwLock};
 use x509_parser::extensions::GeneralName;
 
 use super::authority::{Authority, CREATE_FAILED, Period, VerifiedBy, ip_address, key_matches};
@@ -95,7 +96,7 @@ impl Serving {
 
     /// The SHA-256 hash of the certificate's public key in base64, as curl's `--pinnedpubkey` takes it.
     pub fn key_sha256(&self) -> anyhow::Result<String> {
-        let current = self.now.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let current = self.now.read().clone();
         let (_, certificate) = x509_parser::parse_x509_certificate(current.end_entity_cert()?)?;
         Ok(STANDARD.encode(Sha256::digest(certificate.public_key().raw)))
     }
@@ -106,12 +107,12 @@ impl Serving {
     }
 
     fn names(&self) -> MutexGuard<'_, Names> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 
     fn reload(&self, names: &Names) -> anyhow::Result<()> {
         let key = load(&self.authority, &names.all())?;
-        *self.now.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(key);
+        *self.now.write() = Arc::new(key);
         Ok(())
     }
 }
@@ -121,7 +122,7 @@ impl ResolvesServerCert for Serving {
         // Clients reconnect when a clock jump expires their certificates. Detecting the jump triggers a
         // renewal.
         self.authority.clock.read();
-        Some(self.now.read().unwrap_or_else(PoisonError::into_inner).clone())
+        Some(self.now.read().clone())
     }
 }
 
@@ -229,7 +230,7 @@ mod tests {
         let configured: BTreeSet<String> = ["n1".to_string(), "192.0.2.1".to_string()].into();
         let serving = Serving::open(authority, configured.clone()).unwrap();
         let now = || {
-            let key = serving.now.read().unwrap().clone();
+            let key = serving.now.read().clone();
             names(&X509Certificate::from_der(&key.cert[0]).unwrap().1)
         };
         for address in ["192.0.2.1", "127.0.0.9", "169.254.1.1", "fe80::1"] {

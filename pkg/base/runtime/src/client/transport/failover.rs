@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -21,6 +21,7 @@ use hyper::body::Bytes;
 use hyper_rustls::FixedServerNameResolver;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
+use svcnet_sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -106,20 +107,16 @@ impl Failover {
         failover
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn current(&self) -> Arc<Session> {
-        self.state().current.clone()
+        self.state.lock().current.clone()
     }
 
     pub(super) fn heartbeat_succeeded(&self) {
-        self.state().verified_at = Instant::now();
+        self.state.lock().verified_at = Instant::now();
     }
 
     pub(super) fn suspect(&self, session: &Session, suspicion: Suspicion) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !session.abandoned.is_cancelled() {
             state.suspicion = state.suspicion.max(Some(suspicion));
             self.suspected.notify_one();
@@ -134,11 +131,11 @@ impl Failover {
         let checked = async {
             loop {
                 let finished = self.round_finished.notified();
-                if !self.state().has_alternatives {
+                if !self.state.lock().has_alternatives {
                     return;
                 }
                 finished.await;
-                if self.state().suspicion.is_none() {
+                if self.state.lock().suspicion.is_none() {
                     return;
                 }
             }
@@ -159,7 +156,7 @@ impl Failover {
                 continue;
             }
 
-            let suspicion = self.state().suspicion.take();
+            let suspicion = self.state.lock().suspicion.take();
             if suspicion.is_none() && !is_idle {
                 continue;
             }
@@ -169,14 +166,14 @@ impl Failover {
                 self.switch_to(better);
             }
 
-            self.state().verified_at = Instant::now();
+            self.state.lock().verified_at = Instant::now();
             self.round_finished.notify_waiters();
             sleep(ROUND_PAUSE).await;
         }
     }
 
     fn idle_deadline(&self) -> Instant {
-        let state = self.state();
+        let state = self.state.lock();
         if state.has_alternatives {
             state.verified_at + IDLE_CHECK_INTERVAL
         } else {
@@ -198,7 +195,7 @@ impl Failover {
         }
 
         targets.retain(|target| target.url != *current);
-        self.state().has_alternatives = !targets.is_empty();
+        self.state.lock().has_alternatives = !targets.is_empty();
         targets
     }
 
@@ -252,12 +249,12 @@ impl Failover {
     }
 
     fn is_quarantined(&self, url: &Uri) -> bool {
-        let abandoned_at = self.state().abandoned_at.get(url).copied();
+        let abandoned_at = self.state.lock().abandoned_at.get(url).copied();
         abandoned_at.is_some_and(|at| at.elapsed() < QUARANTINE)
     }
 
     fn switch_to(&self, session: Session) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let previous = std::mem::replace(&mut state.current, Arc::new(session));
         tracing::info!(server = %state.current.url, previous = %previous.url, "connected to another API server");
         metrics::counter!("svcnet_api_server_switches_total").increment(1);

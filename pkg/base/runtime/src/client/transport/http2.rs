@@ -8,7 +8,7 @@ use std::error::Error;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::Uri;
@@ -16,6 +16,7 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::client::legacy::connect::Connection as _;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::client::Body;
+use svcnet_sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tower::{BoxError, ServiceExt as _};
 
@@ -164,7 +165,7 @@ impl Connection {
             since: Instant::now(),
         };
         crate::task::spawn(poll_fn(move |context| {
-            let mut driver = driver.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut driver = driver.lock();
             Pin::new(&mut *driver).poll(context).map(drop)
         }));
 
@@ -183,7 +184,7 @@ impl Connection {
     /// `None` if the connection is closed.
     fn stream_limit(&self) -> Option<usize> {
         let driver = self.driver.upgrade()?;
-        let driver = driver.lock().unwrap_or_else(PoisonError::into_inner);
+        let driver = driver.lock();
         Some(driver.current_max_send_streams())
     }
 

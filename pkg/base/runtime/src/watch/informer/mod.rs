@@ -8,12 +8,13 @@ use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use kube::Resource;
 use kube::api::{ApiResource, GroupVersionKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use svcnet_sync::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -211,7 +212,7 @@ impl Informers {
     }
 
     fn subscriptions(&self) -> MutexGuard<'_, HashMap<(TypeId, Scope), Subscription>> {
-        self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.subscriptions.lock()
     }
 
     pub(crate) fn watch<K>(&self, senders: Vec<mpsc::Sender<Change<K>>>, scope: &Scope)

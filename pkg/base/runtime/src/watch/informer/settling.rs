@@ -8,13 +8,14 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use svcnet_model::read::endpoint_slice::{self, Endpoint};
 use svcnet_model::read::node;
+use svcnet_sync::Mutex;
 use tokio::time::Instant;
 
 use super::Watched;
@@ -43,7 +44,7 @@ struct Renewals {
 
 impl LeaseRenewals {
     pub fn renewed(&self) {
-        let mut renewals = self.lock();
+        let mut renewals = self.0.lock();
         if renewals.is_overdue() {
             renewals.resumed = Some(Instant::now());
         }
@@ -52,16 +53,12 @@ impl LeaseRenewals {
 
     /// Reports that a kubelet renews the Lease from now on.
     pub fn handed_over(&self) {
-        *self.lock() = Renewals::default();
+        *self.0.lock() = Renewals::default();
     }
 
     fn was_partitioned(&self) -> bool {
-        let renewals = self.lock();
+        let renewals = self.0.lock();
         renewals.is_overdue() || renewals.resumed.is_some_and(|at| at.elapsed() < RESUME_MAX)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Renewals> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

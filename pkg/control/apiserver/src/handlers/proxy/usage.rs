@@ -2,7 +2,7 @@
 //! rate, so one request suffices and nothing is polled.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use svcnet_api::{ApiError, Reason};
 use svcnet_runtime::task::spawn;
+use svcnet_sync::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
@@ -109,7 +110,7 @@ impl Kubelets {
 
     /// Starts a request to the node's kubelet, unless there is a recent one.
     pub(in crate::handlers) fn summary(self: &Arc<Self>, server: &Arc<Server>, node: &str) -> Pending {
-        let mut recent = self.recent();
+        let mut recent = self.recent.lock();
         if let Some(pending) = recent.get(node) {
             return pending.clone();
         }
@@ -127,13 +128,9 @@ impl Kubelets {
         spawn(async move {
             _ = request.await;
             sleep(RESULT_TTL).await;
-            kubelets.recent().remove(&node);
+            kubelets.recent.lock().remove(&node);
         });
         pending
-    }
-
-    fn recent(&self) -> MutexGuard<'_, HashMap<String, Pending>> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn request(self: Arc<Self>, server: Arc<Server>, node: String) -> Outcome {

@@ -1,14 +1,15 @@
 //! The audit event of one request, filled in while the request is processed.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use http::header::{HeaderName, USER_AGENT};
 use http::{HeaderMap, Method, Request};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use svcnet_api::{ApiError, Kind};
+use svcnet_sync::Mutex;
 
 use super::Audit;
 use crate::auth::User;
@@ -140,7 +141,7 @@ impl AuditTrail {
 
     fn with(&self, update: impl FnOnce(&mut AuditDetails)) {
         if let Self(Some(record)) = self {
-            update(&mut record.seen());
+            update(&mut record.seen.lock());
         }
     }
 
@@ -149,7 +150,7 @@ impl AuditTrail {
         let Self(Some(record)) = self else { return };
         let refused = matches!(code, 401 | 403 | 429);
         let due = refused || {
-            let seen = record.seen();
+            let seen = record.seen.lock();
             (record.writes || seen.has_side_effects) && (code >= 400 || !seen.quiet)
         };
         if due && !record.recorded.swap(true, Ordering::Relaxed) {
@@ -159,10 +160,6 @@ impl AuditTrail {
 }
 
 impl Record {
-    fn seen(&self) -> MutexGuard<'_, AuditDetails> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn event(&self, code: u16, refusal: Option<&ApiError>) -> Value {
         let mut status = json!({"metadata": {}, "code": code});
         if let Some(refusal) = refusal {
@@ -182,7 +179,7 @@ impl Record {
             event["userAgent"] = agent.as_str().into();
         }
 
-        let seen = self.seen();
+        let seen = self.seen.lock();
         event["verb"] = seen.verb.as_str().into();
         let anonymous = User::anonymous();
         let user = seen.user.as_ref().unwrap_or(&anonymous);

@@ -7,12 +7,13 @@ mod installed;
 mod interner;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use serde_json::Value;
 use svcnet_api::{ApiError, Kind, Reason, registry};
 use svcnet_crd::definition::Definition;
 use svcnet_store::{Collection, Entry, Key, Range, Store, Watcher};
+use svcnet_sync::Mutex;
 
 pub(crate) use self::installed::{CustomKind, Installed};
 use self::interner::Interner;
@@ -181,7 +182,7 @@ impl Catalog {
     }
 
     fn current(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.apply_changes().is_none()
             && let Some(collection) = self.collection
         {

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::BoxFuture;
 use http::Method;
@@ -12,6 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use svcnet_api::ApiError;
 use svcnet_api::types::ObjectKey;
+use svcnet_sync::Mutex;
 use tokio::sync::mpsc;
 
 use super::meta::Meta;
@@ -112,13 +113,13 @@ impl AggregatedObjects {
             kind: kind.clone(),
             objects: objects.into_iter().map(|meta| (meta.key.clone(), meta)).collect(),
         };
-        self.lock().insert(kind.resource(), collection);
+        self.collections.lock().insert(kind.resource(), collection);
         self.notify(Change::Listed(kind.clone())).await;
     }
 
     /// Applies an event of a watch.
     pub(crate) async fn change(&self, kind: &Arc<AggregatedKind>, meta: Meta, is_deleted: bool) {
-        if let Some(collection) = self.lock().get_mut(&kind.resource()) {
+        if let Some(collection) = self.collections.lock().get_mut(&kind.resource()) {
             if is_deleted {
                 collection.objects.remove(&meta.key);
             } else {
@@ -137,12 +138,12 @@ impl AggregatedObjects {
 
     /// Forgets a kind that is no longer served.
     pub(crate) async fn remove(&self, kind: &Arc<AggregatedKind>) {
-        self.lock().remove(&kind.resource());
+        self.collections.lock().remove(&kind.resource());
         self.notify(Change::Listed(kind.clone())).await;
     }
 
     pub(crate) fn is_listed(&self, kind: &AggregatedKind) -> bool {
-        self.lock().contains_key(&kind.resource())
+        self.collections.lock().contains_key(&kind.resource())
     }
 
     pub(crate) fn is_loading(&self) -> bool {
@@ -157,6 +158,7 @@ impl AggregatedObjects {
     /// The number of objects of `PLURAL.GROUP` in a namespace, if that is an aggregated resource.
     pub(crate) fn count(&self, resource: &str, namespace: &str) -> Option<usize> {
         let count = self
+            .collections
             .lock()
             .get(resource)?
             .objects
@@ -168,14 +170,12 @@ impl AggregatedObjects {
 
     /// The changes, for the first caller.
     pub(super) fn take_changes(&self) -> Option<mpsc::Receiver<Change>> {
-        self.receiver
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
+        self.receiver.lock().take()
     }
 
     pub(super) fn kind(&self, group: &str, name: &str) -> Option<Arc<AggregatedKind>> {
-        self.lock()
+        self.collections
+            .lock()
             .values()
             .map(|collection| &collection.kind)
             .find(|kind| kind.group == group && kind.kind == name)
@@ -183,11 +183,16 @@ impl AggregatedObjects {
     }
 
     pub(super) fn get(&self, kind: &AggregatedKind, key: &ObjectKey) -> Option<Meta> {
-        self.lock().get(&kind.resource())?.objects.get(key).cloned()
+        self.collections
+            .lock()
+            .get(&kind.resource())?
+            .objects
+            .get(key)
+            .cloned()
     }
 
     pub(super) fn all(&self, kind: &AggregatedKind) -> Vec<Meta> {
-        match self.lock().get(&kind.resource()) {
+        match self.collections.lock().get(&kind.resource()) {
             Some(collection) => collection.objects.values().cloned().collect(),
             None => Vec::new(),
         }
@@ -196,9 +201,5 @@ impl AggregatedObjects {
     async fn notify(&self, change: Change) {
         // The garbage collector stops only at shutdown.
         _ = self.sender.send(change).await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Collection>> {
-        self.collections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,7 +8,7 @@
 //! from syncing, all requests that it could apply to are refused.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail};
@@ -18,6 +18,7 @@ use svcnet_api::Fields as _;
 use svcnet_api::registry::by_resource;
 use svcnet_api::schema;
 use svcnet_store::{Entry, Range, Store, Watcher};
+use svcnet_sync::Mutex;
 
 use super::denials::{Denial, Denials};
 use super::exemptions::Exemption;
@@ -110,7 +111,7 @@ impl Interceptors {
     }
 
     pub(super) fn current(&self) -> Arc<Configuration> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let is_current = state
             .watchers
             .as_mut()
@@ -397,6 +398,6 @@ mod tests {
 
         let request = lease_request(User::new("system:node:n1", ["system:nodes".to_string()]));
         assert!(Chain::of(registry, &request, Operation::Update).is_none());
-        assert!(registry.interceptors.state.lock().unwrap().parsed.is_empty());
+        assert!(registry.interceptors.state.lock().parsed.is_empty());
     }
 }

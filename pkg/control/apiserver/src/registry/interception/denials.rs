@@ -2,10 +2,10 @@
 //! retry them, and no user sees the responses.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use svcnet_sync::Mutex;
 
 use super::configuration::{MUTATING_POLICIES, POLICIES};
 use crate::registry::WriteRequest;
@@ -73,7 +73,7 @@ impl Denial {
 
 impl Denials {
     pub(super) fn record(&self, denial: Denial, now: Instant) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let recent = all.entry((denial.kind, denial.policy.clone())).or_default();
         recent.retain(|(known, _)| known.resource != denial.resource || known.name != denial.name);
         if recent.len() == PER_POLICY_MAX {
@@ -85,16 +85,13 @@ impl Denials {
 
     /// The denials of each policy, oldest first.
     pub(super) fn list(&self, now: Instant) -> Vec<Denial> {
-        self.lock()
+        self.0
+            .lock()
             .values()
             .flatten()
             .filter(|(_, at)| now.saturating_duration_since(*at) < RETENTION)
             .map(|(denial, _)| denial.clone())
             .collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ByPolicy> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

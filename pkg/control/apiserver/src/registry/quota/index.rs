@@ -5,7 +5,7 @@
 //! objects.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use svcnet_api::Kind;
 use svcnet_api::quota::{counts, usage};
 use svcnet_api::types::{Total, Usage};
 use svcnet_store::{Range, Watcher};
+use svcnet_sync::Mutex;
 
 use crate::object::meta_text;
 use crate::registry::delete::{deletion_time, grace_period, later};
@@ -47,11 +48,11 @@ impl UsageIndex {
     /// What the objects of a kind use of a quota, including every committed write.
     pub(super) fn used(&self, registry: &Registry, quota: &Value, kind: &Kind, now: Timestamp) -> Usage {
         let key = (meta_text(quota, "uid").to_string(), kind.resource());
-        let mut tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tallies = self.tallies.lock();
         let tally = tallies.entry(key).or_default().clone();
         drop(tallies);
 
-        let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tally = tally.lock();
         let scopes = json!([quota["spec"]["scopes"], quota["spec"]["scopeSelector"]]);
         if tally.scopes != scopes || tally.apply_changes(&registry.place(kind), quota, kind).is_none() {
             *tally = Tally::list(registry, quota, kind, scopes);
@@ -63,7 +64,7 @@ impl UsageIndex {
 
     /// Drops the tallies of all quotas but those with these uids.
     pub(super) fn retain(&self, uids: &HashSet<&str>) {
-        let mut tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tallies = self.tallies.lock();
         tallies.retain(|(uid, _), _| uids.contains(uid.as_str()));
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,6 +14,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, Version, header};
 use hyper::body::Body as _;
 use hyper::ext::ReasonPhrase;
 use jiff::Timestamp;
+use svcnet_sync::Mutex;
 use tokio::io::AsyncWrite as _;
 use tokio::time::timeout;
 use tokio_util::sync::WaitForCancellationFuture;
@@ -101,7 +102,7 @@ impl Worker {
                 AfterResponse::Relay(switched) => {
                     // This is the only reference, because an upgrade request has no body.
                     let connection = Arc::into_inner(client.0).map(Mutex::into_inner);
-                    let Some(Ok(connection)) = connection else {
+                    let Some(connection) = connection else {
                         return Ok(());
                     };
 
@@ -128,7 +129,7 @@ impl Worker {
     ) -> io::Result<AfterResponse> {
         loop {
             match self.serve_one(client, deadline, received, origin).await? {
-                AfterResponse::Request if client.lock().received.is_empty() => {
+                AfterResponse::Request if client.0.lock().received.is_empty() => {
                     deadline.set(BUFFER_RELEASE_DELAY)
                 }
                 // Part of the next head has already arrived.
@@ -138,7 +139,7 @@ impl Worker {
 
             received =
                 poll_fn(|context| client.poll_head(context, deadline, shutdown.as_mut(), false)).await?;
-            if matches!(received, ClientInput::TimedOut) && client.lock().received.is_empty() {
+            if matches!(received, ClientInput::TimedOut) && client.0.lock().received.is_empty() {
                 return Ok(AfterResponse::Request);
             }
         }
@@ -211,10 +212,6 @@ impl Worker {
 }
 
 impl Client {
-    fn lock(&self) -> MutexGuard<'_, Connection> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Polls for the next request head. With `release_buffers`, the connection holds no buffer while it
     /// waits.
     fn poll_head(
@@ -224,7 +221,7 @@ impl Client {
         shutdown: Pin<&mut WaitForCancellationFuture<'_>>,
         release_buffers: bool,
     ) -> Poll<io::Result<ClientInput>> {
-        let mut connection = self.lock();
+        let mut connection = self.0.lock();
         let mut is_first = connection.received.is_empty();
         loop {
             let Connection {
@@ -260,7 +257,7 @@ impl Client {
 
     fn body(&self, framing: Framing, expects_continue: bool) -> Source {
         let decoder = Decoder::new(framing);
-        let mut connection = self.lock();
+        let mut connection = self.0.lock();
         connection.decoder = decoder;
         if decoder.is_done() {
             return Source::default();
@@ -283,7 +280,7 @@ impl Client {
 
     /// Reads what the client sends after its request, to detect a closed connection.
     fn poll_closed(&self, context: &mut Context<'_>) -> Poll<io::Error> {
-        let mut connection = self.lock();
+        let mut connection = self.0.lock();
         while connection.decoder.is_done() && connection.received.len() < HEAD_MAX {
             match ready!(connection.poll_receive(context)) {
                 Ok(1..) => {}
@@ -341,7 +338,7 @@ impl Client {
         let mut sending = None;
         poll_fn(|context| {
             match outgoing.poll(context, |context, output| {
-                output.poll_write(context, &mut self.lock())
+                output.poll_write(context, &mut self.0.lock())
             }) {
                 Ok(None) => return Poll::Ready(Ok(())),
                 Ok(Some(Waiting::ForBody)) => sending = None,
@@ -368,7 +365,7 @@ impl Client {
 
     /// Whether the request has arrived completely.
     fn has_read_body(&self) -> bool {
-        let mut connection = self.lock();
+        let mut connection = self.0.lock();
         let Connection {
             received, decoder, ..
         } = &mut *connection;
@@ -381,13 +378,13 @@ impl Client {
         if self.has_read_body() {
             return true;
         }
-        if !self.lock().interim.is_empty() {
+        if !self.0.lock().interim.is_empty() {
             return false;
         }
 
         let mut left = DRAIN_BYTES_MAX;
         let skipped = poll_fn(|context| {
-            let mut connection = self.lock();
+            let mut connection = self.0.lock();
             loop {
                 match ready!(connection.poll_body(context)) {
                     None => return Poll::Ready(true),
@@ -403,15 +400,15 @@ impl Client {
     /// Closes the connection gracefully: reads until the client has closed it too, because the kernel resets
     /// connections with unread data, and the client could then lose the response.
     async fn close(&self) {
-        let is_read = self.has_read_body() && self.lock().received.is_empty();
+        let is_read = self.has_read_body() && self.0.lock().received.is_empty();
         let closed = async {
-            let shut = poll_fn(|context| Pin::new(&mut *self.lock()).poll_shutdown(context));
+            let shut = poll_fn(|context| Pin::new(&mut *self.0.lock()).poll_shutdown(context));
             if shut.await.is_err() || is_read {
                 return;
             }
 
             poll_fn(|context| {
-                let mut connection = self.lock();
+                let mut connection = self.0.lock();
                 connection.decoder = Decoder::UntilClose;
                 connection.interim = b"";
                 while let Some(Ok(_)) = ready!(connection.poll_body(context)) {}
@@ -477,15 +474,15 @@ impl Incoming {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Bytes>>> {
-        self.0.lock().poll_body(context)
+        self.0.0.lock().poll_body(context)
     }
 
     pub(in crate::dataplane) fn is_done(&self) -> bool {
-        self.0.lock().decoder.is_done()
+        self.0.0.lock().decoder.is_done()
     }
 
     /// The content length, unless the body is chunked.
     pub(in crate::dataplane) fn length(&self) -> Option<u64> {
-        self.0.lock().decoder.known_length()
+        self.0.0.lock().decoder.known_length()
     }
 }
