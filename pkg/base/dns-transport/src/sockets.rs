@@ -34,6 +34,14 @@ impl Sockets {
         Ok(Self { udp, tcp })
     }
 
+    /// Binds an address for TCP and once for UDP. Fails if another program uses either port, even one that
+    /// offers to share it.
+    pub fn bind_exclusive(address: SocketAddr) -> io::Result<Self> {
+        let tcp = tcp(address)?;
+        let udp = vec![UdpSocket::bind(tcp.local_addr()?)?];
+        Ok(Self { udp, tcp })
+    }
+
     /// Takes the previous process's sockets of an address, if it had both protocols.
     pub fn claim(inherited: &mut Inherited, address: SocketAddr) -> Option<Self> {
         let udp = inherited.claim(Type::DGRAM, address);

@@ -72,7 +72,8 @@ pub async fn serve<'a, F: Future<Output = ()> + Send>(
 }
 
 impl Connection {
-    fn new(stream: TcpStream, client: SocketAddr, shutdown: CancellationToken) -> Self {
+    /// Wraps an accepted stream. `shutdown` shortens the idle timeout.
+    pub fn new(stream: TcpStream, client: SocketAddr, shutdown: CancellationToken) -> Self {
         _ = stream.set_nodelay(true);
         // Buffer the stream, because hickory reads the length of a message separately.
         let stream = AsyncIoTokioAsStd(BufReader::new(stream));

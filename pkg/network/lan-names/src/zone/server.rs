@@ -8,8 +8,8 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use svcnet_dns_transport::tcp::{self, Connection};
-use svcnet_dns_transport::{ClientQuota, Sockets, udp};
+use svcnet_dns_transport::tcp::Connection;
+use svcnet_dns_transport::{Sockets, udp};
 use svcnet_handover::{Handover, Inherited};
 use svcnet_model::wellknown::LAN_ZONE_PORT;
 use tokio::net::TcpListener;
@@ -100,7 +100,7 @@ impl Server {
 fn open(address: SocketAddr, inherited: &mut Inherited) -> io::Result<Sockets> {
     let sockets = match Sockets::claim(inherited, address) {
         Some(sockets) => sockets,
-        None => Sockets::bind(address, 1)?,
+        None => Sockets::bind_exclusive(address)?,
     };
 
     // With a full send buffer the reply is lost. The thread does not wait.
@@ -134,14 +134,14 @@ async fn run(handover: Handover, mut bound: watch::Receiver<Bound>, zone: watch:
 }
 
 async fn serve_address(sockets: Arc<Sockets>, zone: watch::Receiver<Zone>, stop: CancellationToken) {
-    let connections = ClientQuota::new(CONNECTIONS_MAX);
+    let mut connections = JoinSet::new();
     tokio::join!(
         serve_udp(&sockets.udp[0], &zone, &stop),
-        serve_tcp(&sockets.tcp, zone.clone(), &connections, &stop)
+        stop.run_until_cancelled(serve_tcp(&sockets.tcp, &zone, &mut connections))
     );
 
     drop(sockets);
-    connections.all_free().await;
+    while connections.join_next().await.is_some() {}
 }
 
 async fn serve_udp(socket: &UdpSocket, zone: &watch::Receiver<Zone>, stop: &CancellationToken) {
@@ -156,30 +156,32 @@ async fn serve_udp(socket: &UdpSocket, zone: &watch::Receiver<Zone>, stop: &Canc
     .await;
 }
 
-async fn serve_tcp(
-    listener: &net::TcpListener,
-    zone: watch::Receiver<Zone>,
-    connections: &ClientQuota,
-    stop: &CancellationToken,
-) {
+/// At the limit, new connections wait in the backlog. There is no quota per client, because a router may forward
+/// the queries of the whole network.
+async fn serve_tcp(listener: &net::TcpListener, zone: &watch::Receiver<Zone>, connections: &mut JoinSet<()>) {
     let listener = loop {
         match listener.try_clone().and_then(TcpListener::from_std) {
             Ok(registered) => break registered,
-            Err(_) if stop.is_cancelled() => return,
             // Most likely out of file descriptors.
             Err(_) => tokio::time::sleep(ERROR_DELAY).await,
         }
     };
 
-    tcp::serve(
-        &listener,
-        stop,
-        |_| connections,
-        |connection| async move {
-            _ = tokio::time::timeout(CONNECTION_TIMEOUT, serve_connection(connection, zone)).await;
-        },
-    )
-    .await;
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok((stream, client)) => {
+                    // An open connection keeps its full timeout when the server stops.
+                    let connection = Connection::new(stream, client, CancellationToken::new());
+                    let serving = serve_connection(connection, zone.clone());
+                    connections.spawn(async { _ = tokio::time::timeout(CONNECTION_TIMEOUT, serving).await });
+                }
+                // Most likely out of file descriptors.
+                Err(_) => tokio::time::sleep(ERROR_DELAY).await,
+            },
+            Some(_) = connections.join_next() => {}
+        }
+    }
 }
 
 async fn serve_connection(mut connection: Connection, zone: watch::Receiver<Zone>) {
