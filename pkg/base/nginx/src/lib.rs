@@ -64,11 +64,27 @@ impl Directive {
 /// Splits text into directives as nginx does: quoted or unquoted words, terminated by a semicolon or a block,
 /// with comments. Only quotes and backslashes are unescaped: `\n` and the like stay as written.
 pub fn parse(text: &str) -> Result<Vec<Directive>> {
-    Reader { rest: text }.directives(0)
+    Reader {
+        rest: text,
+        unescapes: false,
+    }
+    .directives(0)
+}
+
+/// Like [`parse`], but resolves every escape in quotes: `\n` and `\t` become a newline and a tab, and any other
+/// character stands for itself.
+pub fn parse_unescaped(text: &str) -> Result<Vec<Directive>> {
+    Reader {
+        rest: text,
+        unescapes: true,
+    }
+    .directives(0)
 }
 
 struct Reader<'t> {
     rest: &'t str,
+    /// Whether every escape in quotes is resolved.
+    unescapes: bool,
 }
 
 impl Reader<'_> {
@@ -124,7 +140,7 @@ impl Reader<'_> {
                     words.extend(self.condition()?);
                 }
                 '"' | '\'' => {
-                    let (word, behind) = quoted(after, first)?;
+                    let (word, behind) = quoted(after, first, self.unescapes)?;
                     words.push(word);
                     self.rest = behind;
                 }
@@ -178,7 +194,7 @@ impl Reader<'_> {
         while !rest.is_empty() {
             let word = match rest.chars().next() {
                 Some(quote @ ('"' | '\'')) => {
-                    let (word, behind) = quoted(&rest[1..], quote)?;
+                    let (word, behind) = quoted(&rest[1..], quote, self.unescapes)?;
                     rest = behind;
                     word
                 }
@@ -219,13 +235,15 @@ impl Reader<'_> {
     }
 }
 
-fn quoted(text: &str, quote: char) -> Result<(String, &str)> {
+fn quoted(text: &str, quote: char, unescapes: bool) -> Result<(String, &str)> {
     let mut word = String::new();
     let mut characters = text.char_indices();
     while let Some((at, character)) = characters.next() {
         match character {
             '\\' => match characters.next() {
-                Some((_, escaped)) if escaped == quote || escaped == '\\' => word.push(escaped),
+                Some((_, 'n')) if unescapes => word.push('\n'),
+                Some((_, 't')) if unescapes => word.push('\t'),
+                Some((_, escaped)) if unescapes || escaped == quote || escaped == '\\' => word.push(escaped),
                 Some((_, escaped)) => word.extend(['\\', escaped]),
                 None => break,
             },

@@ -161,7 +161,7 @@ fn directives(path: &Path, depth: u8) -> anyhow::Result<Vec<Directive>> {
     }
 
     let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
-    svcnet_nginx::parse(&text)
+    svcnet_nginx::parse_unescaped(&text)
         .map_err(describe)
         .and_then(|block| expand(block, path, depth))
         .with_context(|| path.display().to_string())
@@ -180,7 +180,7 @@ fn describe(error: SyntaxError) -> anyhow::Error {
     }
 }
 
-/// Replaces each `include` with the directives of its files, and `\n` and `\t` with their characters.
+/// Replaces each `include` with the directives of its files.
 fn expand(block: Vec<Directive>, file: &Path, depth: u8) -> anyhow::Result<Vec<Directive>> {
     let mut expanded = Vec::new();
     for mut directive in block {
@@ -191,9 +191,6 @@ fn expand(block: Vec<Directive>, file: &Path, depth: u8) -> anyhow::Result<Vec<D
             continue;
         }
 
-        for word in &mut directive.words {
-            *word = word.replace("\\n", "\n").replace("\\t", "\t");
-        }
         if let Some(Block::Directives(inner)) = &mut directive.block {
             *inner = expand(std::mem::take(inner), file, depth)?;
         }
