@@ -181,7 +181,11 @@ async fn a_pod_at_the_limit_can_be_bound() {
     let restarted = ApiServer::start(config(dir.path())).await.unwrap();
     let server = Running::run(dir, restarted.with_object_memory_max(2 * MIB));
     let big = format!("{pods}/big");
-    let annotations = json!({"a": "x".repeat(100_000)});
+
+    // The number of fields determines this pod's weight, and dropping the managed fields makes room for a few.
+    let annotations: serde_json::Map<_, _> = (0..500)
+        .map(|number| (format!("a{number}"), json!("x")))
+        .collect();
     let growing = json!({"metadata": {"name": "big", "annotations": annotations}, "target": {"name": "n1"}});
     let (code, status) = server.post(&format!("{big}/binding"), &growing).await;
     assert_eq!(code, 413, "{status}");
