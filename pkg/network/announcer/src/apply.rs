@@ -115,7 +115,9 @@ impl Ports {
                 // Only the link's name or address has changed.
                 Some(port) => port.link = link,
                 None => match Port::open(&link, &self.sender) {
-                    Ok(port) => _ = self.ports.insert(link.index, port),
+                    Ok(port) => {
+                        self.ports.insert(link.index, port);
+                    }
                     Err(error) => {
                         tracing::warn!(link = link.name, %error, "cannot announce on this link");
                     }

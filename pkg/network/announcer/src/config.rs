@@ -1,3 +1,5 @@
+//! The announcer's configuration and its defaults.
+
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;

@@ -1,5 +1,5 @@
-//! The announcer without clock and sockets: its inputs are the time, the desired state, the links and
-//! received frames, its outputs messages and operations. Tests connect many of these in simulated time.
+//! The announcer's state machine, without I/O. Its inputs are the time, the desired state, the links and
+//! received frames; its outputs are messages and operations. Tests connect many instances in simulated time.
 
 mod candidacy;
 mod frames;
@@ -118,7 +118,7 @@ impl Core {
         }
 
         if self.links.is_empty() {
-            self.membership.settle(now);
+            self.membership.start_settling(now);
         }
 
         self.segments.set_links(&links);
@@ -128,7 +128,7 @@ impl Core {
         self.is_stale = true;
     }
 
-    /// Sets the node's addresses on those links, by link index.
+    /// Sets the node's addresses on the announcing links, by link index.
     pub(crate) fn set_networks(&mut self, networks: &[(u32, IpNet)]) {
         self.is_stale |= self.segments.set_networks(networks);
     }
@@ -151,7 +151,7 @@ impl Core {
 
     /// Only listens to heartbeats for a while before taking part in elections.
     pub(crate) fn listen(&mut self, now: Instant) {
-        self.membership.settle(now);
+        self.membership.start_settling(now);
     }
 
     /// The addresses of another node, according to the API.
@@ -171,9 +171,14 @@ impl Core {
 
     /// Records that a client has contacted an address through the link with this name.
     pub(crate) fn record_use(&mut self, now: Instant, address: IpAddr, link: &str) {
-        if let Some(link) = self.links.iter().find(|l| l.name == link).map(|l| l.index)
-            && self.has_clients(Slot { address, link })
-        {
+        let Some(link) = self.links.iter().find(|own| own.name == link) else {
+            return;
+        };
+
+        if self.has_clients(Slot {
+            address,
+            link: link.index,
+        }) {
             self.is_stale |= self.tenures.record_use(now, address);
         }
     }
@@ -192,7 +197,7 @@ impl Core {
 
     /// Detects a stall, such as one caused by SIGSTOP, after which peers may hold this node's addresses.
     fn detect_stall(&mut self, now: Instant) {
-        if self.membership.settle_after_stall(now) {
+        if self.membership.resettle_after_stall(now) {
             self.segments.restart_checks(now);
         }
     }
@@ -222,7 +227,8 @@ impl Core {
         );
 
         let is_due = self.review_at.is_some_and(|at| at <= now);
-        let mut is_changed = std::mem::take(&mut self.is_stale) || is_due;
+        let mut is_changed = self.is_stale || is_due;
+        self.is_stale = false;
         if is_changed {
             self.membership.set_macs(self.macs());
         }
@@ -240,9 +246,10 @@ impl Core {
 
         operations.extend(self.announced.operations(now, OPERATIONS_PER_STEP));
         // A node that answers on a network without clients does no harm.
-        operations.retain(
-            |o| !matches!(o, Operation::Report(slot, by) if by.node.is_some() && !self.has_clients(*slot)),
-        );
+        operations.retain(|operation| match operation {
+            Operation::Report(slot, conflict) if conflict.node.is_some() => self.has_clients(*slot),
+            _ => true,
+        });
 
         if operations.iter().any(changes_owner) {
             // If no other host answered for an address, this node keeps it.

@@ -11,7 +11,7 @@ use svcnet_netlink::packet::Mac;
 use crate::election::Scores;
 use crate::view::{NodeHealth, Service, ServingEndpoints, View};
 
-/// The state that follows from the API.
+/// The desired state, computed from the API objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Desired {
     /// All LoadBalancer addresses.
@@ -113,11 +113,11 @@ impl Desired {
             for &address in &service.addresses {
                 let advertisements = coverage.of(address, &service.labels);
                 let scores = sum(&preferences, advertisements.as_deref().unwrap_or_default());
-                let reach = view.reach(key, address);
+                let endpoints = view.serving_endpoints(key, address);
                 let has_alternative = advertisements
                     .as_ref()
-                    .is_ok_and(|advertisements| has_alternative(view, advertisements, service, reach));
-                let verdict = verdict(view, advertisements, class, service, reach);
+                    .is_ok_and(|advertisements| has_alternative(view, advertisements, service, endpoints));
+                let verdict = verdict(view, advertisements, class, service, endpoints);
                 let target = Target {
                     key: key.clone(),
                     uid: service.uid.clone(),
@@ -132,7 +132,7 @@ impl Desired {
                     needs_peers: false,
                 });
                 entry.is_ingress |= service.is_ingress;
-                entry.needs_peers |= service.is_ingress || (reach.elsewhere && !service.local);
+                entry.needs_peers |= service.is_ingress || (endpoints.elsewhere && !service.local);
                 entry.has_alternative |= has_alternative;
 
                 // One of the Services that share an address is enough to announce it.
@@ -208,7 +208,7 @@ fn verdict(
     advertisements: Result<Vec<&Advertisement>, Unadvertised>,
     class: Option<&str>,
     service: &Service,
-    reach: ServingEndpoints,
+    endpoints: ServingEndpoints,
 ) -> Result<Links, NotAnnounced> {
     let node = view.own_node().ok_or(NotAnnounced::NodeUnknown)?;
     if service.class.as_deref() != class {
@@ -224,7 +224,7 @@ fn verdict(
         return Err(NotAnnounced::NodeSelector);
     }
 
-    match (reach.anywhere, reach.here) {
+    match (endpoints.anywhere, endpoints.here) {
         (false, _) => Err(NotAnnounced::NoReadyEndpoint),
         (true, false) if service.local => Err(NotAnnounced::LocalPolicyNoLocalEndpoint),
         _ => Ok(Links::of(&here)),
@@ -237,10 +237,10 @@ fn has_alternative(
     view: &View,
     advertisements: &[&Advertisement],
     service: &Service,
-    reach: ServingEndpoints,
+    endpoints: ServingEndpoints,
 ) -> bool {
     let is_ready = view.own_node().is_none_or(|node| node.health.fault.is_none());
-    if is_ready || service.local || !reach.anywhere {
+    if is_ready || service.local || !endpoints.anywhere {
         return false;
     }
 

@@ -32,7 +32,7 @@ pub(crate) fn owner<'a>(
     scores: Option<&Scores>,
     candidates: &[Candidate<'a>],
 ) -> Option<&'a str> {
-    let nodes = candidates.iter().map(|c| c.node);
+    let nodes = candidates.iter().map(|candidate| candidate.node);
     if candidates.iter().any(|c| c.is_legacy) {
         let winner = elect(address, scores, nodes.clone())?;
         if candidates.iter().any(|c| c.is_legacy && c.node == winner) {

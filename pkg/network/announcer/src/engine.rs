@@ -72,7 +72,7 @@ struct Running {
     ports: Ports,
     socket: Option<HeartbeatSocket>,
     /// The socket error that was last logged.
-    socket_error: String,
+    socket_error: Option<String>,
     retry_at: Option<Instant>,
     alive: BTreeSet<Box<str>>,
     roles: Roles,
@@ -120,7 +120,7 @@ impl Engine {
             core,
             ports,
             socket: None,
-            socket_error: String::new(),
+            socket_error: None,
             retry_at: Some(Instant::now()),
             alive: BTreeSet::new(),
             roles: Roles::STARTING,
@@ -345,8 +345,8 @@ impl Running {
         }
 
         let now = Instant::now();
-        for (address, link) in &observed.used {
-            self.core.record_use(now, *address, link);
+        for usage in &observed.used {
+            self.core.record_use(now, usage.address, &usage.link);
         }
     }
 
@@ -368,7 +368,7 @@ impl Running {
             moved.len() != before
         });
 
-        // An address that returns with its Node needs no new socket, but a new health status.
+        // If a deleted Node returns with the same address, the socket stays, but the health must be updated.
         if previous != address || self.socket.as_ref().map(HeartbeatSocket::address) != address {
             self.retry_at = Some(Instant::now());
         }
@@ -395,20 +395,21 @@ impl Running {
             Ok(socket) => {
                 tracing::info!(src.addr = %address, "exchanging heartbeats");
                 // The previous process has closed its socket, so the file is final.
-                if self.socket.replace(socket).is_none() {
+                if self.socket.is_none() {
                     self.core.resume(now, self.engine.holdings_file.read());
                 }
-                self.socket_error.clear();
+                self.socket = Some(socket);
+                self.socket_error = None;
                 self.core.listen(now);
                 self.engine.health.ready();
             }
             Err(error) => {
-                let why = format!("heartbeats on UDP {address}: {error}");
-                if self.socket_error != why {
-                    tracing::warn!(reason = why, "cannot exchange heartbeats, retrying");
-                    self.socket_error.clone_from(&why);
+                let reason = format!("heartbeats on UDP {address}: {error}");
+                if self.socket_error.as_ref() != Some(&reason) {
+                    tracing::warn!(reason, "cannot exchange heartbeats, retrying");
+                    self.socket_error = Some(reason.clone());
                 }
-                self.engine.health.not_ready(why);
+                self.engine.health.not_ready(reason);
                 self.retry_at = Some(now + RETRY * 4);
             }
         }

@@ -1,4 +1,4 @@
-//! Keeps the desired state of both protocols up to date with the API.
+//! Watches the API, and keeps the desired state of layer 2 and BGP up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::{bgp, publish};
 
 /// How long to wait for MetalLB's kinds, which a cluster may not have.
 const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Layer 2 recomputes all addresses at once. Those that only BGP advertises matter to it just for metrics and
-/// `svcnet why`, so after a computation their changes wait this long for each address.
+/// Rate-limits layer 2, which recomputes all addresses at once. Addresses that only BGP advertises affect just
+/// its metrics and `svcnet why`, so after each computation their changes are delayed by this much per address.
 const PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -114,7 +114,9 @@ impl Watches {
                         is_bgp_stale |= configuration.observe_node(&change, node);
                         view.observe(Event::Node(change));
                     }
-                    Input::Cluster(event) => _ = view.observe(event),
+                    Input::Cluster(event) => {
+                        view.observe(event);
+                    }
                     Input::Bgp(kind, change) => is_bgp_stale |= configuration.observe(kind, change),
                 }
                 next = self.inputs.next().now_or_never().flatten();
@@ -133,7 +135,8 @@ impl Watches {
             if !configuration.is_synced() || !view.pools.is_synced() {
                 continue;
             }
-            if std::mem::take(&mut is_bgp_stale) || changes.is_bgp_stale {
+            if is_bgp_stale || changes.is_bgp_stale {
+                is_bgp_stale = false;
                 routes.write(|table| table.rebuild(&view, &configuration, class));
             } else if !changes.addresses.is_empty() {
                 routes.write(|table| table.update(&view, class, &changes.addresses));

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use svcnet_netlink::packet::Mac;
 
-/// The first two bytes of the link addresses with [`Versions`]: the bits for "group" and "locally
-/// administered", and an `h`.
+/// The prefix of the link addresses that encode [`Versions`]: the "group" and "locally administered" bits,
+/// followed by an `h`.
 const MARK: [u8; 2] = [0x03, b'h'];
 /// Maximum number of entries in one chunk. With 22 bytes each, the datagram stays below its limit.
 const CHUNK_ENTRIES: usize = 40;
@@ -195,7 +195,7 @@ impl Versions {
 
 impl PeerHoldings {
     /// Records the version from a heartbeat. Returns whether that changed the holdings.
-    pub(crate) fn expect(&mut self, version: Option<u32>) -> bool {
+    pub(crate) fn observe_version(&mut self, version: Option<u32>) -> bool {
         if version == Some(self.complete.version) {
             return false;
         }

@@ -151,7 +151,14 @@ impl Inspector {
 #[derive(Debug, Default)]
 pub(crate) struct Inspections {
     probed: BTreeMap<Slot, Instant>,
-    foreign: BTreeMap<Slot, (Mac, Instant)>,
+    foreign: BTreeMap<Slot, ForeignClaim>,
+}
+
+/// The last claim of an address by a device outside the cluster.
+#[derive(Debug)]
+struct ForeignClaim {
+    mac: Mac,
+    received_at: Instant,
 }
 
 impl Inspections {
@@ -172,13 +179,20 @@ impl Inspections {
             && core.membership().host_with(mac) == Host::Foreign
             && core.links().iter().all(|own| own.mac != mac)
         {
-            self.foreign.insert(Slot { address, link }, (mac, now));
+            self.foreign.insert(
+                Slot { address, link },
+                ForeignClaim {
+                    mac,
+                    received_at: now,
+                },
+            );
         }
     }
 
     pub(crate) fn forget_expired(&mut self, now: Instant) {
         self.probed.retain(|_, at| now < *at + PROBE_INTERVAL);
-        self.foreign.retain(|_, (_, at)| now < *at + CLAIM_LIFETIME);
+        self.foreign
+            .retain(|_, claim| now < claim.received_at + CLAIM_LIFETIME);
     }
 
     pub(crate) fn probes(&mut self, core: &Core, now: Instant, question: &Question) -> Vec<Operation> {
@@ -246,7 +260,7 @@ impl Inspections {
     fn foreign_mac(&self, core: &Core, slot: Slot) -> Option<Mac> {
         match core.slot_status(slot) {
             Err(NotAnnounced::AddressInUse { mac, node: None }) => Some(mac),
-            _ => self.foreign.get(&slot).map(|(mac, _)| *mac),
+            _ => self.foreign.get(&slot).map(|claim| claim.mac),
         }
     }
 }

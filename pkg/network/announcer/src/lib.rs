@@ -130,8 +130,8 @@ impl Announcer {
         })
     }
 
-    /// After shutdown the keeper sends heartbeats and answers for the node's addresses, so that a restart
-    /// moves none.
+    /// After shutdown, the keeper (the process that bridges a restart) sends heartbeats and answers for the
+    /// node's addresses, so that none of them moves.
     #[must_use]
     pub fn with_handover(self, handover: Handover) -> Self {
         Self { handover, ..self }
@@ -152,8 +152,8 @@ impl Announcer {
         self.inspector.clone()
     }
 
-    /// Runs until shutdown. Without a keeper, its peers then take over its addresses, unless it is back
-    /// within the timeout.
+    /// Runs until shutdown. Without a keeper, peers then take over this node's addresses, unless the announcer
+    /// restarts within the timeout.
     pub async fn run(self) -> anyhow::Result<()> {
         let Self {
             config,
@@ -163,7 +163,7 @@ impl Announcer {
         } = self;
 
         let (desired, receiver) = watch::channel(None);
-        let (recorder, notices) = Recorder::new("svcnet-announcer");
+        let (recorder, events) = Recorder::new("svcnet-announcer");
         let (rules, rules_receiver) = watch::channel(None);
         let observed_rules = watch::Sender::default();
         let (statuses, statuses_receiver) = watch::channel(None);
@@ -197,7 +197,7 @@ impl Announcer {
 
         // Use separate tasks, so that a slow server delays nothing else.
         let node = Some(context.node_name.clone());
-        let event_writer = svcnet_runtime::task::spawn(notices.write(context.client.clone(), node));
+        let event_writer = svcnet_runtime::task::spawn(events.write(context.client.clone(), node));
         let status_writer = svcnet_runtime::task::spawn(statuses::follow(
             context.client.clone(),
             context.node_name.clone(),
@@ -241,7 +241,7 @@ impl Announcer {
     }
 }
 
-/// Combines the addresses of both protocols, while anything receives them.
+/// Publishes the union of the layer 2 and BGP addresses, as long as `announced` has receivers.
 async fn merge(
     mut layer2: watch::Receiver<Option<DesiredRules>>,
     mut bgp: watch::Receiver<Advertised>,

@@ -45,20 +45,20 @@ pub(crate) fn announcing(links: &[Link], config: &Config) -> Vec<AnnouncingLink>
 
 /// Whether an event may change the selection or its networks. Events of pod links never do.
 pub(crate) fn affects(event: &Event, current: &[AnnouncingLink], config: &Config) -> bool {
-    let (happened, link) = match event {
-        Event::Link(happened, link) => (happened, link),
+    let (change, link) = match event {
+        Event::Link(change, link) => (change, link),
         Event::Address(_, address) => return current.iter().any(|link| link.index == address.link),
         _ => return *event == Event::Lost,
     };
 
     let known = current.iter().find(|known| known.index == link.index);
-    match (happened, usable(link, config)) {
+    match (change, usable(link, config)) {
         (ChangeKind::Set, Ok(mac)) => known.is_none_or(|known| known.name != link.name || known.mac != mac),
         (ChangeKind::Set, Err(_)) | (ChangeKind::Deleted, _) => known.is_some(),
     }
 }
 
-/// The address of a link that can be used.
+/// The link's MAC address, or why the link cannot be used.
 pub(crate) fn usable(link: &Link, config: &Config) -> Result<Mac, Unusable> {
     // Named interfaces override the default exclusions.
     let is_selected = if config.interfaces.is_empty() {

@@ -13,8 +13,8 @@
 //! The addresses that an announcer holds are reported in the same way (`holdings`).
 //!
 //! Without LoadBalancer addresses nothing can fail over, and heartbeats are marked as idle. While a node and all
-//! its live peers are idle, it sends them only every few seconds. The first address ends that at once. Earlier
-//! releases are never idle.
+//! its live peers are idle, it sends heartbeats only every few seconds. The normal interval resumes as soon as
+//! there is an address. Earlier releases are never idle.
 //!
 //! A stopping announcer sends a last heartbeat and no leave message. Its node still forwards client traffic,
 //! and if it restarts within the timeout, as in an upgrade, no address moves and no connection breaks.
@@ -41,11 +41,11 @@ use crate::holdings::{Holdings, Versions};
 use crate::message::{Body, CandidateList, Message, Phase, ReceiverHealth};
 use crate::plan::Host;
 
-/// The interval of heartbeats, and the least timeout, among idle nodes.
+/// The heartbeat interval and the minimum timeout among idle nodes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(17);
-/// Marks a heartbeat as idle, as a link address that earlier releases ignore: the bits for "group" and "locally
-/// administered", and a word.
+/// Marks a heartbeat as idle. It is encoded as a link address that earlier releases ignore, with the "group" and
+/// "locally administered" bits set.
 const IDLE_MARK: Mac = *b"\x03idle\0";
 
 /// Settling takes this many intervals if some peers do not respond.
@@ -63,6 +63,7 @@ pub(crate) struct Timing {
 pub(crate) struct Membership {
     me: Box<str>,
     incarnation: u64,
+    /// The sequence number of the last heartbeat.
     number: u64,
     timing: Timing,
     phase: Phase,
@@ -77,10 +78,11 @@ pub(crate) struct Membership {
     health: BTreeMap<Box<str>, ReceiverHealth>,
     next_heartbeat: Instant,
     last_heartbeat: Instant,
+    /// Whether to send the next heartbeat immediately.
     is_urgent: bool,
     /// Whether this node knows of no LoadBalancer address.
     is_idle: bool,
-    /// When it ceased to be idle. Idle peers get the usual timeout from then on.
+    /// When this node stopped being idle. Idle peers get the usual timeout from then on.
     busy_since: Instant,
     /// Whether `next_heartbeat` is an idle interval after the last one.
     is_slow: bool,
@@ -227,7 +229,8 @@ impl Membership {
     }
 
     pub(crate) fn set_idle(&mut self, now: Instant, is_idle: bool) {
-        if std::mem::replace(&mut self.is_idle, is_idle) != is_idle {
+        if self.is_idle != is_idle {
+            self.is_idle = is_idle;
             self.busy_since = now;
             self.is_urgent = true;
         }
@@ -244,7 +247,7 @@ impl Membership {
                 .all(|peer| peer.state.as_ref().is_some_and(|state| state.is_idle))
     }
 
-    /// When a peer is down, unless another heartbeat arrives.
+    /// The time at which a peer counts as down, unless another heartbeat arrives.
     fn expiry(&self, state: &PeerState) -> Instant {
         match (state.is_idle, self.is_idle) {
             (true, true) => state.at + self.timing.timeout.max(IDLE_TIMEOUT),
@@ -259,15 +262,15 @@ impl Membership {
     }
 
     /// Listens again before taking part in elections, as the state of peers may be outdated.
-    pub(crate) fn settle(&mut self, now: Instant) {
+    pub(crate) fn start_settling(&mut self, now: Instant) {
         self.phase = Phase::Settling;
         self.settling_since = now;
         self.changed();
     }
 
-    /// Settles again if this process has sent no heartbeat for so long that peers may have replaced it. Their
-    /// timeout may be shorter than this node's. Returns whether it did.
-    pub(crate) fn settle_after_stall(&mut self, now: Instant) -> bool {
+    /// Returns to the settling phase if this process has sent no heartbeat for so long that peers may have
+    /// replaced it. Their timeout may be shorter than this node's. Returns whether the process has stalled.
+    pub(crate) fn resettle_after_stall(&mut self, now: Instant) -> bool {
         let limit = self
             .timing
             .timeout
@@ -278,7 +281,7 @@ impl Membership {
 
         if has_stalled {
             self.last_heartbeat = now;
-            self.settle(now);
+            self.start_settling(now);
         }
         has_stalled
     }
@@ -308,15 +311,17 @@ impl Membership {
                     self.changes += 1;
                 }
             }
-            Body::Heartbeat(mut beat) => {
-                let is_idle = beat.macs.extract_if(.., |mac| *mac == IDLE_MARK).count() > 0;
+            Body::Heartbeat(mut heartbeat) => {
+                let is_idle = heartbeat.macs.contains(&IDLE_MARK);
+                heartbeat.macs.retain(|mac| *mac != IDLE_MARK);
+
                 let state = PeerState {
                     at: now,
                     is_idle,
                     incarnation: message.incarnation,
                     number: message.number,
-                    versions: Versions::take(&mut beat.macs),
-                    beat,
+                    versions: Versions::take(&mut heartbeat.macs),
+                    heartbeat,
                 };
                 if !peer.is_newer(&state) {
                     return false;
@@ -346,20 +351,22 @@ impl Membership {
 
         let was_alive = peer.alive;
         let was_phase = peer.phase();
-        let was_listed = peer.is_listed();
-        let former_report = peer.report();
+        let had_current_list = peer.has_current_list();
+        let previous_report = peer.report();
         let before = peer.state.as_ref();
-        let has_other_links = before.is_some_and(|before| before.beat.macs != state.beat.macs);
+        let has_other_links = before.is_some_and(|before| before.heartbeat.macs != state.heartbeat.macs);
         let is_restarted = before.is_none_or(|before| before.incarnation != state.incarnation);
 
-        peer.grace = match state.beat.phase {
+        peer.grace = match state.heartbeat.phase {
             Phase::Active => None,
             Phase::Settling if was_alive && was_phase == Some(Phase::Active) => {
                 Some(state.at + self.timing.interval * GRACE_INTERVALS)
             }
             Phase::Settling => peer.grace,
         };
-        let is_emptied = peer.holdings.expect(state.versions.map(|versions| versions.own));
+        let is_emptied = peer
+            .holdings
+            .observe_version(state.versions.map(|versions| versions.own));
         peer.is_returning |= !was_alive;
         peer.alive = true;
         peer.state = Some(state);
@@ -368,8 +375,8 @@ impl Membership {
             || is_restarted
             || is_emptied
             || has_other_links
-            || peer.report() != former_report
-            || (!is_ready && peer.is_listed() != was_listed);
+            || peer.report() != previous_report
+            || (!is_ready && peer.has_current_list() != had_current_list);
         if !was_alive || is_changed {
             self.changes += 1;
         }
@@ -402,13 +409,15 @@ impl Membership {
     /// When to call [`tick`](Self::tick) and [`messages`](Self::messages) again, unless a message arrives
     /// before.
     pub(crate) fn deadline(&self) -> Instant {
-        let deaths = self
+        let expiries = self
             .peers
             .values()
             .filter(|p| p.alive)
             .filter_map(|p| Some(self.expiry(p.state.as_ref()?)));
-        let graces = self.peers.values().filter_map(|p| p.grace);
-        let mut earliest = deaths.chain(graces).fold(self.next_heartbeat, Instant::min);
+        let grace_deadlines = self.peers.values().filter_map(|p| p.grace);
+        let mut earliest = expiries
+            .chain(grace_deadlines)
+            .fold(self.next_heartbeat, Instant::min);
         if self.phase == Phase::Settling {
             earliest = earliest.min(self.settled_at());
         }
@@ -443,7 +452,7 @@ impl Membership {
                 .state
                 .as_ref()
                 .is_some_and(|state| state.at >= self.settling_since);
-            peer.alive && is_recent && peer.is_listed() && peer.has_current_holdings()
+            peer.alive && is_recent && peer.has_current_list() && peer.has_current_holdings()
         })
     }
 
@@ -453,8 +462,8 @@ impl Membership {
         let missing: Vec<(Box<str>, u64)> = self
             .peers
             .iter()
-            .filter(|(_, p)| !p.is_listed())
-            .filter_map(|(name, p)| Some((name.clone(), p.state.as_ref()?.beat.list)))
+            .filter(|(_, p)| !p.has_current_list())
+            .filter_map(|(name, p)| Some((name.clone(), p.state.as_ref()?.heartbeat.list)))
             .collect();
 
         for (name, version) in missing {

@@ -25,12 +25,12 @@ fn list(last: &[u8]) -> CandidateList {
 fn settled(now: Instant) -> Membership {
     let mut membership = Membership::new("n1", 1, TIMING, now);
     membership.set_peers(BTreeMap::from([("n2".into(), Some(address(2)))]));
-    membership.receive(now, beat(1, 1, Phase::Active, &list(&[])));
+    membership.receive(now, heartbeat(1, 1, Phase::Active, &list(&[])));
     assert!(!membership.is_settling());
     membership
 }
 
-fn beat(incarnation: u64, number: u64, phase: Phase, list: &CandidateList) -> Message {
+fn heartbeat(incarnation: u64, number: u64, phase: Phase, list: &CandidateList) -> Message {
     Message {
         node: "n2".into(),
         incarnation,
@@ -63,13 +63,13 @@ fn messages_of_unknown_nodes_and_outdated_ones_are_ignored() {
     let mut membership = settled(now);
     let stranger = Message {
         node: "n9".into(),
-        ..beat(1, 9, Phase::Active, &list(&[]))
+        ..heartbeat(1, 9, Phase::Active, &list(&[]))
     };
     assert!(!membership.receive(now, stranger));
-    assert!(membership.receive(now, beat(1, 5, Phase::Active, &list(&[]))));
-    assert!(!membership.receive(now, beat(1, 4, Phase::Settling, &list(&[]))));
+    assert!(membership.receive(now, heartbeat(1, 5, Phase::Active, &list(&[]))));
+    assert!(!membership.receive(now, heartbeat(1, 4, Phase::Settling, &list(&[]))));
     assert!(
-        membership.receive(now, beat(2, 1, Phase::Active, &list(&[]))),
+        membership.receive(now, heartbeat(2, 1, Phase::Active, &list(&[]))),
         "it has restarted"
     );
 }
@@ -78,10 +78,10 @@ fn messages_of_unknown_nodes_and_outdated_ones_are_ignored() {
 fn a_peer_whose_clock_was_set_back_is_heard_again_after_its_death() {
     let now = Instant::now();
     let mut membership = settled(now);
-    assert!(membership.receive(now, beat(100, 1, Phase::Active, &list(&[]))));
-    assert!(!membership.receive(now + ms(500), beat(50, 1, Phase::Active, &list(&[]))));
+    assert!(membership.receive(now, heartbeat(100, 1, Phase::Active, &list(&[]))));
+    assert!(!membership.receive(now + ms(500), heartbeat(50, 1, Phase::Active, &list(&[]))));
     membership.tick(now + ms(700));
-    assert!(membership.receive(now + ms(701), beat(50, 2, Phase::Active, &list(&[]))));
+    assert!(membership.receive(now + ms(701), heartbeat(50, 2, Phase::Active, &list(&[]))));
 }
 
 #[test]
@@ -89,12 +89,12 @@ fn a_deleted_node_is_forgotten_with_its_candidacies() {
     let now = Instant::now();
     let mut membership = settled(now);
     membership.set_candidacies(list(&[200]));
-    membership.receive(now, beat(1, 2, Phase::Active, &list(&[200])));
+    membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&[200])));
     let before = membership.changes();
     membership.set_peers(BTreeMap::new());
     assert!(membership.changes() > before);
     assert_eq!(membership.owner(address(200)), Some("n1"));
-    assert!(!membership.receive(now, beat(1, 3, Phase::Active, &list(&[200]))));
+    assert!(!membership.receive(now, heartbeat(1, 3, Phase::Active, &list(&[200]))));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn equal_lists_need_not_be_sent() {
     let mut membership = settled(now);
     let candidacies: Vec<u8> = (0..100).collect();
     membership.set_candidacies(list(&candidacies));
-    membership.receive(now, beat(1, 2, Phase::Active, &list(&candidacies)));
+    membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&candidacies)));
     let owners: BTreeSet<&str> = candidacies
         .iter()
         .filter_map(|l| membership.owner(address(*l)))
@@ -116,14 +116,14 @@ fn a_list_replaces_the_former_one_when_it_is_complete() {
     let now = Instant::now();
     let mut membership = settled(now);
     let old = list(&[200]);
-    membership.receive(now, beat(1, 2, Phase::Active, &old));
+    membership.receive(now, heartbeat(1, 2, Phase::Active, &old));
     for chunk in old.chunks() {
         membership.receive(now, chunk_message(chunk));
     }
     assert_eq!(membership.owner(address(200)), Some("n2"));
     let new: Vec<u8> = (0..120).collect();
     let new = list(&new);
-    membership.receive(now, beat(1, 3, Phase::Active, &new));
+    membership.receive(now, heartbeat(1, 3, Phase::Active, &new));
     let chunks = new.chunks();
     assert_eq!(chunks.len(), 3);
     for chunk in [&chunks[2], &chunks[0], &chunks[2]] {
@@ -150,7 +150,7 @@ fn settling_peers_are_alive_but_not_elected() {
     let mut membership = Membership::new("n1", 1, TIMING, now);
     membership.set_peers(BTreeMap::from([("n2".into(), Some(address(2)))]));
     membership.set_candidacies(list(&[200]));
-    membership.receive(now, beat(1, 2, Phase::Settling, &list(&[200])));
+    membership.receive(now, heartbeat(1, 2, Phase::Settling, &list(&[200])));
     assert_eq!(membership.counts(), (1, 1));
     assert_eq!(membership.owner(address(200)), Some("n1"));
 }
@@ -161,18 +161,18 @@ fn an_active_peer_that_settles_again_stays_a_candidate_for_a_while() {
     let mut membership = settled(now);
     let n2s: Vec<u8> = (0..40).collect();
     membership.set_candidacies(list(&n2s));
-    membership.receive(now, beat(1, 2, Phase::Active, &list(&n2s)));
+    membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&n2s)));
     let owned = |m: &Membership| n2s.iter().filter(|l| m.owner(address(**l)) == Some("n2")).count();
     let before = owned(&membership);
     assert!(before > 0);
     for (number, at) in [(1, 0), (2, 200), (3, 400)] {
-        membership.receive(now + ms(at), beat(2, number, Phase::Settling, &list(&n2s)));
+        membership.receive(now + ms(at), heartbeat(2, number, Phase::Settling, &list(&n2s)));
         assert_eq!(owned(&membership), before);
     }
     assert!(membership.deadline() <= now + ms(600));
     membership.tick(now + ms(600));
     assert_eq!(owned(&membership), 0);
-    membership.receive(now + ms(610), beat(2, 4, Phase::Active, &list(&n2s)));
+    membership.receive(now + ms(610), heartbeat(2, 4, Phase::Active, &list(&n2s)));
     assert_eq!(owned(&membership), before);
 }
 
@@ -244,7 +244,7 @@ impl IdlePair {
                 if self.0[node].deadline() > self.1 {
                     continue;
                 }
-                self.0[node].settle_after_stall(self.1);
+                self.0[node].resettle_after_stall(self.1);
                 self.0[node].tick(self.1);
                 for (_, message) in self.0[node].messages(self.1) {
                     *sent += usize::from(matches!(message.body, Body::Heartbeat(_)));

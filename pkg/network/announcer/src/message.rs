@@ -19,18 +19,18 @@ use crate::holdings::{HoldingsChunk, Rank, Standing};
 
 const MAGIC: &[u8; 4] = b"svca";
 const VERSION: u8 = 1;
-const KIND_BEAT: u8 = 0;
+const KIND_HEARTBEAT: u8 = 0;
 const KIND_CHUNK: u8 = 1;
 const KIND_HOLDINGS: u8 = 2;
 pub(crate) const TAG_LENGTH: usize = 16;
 /// The minimum MTU of IPv6 without headers, so that datagrams are never fragmented.
 pub(crate) const DATAGRAM_LENGTH_MAX: usize = 1232;
 /// Maximum number of addresses in one chunk. With 17 bytes each, the datagram stays below its limit.
-const PART_ADDRESSES: usize = 50;
+const CHUNK_ADDRESSES: usize = 50;
 /// Maximum number of link addresses in one heartbeat.
 pub(crate) const MACS_MAX: usize = 64;
-/// The first two bytes of link addresses that contain a [`ReceiverHealth`]: the bits for "group" and "locally
-/// administered", which no link has, and an `n`. Earlier releases ignore them.
+/// The prefix of the link addresses that encode a [`ReceiverHealth`]: the "group" and "locally administered"
+/// bits, which no link has, followed by an `n`. Earlier releases ignore these addresses.
 const HEALTH_MARK: [u8; 2] = [0x03, b'n'];
 pub(crate) const HEALTH_MACS: usize = 2;
 
@@ -143,7 +143,7 @@ impl CandidateList {
     /// Splits the list into chunks; even an empty list has one.
     pub(crate) fn chunks(&self) -> Vec<CandidateChunk> {
         let all: Vec<IpAddr> = self.addresses.iter().copied().collect();
-        let mut chunks: Vec<Vec<IpAddr>> = all.chunks(PART_ADDRESSES).map(<[IpAddr]>::to_vec).collect();
+        let mut chunks: Vec<Vec<IpAddr>> = all.chunks(CHUNK_ADDRESSES).map(<[IpAddr]>::to_vec).collect();
         if chunks.is_empty() {
             chunks.push(Vec::new());
         }
@@ -168,7 +168,7 @@ impl Message {
         data.extend(MAGIC);
         data.push(VERSION);
         data.push(match self.body {
-            Body::Heartbeat(_) => KIND_BEAT,
+            Body::Heartbeat(_) => KIND_HEARTBEAT,
             Body::Chunk(_) => KIND_CHUNK,
             Body::Holdings(_) => KIND_HOLDINGS,
         });
@@ -180,16 +180,16 @@ impl Message {
         data.extend(self.number.to_be_bytes());
 
         match &self.body {
-            Body::Heartbeat(beat) => {
-                data.push(beat.phase.code());
-                data.extend(beat.list.to_be_bytes());
-                data.extend(beat.held.to_be_bytes());
+            Body::Heartbeat(heartbeat) => {
+                data.push(heartbeat.phase.code());
+                data.extend(heartbeat.list.to_be_bytes());
+                data.extend(heartbeat.held.to_be_bytes());
 
-                let macs: Vec<Mac> = beat
+                let macs: Vec<Mac> = heartbeat
                     .receiver
                     .into_iter()
                     .flat_map(ReceiverHealth::macs)
-                    .chain(beat.macs.iter().copied())
+                    .chain(heartbeat.macs.iter().copied())
                     .take(MACS_MAX)
                     .collect();
                 data.push(u8::try_from(macs.len()).unwrap_or(u8::MAX));
@@ -248,15 +248,16 @@ impl ReceiverHealth {
         [[first, second, a, b, c, d], [first, second, e, f, g, h]]
     }
 
-    /// Extracts the health from the link addresses, and removes it there.
+    /// Removes the encoded health from the start of the link addresses, and decodes it.
     fn take(macs: &mut Vec<Mac>) -> Option<Self> {
-        let (&[[m, n, a, b, c, d], [o, p, e, f, g, h]], _) = macs.split_first_chunk::<HEALTH_MACS>()?;
-        if [[m, n], [o, p]] != [HEALTH_MARK; HEALTH_MACS] {
+        let (pair, _) = macs.split_first_chunk::<HEALTH_MACS>()?;
+        if !pair.iter().all(|mac| mac.starts_with(&HEALTH_MARK)) {
             return None;
         }
 
+        let [high, low] = pair.map(|[_, _, a, b, c, d]| u32::from_be_bytes([a, b, c, d]));
+        let bits = u64::from(high) << 32 | u64::from(low);
         macs.drain(..HEALTH_MACS);
-        let bits = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
         Some(Self {
             is_ready: bits & 1 == 1,
             revision: bits >> 1,
@@ -298,7 +299,7 @@ impl Reader<'_> {
             incarnation: u64::from_be_bytes(self.bytes()?),
             number: u64::from_be_bytes(self.bytes()?),
             body: match kind {
-                KIND_BEAT => Body::Heartbeat(self.beat()?),
+                KIND_HEARTBEAT => Body::Heartbeat(self.heartbeat()?),
                 KIND_CHUNK => Body::Chunk(self.chunk()?),
                 KIND_HOLDINGS => Body::Holdings(self.holdings()?),
                 _ => return None,
@@ -306,7 +307,7 @@ impl Reader<'_> {
         })
     }
 
-    fn beat(&mut self) -> Option<Heartbeat> {
+    fn heartbeat(&mut self) -> Option<Heartbeat> {
         let phase = match self.byte()? {
             0 => Phase::Settling,
             1 => Phase::Active,
@@ -412,7 +413,7 @@ mod tests {
         }
     }
 
-    fn beat() -> Message {
+    fn heartbeat() -> Message {
         message(Body::Heartbeat(Heartbeat {
             phase: Phase::Active,
             list: 3,
@@ -441,8 +442,8 @@ mod tests {
 
     #[test]
     fn foreign_forged_and_damaged_datagrams_are_refused() {
-        let data = beat().encode(b"key");
-        assert_eq!(Message::decode(&data, b"key"), Ok(beat()));
+        let data = heartbeat().encode(b"key");
+        assert_eq!(Message::decode(&data, b"key"), Ok(heartbeat()));
         assert_eq!(Message::decode(&data, b"other"), Err(Malformed::Tag));
         assert_eq!(Message::decode(b"hello", b"key"), Err(Malformed::Foreign));
         assert_eq!(Message::decode(&data[..10], b"key"), Err(Malformed::Content));

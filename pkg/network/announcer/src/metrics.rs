@@ -10,7 +10,7 @@ use svcnet_runtime::ops::series::{Counter, Gauge, Labels};
 use crate::core::Core;
 use crate::desired::{Desired, NotAnnounced, Target};
 
-/// Something that is counted for each address.
+/// An event that is counted for each address.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Counted {
     Request,
@@ -28,7 +28,7 @@ pub(crate) struct AddressMetrics {
 
 #[derive(Default)]
 struct Series {
-    /// By [`Counted`].
+    /// Indexed by [`Counted`].
     counters: [Option<Counter>; 4],
     /// By Service.
     announced: Vec<(ObjectKey, Gauge)>,
@@ -53,11 +53,11 @@ impl AddressMetrics {
         }
     }
 
-    pub(crate) fn count(&mut self, address: IpAddr, what: Counted) {
-        let counter = &mut self.addresses.entry(address).or_default().counters[what as usize];
+    pub(crate) fn count(&mut self, address: IpAddr, event: Counted) {
+        let counter = &mut self.addresses.entry(address).or_default().counters[event as usize];
         counter
             .get_or_insert_with(|| {
-                Counter::open(what.metric(), &Labels::new(&[("ip", &address.to_string())]))
+                Counter::open(event.metric(), &Labels::new(&[("ip", &address.to_string())]))
             })
             .increment(1);
     }

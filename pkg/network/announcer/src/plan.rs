@@ -38,7 +38,7 @@ const DEFENCE_INTERVAL: Duration = Duration::from_secs(10);
 /// A node that answers for this long without heartbeats is challenged to release the address.
 const CHALLENGE_AFTER: Duration = Duration::from_secs(2);
 /// How long a node that has yielded an address waits before it probes again.
-const YIELD: Duration = Duration::from_secs(1);
+const RETRY_AFTER_YIELD: Duration = Duration::from_secs(1);
 /// Claims of a silent node that are further apart than this are separate disputes.
 const DISPUTE_GAP: Duration = Duration::from_secs(2);
 /// Interval of checks whether a delayed claim may proceed.
@@ -112,15 +112,21 @@ struct Claim {
     /// The entry in `AnnouncedAddresses::due`.
     due: Option<Instant>,
     reported: Option<Instant>,
-    /// The first and the last time that a silent node claimed the owned address too.
-    dispute: Option<(Instant, Instant)>,
+    dispute: Option<Dispute>,
+}
+
+/// A period in which a silent node also claims an address that this node owns.
+#[derive(Debug, Clone, Copy)]
+struct Dispute {
+    first_claim: Instant,
+    last_claim: Instant,
 }
 
 #[derive(Debug)]
 enum Stage {
-    Probing { left: u8, blocked: Option<Blocked> },
+    Probing { remaining: u8, blocked: Option<Blocked> },
     Blocked(Blocked),
-    Owned { left: u8 },
+    Owned { remaining: u8 },
 }
 
 #[derive(Debug, Clone)]
@@ -207,9 +213,13 @@ impl AnnouncedAddresses {
         match &claim.stage {
             Stage::Owned { .. } => Ok(()),
             Stage::Probing { blocked: None, .. } => Err(NotAnnounced::Probing),
-            Stage::Blocked(b) | Stage::Probing { blocked: Some(b), .. } => Err(NotAnnounced::AddressInUse {
-                mac: b.mac,
-                node: b.host.node().map(str::to_string),
+            Stage::Blocked(blocked)
+            | Stage::Probing {
+                blocked: Some(blocked),
+                ..
+            } => Err(NotAnnounced::AddressInUse {
+                mac: blocked.mac,
+                node: blocked.host.node().map(str::to_string),
             }),
         }
     }
@@ -222,10 +232,10 @@ impl AnnouncedAddresses {
 
         let next = match &mut claim.stage {
             Stage::Probing { blocked, .. } => {
-                let since = blocked
-                    .as_ref()
-                    .filter(|b| b.host == host)
-                    .map_or(now, |b| b.since);
+                let since = match blocked {
+                    Some(blocked) if blocked.host == host => blocked.since,
+                    _ => now,
+                };
                 let is_reported = host == Host::Foreign || now >= since + HANDOVER_MAX;
 
                 if is_reported && claim.reported.is_none() {
@@ -245,17 +255,17 @@ impl AnnouncedAddresses {
             Stage::Blocked(_) => return,
             // The other node has just lost the address, or had won it briefly. Announce again afterwards, to
             // update the caches of hosts.
-            Stage::Owned { left } if host != Host::Foreign => {
-                *left = ANNOUNCEMENTS;
+            Stage::Owned { remaining } if host != Host::Foreign => {
+                *remaining = ANNOUNCEMENTS;
                 now + GRACE
             }
-            Stage::Owned { left } => {
+            Stage::Owned { remaining } => {
                 if claim.reported.is_some_and(|at| now < at + DEFENCE_INTERVAL) {
                     return;
                 }
 
                 claim.reported = Some(now);
-                *left = (*left).max(1);
+                *remaining = (*remaining).max(1);
                 self.urgent
                     .push(Operation::Report(slot, Conflict::new(mac, &host, true)));
                 now
@@ -271,12 +281,15 @@ impl AnnouncedAddresses {
             return Duration::ZERO;
         };
 
-        let first = match claim.dispute {
-            Some((first, last)) if now < last + DISPUTE_GAP => first,
+        let first_claim = match claim.dispute {
+            Some(dispute) if now < dispute.last_claim + DISPUTE_GAP => dispute.first_claim,
             _ => now,
         };
-        claim.dispute = Some((first, now));
-        now - first
+        claim.dispute = Some(Dispute {
+            first_claim,
+            last_claim: now,
+        });
+        now - first_claim
     }
 
     /// Yields an owned address to another host. Later probes show whether that host answers.
@@ -289,7 +302,7 @@ impl AnnouncedAddresses {
             });
             claim.dispute = None;
             self.urgent.push(Operation::Release(slot));
-            self.schedule(slot, Some(now + YIELD));
+            self.schedule(slot, Some(now + RETRY_AFTER_YIELD));
         }
     }
 
@@ -297,8 +310,8 @@ impl AnnouncedAddresses {
     pub(crate) fn announce_again(&mut self, now: Instant) {
         let mut owned = Vec::new();
         for (slot, claim) in &mut self.claims {
-            if let Stage::Owned { left } = &mut claim.stage {
-                *left = ANNOUNCEMENTS;
+            if let Stage::Owned { remaining } = &mut claim.stage {
+                *remaining = ANNOUNCEMENTS;
                 owned.push(*slot);
             }
         }
@@ -338,29 +351,31 @@ impl AnnouncedAddresses {
                 }
                 let blocked = Some(blocked.clone());
                 claim.stage = Stage::Probing {
-                    left: PROBES,
+                    remaining: PROBES,
                     blocked,
                 };
                 Some(now)
             }
-            Stage::Probing { left: 0, .. } if self.not_before.is_some_and(|at| now < at) => {
+            Stage::Probing { remaining: 0, .. } if self.not_before.is_some_and(|at| now < at) => {
                 Some(now + DELAY_STEP)
             }
-            Stage::Probing { left: 0, .. } => {
-                claim.stage = Stage::Owned { left: ANNOUNCEMENTS };
+            Stage::Probing { remaining: 0, .. } => {
+                claim.stage = Stage::Owned {
+                    remaining: ANNOUNCEMENTS,
+                };
                 claim.reported = None;
                 operations.push(Operation::Claim(slot));
                 Some(now)
             }
-            Stage::Probing { left, .. } => {
-                *left -= 1;
+            Stage::Probing { remaining, .. } => {
+                *remaining -= 1;
                 operations.push(Operation::Probe(slot));
                 Some(now + PROBE_WAIT)
             }
-            Stage::Owned { left } => {
-                *left = left.saturating_sub(1);
+            Stage::Owned { remaining } => {
+                *remaining = remaining.saturating_sub(1);
                 operations.push(Operation::Announce(slot));
-                if *left > 0 {
+                if *remaining > 0 {
                     Some(now + ANNOUNCEMENT_INTERVAL)
                 } else {
                     None
@@ -372,9 +387,12 @@ impl AnnouncedAddresses {
     }
 
     fn start(&mut self, now: Instant, slot: Slot) {
-        let left = if self.probe { PROBES } else { 0 };
+        let remaining = if self.probe { PROBES } else { 0 };
         let claim = Claim {
-            stage: Stage::Probing { left, blocked: None },
+            stage: Stage::Probing {
+                remaining,
+                blocked: None,
+            },
             due: None,
             reported: None,
             dispute: None,

@@ -48,15 +48,22 @@ pub(crate) struct DesiredRules {
     /// Announced addresses with the names of their Services.
     pub(crate) announced: BTreeMap<IpAddr, String>,
     pub(crate) takeovers: BTreeSet<IpAddr>,
+    /// Whether the engine needs to know which addresses clients have contacted.
     pub(crate) awaits_use: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ObservedRules {
     pub(crate) takeovers: BTreeSet<IpAddr>,
-    /// Addresses, and the links through which clients have contacted them. Empty unless the engine waits for
-    /// that.
-    pub(crate) used: BTreeSet<(IpAddr, String)>,
+    /// Empty unless [`DesiredRules::awaits_use`] is set.
+    pub(crate) used: BTreeSet<Usage>,
+}
+
+/// An address, and a link through which clients have contacted it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Usage {
+    pub(crate) address: IpAddr,
+    pub(crate) link: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -157,7 +164,7 @@ fn sync(mut applied: Option<&DesiredRules>, desired: &DesiredRules) -> Result<Ob
 
     apply(&mut socket, &plan(applied, desired), &used)?;
 
-    used.retain(|(address, _)| {
+    used.retain(|Usage { address, .. }| {
         desired.awaits_use
             && desired.announced.contains_key(address)
             && applied.is_none_or(|applied| applied.announced.contains_key(address))
@@ -168,7 +175,7 @@ fn sync(mut applied: Option<&DesiredRules>, desired: &DesiredRules) -> Result<Ob
     })
 }
 
-fn read_used(socket: &mut Socket, family: Family) -> Result<Vec<(IpAddr, String)>, nft::Error> {
+fn read_used(socket: &mut Socket, family: Family) -> Result<Vec<Usage>, nft::Error> {
     let mut used = Vec::new();
     // Only this task removes elements, so the elements from a restarted dump stay valid.
     socket.elements(
@@ -180,7 +187,10 @@ fn read_used(socket: &mut Socket, family: Family) -> Result<Vec<(IpAddr, String)
             if let Some(address) = fields.ip(family == Family::Ip6) {
                 let name = fields.0.split(|byte| *byte == 0).next().unwrap_or_default();
                 if let Ok(name) = str::from_utf8(name) {
-                    used.push((address, name.to_string()));
+                    used.push(Usage {
+                        address,
+                        link: name.to_string(),
+                    });
                 }
             }
         },
@@ -228,11 +238,7 @@ fn plan(applied: Option<&DesiredRules>, desired: &DesiredRules) -> Vec<Operation
     operations
 }
 
-fn apply(
-    socket: &mut Socket,
-    operations: &[Operation],
-    used: &BTreeSet<(IpAddr, String)>,
-) -> Result<(), nft::Error> {
+fn apply(socket: &mut Socket, operations: &[Operation], used: &BTreeSet<Usage>) -> Result<(), nft::Error> {
     let mut batch = Batch::new();
     for operation in operations {
         tracing::debug!(%operation, "update the rules for announced addresses");
@@ -278,13 +284,14 @@ fn apply(
     }
 }
 
-fn forget_use(batch: &mut Batch, address: IpAddr, used: &BTreeSet<(IpAddr, String)>) {
+fn forget_use(batch: &mut Batch, address: IpAddr, used: &BTreeSet<Usage>) {
     let (table, key) = element(address);
-    let links = used
-        .range((address, String::new())..)
-        .take_while(|(other, _)| *other == address);
-    for (_, link) in links {
-        batch.delete_element(&table, USED, key.link(link).as_bytes(), None);
+    let first = Usage {
+        address,
+        link: String::new(),
+    };
+    for usage in used.range(first..).take_while(|usage| usage.address == address) {
+        batch.delete_element(&table, USED, key.link(&usage.link).as_bytes(), None);
     }
 }
 
@@ -402,7 +409,11 @@ mod tests {
             arrive();
             assert_eq!(
                 sync(Some(&with), &with).unwrap().used,
-                [(address, "eth0".to_string())].into()
+                [Usage {
+                    address,
+                    link: "eth0".to_string()
+                }]
+                .into()
             );
         };
         svcnet_netlink::netns::NetNs::unnamed()

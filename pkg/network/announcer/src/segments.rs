@@ -17,7 +17,7 @@ use crate::links::AnnouncingLink;
 use crate::plan::Operation;
 
 /// After this time without a frame, one witness is probed.
-const QUIET: Duration = Duration::from_secs(1);
+const PROBE_AFTER: Duration = Duration::from_secs(1);
 /// Interval for probing all witnesses while none replies.
 const RETRY: Duration = Duration::from_millis(400);
 /// Interval for probing all witnesses while the link works.
@@ -208,7 +208,7 @@ impl Segments {
         if client.is_some() && client != segment.client && !segment.client_is_witness() {
             segment.client = client;
             if let Some(check) = &mut segment.check {
-                check.next_broadcast = check.next_broadcast.min(now + QUIET);
+                check.next_broadcast = check.next_broadcast.min(now + PROBE_AFTER);
             }
         }
 
@@ -239,7 +239,7 @@ impl Segments {
             let Some(check) = &mut segment.check else { continue };
 
             let silence = now.saturating_duration_since(check.received_at);
-            if now < check.probed_at + RETRY || (silence < QUIET && now < check.next_broadcast) {
+            if now < check.probed_at + RETRY || (silence < PROBE_AFTER && now < check.next_broadcast) {
                 continue;
             }
 
@@ -256,7 +256,8 @@ impl Segments {
             let has_client = segment
                 .client
                 .is_some_and(|(mac, _)| check.witnesses.contains_key(&mac));
-            if silence >= self.timeout && nodes.len() + usize::from(has_client) >= 2 && !check.is_lost {
+            let has_two_witnesses = nodes.len() >= 2 || (has_client && !nodes.is_empty());
+            if silence >= self.timeout && has_two_witnesses && !check.is_lost {
                 tracing::warn!(
                     link = name,
                     "no host responds on this link, leaving its addresses to other nodes"

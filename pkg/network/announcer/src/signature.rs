@@ -1,24 +1,24 @@
-//! Signatures prove that a heartbeat comes from a node of the cluster.
+//! Signs and verifies heartbeats, to prove that they come from a node of the cluster.
 //!
 //! Agents of earlier releases have no key, and drop datagrams with unknown content. So the signature is in
 //! fields that they ignore, and all nodes get the same datagram:
 //!
 //! - in a heartbeat, three additional link addresses. The first one is a group address, which no link has;
-//! - in a part of a list, incarnation and number, which have no meaning there.
+//! - in a chunk of a list, the incarnation and the message number, which are unused there.
 //!
-//! It is the first 16 bytes of an HMAC-SHA256 over the datagram without a signature.
+//! The signature is the first 16 bytes of an HMAC-SHA256 over the unsigned datagram.
 
 use svcnet_netlink::packet::Mac;
 
 use crate::message::{Body, HEALTH_MACS, MACS_MAX, Message, TAG_LENGTH, is_equal, tag};
 
-/// The first two bytes of the link addresses: the bits for "group" and "locally administered", and an `s`.
+/// The prefix of the signature's link addresses: the "group" and "locally administered" bits, followed by an `s`.
 const MARK: [u8; 2] = [0x03, b's'];
 const SIGNATURE_MACS: usize = 3;
 
 pub(crate) fn sign(mut message: Message, key: &[u8]) -> Message {
     match &mut message.body {
-        Body::Heartbeat(beat) => beat.macs.truncate(MACS_MAX - SIGNATURE_MACS - HEALTH_MACS),
+        Body::Heartbeat(heartbeat) => heartbeat.macs.truncate(MACS_MAX - SIGNATURE_MACS - HEALTH_MACS),
         Body::Chunk(_) | Body::Holdings(_) => {
             message.incarnation = 0;
             message.number = 0;
@@ -27,7 +27,7 @@ pub(crate) fn sign(mut message: Message, key: &[u8]) -> Message {
 
     let signature = tag(key, &message.encode(&[]));
     match &mut message.body {
-        Body::Heartbeat(beat) => beat.macs.extend(macs(signature)),
+        Body::Heartbeat(heartbeat) => heartbeat.macs.extend(macs(signature)),
         Body::Chunk(_) | Body::Holdings(_) => (message.incarnation, message.number) = numbers(signature),
     }
 
@@ -37,15 +37,16 @@ pub(crate) fn sign(mut message: Message, key: &[u8]) -> Message {
 /// Removes the signature, and reports whether it was made with one of the keys.
 pub(crate) fn verify(mut message: Message, keys: &[Vec<u8>]) -> (Message, bool) {
     let found: Vec<u8> = match &mut message.body {
-        Body::Heartbeat(beat) => {
-            let Some(at) = beat.macs.len().checked_sub(SIGNATURE_MACS) else {
+        Body::Heartbeat(heartbeat) => {
+            let Some(at) = heartbeat.macs.len().checked_sub(SIGNATURE_MACS) else {
                 return (message, false);
             };
-            if !beat.macs[at].starts_with(&MARK) {
+            if !heartbeat.macs[at].starts_with(&MARK) {
                 return (message, false);
             }
 
-            beat.macs
+            heartbeat
+                .macs
                 .split_off(at)
                 .into_iter()
                 .flatten()
@@ -85,7 +86,7 @@ mod tests {
 
     const KEY: &[u8] = b"key";
 
-    fn beat(macs: usize) -> Message {
+    fn heartbeat(macs: usize) -> Message {
         Message {
             node: "n1".into(),
             incarnation: 7,
@@ -106,7 +107,7 @@ mod tests {
     fn chunks(list: &CandidateList) -> Vec<Message> {
         let message = |chunk| Message {
             body: Body::Chunk(chunk),
-            ..beat(0)
+            ..heartbeat(0)
         };
         list.chunks().into_iter().map(message).collect()
     }
@@ -120,7 +121,7 @@ mod tests {
     #[test]
     fn a_signature_is_valid_for_its_message_and_key() {
         let keys = [b"other".to_vec(), KEY.to_vec()];
-        for message in [beat(0), beat(2)] {
+        for message in [heartbeat(0), heartbeat(2)] {
             let signed = received(&sign(message.clone(), KEY));
             assert_eq!(verify(signed.clone(), &keys), (message.clone(), true));
             assert_eq!(verify(signed.clone(), &keys[..1]), (message.clone(), false));
@@ -129,7 +130,7 @@ mod tests {
             assert!(!verify(later, &keys).1);
             assert_eq!(verify(received(&message), &keys), (message, false));
         }
-        let all = received(&sign(beat(100), KEY));
+        let all = received(&sign(heartbeat(100), KEY));
         assert!(verify(all, &keys).1, "a node with many links signs as well");
         for chunk in chunks(&CandidateList::new([IpAddr::from([172, 30, 0, 200])].into())) {
             let (read, is_valid) = verify(received(&sign(chunk.clone(), KEY)), &keys);
@@ -140,10 +141,10 @@ mod tests {
 
     #[test]
     fn an_agent_without_keys_reads_signed_messages() {
-        let Body::Heartbeat(signed) = received(&sign(beat(1), KEY)).body else {
+        let Body::Heartbeat(signed) = received(&sign(heartbeat(1), KEY)).body else {
             panic!("a beat")
         };
-        let Body::Heartbeat(plain) = beat(1).body else {
+        let Body::Heartbeat(plain) = heartbeat(1).body else {
             panic!("a beat")
         };
         assert_eq!(signed.macs[0], plain.macs[0]);

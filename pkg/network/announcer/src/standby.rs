@@ -18,12 +18,12 @@ const TOLERANCE: Duration = Duration::from_secs(10);
 const RECOVERY: Duration = Duration::from_secs(15);
 /// How long other nodes that send no heartbeats have to claim an address. Their next probe follows within 3
 /// s.
-const YIELD: Duration = Duration::from_secs(10);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay if this node did not hold the address, which lets ready nodes that notice the same event claim
 /// it first.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// How long a node keeps an address that it had to take back.
-const HOLD: Duration = Duration::from_secs(10);
+const HOLD_TIME: Duration = Duration::from_secs(10);
 
 /// The best of the other nodes that could announce an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,10 +40,10 @@ pub(crate) enum BestAlternative {
 enum NodeReadiness {
     #[default]
     Ready,
-    /// Unready since this time.
+    /// Unready, which is tolerated until this time.
     Failing(Instant),
     Unready,
-    /// Ready again since this time.
+    /// Ready again, but still recovering until this time.
     Recovering(Instant),
 }
 
@@ -51,11 +51,11 @@ enum NodeReadiness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StandbyState {
     /// Other nodes announce the address.
-    Left,
+    Ceded,
     /// From this time on, the node claims the address unless another host answers for it.
     Reserve(Instant),
     /// The node reclaimed the address at this time.
-    Kept(Instant),
+    Reclaimed(Instant),
 }
 
 #[derive(Debug, Default)]
@@ -105,7 +105,7 @@ impl Standby {
 
     /// Whether the node takes part in the election for the address.
     pub(crate) fn competes(&self, address: IpAddr) -> bool {
-        matches!(self.states.get(&address), None | Some(StandbyState::Kept(_)))
+        matches!(self.states.get(&address), None | Some(StandbyState::Reclaimed(_)))
     }
 
     /// Whether the node claims the address if no other node does.
@@ -126,8 +126,8 @@ impl Standby {
         };
         let states = self.states.values().filter_map(|state| match state {
             StandbyState::Reserve(from) => Some(*from),
-            StandbyState::Kept(since) => Some(*since + HOLD),
-            StandbyState::Left => None,
+            StandbyState::Reclaimed(since) => Some(*since + HOLD_TIME),
+            StandbyState::Ceded => None,
         });
         states.chain(readiness).filter(|at| *at > now).min()
     }
@@ -141,25 +141,27 @@ fn next_state(
     owns: bool,
 ) -> Option<StandbyState> {
     match (alternative, before) {
-        (BestAlternative::None, Some(StandbyState::Left | StandbyState::Reserve(_))) => {
-            Some(StandbyState::Kept(now))
+        (BestAlternative::None, Some(StandbyState::Ceded | StandbyState::Reserve(_))) => {
+            Some(StandbyState::Reclaimed(now))
         }
         (BestAlternative::None, _) => before,
         (BestAlternative::Unready, _) if is_recovering => None,
         // The current owner keeps it.
-        (BestAlternative::Unready, Some(StandbyState::Left | StandbyState::Reserve(_))) => {
-            Some(StandbyState::Left)
+        (BestAlternative::Unready, Some(StandbyState::Ceded | StandbyState::Reserve(_))) => {
+            Some(StandbyState::Ceded)
         }
         (BestAlternative::Unready, _) => before,
-        (BestAlternative::Silent, Some(StandbyState::Reserve(_))) if owns => Some(StandbyState::Kept(now)),
+        (BestAlternative::Silent, Some(StandbyState::Reserve(_))) if owns => {
+            Some(StandbyState::Reclaimed(now))
+        }
         // The owner is down or isolated. If isolated, it still answers probes.
-        (BestAlternative::Silent, Some(StandbyState::Left)) => Some(StandbyState::Reserve(now + HEAD_START)),
-        (BestAlternative::Silent, None) if !is_recovering => Some(StandbyState::Reserve(now + YIELD)),
+        (BestAlternative::Silent, Some(StandbyState::Ceded)) => Some(StandbyState::Reserve(now + HEAD_START)),
+        (BestAlternative::Silent, None) if !is_recovering => Some(StandbyState::Reserve(now + CLAIM_TIMEOUT)),
         (BestAlternative::Silent, _) => before,
         // The node has recovered, and a move would reset connections.
-        (BestAlternative::Ready, Some(StandbyState::Kept(_))) if is_recovering && owns => None,
-        (BestAlternative::Ready, Some(StandbyState::Kept(since))) if now < since + HOLD => before,
+        (BestAlternative::Ready, Some(StandbyState::Reclaimed(_))) if is_recovering && owns => None,
+        (BestAlternative::Ready, Some(StandbyState::Reclaimed(since))) if now < since + HOLD_TIME => before,
         (BestAlternative::Ready, None) if is_recovering => None,
-        (BestAlternative::Ready, _) => Some(StandbyState::Left),
+        (BestAlternative::Ready, _) => Some(StandbyState::Ceded),
     }
 }

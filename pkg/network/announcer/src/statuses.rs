@@ -25,7 +25,7 @@ use crate::desired::Links;
 const LABEL_SERVICE: &str = "metallb.io/service-name";
 const LABEL_NAMESPACE: &str = "metallb.io/service-namespace";
 /// Debounce delay, because several addresses often change together.
-const SETTLE: Duration = Duration::from_millis(200);
+const DEBOUNCE: Duration = Duration::from_millis(200);
 /// Interval of checks for changes by other writers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The check interval while the cluster does not have the kind.
@@ -52,17 +52,24 @@ struct Observed {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Operation {
-    Create(ObjectKey, Vec<String>),
-    /// The object's name and its new status.
-    Write(String, ObjectKey, Vec<String>),
+    Create {
+        service: ObjectKey,
+        interfaces: Vec<String>,
+    },
+    /// Replaces the status of the object `name`.
+    Write {
+        name: String,
+        service: ObjectKey,
+        interfaces: Vec<String>,
+    },
     Delete(String),
 }
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Create(service, _) => write!(f, "create the status of {service}"),
-            Self::Write(name, service, _) => write!(f, "write the status of {service} into {name}"),
+            Self::Create { service, .. } => write!(f, "create the status of {service}"),
+            Self::Write { name, service, .. } => write!(f, "write the status of {service} into {name}"),
             Self::Delete(name) => write!(f, "delete {name}"),
         }
     }
@@ -81,10 +88,16 @@ fn plan(desired: &Statuses, observed: &[Observed]) -> Vec<Operation> {
 
     for (service, interfaces) in desired {
         match kept.get(service) {
-            None => operations.push(Operation::Create(service.clone(), interfaces.clone())),
+            None => operations.push(Operation::Create {
+                service: service.clone(),
+                interfaces: interfaces.clone(),
+            }),
             Some(object) if object.interfaces.as_ref() != Some(interfaces) => {
-                let name = object.name.clone();
-                operations.push(Operation::Write(name, service.clone(), interfaces.clone()));
+                operations.push(Operation::Write {
+                    name: object.name.clone(),
+                    service: service.clone(),
+                    interfaces: interfaces.clone(),
+                });
             }
             Some(_) => {}
         }
@@ -104,7 +117,7 @@ pub(crate) async fn follow(
         "servicel2statuses",
     );
     let api: Api<DynamicObject> = Api::namespaced_with(client, NAMESPACE_METALLB, &kind);
-    let mut failures = Backoff::default();
+    let mut backoff = Backoff::default();
 
     loop {
         // Existing objects stay until the first election.
@@ -112,20 +125,22 @@ pub(crate) async fn follow(
         let mut next = Instant::now() + CHECK_INTERVAL;
         if let Some(statuses) = statuses {
             match reconcile(&api, &node, &statuses).await {
-                Ok(()) => _ = failures.reset(),
+                Ok(()) => {
+                    backoff.reset();
+                }
                 Err(kube::Error::Api(status)) if status.code == 404 => {
                     next = Instant::now() + MISSING_CHECK_INTERVAL;
                 }
                 Err(error) => {
-                    let what = "cannot write the status of announced Services, retrying";
-                    next = Instant::now() + failures.failed(what, &reason(&error));
+                    let message = "cannot write the status of announced Services, retrying";
+                    next = Instant::now() + backoff.failed(message, &reason(&error));
                 }
             }
         }
 
         tokio::select! {
             changed = desired.changed() => match changed {
-                Ok(()) => sleep(SETTLE).await,
+                Ok(()) => sleep(DEBOUNCE).await,
                 Err(_) => return,
             },
             () = sleep_until(next) => {}
@@ -149,20 +164,25 @@ async fn apply(api: &Api<DynamicObject>, node: &str, operation: Operation) -> Re
     let params = PatchParams::default();
 
     match operation {
-        Operation::Create(service, interfaces) => {
+        Operation::Create { service, interfaces } => {
             let object = serde_json::from_value(object(node, &service)).map_err(kube::Error::SerdeError)?;
             let created: DynamicObject = api.create(&PostParams::default(), &object).await?;
             let patch = status(node, &service, &interfaces);
             let name = created.metadata.name.unwrap_or_default();
             api.patch_status(&name, &params, &Patch::Merge(&patch)).await?;
         }
-        Operation::Write(name, service, interfaces) => {
+        Operation::Write {
+            name,
+            service,
+            interfaces,
+        } => {
             let patch = status(node, &service, &interfaces);
             api.patch_status(&name, &params, &Patch::Merge(&patch)).await?;
         }
         Operation::Delete(name) => match api.delete(&name, &DeleteParams::default()).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {}
-            done => _ = done?,
+            Err(error) => return Err(error),
+            Ok(_) => {}
         },
     }
 

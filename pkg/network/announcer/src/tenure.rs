@@ -1,4 +1,4 @@
-//! Tracks the addresses that this node holds, and the [`Standing`] of each.
+//! Tracks this node's tenures: the periods in which it holds an address, each with a [`Standing`].
 //!
 //! A tenure survives interruptions in which the node does not answer, such as a restart or a brief loss of
 //! carrier. It ends when another node wins the election.
@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use crate::holdings::{Holdings, Rank, Standing};
 
-/// How long after a takeover the silent holder gets its address back. Meanwhile the new holder drops segments
-/// of connections that it does not know, instead of resetting them. If the holder is dead, this delays the
-/// resets: with the default timeout until the retransmission that a Linux client sends after 3 s.
+/// How long after a takeover the silent holder may reclaim its address. Meanwhile the new holder drops segments
+/// of unknown connections, instead of resetting them. If the old holder is dead, this delays the resets: with
+/// the default timeout, until the retransmission that a Linux client sends after 3 s.
 pub(crate) const INTERIM: Duration = Duration::from_secs(2);
 /// How long clients may still send to a node that has yielded an address: until the holder's last
 /// announcement reaches them.
 const STALE_NEIGHBOURS: Duration = Duration::from_secs(6);
-/// Evidence counts only after this delay. An isolated node collects some just after the partition heals,
-/// before it has learnt of the real holder.
+/// A majority or a client raises the standing only after this delay. An isolated node sees both just after the
+/// partition heals, before it has learnt of the real holder.
 const EVIDENCE_DELAY: Duration = Duration::from_secs(1);
 
 /// The ranks that a restarted announcer resumes.

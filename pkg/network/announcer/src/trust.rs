@@ -138,7 +138,7 @@ enum OwnNode {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Answer {
+enum KeySupport {
     Keys,
     /// The server is another Kubernetes, or an earlier release.
     NoKeys,
@@ -167,16 +167,16 @@ pub(crate) async fn follow(
         own: own_receiver,
         trust,
         stored: None,
-        answer: None,
+        key_support: None,
         is_foreign: false,
     };
     client.read();
 
     // Run these concurrently, so that a slow server does not delay the watch.
-    tokio::join!(follow_nodes(node, nodes, &own, trust), client.run());
+    tokio::join!(watch_nodes(node, nodes, &own, trust), client.run());
 }
 
-async fn follow_nodes(
+async fn watch_nodes(
     node: &str,
     mut changes: mpsc::Receiver<Change<Node>>,
     own: &watch::Sender<OwnNode>,
@@ -226,7 +226,7 @@ struct KeyClient<'a> {
     own: watch::Receiver<OwnNode>,
     trust: &'a watch::Sender<TrustedKeys>,
     stored: Option<Keys>,
-    answer: Option<Answer>,
+    key_support: Option<KeySupport>,
     /// Whether the API server is that of another Kubernetes, which has no keys.
     is_foreign: bool,
 }
@@ -241,15 +241,15 @@ impl KeyClient<'_> {
     }
 
     async fn run(mut self) {
-        let mut failures = Backoff::default();
+        let mut backoff = Backoff::default();
         let mut next = Instant::now();
         loop {
             if next <= Instant::now() {
                 let started = Instant::now();
                 let delay = match self.request().await {
-                    Ok(Answer::Keys) => REQUEST_INTERVAL,
-                    Ok(Answer::NoKeys) => REQUEST_INTERVAL_WITHOUT_KEYS,
-                    Err(error) => failures.failed_quietly(
+                    Ok(KeySupport::Keys) => REQUEST_INTERVAL,
+                    Ok(KeySupport::NoKeys) => REQUEST_INTERVAL_WITHOUT_KEYS,
+                    Err(error) => backoff.failed_quietly(
                         "cannot get the key for heartbeats yet, retrying",
                         &error.to_string(),
                     ),
@@ -258,8 +258,8 @@ impl KeyClient<'_> {
             }
 
             if let Err(error) = self.annotate().await {
-                let what = "cannot update the Node annotation for signed heartbeats, retrying";
-                next = next.min(Instant::now() + failures.failed(what, &reason(&error)));
+                let message = "cannot update the Node annotation for signed heartbeats, retrying";
+                next = next.min(Instant::now() + backoff.failed(message, &reason(&error)));
             }
 
             self.update_acceptance();
@@ -270,9 +270,9 @@ impl KeyClient<'_> {
         }
     }
 
-    async fn request(&mut self) -> anyhow::Result<Answer> {
+    async fn request(&mut self) -> anyhow::Result<KeySupport> {
         // Another Kubernetes would refuse the request and log that.
-        if self.answer.is_none()
+        if self.key_support.is_none()
             && foreign::is_foreign(&self.client)
                 .await
                 .map_err(anyhow::Error::msg)?
@@ -280,8 +280,8 @@ impl KeyClient<'_> {
             self.is_foreign = true;
         }
         if self.is_foreign {
-            self.answer = Some(Answer::NoKeys);
-            return Ok(Answer::NoKeys);
+            self.key_support = Some(KeySupport::NoKeys);
+            return Ok(KeySupport::NoKeys);
         }
 
         let request = http::Request::get(PATH).body(Vec::new())?;
@@ -289,21 +289,21 @@ impl KeyClient<'_> {
             bail!("the API server did not respond in time");
         };
 
-        let answer = match response {
+        let key_support = match response {
             Ok(keys) => {
                 if self.stored.as_ref() != Some(&keys) {
                     self.write(&keys);
                     self.trust.send_modify(|trust| trust.set_keys(&keys));
                     self.stored = Some(keys);
                 }
-                Answer::Keys
+                KeySupport::Keys
             }
-            Err(kube::Error::Api(status)) if matches!(status.code, 403..=405) => Answer::NoKeys,
+            Err(kube::Error::Api(status)) if matches!(status.code, 403..=405) => KeySupport::NoKeys,
             Err(error) => bail!(reason(&error)),
         };
 
-        self.answer = Some(answer);
-        Ok(answer)
+        self.key_support = Some(key_support);
+        Ok(key_support)
     }
 
     fn write(&self, keys: &Keys) {
@@ -315,9 +315,9 @@ impl KeyClient<'_> {
     /// Updates the annotation for signed heartbeats.
     async fn annotate(&mut self) -> Result<(), kube::Error> {
         let own = *self.own.borrow_and_update();
-        let signs = match self.answer {
-            Some(Answer::Keys) => true,
-            Some(Answer::NoKeys) if self.stored.is_none() => false,
+        let signs = match self.key_support {
+            Some(KeySupport::Keys) => true,
+            Some(KeySupport::NoKeys) if self.stored.is_none() => false,
             _ => return Ok(()),
         };
         if !matches!(own, OwnNode::Present { signs: annotated } if annotated != signs) {
@@ -339,7 +339,7 @@ impl KeyClient<'_> {
         let is_accepted = match own {
             OwnNode::Unknown => false,
             OwnNode::Missing | OwnNode::Present { signs: false } => true,
-            OwnNode::Present { signs: true } => self.answer == Some(Answer::NoKeys),
+            OwnNode::Present { signs: true } => self.key_support == Some(KeySupport::NoKeys),
         };
 
         self.trust.send_if_modified(|trust| {
@@ -355,7 +355,7 @@ mod tests {
     use super::*;
     use crate::message::{Body, Heartbeat, Phase};
 
-    fn beat(node: &str) -> Message {
+    fn heartbeat(node: &str) -> Message {
         Message {
             node: node.into(),
             incarnation: 1,
@@ -384,9 +384,9 @@ mod tests {
 
     /// Checks a heartbeat of n1.
     fn check(reader: &TrustedKeys, sender: &TrustedKeys, is_from: bool) -> Result<(), Untrusted> {
-        let checked = reader.check(sender.sign(beat("n1")), |_| is_from);
+        let checked = reader.check(sender.sign(heartbeat("n1")), |_| is_from);
         checked
-            .map(|read| assert_eq!(read, beat("n1")))
+            .map(|read| assert_eq!(read, heartbeat("n1")))
             .map_err(|(why, _)| why)
     }
 

@@ -47,14 +47,13 @@ pub(crate) struct View {
     pub(crate) legacy: Index<Legacy>,
     /// Slices of all Services, because any Service may get an address later.
     slices: Index<Slice>,
-    /// The slices of each Service, by its `NAMESPACE/NAME` and whether they are IPv6.
-    slice_counts: BTreeMap<(Arc<str>, bool), SliceCounts>,
+    slice_counts: BTreeMap<SliceGroup, SliceCounts>,
     /// The Services of each address.
-    users: BTreeSet<(IpAddr, ObjectKey)>,
+    services_by_address: BTreeSet<(IpAddr, ObjectKey)>,
     changes: Changes,
 }
 
-/// What the events since the last [`View::take_changes`] affect.
+/// The effects of the events since the last [`View::take_changes`].
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// The addresses whose Services or endpoints have changed.
@@ -65,6 +64,15 @@ pub(crate) struct Changes {
     pub(crate) is_bgp_stale: bool,
 }
 
+/// Identifies the slices of one Service in one address family.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct SliceGroup {
+    /// `NAMESPACE/NAME`.
+    service: Arc<str>,
+    is_ipv6: bool,
+}
+
+/// The number of slices with endpoints on this node, and on other nodes.
 #[derive(Debug, Default)]
 struct SliceCounts {
     local: u32,
@@ -146,7 +154,7 @@ impl View {
             legacy: Index::default(),
             slices: Index::default(),
             slice_counts: BTreeMap::new(),
-            users: BTreeSet::new(),
+            services_by_address: BTreeSet::new(),
             changes: Changes::default(),
         }
     }
@@ -176,20 +184,20 @@ impl View {
             Event::Pool(change) => {
                 let updates = self
                     .pools
-                    .take_with(change, |pool, last| valid(pool, Pool::read(pool), last));
+                    .take_with(change, |pool, last| or_last_valid(pool, Pool::read(pool), last));
                 self.changes.is_bgp_stale |= !updates.is_empty();
                 !updates.is_empty()
             }
             Event::Advertisement(change) => {
                 let updates = self.advertisements.take_with(change, |object, last| {
-                    valid(object, Advertisement::read(object), last)
+                    or_last_valid(object, Advertisement::read(object), last)
                 });
                 !updates.is_empty()
             }
             Event::ConfigMap(change) => {
                 let updates = self.legacy.take_with(change, |map, last| {
                     let config = LegacyConfig::read(map).map(|config| Some(Legacy::new(&config)));
-                    valid(map, config, last)
+                    or_last_valid(map, config, last)
                 });
                 !updates.is_empty()
             }
@@ -207,11 +215,11 @@ impl View {
         let updates = self.services.take(change, Service::read);
         for Update { key, old } in &updates {
             for &address in old.iter().flat_map(|old| &old.addresses) {
-                self.users.remove(&(address, key.clone()));
+                self.services_by_address.remove(&(address, key.clone()));
                 self.changes.addresses.insert(address);
             }
             for &address in self.services.get(key).iter().flat_map(|new| &new.addresses) {
-                self.users.insert((address, key.clone()));
+                self.services_by_address.insert((address, key.clone()));
                 self.changes.addresses.insert(address);
             }
         }
@@ -236,7 +244,10 @@ impl View {
 
     /// Adds or subtracts a slice. Returns whether its Service has addresses.
     fn count_slice(&mut self, slice: &Slice, step: i32) -> bool {
-        let key = (slice.service.clone(), slice.is_ipv6);
+        let key = SliceGroup {
+            service: slice.service.clone(),
+            is_ipv6: slice.is_ipv6,
+        };
         let counts = self.slice_counts.entry(key.clone()).or_default();
         if slice.is_local {
             counts.local = counts.local.saturating_add_signed(step);
@@ -263,15 +274,18 @@ impl View {
 
     /// The Services that have an address, ordered by key.
     pub(crate) fn services_of(&self, address: IpAddr) -> impl Iterator<Item = (&ObjectKey, &Service)> {
-        self.users
+        self.services_by_address
             .range((address, ObjectKey::new("", ""))..)
             .take_while(move |(other, _)| *other == address)
             .filter_map(|(_, key)| Some((key, self.services.get(key)?)))
     }
 
     /// Where a Service has endpoints in the family of `address`.
-    pub(crate) fn reach(&self, service: &ObjectKey, address: IpAddr) -> ServingEndpoints {
-        let key = (qualified(&service.namespace, &service.name), address.is_ipv6());
+    pub(crate) fn serving_endpoints(&self, service: &ObjectKey, address: IpAddr) -> ServingEndpoints {
+        let key = SliceGroup {
+            service: qualified(&service.namespace, &service.name),
+            is_ipv6: address.is_ipv6(),
+        };
         match self.slice_counts.get(&key) {
             Some(counts) => ServingEndpoints {
                 anywhere: true,
@@ -334,12 +348,12 @@ impl Node {
 
         // Kubelets update their Nodes frequently, mostly without relevant changes.
         match last {
-            Some(last) if last.is_like(&new) => last.clone(),
+            Some(last) if last.is_equivalent(&new) => last.clone(),
             _ => new,
         }
     }
 
-    fn is_like(&self, other: &Self) -> bool {
+    fn is_equivalent(&self, other: &Self) -> bool {
         self.addresses == other.addresses
             && self.labels == other.labels
             && self.health.fault == other.health.fault
@@ -415,7 +429,7 @@ impl Slice {
 }
 
 /// The value parsed from an object, or its last valid state.
-fn valid<K, V, E>(object: &K, read: Result<Option<V>, E>, last: Option<&V>) -> Option<V>
+fn or_last_valid<K, V, E>(object: &K, read: Result<Option<V>, E>, last: Option<&V>) -> Option<V>
 where
     K: kube::Resource<DynamicType = ()>,
     V: Clone,

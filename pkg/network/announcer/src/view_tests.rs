@@ -31,8 +31,8 @@ fn web() -> ObjectKey {
     ObjectKey::new("default", "web")
 }
 
-fn reach(view: &View, address: IpAddr) -> ServingEndpoints {
-    view.reach(&web(), address)
+fn serving_endpoints(view: &View, address: IpAddr) -> ServingEndpoints {
+    view.serving_endpoints(&web(), address)
 }
 
 fn v4() -> IpAddr {
@@ -66,20 +66,20 @@ fn endpoints_count_by_family_and_node() {
         std::slice::from_ref(&there)
     )))));
     assert_eq!(
-        reach(&view, v4()),
+        serving_endpoints(&view, v4()),
         ServingEndpoints {
             anywhere: true,
             here: false,
             elsewhere: true
         }
     );
-    assert_eq!(reach(&view, v6()), ServingEndpoints::default());
+    assert_eq!(serving_endpoints(&view, v6()), ServingEndpoints::default());
     assert!(view.observe(Event::Slice(Change::Apply(slice(
         "web-b",
         "IPv4",
         std::slice::from_ref(&here)
     )))));
-    assert!(reach(&view, v4()).here);
+    assert!(serving_endpoints(&view, v4()).here);
     let both = [here.clone(), there.clone()];
     assert!(view.observe(Event::Slice(Change::Apply(slice("web-b", "IPv4", &both)))));
     let more = [here, there.clone(), there];
@@ -88,7 +88,7 @@ fn endpoints_count_by_family_and_node() {
         "nothing relevant"
     );
     assert!(view.observe(Event::Slice(Change::Delete(slice("web-b", "IPv4", &more)))));
-    assert!(!reach(&view, v4()).here);
+    assert!(!serving_endpoints(&view, v4()).here);
     assert!(view.observe(Event::Slice(Change::Apply(slice("web-a", "IPv4", &[])))));
     assert!(view.slices.is_empty());
 }
@@ -118,7 +118,7 @@ fn an_endpoint_counts_if_it_is_ready_or_serving() {
             elsewhere: false,
             here: counts,
         };
-        assert_eq!(reach(&view, v4()), expected, "{conditions}");
+        assert_eq!(serving_endpoints(&view, v4()), expected, "{conditions}");
     }
 }
 
@@ -161,7 +161,7 @@ fn slices_of_other_services_are_stored() {
     let endpoint = json!({"addresses": ["10.244.2.2"], "nodeName": "n2"});
     assert!(!view.observe(Event::Slice(Change::Apply(slice("web-a", "IPv4", &[endpoint])))));
     view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer"))));
-    assert!(reach(&view, v4()).anywhere);
+    assert!(serving_endpoints(&view, v4()).anywhere);
 }
 
 #[test]

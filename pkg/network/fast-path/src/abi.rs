@@ -1,4 +1,4 @@
-//! The structs of `bpf/flow_cache.c` as bytes. The loader rejects maps whose sizes differ from these.
+//! Encodes and decodes the structs of `bpf/flow_cache.c`. The loader rejects maps whose sizes differ from these.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -20,19 +20,19 @@ pub(crate) struct Macs {
     pub(crate) source: Mac,
 }
 
-/// A packet that left the node by the normal path, and with which its flow reached the threshold.
+/// A packet that left the node by the normal path and made its flow reach the threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Observation {
-    /// After NAT.
+    /// The tuple after NAT.
     pub(crate) tuple: Tuple,
     pub(crate) link: u32,
     pub(crate) is_encapsulated: bool,
     pub(crate) header: Frame,
 }
 
-/// What an arriving packet must match besides its tuple.
+/// The properties that an arriving packet must match besides its tuple.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Entrance {
+pub(crate) struct Ingress {
     pub(crate) link: u32,
     pub(crate) macs: Macs,
     /// The peer's address and this node's, if the cache may decapsulate the packets itself.
@@ -52,15 +52,15 @@ pub(crate) enum Exit {
 /// One direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Flow {
-    /// Before NAT.
+    /// The tuple before NAT.
     pub(crate) tuple: Tuple,
-    pub(crate) entrance: Entrance,
+    pub(crate) ingress: Ingress,
     pub(crate) exit: Exit,
-    /// The model for forwarded packets.
+    /// The template for forwarded packets.
     pub(crate) observed: Observation,
 }
 
-/// What the programs record about a flow.
+/// The counters and flags that the programs record for a flow.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(crate) packets: u64,
@@ -71,7 +71,7 @@ pub(crate) struct Usage {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct State {
     pub(crate) epoch: u64,
-    /// On the monotonic clock. Zero while there are no flows.
+    /// The end of the lease, on the monotonic clock. Zero while there are no flows.
     pub(crate) expires_ns: u64,
     /// Packets per second.
     pub(crate) threshold: u16,
@@ -196,7 +196,7 @@ impl Flow {
 
     pub(crate) fn encode(&self) -> FlowBytes {
         let Self {
-            entrance, observed, ..
+            ingress, observed, ..
         } = self;
         let (exit, out_link) = match self.exit {
             Exit::Pod(link) => (0, link),
@@ -204,18 +204,18 @@ impl Flow {
             Exit::Encapsulated => (2, observed.link),
         };
         let none = (Ipv4Addr::UNSPECIFIED, Ipv4Addr::UNSPECIFIED);
-        let (peer, local) = entrance.tunnel.unwrap_or(none);
+        let (peer, local) = ingress.tunnel.unwrap_or(none);
 
         join(&[
             &[0; Self::EXIT],
             &[exit, (self.tuple != observed.tuple).into(), 0, 0],
-            &entrance.link.to_ne_bytes(),
+            &ingress.link.to_ne_bytes(),
             &out_link.to_ne_bytes(),
             &observed.link.to_ne_bytes(),
             &peer.octets(),
             &local.octets(),
-            &entrance.macs.destination,
-            &entrance.macs.source,
+            &ingress.macs.destination,
+            &ingress.macs.source,
             &encode_tuple(&observed.tuple),
             &observed.header.0,
         ])

@@ -1,4 +1,4 @@
-//! Keeps the flows in the kernel, and the conntrack entries of their connections.
+//! Manages the cached flows in the kernel, and keeps the conntrack entries of their connections alive.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -24,7 +24,7 @@ use crate::programs::{self, Observations, Program, Programs};
 use crate::view::{Links, Locator};
 
 /// The maximum number of TCP connections that are watched after they have left the cache.
-const RETURNED_MAX: usize = 32_768;
+const EVICTED_MAX: usize = 32_768;
 
 pub(crate) struct Cache {
     underlay: Choice,
@@ -40,19 +40,19 @@ pub(crate) struct Cache {
     own_headers: OwnHeaders,
     /// Requests another self-test.
     retest: Arc<Notify>,
-    /// By the tuple of arriving packets.
+    /// The flows, by the tuple of their arriving packets.
     flows: HashMap<Tuple, Cached>,
-    /// From the tuple of leaving packets to that of arriving ones.
+    /// Maps the tuple of leaving packets to that of arriving packets.
     exits: HashMap<Tuple, Tuple>,
-    /// Open TCP connections that were cached, by their original tuple.
-    returned: HashSet<Tuple>,
+    /// Open TCP connections that have left the cache, by their original tuple.
+    evicted: HashSet<Tuple>,
 }
 
 /// The flows whose VXLAN header the cache may write itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OwnHeaders {
     Untested,
-    /// Only those from the socket of the self-test.
+    /// Only the flows from the self-test's socket.
     Testing(SocketAddr),
     All,
 }
@@ -65,8 +65,15 @@ pub(crate) struct Cached {
     last_used: Instant,
     /// Whether the last renewal found a shortened conntrack timeout, and left it.
     is_refresh_deferred: bool,
-    /// The flow of the other direction has had a SYN, FIN or RST.
+    /// Whether the reverse flow has seen a SYN, FIN or RST.
     is_reverse_closing: bool,
+}
+
+/// A flow that is about to be inserted.
+struct PlannedFlow {
+    flow: Flow,
+    entry: Entry,
+    ends: Ends,
 }
 
 impl Cache {
@@ -91,7 +98,7 @@ impl Cache {
             retest,
             flows: HashMap::new(),
             exits: HashMap::new(),
-            returned: HashSet::new(),
+            evicted: HashSet::new(),
         };
         cache.relocate()?;
         Ok((cache, observations))
@@ -101,8 +108,8 @@ impl Cache {
         self.flows.values()
     }
 
-    pub(crate) fn has_returned_connections(&self) -> bool {
-        !self.returned.is_empty()
+    pub(crate) fn has_evicted_connections(&self) -> bool {
+        !self.evicted.is_empty()
     }
 
     pub(crate) fn links(&self) -> &Links {
@@ -117,7 +124,7 @@ impl Cache {
         self.programs.usage(tuple).unwrap_or_default()
     }
 
-    /// What the cache has sent with its own VXLAN header in a flow.
+    /// The traffic of a flow that the cache has encapsulated itself.
     pub(crate) fn encapsulated(&self, tuple: &Tuple) -> Usage {
         match self.flows.get(tuple) {
             Some(cached) if cached.flow.exit == Exit::Encapsulated => self.usage(tuple),
@@ -158,7 +165,7 @@ impl Cache {
     pub(crate) fn relocate(&mut self) -> Result<()> {
         let links = Links::read(&mut self.rt, &self.underlay)?;
         if links.underlay != self.links.underlay {
-            // It may have another driver, or lead to another network.
+            // The new underlay may have another driver, or be on another network.
             self.own_headers = OwnHeaders::Untested;
             self.retest.notify_one();
         }
@@ -221,12 +228,12 @@ impl Cache {
                 Encapsulation::ByLink
             };
             if let Some(flow) = plan::flow(observed, &connection, &ends, &self.links, encapsulation) {
-                planned.push((flow, entry, ends));
+                planned.push(PlannedFlow { flow, entry, ends });
             }
         }
 
         let mut added = 0;
-        for (flow, entry, ends) in planned {
+        for PlannedFlow { flow, entry, ends } in planned {
             if self.insert(flow, &entry, ends)? {
                 added += 1;
             }
@@ -255,8 +262,8 @@ impl Cache {
         }
 
         self.programs
-            .attach(&mut self.rt, Program::Forward, flow.entrance.link)?;
-        if flow.entrance.tunnel.is_some()
+            .attach(&mut self.rt, Program::Forward, flow.ingress.link)?;
+        if flow.ingress.tunnel.is_some()
             && let Some(underlay) = self.links.underlay
         {
             self.programs
@@ -281,7 +288,8 @@ impl Cache {
         self.flows.insert(flow.tuple, cached);
         self.exits.insert(flow.observed.tuple, flow.tuple);
 
-        // The flow notices from now on if the connection ends. Before that, another one could have replaced it.
+        // From now on, the flow records when its connection closes. Check that no other connection has replaced
+        // it in the meantime.
         if let Some(current) = offload::find(&mut self.conntrack, &flow.tuple)?
             && Connection::of(&current) == Connection::of(entry)
             && offload::update(&mut self.conntrack, &current, None)?
@@ -294,17 +302,18 @@ impl Cache {
         Ok(false)
     }
 
-    /// Extends the lease, and does for each connection what its packets would have done in conntrack.
+    /// Extends the lease, and refreshes each connection's conntrack entry as its packets would have.
     pub(crate) fn renew(&mut self) -> Result<()> {
         // Detects the changes of other programs. A subscription would slow down the proxy's large batches.
         let generation = self.conntrack.generation()?;
-        if std::mem::replace(&mut self.generation, generation) != generation {
+        if self.generation != generation {
+            self.generation = generation;
             self.epoch.advance();
         }
 
         let timeouts = Timeouts::read();
         let now = Instant::now();
-        let mut ended = Vec::new();
+        let mut expired = Vec::new();
         for (tuple, cached) in &mut self.flows {
             let entry = offload::find(&mut self.conntrack, tuple)?;
             let mut usage = self.programs.usage(tuple).unwrap_or_default();
@@ -331,11 +340,11 @@ impl Cache {
                     cached.count(usage);
                 }
                 (Renewal::Keep, _) => {}
-                _ => ended.push(*tuple),
+                _ => expired.push(*tuple),
             }
         }
 
-        for tuple in &ended {
+        for tuple in &expired {
             self.remove(tuple);
         }
 
@@ -349,7 +358,7 @@ impl Cache {
     /// that condition end once its sequence numbers are outdated, so an idle connection would lose its NAT.
     pub(crate) fn restore_timeouts(&mut self) -> Result<()> {
         let timeouts = Timeouts::read();
-        for tuple in std::mem::take(&mut self.returned) {
+        for tuple in std::mem::take(&mut self.evicted) {
             let entry = offload::find(&mut self.conntrack, &tuple)?;
             let Some(entry) = entry.filter(Entry::can_be_offloaded) else {
                 continue;
@@ -358,7 +367,7 @@ impl Cache {
             if timeouts.is_shortened(&entry) {
                 offload::update(&mut self.conntrack, &entry, Some(timeouts.of(&entry)))?;
             }
-            self.returned.insert(tuple);
+            self.evicted.insert(tuple);
         }
         Ok(())
     }
@@ -396,10 +405,10 @@ impl Cache {
             match offload::release(&mut self.conntrack, tuple) {
                 // After a reset, conntrack may keep the state and only shorten the timeout.
                 Ok(Some(entry)) if cached.usage.is_closing || cached.is_reverse_closing => {
-                    self.returned.remove(&entry.original);
+                    self.evicted.remove(&entry.original);
                 }
-                Ok(Some(entry)) if self.returned.len() < RETURNED_MAX => {
-                    self.returned.insert(entry.original);
+                Ok(Some(entry)) if self.evicted.len() < EVICTED_MAX => {
+                    self.evicted.insert(entry.original);
                 }
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "cannot update a connection that left the cache"),

@@ -1,5 +1,5 @@
-//! The state that all flows depend on. Other roles start a new epoch from their own threads, through
-//! [`svcnet_netlink::forwarding`], before they report a change as applied.
+//! The global state of the eBPF programs. Starting a new epoch invalidates all flows. Other roles do that from
+//! their own threads, through [`svcnet_netlink::forwarding`], before they report a change as applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,13 @@ use crate::view::Links;
 /// The programs stop forwarding this long after the last renewal, in case the agent has hung or was killed.
 const LEASE: Duration = Duration::from_secs(3);
 
-pub(crate) struct Epoch(Mutex<(State, Array<MapData, StateBytes>)>);
+pub(crate) struct Epoch(Mutex<Inner>);
+
+struct Inner {
+    state: State,
+    /// The kernel's copy of `state`.
+    map: Array<MapData, StateBytes>,
+}
 
 impl Epoch {
     pub(crate) fn new(map: Array<MapData, StateBytes>, threshold: u16) -> Arc<Self> {
@@ -23,7 +29,7 @@ impl Epoch {
             threshold,
             ..State::default()
         };
-        let epoch = Arc::new(Self(Mutex::new((state, map))));
+        let epoch = Arc::new(Self(Mutex::new(Inner { state, map })));
         // New flows have the epoch 0.
         epoch.advance();
         forwarding::subscribe(Arc::<Self>::downgrade(&epoch));
@@ -54,7 +60,7 @@ impl Epoch {
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
-        let (state, map) = &mut *self.0.lock();
+        let Inner { state, map } = &mut *self.0.lock();
         change(state);
         // Writing an array allocates nothing. If it fails regardless, the lease expires.
         if let Err(error) = map.set(0, state.encode(), 0) {

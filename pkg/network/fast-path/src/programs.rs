@@ -33,7 +33,7 @@ pub(crate) enum Program {
 pub(crate) struct Programs {
     ebpf: Ebpf,
     has_tcx: bool,
-    /// By link. Dropping a value detaches its program.
+    /// The attachments, by link index and program. Dropping a value detaches its program.
     attached: HashMap<(u32, Program), SchedClassifierLink>,
     flows: maps::HashMap<MapData, TupleBytes, FlowBytes>,
     exits: maps::HashMap<MapData, TupleBytes, TupleBytes>,
@@ -114,7 +114,8 @@ impl Programs {
             TcAttachOptions::TcxOrder(LinkOrder::last())
         } else {
             let qdiscs = rt.qdiscs(link)?;
-            // It occupies the place of `clsact`, and has no egress hook. The link's flows take the normal path.
+            // An `ingress` qdisc takes the place of `clsact` and has no egress hook, so the link's flows take the
+            // normal path.
             if qdiscs.iter().any(|qdisc| qdisc.kind == "ingress") {
                 return Ok(());
             }
@@ -146,7 +147,7 @@ impl Programs {
             .retain(|(link, program), _| is_needed(*link, *program));
     }
 
-    /// Inserts a flow that cannot be verified yet. It already records the end of its connection.
+    /// Inserts a flow that cannot be verified yet. The programs already record when its connection closes.
     pub(crate) fn insert(&mut self, flow: &Flow) -> Result<(), MapError> {
         self.flows.insert(encode_tuple(&flow.tuple), flow.encode(), 0)?;
         self.count(flow, 1)

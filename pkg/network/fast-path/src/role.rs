@@ -66,7 +66,7 @@ impl FastPath {
     async fn serve(&self) -> Result<()> {
         let (stop, stopped) = UnixStream::pair()?;
         let (failures, failure) = watch::channel(None);
-        let (result, mut ended) = oneshot::channel();
+        let (result, mut exited) = oneshot::channel();
         let retest = Arc::new(Notify::new());
 
         let config = self.config.clone();
@@ -84,13 +84,13 @@ impl FastPath {
         })?;
 
         let result = tokio::select! {
-            result = &mut ended => return result.context("the worker panicked")?,
+            result = &mut exited => return result.context("the worker panicked")?,
             result = self.supervise(failure, &retest) => result,
             () = self.shutdown.cancelled() => Ok(()),
         };
-        // The programs' descriptors must be closed before a keeper inherits them.
+        // Close the programs' descriptors, or the keeper process would inherit them during a restart.
         drop(stop);
-        _ = ended.await;
+        _ = exited.await;
         result
     }
 

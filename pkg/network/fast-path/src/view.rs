@@ -1,4 +1,4 @@
-//! Reads from the kernel where the ends of a flow are.
+//! Reads the kernel's links, routes and neighbours to locate the source and destination of a flow.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ pub(crate) const FILTER_PRIORITY: u16 = 0x7376;
 pub(crate) struct Links {
     pub(crate) bridge: Option<Interface>,
     pub(crate) vxlan: Option<(Interface, Vxlan)>,
-    /// `None` unless it is an Ethernet link.
+    /// `None` unless the underlay is an Ethernet link.
     pub(crate) underlay: Option<Interface>,
     /// Whether another program filters or shapes the packets that arrive on the underlay. The cache would
     /// bypass that.
@@ -54,7 +54,7 @@ pub(crate) struct Neighbour {
 }
 
 impl Location {
-    /// The addresses of the neighbour entries that it depends on.
+    /// The addresses of the neighbour entries that this location depends on.
     pub(crate) fn neighbours(&self) -> impl Iterator<Item = IpAddr> {
         let (first, second) = match *self {
             Self::Pod { neighbour, .. } | Self::Direct { neighbour } => (neighbour, None),
@@ -114,7 +114,7 @@ impl Links {
     }
 }
 
-/// Looks up locations, each only once. It lives for one batch of work.
+/// Looks up locations, and caches them for one batch of work.
 pub(crate) struct Locator<'a> {
     rt: &'a mut Rtnl,
     links: &'a Links,

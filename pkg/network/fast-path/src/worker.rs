@@ -85,7 +85,7 @@ impl Worker {
             let result = shared.with(|cache| {
                 let result = self.step(cache, now);
                 if result.is_err() {
-                    // What the flows depend on is unknown.
+                    // The links and routes that the flows depend on are now unknown.
                     cache.remove_where(|_| true);
                     self.timers.relocate = Some(now + RETRY_DELAY);
                     self.timers.admit = Some(now + RETRY_DELAY);
@@ -127,11 +127,12 @@ impl Worker {
             None => PollTimeout::NONE,
         };
 
-        let mut all = [stop.as_fd(), self.changes.as_fd(), self.observations.as_fd()]
+        let mut descriptors = [stop.as_fd(), self.changes.as_fd(), self.observations.as_fd()]
             .map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
+        // Observations are not polled during the pause after a batch.
         let count = if admit.is_some() { 2 } else { 3 };
-        match poll(&mut all[..count], timeout) {
-            Ok(_) | Err(Errno::EINTR) => Ok(all[0].any() != Some(true)),
+        match poll(&mut descriptors[..count], timeout) {
+            Ok(_) | Err(Errno::EINTR) => Ok(descriptors[0].any() != Some(true)),
             Err(error) => Err(error.into()),
         }
     }
@@ -151,12 +152,14 @@ impl Worker {
             cache.relocate()?;
         }
 
-        if take_if_due(&mut timers.admit, now) || timers.admit.is_none() {
+        timers.admit.take_if(|at| *at <= now);
+        if timers.admit.is_none() {
             let batch: Vec<_> = self.observations.by_ref().take(BATCH_MAX).collect();
             if !batch.is_empty() {
                 timers.admit = Some(now + BATCH_PAUSE);
             }
-            if cache.admit(&batch)? > 0 && timers.renew.is_none() {
+            let added = cache.admit(&batch)?;
+            if added > 0 && timers.renew.is_none() {
                 timers.renew = Some(now + FIRST_RENEWAL);
             }
         }
@@ -171,7 +174,7 @@ impl Worker {
         if take_if_due(&mut timers.restore, now) {
             cache.restore_timeouts()?;
         }
-        if cache.has_returned_connections() {
+        if cache.has_evicted_connections() {
             timers.restore.get_or_insert(now + RESTORE_INTERVAL);
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Applies a plan.
+//! Applies a plan to the kernel's links, routes, sysctls and nftables rules.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -20,7 +20,7 @@ use crate::desired::{Entry, RouteLink, VxlanLink};
 use crate::plan::{Operation, Plan};
 use crate::{Kernel, masquerade};
 
-fn removal(link: &str) -> String {
+fn removal_hint(link: &str) -> String {
     if link.starts_with("flannel") {
         "drain this node, stop flannel here, then run svcnet cleanup --foreign flannel".to_string()
     } else {
@@ -204,7 +204,7 @@ async fn add_link(link: &VxlanLink, rt: &mut Rtnl<Shared>) -> anyhow::Result<()>
             vxlan.vni,
             vxlan.port,
             other.name,
-            removal(&other.name)
+            removal_hint(&other.name)
         ),
         None => port_taken(vxlan.port, error),
     })

@@ -115,7 +115,7 @@ pub struct Desired {
     pub shared_filter: SharedFilter,
 }
 
-/// What the overlay is waiting for before it can be set up.
+/// The precondition that the overlay is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Waiting {
     Node,
@@ -155,8 +155,8 @@ pub fn peer(config: &Config, view: &View, facts: &Facts, name: &str, node: &Node
         .tunnels
         .as_ref()
         .is_none_or(|tunnels| tunnels.unencrypted.contains(name));
-    for cidr in &carried(config, facts, node) {
-        let entries = match refusal(config, view, name, *cidr) {
+    for cidr in &supported_cidrs(config, facts, node) {
+        let entries = match rejection(config, view, name, *cidr) {
             Some(reason) => Err(reason),
             None if is_unencrypted => network_entries(config, view, facts, name, node, *cidr),
             None => continue,
@@ -171,7 +171,7 @@ pub fn peer(config: &Config, view: &View, facts: &Facts, name: &str, node: &Node
 }
 
 /// Why a peer's pod CIDR is rejected, if it is.
-fn refusal(config: &Config, view: &View, name: &str, cidr: PodCidr) -> Option<Unreachable> {
+fn rejection(config: &Config, view: &View, name: &str, cidr: PodCidr) -> Option<Unreachable> {
     if view.is_range_certain && !config.cluster_cidr.covers(cidr) {
         return Some(Unreachable::Outside(cidr, config.cluster_cidr.clone()));
     }
@@ -185,9 +185,9 @@ fn refusal(config: &Config, view: &View, name: &str, cidr: PodCidr) -> Option<Un
 pub(crate) fn routable(config: &Config, view: &View, facts: &Facts, name: &str) -> Vec<PodCidr> {
     let mut cidrs = view
         .node(name)
-        .map(|node| carried(config, facts, node))
+        .map(|node| supported_cidrs(config, facts, node))
         .unwrap_or_default();
-    cidrs.retain(|cidr| name == view.own_name || refusal(config, view, name, *cidr).is_none());
+    cidrs.retain(|cidr| name == view.own_name || rejection(config, view, name, *cidr).is_none());
     cidrs
 }
 
@@ -285,14 +285,14 @@ pub(crate) fn tunnel(
     let FlannelEndpoint { address, vtep } = end.ok_or(Unreachable::NoAddress)?;
     let Vtep { mac, vni } = vtep.ok_or(Unreachable::NoAddress)?;
     match vni {
-        Some(vni) if vni != short(config.vni) => Err(Unreachable::OtherVni(vni)),
+        Some(vni) if vni != flannel_vni(config.vni) => Err(Unreachable::OtherVni(vni)),
         _ if view.mac_owner(mac) != Some(name) => Err(Unreachable::SameMac(mac)),
         _ => Ok((mac, address)),
     }
 }
 
 /// Converts the VNI to the 16 bits that flannel announces.
-fn short(vni: Vni) -> u16 {
+fn flannel_vni(vni: Vni) -> u16 {
     let [_, _, high, low] = vni.get().to_be_bytes();
     u16::from_be_bytes([high, low])
 }
@@ -303,7 +303,7 @@ pub(crate) fn announcement(config: &Config, view: &View, facts: &Facts) -> Optio
     let own = view.own()?;
     let vtep = has_vxlan(config, view).then(|| Vtep {
         mac: vxlan_mac(&view.own_name),
-        vni: Some(short(config.vni)),
+        vni: Some(flannel_vni(config.vni)),
     });
 
     Some(Announcement {
@@ -353,7 +353,7 @@ pub(crate) fn lacks_ipv6(config: &Config, facts: &Facts) -> Option<TooSmallForIp
 }
 
 /// The pod CIDRs of a node for which this node can create links and routes.
-fn carried(config: &Config, facts: &Facts, node: &NodeNet) -> Vec<PodCidr> {
+fn supported_cidrs(config: &Config, facts: &Facts, node: &NodeNet) -> Vec<PodCidr> {
     let mut cidrs = node.pod_cidrs.clone();
     if cidrs.iter().any(is_ipv6) && lacks_ipv6(config, facts).is_some() {
         cidrs.retain(|cidr| !is_ipv6(cidr));
@@ -365,7 +365,7 @@ pub(crate) fn is_ipv6(cidr: &PodCidr) -> bool {
     cidr.gateway().is_ipv6()
 }
 
-/// Whether some path MTU is smaller than the MTU of its link.
+/// Whether any path MTU is smaller than the MTU of its link.
 pub(crate) fn has_small_path_mtu(entries: &BTreeMap<Key, Entry>) -> bool {
     entries
         .values()
@@ -401,7 +401,7 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
     let services = service_ranges(config, view);
     let encapsulates = has_vxlan(config, view);
     let tunnels = view.tunnels.as_ref();
-    let pods = carried(config, facts, own);
+    let pods = supported_cidrs(config, facts, own);
 
     let mut entries = Vec::new();
     if let Some(tunnels) = tunnels {

@@ -13,7 +13,8 @@ pub fn disagreement(config: &Config, view: &View) -> Option<String> {
     }
 }
 
-/// The cluster's DNS address is usually in its Service range, so that flag may be wrong too.
+/// Reports a Service range that differs from the cluster's. The cluster's DNS address is usually in that range,
+/// so `--cluster-dns` may be wrong too.
 fn services_disagree(config: &Config, view: &View) -> Option<String> {
     let mut known = view.service_cidrs.iter().flat_map(|(_, nets)| nets).peekable();
     let first = *known.peek()?;
@@ -28,8 +29,8 @@ fn services_disagree(config: &Config, view: &View) -> Option<String> {
     ))
 }
 
-/// Nodes with pod CIDRs outside of `--cluster-cidr`. They are used anyway, because the flag may be wrong.
-/// This node's own pod CIDR is always used.
+/// Reports pod CIDRs outside of `--cluster-cidr`. They are used anyway, because the flag may be wrong. This
+/// node's own pod CIDR is always used.
 fn pods_disagree(config: &Config, view: &View) -> Option<String> {
     let mut nodes = Vec::new();
     if let Some(own) = view.own() {

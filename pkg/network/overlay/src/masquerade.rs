@@ -208,10 +208,9 @@ pub(crate) async fn delete_stale_connections(
 pub(crate) fn read_nodes(nft: &mut Socket, masquerade: &Masquerade) -> Result<Vec<IpAddr>, nft::Error> {
     let mut nodes = Vec::new();
     for family in families(masquerade) {
-        let contents = nft.contents(&table(family), &[NODES])?;
+        let nft::Contents(elements) = nft.contents(&table(family), &[NODES])?;
         nodes.extend(
-            contents
-                .0
+            elements
                 .keys()
                 .filter_map(|(_, key)| nft::Fields(key).ip(family == Family::Ip6)),
         );

@@ -181,7 +181,10 @@ impl Links {
             link if link == self.vxlan => RouteLink::Vxlan,
             link if link == self.bridge => RouteLink::Bridge,
             link if link == Some(self.underlay) => RouteLink::Underlay,
-            link => RouteLink::Wireguard(Channel::ALL[self.wireguard.iter().position(|of| *of == link)?]),
+            link => {
+                let position = self.wireguard.iter().position(|index| *index == link)?;
+                RouteLink::Wireguard(Channel::ALL[position])
+            }
         };
 
         let entry = Entry::Route {
@@ -230,7 +233,9 @@ pub fn observe<'a, S: Socket>(
 
         for route in routes_found {
             match links.entry(&route) {
-                Some(entry) => _ = observed.entries.insert(entry),
+                Some(entry) => {
+                    observed.entries.insert(entry);
+                }
                 None => observed.unexpected_routes.push(UnexpectedRoute {
                     route,
                     over_vxlan: Some(route.link) == links.vxlan,

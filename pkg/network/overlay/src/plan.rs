@@ -246,12 +246,12 @@ fn plan_sysctls(desired: &Desired, observed: &Observed, ops: &mut Vec<Operation>
     }
 }
 
-/// The link whose `accept_ra` a kernel parameter is.
+/// The link name in an `accept_ra` parameter; `None` for other parameters.
 fn accept_ra_link(name: &str) -> Option<&str> {
     name.strip_prefix("net/ipv6/conf/")?.strip_suffix("/accept_ra")
 }
 
-/// What the plan does with the existing link.
+/// The plan's effect on the existing link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LinkAction {
     Kept,

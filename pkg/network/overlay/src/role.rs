@@ -41,7 +41,7 @@ use crate::wireguard::{Mesh, OverlayState, Settings};
 use crate::{Config, Kernel, apply, masquerade, observe};
 
 /// Debounce delay: other programs change links and routes in bursts.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 const TOPICS: [Topic; 5] = [
     Topic::Of(Group::Link),
     Topic::Of(Group::Address),
@@ -83,7 +83,7 @@ pub struct Overlay {
     service_cidr_wait: restart::Wait,
 }
 
-/// This node's annotations for flannel and WireGuard, for the task that writes them.
+/// The channels to the task that writes this node's annotations for flannel and WireGuard.
 #[derive(Default)]
 struct Announced {
     desired: watch::Sender<Option<Annotations>>,
@@ -175,7 +175,7 @@ impl Overlay {
 
         tokio::select! {
             () = reconcile(&mut self, &component, &shutdown) => {}
-            // The task exits if it is not allowed to write the Node.
+            // The task exits if it is not allowed to write the Node, and the overlay then continues without it.
             () = async { announcing.await; std::future::pending().await } => {}
         }
 
@@ -193,7 +193,7 @@ impl Reconciler for Overlay {
     async fn next(&mut self) -> Option<Trigger> {
         tokio::select! {
             () = self.service_cidr_wait.expired() => Some(Trigger::Nothing),
-            change = self.node_changes.recv() => Some(self.take_nodes(change?)),
+            change = self.node_changes.recv() => Some(self.observe_nodes(change?)),
             needs_sync = if_any(self.mesh.as_deref_mut().map(Mesh::next)) => {
                 Some(if needs_sync { Trigger::Sync } else { Trigger::Nothing })
             }
@@ -206,7 +206,7 @@ impl Reconciler for Overlay {
                 Some(if updates.is_empty() { Trigger::Nothing } else { NOW })
             }
             events = self.monitor.next() => match events {
-                Ok(events) if events.iter().any(|event| self.concerns(event)) => Some(Trigger::SyncWithin(SETTLE)),
+                Ok(events) if events.iter().any(|event| self.concerns(event)) => Some(Trigger::SyncWithin(DEBOUNCE)),
                 Ok(_) => Some(Trigger::Nothing),
                 Err(error) => {
                     self.monitor_error = Some(error);
@@ -366,7 +366,7 @@ impl Overlay {
         Ok(())
     }
 
-    fn take_nodes(&mut self, change: Change<Node>) -> Trigger {
+    fn observe_nodes(&mut self, change: Change<Node>) -> Trigger {
         self.service_cidr_wait.start();
         if let Some(own) = one_node(&change, &self.view.own_name) {
             let annotations = own.map(|own| own.metadata.annotations.clone().unwrap_or_default());
@@ -376,7 +376,10 @@ impl Overlay {
             Announcement::of(node).filter(|own| !own.leaving).map(drop)
         });
 
-        let mut needs_sync = self.mesh.as_mut().is_some_and(|mesh| mesh.take(change.clone()));
+        let mut needs_sync = self
+            .mesh
+            .as_mut()
+            .is_some_and(|mesh| mesh.observe_nodes(change.clone()));
         for update in self.nodes.take(change, |node| Some(NodeNet::of(node))) {
             needs_sync |= self.update_node(&update.key) != Trigger::Nothing;
         }

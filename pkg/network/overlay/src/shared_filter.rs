@@ -34,18 +34,14 @@ impl SharedFilter {
     pub(crate) fn chains(&self) -> Vec<GuestChain> {
         let mut chains = Vec::new();
         for family in [Family::Ip, Family::Ip6] {
-            for (name, from, rules) in [
-                (FORWARD, "FORWARD", self.forward(family)),
-                (INPUT, "INPUT", self.input(family)),
-            ] {
-                if !rules.is_empty() {
-                    chains.push(GuestChain {
-                        table: Table::new(family, "filter"),
-                        name,
-                        from,
-                        rules,
-                    });
-                }
+            let forward = self.forward(family);
+            if !forward.is_empty() {
+                chains.push(guest_chain(family, FORWARD, "FORWARD", forward));
+            }
+
+            let input = self.input(family);
+            if !input.is_empty() {
+                chains.push(guest_chain(family, INPUT, "INPUT", input));
             }
         }
         chains
@@ -86,6 +82,15 @@ impl SharedFilter {
         }
 
         rules
+    }
+}
+
+fn guest_chain(family: Family, name: &'static str, from: &'static str, rules: Vec<Rule>) -> GuestChain {
+    GuestChain {
+        table: Table::new(family, "filter"),
+        name,
+        from,
+        rules,
     }
 }
 

@@ -46,7 +46,7 @@ pub(crate) struct TunnelRoute {
     pub(crate) mtu: Option<u32>,
 }
 
-/// What WireGuard needs from the rest of the overlay.
+/// The routes, ports and addresses that the rest of the overlay configures for WireGuard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Tunnels {
     /// Routes of the main table.

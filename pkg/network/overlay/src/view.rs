@@ -128,9 +128,9 @@ impl View {
 
     pub fn set_path_mtu(&mut self, name: &str, mtu: Option<u32>) {
         match mtu {
-            Some(mtu) => _ = self.path_mtus.insert(name.to_string(), mtu),
-            None => _ = self.path_mtus.remove(name),
-        }
+            Some(mtu) => self.path_mtus.insert(name.to_string(), mtu),
+            None => self.path_mtus.remove(name),
+        };
     }
 
     /// The node that owns a pod CIDR. If several Nodes claim it by mistake, all nodes must agree on one: a

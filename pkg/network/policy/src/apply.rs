@@ -153,8 +153,12 @@ impl<'a> Contents<'a> {
 
             match entry {
                 Entry::Set(set) => match set.content {
-                    Content::Blocks(..) | Content::Ports(_) => _ = contents.uncompared_sets.insert(&set.name),
-                    Content::Pods | Content::NamedPorts => _ = contents.sets.entry(&set.name).or_default(),
+                    Content::Blocks(..) | Content::Ports(_) => {
+                        contents.uncompared_sets.insert(&set.name);
+                    }
+                    Content::Pods | Content::NamedPorts => {
+                        contents.sets.entry(&set.name).or_default();
+                    }
                 },
                 Entry::Element(set, element) => {
                     contents.sets.entry(set).or_default().insert(*element, None);
@@ -190,7 +194,7 @@ impl<'a> Contents<'a> {
         contents
     }
 
-    /// Adds what exists only while a pod is isolated in this direction.
+    /// Adds the chains and the set that exist only while a pod is isolated in this direction.
     fn hook(&mut self, family: Family, direction: Direction) {
         if self.hooked.insert(direction) {
             self.chains

@@ -1,4 +1,5 @@
-//! Finds the connections that new policies would deny: open ones, and all that pods could open.
+//! Finds the connections that new policies would deny, among open connections and among all that pods could
+//! open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -59,26 +60,45 @@ impl fmt::Display for Finding {
     }
 }
 
-type Findings = BTreeMap<(Direction, String, String, Vec<ObjectKey>), (BTreeSet<String>, usize)>;
+type Findings = BTreeMap<FindingKey, Clients>;
+
+/// The part of a [`Finding`] that its connections have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FindingKey {
+    direction: Direction,
+    to: String,
+    port: String,
+    policies: Vec<ObjectKey>,
+}
+
+#[derive(Default)]
+struct Clients {
+    names: BTreeSet<String>,
+    open_connections: usize,
+}
 
 fn record(findings: &mut Findings, denied: Denied, from: String, to: String, port: String, open: usize) {
-    let (clients, connections) = findings
-        .entry((denied.direction, to, port, denied.policies))
-        .or_default();
-    clients.insert(from);
-    *connections += open;
+    let key = FindingKey {
+        direction: denied.direction,
+        to,
+        port,
+        policies: denied.policies,
+    };
+    let clients = findings.entry(key).or_default();
+    clients.names.insert(from);
+    clients.open_connections += open;
 }
 
 fn list(findings: Findings) -> Vec<Finding> {
     findings
         .into_iter()
-        .map(|((direction, to, port, policies), (from, open))| Finding {
-            direction,
-            to,
-            port,
-            policies,
-            from,
-            open,
+        .map(|(key, clients)| Finding {
+            direction: key.direction,
+            to: key.to,
+            port: key.port,
+            policies: key.policies,
+            from: clients.names,
+            open: clients.open_connections,
         })
         .collect()
 }

@@ -163,12 +163,14 @@ impl PodSets {
                     }
                 }
             }
-            Members::NamedPort(protocol, port) => _ = self.ports.remove(&(*protocol, port.clone())),
+            Members::NamedPort(protocol, port) => {
+                self.ports.remove(&(*protocol, port.clone()));
+            }
         }
         true
     }
 
-    /// The selectors of pods in one namespace, or with `None`, those that select namespaces too.
+    /// The selectors of pods in one namespace. `None` returns the selectors that have a namespace selector.
     pub(crate) fn selectors(
         &self,
         namespace: Option<&str>,
@@ -233,12 +235,12 @@ pub fn policy_entries(key: &ObjectKey, policy: &Policy) -> Vec<Entry> {
         let mut specs = Vec::new();
         for rule in rules {
             let ports = port_matches(rule, &mut entries);
-            for (peer, from) in peer_matches(direction, rule, &mut entries) {
-                specs.extend(ports.iter().map(|(port, at)| RuleSpec::Accept {
+            for (peer, peer_text) in peer_matches(direction, rule, &mut entries) {
+                specs.extend(ports.iter().map(|(port, port_text)| RuleSpec::Accept {
                     direction,
                     peer: peer.clone(),
                     port: port.clone(),
-                    comment: format!("{from}{at}"),
+                    comment: format!("{peer_text}{port_text}"),
                 }));
             }
         }
@@ -296,8 +298,8 @@ fn peer_matches(
     matches
 }
 
-/// The ports of a rule, with their part of the comment: for each protocol one for all numbers, and one for
-/// each name.
+/// The ports of a rule, with their part of the comment. Each protocol has one match for all port numbers, and
+/// one for each named port.
 fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, String)> {
     let Some(ports) = &rule.ports else {
         return vec![(PortsMatch::Any, String::new())];
@@ -312,7 +314,9 @@ fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, 
             match &port.at {
                 PortMatch::Any => any = true,
                 PortMatch::Range(first, last) => numbers.push((*first, *last)),
-                PortMatch::Named(name) => _ = names.insert(name),
+                PortMatch::Named(name) => {
+                    names.insert(name);
+                }
             }
         }
 
@@ -402,7 +406,7 @@ fn isolate(
         [chain] => chain.clone(),
         _ => {
             chains.compact_sort();
-            let name = hashed(&format!("{}-all", short(direction)), &chains.join(" "));
+            let name = hashed(&format!("{}-all", chain_prefix(direction)), &chains.join(" "));
             let rules = chains.into_iter().map(RuleSpec::Jump).collect();
             entries.insert(Entry::Chain(Arc::new(ChainSpec {
                 name: name.clone(),
@@ -417,7 +421,7 @@ fn isolate(
     }
 }
 
-fn short(direction: Direction) -> &'static str {
+fn chain_prefix(direction: Direction) -> &'static str {
     match direction {
         Direction::Ingress => "in",
         Direction::Egress => "out",
@@ -426,7 +430,7 @@ fn short(direction: Direction) -> &'static str {
 
 /// The chain of a policy in a direction, as in `in/default/web`.
 pub fn chain_name(direction: Direction, policy: &ObjectKey) -> Name {
-    let full = format!("{}/{policy}", short(direction));
+    let full = format!("{}/{policy}", chain_prefix(direction));
     if full.len() <= NAME_LENGTH_MAX {
         return full.into();
     }

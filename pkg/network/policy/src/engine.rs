@@ -10,7 +10,7 @@ use svcnet_api::types::PodCidr;
 use svcnet_netlink::nft::Family;
 use svcnet_runtime::ops::shrink::Shrink as _;
 
-use crate::desired::{Element, Entry, Members, Name, PodSet, PodSets, pod_entries, pod_sets, policy_entries};
+use crate::desired::{Element, Entry, Members, PodSet, PodSets, pod_entries, pod_sets, policy_entries};
 use crate::layout::RELAYS;
 use crate::model::{Direction, Namespaces, ObjectKey, Policy};
 use crate::plan::{BaseChain, Delta, Isolation, Plan};
@@ -19,7 +19,11 @@ use crate::shared::{IndexedView, SharedView};
 use crate::view::{Labels, PodFacts, of_namespace};
 
 /// An address and the direction in which it is isolated.
-type IsolatedAddress = (Direction, IpAddr);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct IsolatedAddress {
+    direction: Direction,
+    address: IpAddr,
+}
 
 #[derive(Debug)]
 pub struct Engine {
@@ -28,17 +32,19 @@ pub struct Engine {
     pod_sets: PodSets,
     /// How many policies, pods and nodes contribute each entry.
     entries: RefCounts<Entry>,
-    /// The entries that isolate. An address may have several while two pods share it; the first applies, and
+    /// The isolation entries. An address may have several while two pods share it; the first applies, and
     /// `None`, which allows nothing, sorts before all chains.
-    isolated: BTreeSet<(Direction, IpAddr, Option<Name>)>,
-    of_pods: HashMap<ObjectKey, BTreeSet<Entry>>,
-    of_policies: HashMap<ObjectKey, Vec<Entry>>,
-    of_nodes: HashMap<String, Vec<Entry>>,
+    isolated: BTreeSet<(IsolatedAddress, Isolation)>,
+    /// The entries that each pod, policy and node contributes.
+    entries_by_pod: HashMap<ObjectKey, BTreeSet<Entry>>,
+    entries_by_policy: HashMap<ObjectKey, Vec<Entry>>,
+    entries_by_node: HashMap<String, Vec<Entry>>,
     /// The base chains of the last plan.
     hooked: BTreeSet<BaseChain>,
     /// Entries that have changed since the last plan, and whether they existed then.
     touched: HashMap<Entry, bool>,
-    touched_places: HashMap<IsolatedAddress, Option<Isolation>>,
+    /// Addresses whose isolation has changed since the last plan, with their isolation then.
+    touched_addresses: HashMap<IsolatedAddress, Option<Isolation>>,
 }
 
 impl Engine {
@@ -50,12 +56,12 @@ impl Engine {
             pod_sets: PodSets::default(),
             entries: RefCounts::default(),
             isolated: BTreeSet::new(),
-            of_pods: HashMap::new(),
-            of_policies: HashMap::new(),
-            of_nodes: HashMap::new(),
+            entries_by_pod: HashMap::new(),
+            entries_by_policy: HashMap::new(),
+            entries_by_node: HashMap::new(),
             hooked: BTreeSet::new(),
             touched: HashMap::new(),
-            touched_places: HashMap::new(),
+            touched_addresses: HashMap::new(),
         }
     }
 
@@ -70,59 +76,57 @@ impl Engine {
     /// All desired entries.
     pub fn entries(&self) -> BTreeSet<Entry> {
         let mut entries: BTreeSet<Entry> = self.shared_entries().cloned().collect();
-        for (direction, address) in self.isolated_places() {
-            if let Some(chain) = self.isolation((direction, address)) {
-                entries.insert(Entry::Isolated(direction, address, chain));
+        for target in self.isolated_addresses() {
+            if let Some(chain) = self.isolation(target) {
+                entries.insert(Entry::Isolated(target.direction, target.address, chain));
             }
         }
         entries
     }
 
     pub fn entry_count(&self) -> usize {
-        self.entries.0.len()
+        self.entries.len()
     }
 
     /// The number of addresses that are isolated in any direction.
     pub fn isolated_count(&self) -> usize {
-        let addresses: BTreeSet<IpAddr> = self.isolated.iter().map(|(_, address, _)| *address).collect();
+        let addresses: BTreeSet<IpAddr> = self.isolated.iter().map(|(target, _)| target.address).collect();
         addresses.len()
     }
 
     /// All entries except isolation entries.
     fn shared_entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries
-            .0
             .keys()
             .filter(|entry| !matches!(entry, Entry::Isolated(..)))
     }
 
-    fn isolated_places(&self) -> BTreeSet<IsolatedAddress> {
-        self.isolated
-            .iter()
-            .map(|(direction, address, _)| (*direction, *address))
-            .collect()
+    fn isolated_addresses(&self) -> BTreeSet<IsolatedAddress> {
+        self.isolated.iter().map(|(target, _)| *target).collect()
     }
 
     /// Takes the changes since the last call. If the kernel rejects them, call [`take_all`](Self::take_all)
     /// next.
     pub fn take_plan(&mut self) -> Plan {
-        self.of_pods.shrink_if_sparse();
-        self.of_policies.shrink_if_sparse();
-        self.of_nodes.shrink_if_sparse();
+        self.entries_by_pod.shrink_if_sparse();
+        self.entries_by_policy.shrink_if_sparse();
+        self.entries_by_node.shrink_if_sparse();
 
         let mut delta = Delta::default();
         for (entry, existed) in mem::take(&mut self.touched) {
-            match (existed, self.entries.0.contains_key(&entry)) {
+            match (existed, self.entries.contains(&entry)) {
                 (false, true) => delta.added.push(entry),
                 (true, false) => delta.removed.push(entry),
                 (true, true) | (false, false) => {}
             }
         }
 
-        for (place, previous) in mem::take(&mut self.touched_places) {
-            let isolation = self.isolation(place);
+        for (target, previous) in mem::take(&mut self.touched_addresses) {
+            let isolation = self.isolation(target);
             if previous != isolation {
-                delta.isolation.insert(place, (previous, isolation));
+                delta
+                    .isolation
+                    .insert((target.direction, target.address), (previous, isolation));
             }
         }
 
@@ -137,19 +141,19 @@ impl Engine {
     /// A plan for empty tables.
     pub fn take_all(&mut self) -> Plan {
         self.touched = HashMap::new();
-        self.touched_places = HashMap::new();
+        self.touched_addresses = HashMap::new();
         self.hooked = self.isolating();
 
-        let delta = Delta {
+        let mut delta = Delta {
             added: self.shared_entries().cloned().collect(),
-            isolation: self
-                .isolated_places()
-                .into_iter()
-                .map(|place| (place, (None, self.isolation(place))))
-                .collect(),
             hooked: self.hooked.clone(),
             ..Delta::default()
         };
+        for target in self.isolated_addresses() {
+            let change = (None, self.isolation(target));
+            delta.isolation.insert((target.direction, target.address), change);
+        }
+
         Plan::of_delta(delta, &self.families)
     }
 
@@ -169,9 +173,13 @@ impl Engine {
         for direction in Direction::BOTH {
             for lowest in lowest_addresses {
                 let family = Family::of(lowest);
-                if let Some((found, address, _)) = self.isolated.range((direction, lowest, None)..).next()
-                    && *found == direction
-                    && Family::of(*address) == family
+                let first = IsolatedAddress {
+                    direction,
+                    address: lowest,
+                };
+                if let Some((found, _)) = self.isolated.range((first, None)..).next()
+                    && found.direction == direction
+                    && Family::of(found.address) == family
                 {
                     chains.insert((family, direction));
                 }
@@ -181,14 +189,14 @@ impl Engine {
     }
 
     pub(crate) fn is_isolated(&self, address: IpAddr) -> bool {
-        self.isolation((Direction::Ingress, address)).is_some()
-            || self.isolation((Direction::Egress, address)).is_some()
+        Direction::BOTH
+            .into_iter()
+            .any(|direction| self.isolation(IsolatedAddress { direction, address }).is_some())
     }
 
-    fn isolation(&self, (direction, address): IsolatedAddress) -> Option<Isolation> {
-        let (found_direction, found_address, chain) =
-            self.isolated.range((direction, address, None)..).next()?;
-        if *found_direction != direction || *found_address != address {
+    fn isolation(&self, target: IsolatedAddress) -> Option<Isolation> {
+        let (found, chain) = self.isolated.range((target, None)..).next()?;
+        if *found != target {
             return None;
         }
         Some(chain.clone())
@@ -206,8 +214,9 @@ impl Engine {
         }
 
         if let Entry::Isolated(direction, address, chain) = entry {
-            self.touch_place((direction, address));
-            self.isolated.insert((direction, address, chain));
+            let target = IsolatedAddress { direction, address };
+            self.touch_address(target);
+            self.isolated.insert((target, chain));
         } else {
             self.touched.entry(entry).or_insert(false);
         }
@@ -219,19 +228,23 @@ impl Engine {
         }
 
         if let Entry::Isolated(direction, address, chain) = entry {
-            self.touch_place((*direction, *address));
-            self.isolated.remove(&(*direction, *address, chain.clone()));
+            let target = IsolatedAddress {
+                direction: *direction,
+                address: *address,
+            };
+            self.touch_address(target);
+            self.isolated.remove(&(target, chain.clone()));
         } else {
             self.touched.entry(entry.clone()).or_insert(true);
         }
     }
 
-    fn touch_place(&mut self, place: IsolatedAddress) {
-        let isolation = self.isolation(place);
-        self.touched_places.entry(place).or_insert(isolation);
+    fn touch_address(&mut self, target: IsolatedAddress) {
+        let isolation = self.isolation(target);
+        self.touched_addresses.entry(target).or_insert(isolation);
     }
 
-    /// Replaces what a pod, policy or node contributes.
+    /// Replaces the entries that a pod, policy or node contributes.
     fn replace<'a>(
         &mut self,
         previous: impl IntoIterator<Item = &'a Entry>,
@@ -295,13 +308,13 @@ impl Engine {
             .as_ref()
             .map(|policy| policy_entries(key, policy))
             .unwrap_or_default();
-        let previous = self.of_policies.remove(key).unwrap_or_default();
+        let previous = self.entries_by_policy.remove(key).unwrap_or_default();
         self.replace(&previous, &entries);
         if !entries.is_empty() {
-            self.of_policies.insert(key.clone(), entries);
+            self.entries_by_policy.insert(key.clone(), entries);
         }
 
-        // Members of sets that are new or no longer needed.
+        // Refresh the members of sets that are new or no longer needed.
         let mut affected = BTreeSet::new();
         for set in policy.iter().flat_map(pod_sets) {
             if self.pod_sets.add(&set) {
@@ -314,7 +327,7 @@ impl Engine {
             }
         }
 
-        // Pods that the policy starts or ceases to isolate.
+        // Refresh the pods that the policy starts or stops isolating.
         let same_types = before.as_ref().map(isolated_directions) == policy.as_ref().map(isolated_directions);
         let view = self.view();
         for (key, pod) in of_namespace(&view.pods, &key.namespace).filter(|(_, pod)| pod.local) {
@@ -374,10 +387,10 @@ impl Engine {
         };
         drop(view);
 
-        let previous = self.of_pods.remove(key).unwrap_or_default();
+        let previous = self.entries_by_pod.remove(key).unwrap_or_default();
         self.replace(previous.difference(&entries), entries.difference(&previous));
         if !entries.is_empty() {
-            self.of_pods.insert(key.clone(), entries);
+            self.entries_by_pod.insert(key.clone(), entries);
         }
     }
 
@@ -390,10 +403,10 @@ impl Engine {
             .map(|address| Entry::Element(RELAYS.into(), Element { address, port: None }))
             .collect();
 
-        let previous = self.of_nodes.remove(node).unwrap_or_default();
+        let previous = self.entries_by_node.remove(node).unwrap_or_default();
         self.replace(&previous, &entries);
         if !entries.is_empty() {
-            self.of_nodes.insert(node.to_string(), entries);
+            self.entries_by_node.insert(node.to_string(), entries);
         }
     }
 

@@ -39,9 +39,9 @@
 //! makes the kernel walk the verdict map, whose length is the number of isolated pods on this node.
 //!
 //! Every packet of the host passes the base chains, so each exists only while it isolates a pod. The chains
-//! that they lead to always exist: they make the kernel track connections, which shows who opened one before
-//! a policy came into force. The sets of drops exist only with their base chain, because the kernel scans
-//! every set with timeouts once a second.
+//! that they jump to always exist: they make the kernel track connections, so that the client of a connection
+//! is known even if it predates a policy. The sets of drops exist only with their base chain, because the kernel
+//! scans every set with timeouts once a second.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -103,7 +103,7 @@ pub(crate) fn drops(direction: Direction) -> &'static str {
 }
 
 /// The fields with the address of the isolated end, and of the other one.
-fn ends(direction: Direction) -> [Field; 2] {
+fn address_fields(direction: Direction) -> [Field; 2] {
     match direction {
         Direction::Ingress => [Field::ReplySaddr, Field::OriginalSaddr],
         Direction::Egress => [Field::OriginalSaddr, Field::ReplySaddr],
@@ -133,13 +133,16 @@ fn address_and_port(family: Family) -> &'static [DataType] {
 
 pub(crate) fn base(direction: Direction) -> Chain {
     // Egress of the client comes before ingress of the endpoint.
-    let priority = PRIORITY_FILTER + i32::from(direction == Direction::Ingress);
+    let priority = match direction {
+        Direction::Egress => PRIORITY_FILTER,
+        Direction::Ingress => PRIORITY_FILTER + 1,
+    };
     Chain::base(map(direction), ChainKind::Filter, Hook::Postrouting, priority)
 }
 
 pub(crate) fn base_rules(family: Family, direction: Direction) -> [Rule; 2] {
     let pods = pods(direction);
-    let [own, _] = ends(direction);
+    let [own, _] = address_fields(direction);
     let payload = match direction {
         Direction::Ingress => Field::Daddr,
         Direction::Egress => Field::Saddr,
@@ -194,7 +197,7 @@ pub fn ruleset(family: Family) -> Ruleset {
         let pods = pods(direction);
         let map = map(direction);
         let selves = selves(direction);
-        let [own, other] = ends(direction);
+        let [own, other] = address_fields(direction);
         let both = [Field::OriginalSaddr, Field::ReplySaddr];
 
         ruleset = ruleset
@@ -308,7 +311,7 @@ fn rule(family: Family, chain: &str, spec: &RuleSpec) -> Rule {
     };
 
     if let PeerMatch::In(set) = peer {
-        let [_, other] = ends(direction);
+        let [_, other] = address_fields(direction);
         rule = rule.in_set(family, &[other], set);
     }
 

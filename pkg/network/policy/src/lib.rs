@@ -6,7 +6,7 @@
 //!   the difference, and [`apply`] applies it. [`layout`] describes the tables.
 //! - [`antispoofing`] drops frames of pods with the addresses of others.
 //! - [`attach`] lets a pod start once it is isolated.
-//! - [`userspace`] answers the proxy's relays, which hide the client from the kernel.
+//! - [`userspace`] evaluates policies for the proxy's relays, which hide the client from the kernel.
 //! - [`drops`] reports the connections that were denied recently.
 //!
 //! The role owns the tables `ip svcnet-policy`, `ip6 svcnet-policy` and `bridge svcnet-policy`.

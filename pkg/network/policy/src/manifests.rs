@@ -70,7 +70,7 @@ fn policy(kind: &Kind, value: &Value) -> anyhow::Result<(ObjectKey, Policy)> {
     let object =
         NetworkPolicy::deserialize(value).map_err(|error| schema::encode_error(kind, &error.to_string()))?;
 
-    // The API server accepts these, although they are invalid.
+    // The API server accepts some invalid policies, which are rejected here.
     let (policy, problems) =
         Policy::parse(&key.namespace, &object).map_err(|problem| invalid(&key, &problem))?;
     match problems.first() {

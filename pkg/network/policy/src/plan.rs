@@ -66,7 +66,7 @@ impl Plan {
     }
 
     pub fn of_delta(delta: Delta, families: &[Family]) -> Self {
-        // Operations for all tables, and for that of an address.
+        // `common` holds the operations for all tables, and `ops` those for the table of one family.
         let mut common = Vec::new();
         let mut ops = Vec::new();
 

@@ -35,7 +35,7 @@ impl Pods {
     }
 
     /// Handles a Pod change, as seen from the node `node`.
-    pub(crate) fn take(&mut self, engine: &mut Engine, change: Change<Pod>, node: &str) {
+    pub(crate) fn observe(&mut self, engine: &mut Engine, change: Change<Pod>, node: &str) {
         for Update { key, old } in self.index.take(change, |pod| Some(PodFacts::of(pod, node))) {
             if let Some(old) = old
                 && self.index.get(&key).is_none()
@@ -99,7 +99,8 @@ impl Pods {
                 if self.held.remove(&attachment.link) {
                     engine.release(&attachment.addresses);
                 }
-            } else if self.held.insert(attachment.link.clone()) {
+            } else if !self.held.contains(&attachment.link) {
+                self.held.insert(attachment.link.clone());
                 engine.hold(&attachment.addresses);
             }
         }

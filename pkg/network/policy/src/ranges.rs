@@ -16,7 +16,7 @@ pub fn union(family: Family, blocks: &[&Block]) -> Vec<Range> {
     let mut all: Vec<Range> = blocks
         .iter()
         .filter(|block| Family::of(block.net.addr()) == family)
-        .flat_map(|block| without(range(block.net), &block.except))
+        .flat_map(|block| subtract(range(block.net), &block.except))
         .collect();
     merge(&mut all);
     all
@@ -25,12 +25,12 @@ pub fn union(family: Family, blocks: &[&Block]) -> Vec<Range> {
 /// Sorts ranges and merges overlapping or adjacent ones.
 pub fn merge<T: Copy + Ord + Into<u128>>(ranges: &mut Vec<(T, T)>) {
     ranges.compact_sort();
-    ranges.dedup_by(|next, kept| {
-        let joined = next.0.into() <= kept.1.into().saturating_add(1);
-        if joined {
-            kept.1 = kept.1.max(next.1);
+    ranges.dedup_by(|(next_first, next_last), (_, last)| {
+        let is_contiguous = (*next_first).into() <= (*last).into().saturating_add(1);
+        if is_contiguous {
+            *last = (*last).max(*next_last);
         }
-        joined
+        is_contiguous
     });
 }
 
@@ -38,30 +38,30 @@ fn range(net: IpNet) -> Range {
     (number(net.network()), number(net.broadcast()))
 }
 
-fn without(whole: Range, holes: &[IpNet]) -> Vec<Range> {
+fn subtract(whole: Range, holes: &[IpNet]) -> Vec<Range> {
     let mut holes: Vec<Range> = holes.iter().map(|net| range(*net)).collect();
     merge(&mut holes);
 
-    let mut left = Vec::new();
+    let mut remaining = Vec::new();
     let (mut from, end) = whole;
     for (first, last) in holes {
         if from > end {
             break;
         }
         if first > from {
-            left.push((from, end.min(first - 1)));
+            remaining.push((from, end.min(first - 1)));
         }
 
         let Some(after_hole) = last.checked_add(1) else {
-            return left;
+            return remaining;
         };
         from = from.max(after_hole);
     }
 
     if from <= end {
-        left.push((from, end));
+        remaining.push((from, end));
     }
-    left
+    remaining
 }
 
 fn number(address: IpAddr) -> u128 {

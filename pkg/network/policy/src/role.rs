@@ -167,7 +167,7 @@ impl PolicyRole {
             .build()
             .context("start the policy thread")?;
         let (exited, has_exited) = oneshot::channel();
-        let generations = follow_generation(Socket::open()?, self.ruleset_changed.clone());
+        let generations = poll_generation(Socket::open()?, self.ruleset_changed.clone());
 
         std::thread::Builder::new()
             .name("policy".into())
@@ -188,14 +188,17 @@ impl PolicyRole {
 
 /// Signals each change of the node's rulesets within a second. It polls with the other timers of the process,
 /// so that the policy thread can sleep.
-async fn follow_generation(mut socket: Socket, changed: Arc<Notify>) -> Infallible {
+async fn poll_generation(mut socket: Socket, changed: Arc<Notify>) -> Infallible {
     let mut ticks = svcnet_runtime::ticks::every(Duration::from_secs(1));
     let mut known = None;
     loop {
         ticks.tick().await;
         let generation = socket.generation().ok();
-        if generation.is_none() || std::mem::replace(&mut known, generation) != generation {
+        if generation.is_none() || generation != known {
             changed.notify_one();
+        }
+        if generation.is_some() {
+            known = generation;
         }
     }
 }
@@ -208,11 +211,13 @@ impl Reconciler for PolicyRole {
         let deadline = self.starting.iter().map(|pod| pod.deadline).min();
         let is_listed = self.is_listed();
         tokio::select! {
-            Some(change) = self.namespace_changes.recv() => self.take_namespaces(change),
-            Some(change) = self.pod_changes.recv() => self.pods.take(&mut self.engine, change, &self.node),
-            Some(change) = self.policy_changes.recv() => self.take_policies(change),
-            Some(change) = if_any(self.node_changes.as_mut().map(mpsc::Receiver::recv)) => self.take_nodes(change),
-            Some(request) = self.requests.recv() => self.take_request(request),
+            Some(change) = self.namespace_changes.recv() => self.observe_namespaces(change),
+            Some(change) = self.pod_changes.recv() => self.pods.observe(&mut self.engine, change, &self.node),
+            Some(change) = self.policy_changes.recv() => self.observe_policies(change),
+            Some(change) = if_any(self.node_changes.as_mut().map(mpsc::Receiver::recv)) => {
+                self.observe_nodes(change);
+            }
+            Some(request) = self.requests.recv() => self.handle_request(request),
             () = self.ruleset_changed.notified(), if is_listed => return Some(self.check()),
             () = if_any(deadline.map(sleep_until)) => {
                 self.expire();
@@ -279,7 +284,7 @@ impl Reconciler for PolicyRole {
 }
 
 impl PolicyRole {
-    fn take_namespaces(&mut self, change: Change<Namespace>) {
+    fn observe_namespaces(&mut self, change: Change<Namespace>) {
         let updates = self.namespaces.take(change, |namespace| {
             Some(namespace.metadata.labels.clone().unwrap_or_default())
         });
@@ -289,7 +294,7 @@ impl PolicyRole {
         }
     }
 
-    fn take_policies(&mut self, change: Change<NetworkPolicy>) {
+    fn observe_policies(&mut self, change: Change<NetworkPolicy>) {
         self.has_policies |= matches!(change, Change::Reset(_));
         let known: Vec<ObjectKey> = self.engine.view().policies.keys().cloned().collect();
 
@@ -315,7 +320,7 @@ impl PolicyRole {
         }
     }
 
-    fn take_nodes(&mut self, change: Change<Node>) {
+    fn observe_nodes(&mut self, change: Change<Node>) {
         let updates = self.relays.take(change, |node| {
             if node.metadata.name.as_ref() == Some(&self.node) {
                 Some(pod_cidrs(node))
@@ -351,8 +356,9 @@ impl PolicyRole {
             .collect();
         // A kernel may lack the netlink interface of conntrack, which must not keep pods from starting.
         if let Err(error) = former_flows::delete(&mut self.socket, &isolated)
-            && !std::mem::replace(&mut self.has_flow_failure, true)
+            && !self.has_flow_failure
         {
+            self.has_flow_failure = true;
             tracing::warn!(%error, "cannot delete the former connections of an isolated pod's address");
         }
 
@@ -362,7 +368,7 @@ impl PolicyRole {
         }
     }
 
-    fn take_request(&mut self, request: Request) {
+    fn handle_request(&mut self, request: Request) {
         self.attachments_changed = true;
         match request {
             Request::Attach(attachment, result) => {
@@ -400,7 +406,8 @@ impl PolicyRole {
             .set(&mut self.socket, self.pods.attached.values())
         {
             Err(error) if error.is_unsupported() => {
-                if !std::mem::replace(&mut self.reported_no_bridge_tables, true) {
+                if !self.reported_no_bridge_tables {
+                    self.reported_no_bridge_tables = true;
                     tracing::warn!(%error, "anti-spoofing is disabled: the kernel lacks nf_tables support for bridges");
                 }
                 0

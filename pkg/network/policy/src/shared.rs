@@ -43,15 +43,15 @@ impl IndexedView {
     }
 
     pub(crate) fn is_held(&self, address: IpAddr) -> bool {
-        self.held.0.contains_key(&address)
+        self.held.contains(&address)
     }
 
     /// Sets a namespace; `None` removes it.
     pub(crate) fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         match labels {
-            Some(labels) => _ = self.view.namespaces.insert(name.to_string(), labels),
-            None => _ = self.view.namespaces.remove(name),
-        }
+            Some(labels) => self.view.namespaces.insert(name.to_string(), labels),
+            None => self.view.namespaces.remove(name),
+        };
     }
 
     /// Sets a pod; `None` removes it.

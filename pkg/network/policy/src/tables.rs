@@ -13,6 +13,8 @@ use crate::model::Direction;
 const COMPARED_ENTRIES_MAX: usize = 5_000;
 /// Number of checks between full comparisons of large tables.
 const COMPARE_EVERY: u32 = 60;
+/// The number of rules in a base chain.
+const BASE_RULE_COUNT: usize = 2;
 
 #[derive(Debug)]
 pub(crate) struct Tables {
@@ -94,26 +96,33 @@ impl Tables {
     /// Whether the first two chains of each direction have their rules, which a flush would delete.
     fn has_first_rules(&self, socket: &mut Socket, engine: &Engine) -> Result<bool, Error> {
         for family in &self.families {
-            for (direction, rules) in [(Direction::Egress, 5), (Direction::Ingress, 6)] {
-                let base_rules = if engine.is_hooked(*family, direction) {
-                    2
-                } else {
-                    0
+            for direction in [Direction::Egress, Direction::Ingress] {
+                if engine.is_hooked(*family, direction)
+                    && !has_rule_count(socket, *family, map(direction), BASE_RULE_COUNT)?
+                {
+                    return Ok(false);
+                }
+
+                // Only ingress has a rule for relays.
+                let count = match direction {
+                    Direction::Egress => 5,
+                    Direction::Ingress => 6,
                 };
-                for (chain, rules) in [(map(direction), base_rules), (pods(direction), rules)] {
-                    if rules == 0 {
-                        continue;
-                    }
-                    match socket.rules_in(&table(*family), Some(chain)) {
-                        Ok(found) if found.len() == rules => {}
-                        Ok(_) => return Ok(false),
-                        Err(error) if error.errno() == Some(nix::errno::Errno::ENOENT) => return Ok(false),
-                        Err(error) => return Err(error),
-                    }
+                if !has_rule_count(socket, *family, pods(direction), count)? {
+                    return Ok(false);
                 }
             }
         }
 
         Ok(true)
+    }
+}
+
+/// Whether the chain exists and has this many rules.
+fn has_rule_count(socket: &mut Socket, family: Family, chain: &str, count: usize) -> Result<bool, Error> {
+    match socket.rules_in(&table(family), Some(chain)) {
+        Ok(rules) => Ok(rules.len() == count),
+        Err(error) if error.errno() == Some(nix::errno::Errno::ENOENT) => Ok(false),
+        Err(error) => Err(error),
     }
 }

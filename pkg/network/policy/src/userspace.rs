@@ -72,7 +72,8 @@ impl Evaluator {
     fn evaluate_in(
         &self,
         view: &IndexedView,
-        (client, from): (Client<'_>, ConnectionEnd<'_>),
+        client: Client<'_>,
+        from: ConnectionEnd<'_>,
         endpoint: SocketAddr,
         protocol: Protocol,
     ) -> PolicyDecision {
@@ -120,9 +121,11 @@ impl Evaluator {
         self.0.is_listed.store(true, Ordering::Release);
         // Avoid 0, which means that the lists are incomplete.
         let version = self.0.view.read().version + 1;
-        self.0
-            .changes
-            .send_if_modified(|published| std::mem::replace(published, version) != version);
+        self.0.changes.send_if_modified(|published| {
+            let is_changed = *published != version;
+            *published = version;
+            is_changed
+        });
     }
 }
 
@@ -136,7 +139,7 @@ impl ConnectionPolicy for Evaluator {
         let pod = match client {
             Client::Address(address) if view.is_held(address) => return PolicyDecision::Denied,
             Client::Address(address) => {
-                return self.evaluate_in(&view, (client, view.end_at(address)), endpoint, protocol);
+                return self.evaluate_in(&view, client, view.end_at(address), endpoint, protocol);
             }
             Client::Pod(pod) => pod,
         };
@@ -162,7 +165,7 @@ impl ConnectionPolicy for Evaluator {
             address: address.copied().unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
             pod: Some(known),
         };
-        self.evaluate_in(&view, (client, from), endpoint, protocol)
+        self.evaluate_in(&view, client, from, endpoint, protocol)
     }
 
     fn changes(&self) -> watch::Receiver<u64> {

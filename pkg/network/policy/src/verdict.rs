@@ -106,7 +106,7 @@ impl View {
 
     fn allows(&self, rule: &Rule, peer: ConnectionEnd<'_>, to: ConnectionEnd<'_>, target: Target) -> bool {
         if let Some(peers) = &rule.peers
-            && !peers.iter().any(|wanted| self.matches_peer(wanted, peer))
+            && !peers.iter().any(|allowed| self.matches_peer(allowed, peer))
         {
             return false;
         }
@@ -116,8 +116,8 @@ impl View {
             .is_none_or(|ports| ports.iter().any(|port| matches_port(port, to, target)))
     }
 
-    fn matches_peer(&self, wanted: &Peer, peer: ConnectionEnd<'_>) -> bool {
-        match wanted {
+    fn matches_peer(&self, allowed: &Peer, peer: ConnectionEnd<'_>) -> bool {
+        match allowed {
             Peer::Pods(selector) => peer
                 .pod
                 .is_some_and(|(key, pod)| self.selects(selector, key, pod)),

@@ -128,7 +128,7 @@ impl View {
                 .namespaces
                 .get(namespace)
                 // The labels of an unknown namespace are unknown too.
-                .is_some_and(|of| labels.matches_labels(Some(of))),
+                .is_some_and(|own| labels.matches_labels(Some(own))),
         }
     }
 

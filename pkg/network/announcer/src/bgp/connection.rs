@@ -120,7 +120,8 @@ impl Connection {
                 }
             }
 
-            self.buffer.drain(..std::mem::take(&mut self.parsed));
+            self.buffer.drain(..self.parsed);
+            self.parsed = 0;
             self.buffer.reserve(LENGTH_MAX);
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
                 return Err(Failure::new("the router closed the connection"));

@@ -1,4 +1,4 @@
-//! The sessions of this node, and the routes for each. Pure.
+//! Computes this node's BGP sessions and the routes of each, without I/O.
 //!
 //! There is no election: every node that can serve an address advertises it, and the router balances.
 
@@ -24,11 +24,11 @@ pub(super) struct Desired {
     pub(super) addresses: BTreeMap<IpAddr, Address>,
     /// The addresses of this node.
     pub(super) own: Vec<IpAddr>,
-    advertisements: Vec<Usable>,
-    /// How many addresses each source stands for. An aggregate is advertised while it has any.
+    advertisements: Vec<ResolvedAdvertisement>,
+    /// The number of addresses that share each source. An aggregate is advertised while it has any.
     sources: BTreeMap<Source, usize>,
-    /// How many addresses have each aggregate that exceeds its pool, by the index of its advertisement.
-    oversized: BTreeMap<(usize, IpNet), usize>,
+    /// The number of addresses in each oversized aggregate.
+    oversized: BTreeMap<OversizedAggregate, usize>,
     /// The problems that do not depend on Services.
     invalid: Vec<Problem>,
 }
@@ -44,7 +44,7 @@ pub(super) struct Address {
     /// The peers that get the address from this node, or why none does.
     pub(super) peers: Result<BTreeSet<String>, &'static str>,
     sources: BTreeSet<Source>,
-    oversized: BTreeSet<(usize, IpNet)>,
+    oversized: BTreeSet<OversizedAggregate>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -63,9 +63,17 @@ struct Source {
     needs_ingress: bool,
 }
 
+/// An aggregate that exceeds its pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct OversizedAggregate {
+    /// An index into [`Desired::advertisements`].
+    advertisement: usize,
+    prefix: IpNet,
+}
+
 /// A valid advertisement whose communities are known.
 #[derive(Debug, Clone, PartialEq)]
-struct Usable {
+struct ResolvedAdvertisement {
     key: ObjectKey,
     advertisement: Advertisement,
     attributes: Attributes,
@@ -87,7 +95,7 @@ impl Desired {
         desired.add_errors(Kind::Advertisement, &bgp.advertisements);
         desired.add_errors(Kind::Community, &bgp.communities);
         desired.add_sessions(bgp, node);
-        desired.advertisements = desired.usable(bgp);
+        desired.advertisements = desired.resolve_advertisements(bgp);
 
         let addresses: BTreeSet<IpAddr> = view
             .services
@@ -160,8 +168,8 @@ impl Desired {
             .map(|(source, _)| source)
             .take_while(|source| source.prefix == prefix);
         for source in sources {
-            let usable = &self.advertisements[source.advertisement];
-            if !usable.reaches(name, session, prefix.addr()) {
+            let resolved = &self.advertisements[source.advertisement];
+            if !resolved.applies_to(name, session, prefix.addr()) {
                 continue;
             }
 
@@ -172,10 +180,10 @@ impl Desired {
             route.needs_ingress &= source.needs_ingress;
 
             let attributes = &mut route.attributes;
-            attributes.communities.extend(&usable.attributes.communities);
+            attributes.communities.extend(&resolved.attributes.communities);
             attributes.local_preference = attributes
                 .local_preference
-                .max(usable.attributes.local_preference);
+                .max(resolved.attributes.local_preference);
         }
 
         combined
@@ -183,13 +191,14 @@ impl Desired {
 
     pub(super) fn problems(&self) -> Vec<Problem> {
         let mut problems = self.invalid.clone();
-        for (advertisement, aggregate) in self.oversized.keys() {
+        for oversized in self.oversized.keys() {
+            let aggregate = oversized.prefix;
             let text = format!(
                 "the aggregate {aggregate} exceeds the pool, so its addresses are advertised one by one"
             );
             problems.push(problem(
                 Kind::Advertisement,
-                &self.advertisements[*advertisement].key,
+                &self.advertisements[oversized.advertisement].key,
                 &text,
             ));
         }
@@ -209,22 +218,26 @@ impl Desired {
         let mut sources = BTreeSet::new();
         let mut oversized = BTreeSet::new();
         for (key, service) in view.services_of(address) {
-            let mut selecting: Vec<(usize, &Usable)> = self.advertisements.iter().enumerate().collect();
-            selecting.retain(|(_, usable)| usable.advertisement.selects(pool, &service.labels));
+            let mut selecting: Vec<(usize, &ResolvedAdvertisement)> =
+                self.advertisements.iter().enumerate().collect();
+            selecting.retain(|(_, resolved)| resolved.advertisement.selects(pool, &service.labels));
             if service.class.as_deref() != class || selecting.is_empty() {
                 continue;
             }
 
-            selecting.retain(|(_, usable)| usable.advertisement.selects_node(&node.labels));
-            let outcome = match obstacle(node, service, view.reach(key, address)) {
-                Some(obstacle) => Err(obstacle),
+            selecting.retain(|(_, resolved)| resolved.advertisement.selects_node(&node.labels));
+            let outcome = match ineligibility(node, service, view.serving_endpoints(key, address)) {
+                Some(ineligibility) => Err(ineligibility),
                 None if selecting.is_empty() => Err("its BGPAdvertisements select other nodes"),
                 None => {
-                    for &(index, usable) in &selecting {
-                        let prefix = match usable.advertisement.prefix(address, pool) {
+                    for &(index, resolved) in &selecting {
+                        let prefix = match resolved.advertisement.prefix(address, pool) {
                             Ok(prefix) => prefix,
                             Err(aggregate) => {
-                                oversized.insert((index, aggregate));
+                                oversized.insert(OversizedAggregate {
+                                    advertisement: index,
+                                    prefix: aggregate,
+                                });
                                 address.into()
                             }
                         };
@@ -255,13 +268,13 @@ impl Desired {
     fn peers(
         &self,
         address: IpAddr,
-        advertisements: &[(usize, &Usable)],
+        advertisements: &[(usize, &ResolvedAdvertisement)],
     ) -> Result<BTreeSet<String>, &'static str> {
         let mut peers = BTreeSet::new();
         for (name, session) in &self.sessions {
             if advertisements
                 .iter()
-                .any(|(_, usable)| usable.reaches(name, session, address))
+                .any(|(_, resolved)| resolved.applies_to(name, session, address))
             {
                 peers.insert(name.clone());
             }
@@ -325,8 +338,8 @@ impl Desired {
     }
 
     /// An advertisement with an unknown community is not used: the community may restrict propagation.
-    fn usable(&mut self, bgp: &Configuration) -> Vec<Usable> {
-        let mut usable = Vec::new();
+    fn resolve_advertisements(&mut self, bgp: &Configuration) -> Vec<ResolvedAdvertisement> {
+        let mut resolved = Vec::new();
         for (key, advertisement) in bgp.advertisements.iter() {
             let Some(advertisement) = &advertisement.valid else {
                 continue;
@@ -351,7 +364,7 @@ impl Desired {
                     let mut attributes = Attributes::default();
                     attributes.local_preference = advertisement.local_preference;
                     attributes.communities = communities;
-                    usable.push(Usable {
+                    resolved.push(ResolvedAdvertisement {
                         key: key.clone(),
                         advertisement: advertisement.clone(),
                         attributes,
@@ -364,13 +377,13 @@ impl Desired {
             }
         }
 
-        usable
+        resolved
     }
 }
 
-impl Usable {
+impl ResolvedAdvertisement {
     /// Whether the advertisement sends an address to the session `name`.
-    fn reaches(&self, name: &str, session: &Session, address: IpAddr) -> bool {
+    fn applies_to(&self, name: &str, session: &Session, address: IpAddr) -> bool {
         let peers = self.advertisement.peers();
         let is_listed = peers.is_empty() || peers.iter().any(|peer| peer == name);
         is_listed && session.peer.carries(address)
@@ -387,7 +400,9 @@ fn subtract<K: Ord>(counts: &mut BTreeMap<K, usize>, keys: &BTreeSet<K>) {
     for key in keys {
         match counts.get_mut(key) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => _ = counts.remove(key),
+            _ => {
+                counts.remove(key);
+            }
         }
     }
 }
@@ -411,12 +426,12 @@ fn problem(kind: Kind, key: &ObjectKey, text: &str) -> Problem {
 
 /// Why clients should not use this node. As in MetalLB, only a failed pod network counts among the Node's
 /// conditions: a node that has merely lost the API server keeps forwarding.
-fn obstacle(node: &Node, service: &Service, reach: ServingEndpoints) -> Option<&'static str> {
+fn ineligibility(node: &Node, service: &Service, endpoints: ServingEndpoints) -> Option<&'static str> {
     if node.is_excluded() {
         Some("this node is excluded from external load balancers by its label")
-    } else if !reach.anywhere {
+    } else if !endpoints.anywhere {
         Some("its Service has no ready endpoint")
-    } else if service.local && !reach.here {
+    } else if service.local && !endpoints.here {
         Some("externalTrafficPolicy is Local and this node has no ready endpoint")
     } else if node.health.fault == Some(NodeFault::PodNetwork) {
         Some("this node's pod network is not ready")

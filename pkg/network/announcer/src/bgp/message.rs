@@ -14,7 +14,7 @@ const MARKER: [u8; 16] = [0xff; 16];
 const HEADER_LENGTH: usize = 19;
 pub(super) const LENGTH_MAX: usize = 4096;
 const VERSION: u8 = 4;
-/// Stands for a 4-byte AS number in a 2-byte field.
+/// The placeholder for a 4-byte AS number in a 2-byte field.
 const AS_TRANS: u16 = 23456;
 const UNICAST: u8 = 1;
 const DEFAULT_LOCAL_PREFERENCE: u32 = 100;
@@ -33,17 +33,31 @@ const CAPABILITY_ROUTE_REFRESH: u8 = 2;
 const CAPABILITY_GRACEFUL_RESTART: u8 = 64;
 const CAPABILITY_FOUR_BYTE_ASN: u8 = 65;
 
-/// Flags and type codes of path attributes.
-const ORIGIN: (u8, u8) = (0x40, 1);
-const AS_PATH: (u8, u8) = (0x40, 2);
-const NEXT_HOP: (u8, u8) = (0x40, 3);
-const LOCAL_PREF: (u8, u8) = (0x40, 5);
-const COMMUNITIES: (u8, u8) = (0xc0, 8);
-const MP_REACH_NLRI: (u8, u8) = (0x80, 14);
-const MP_UNREACH_NLRI: (u8, u8) = (0x80, 15);
-const AS4_PATH: (u8, u8) = (0xc0, 17);
-const LARGE_COMMUNITY: (u8, u8) = (0xc0, 32);
+const ORIGIN: AttributeType = AttributeType::new(WELL_KNOWN, 1);
+const AS_PATH: AttributeType = AttributeType::new(WELL_KNOWN, 2);
+const NEXT_HOP: AttributeType = AttributeType::new(WELL_KNOWN, 3);
+const LOCAL_PREF: AttributeType = AttributeType::new(WELL_KNOWN, 5);
+const COMMUNITIES: AttributeType = AttributeType::new(OPTIONAL_TRANSITIVE, 8);
+const MP_REACH_NLRI: AttributeType = AttributeType::new(OPTIONAL, 14);
+const MP_UNREACH_NLRI: AttributeType = AttributeType::new(OPTIONAL, 15);
+const AS4_PATH: AttributeType = AttributeType::new(OPTIONAL_TRANSITIVE, 17);
+const LARGE_COMMUNITY: AttributeType = AttributeType::new(OPTIONAL_TRANSITIVE, 32);
+
+// The flags of path attributes.
+const WELL_KNOWN: u8 = 0x40;
+const OPTIONAL: u8 = 0x80;
+const OPTIONAL_TRANSITIVE: u8 = 0xc0;
 const FLAG_EXTENDED_LENGTH: u8 = 0x10;
+
+/// The "Restart State" bit in the first two bytes of the graceful restart capability.
+const FLAG_RESTARTED: u16 = 0x8000;
+
+/// The type of a path attribute.
+#[derive(Clone, Copy)]
+struct AttributeType {
+    flags: u8,
+    code: u8,
+}
 
 /// An address family identifier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,12 +99,18 @@ pub(super) struct Restart {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Notification(u8, u8);
 
-/// What the attributes of a route depend on, besides its configuration.
+/// The properties of a session that affect the attributes of its routes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sender {
     pub(super) asn: u32,
     pub(super) is_internal: bool,
     pub(super) has_four_byte_asn: bool,
+}
+
+impl AttributeType {
+    const fn new(flags: u8, code: u8) -> Self {
+        Self { flags, code }
+    }
 }
 
 impl Afi {
@@ -119,13 +139,15 @@ impl Notification {
     pub(super) const DECONFIGURED: Self = Self(6, 3);
 
     pub(super) fn encode(self) -> Vec<u8> {
-        frame(NOTIFICATION, &[self.0, self.1])
+        let Self(code, subcode) = self;
+        frame(NOTIFICATION, &[code, subcode])
     }
 }
 
 impl fmt::Display for Notification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = match (self.0, self.1) {
+        let Self(code, subcode) = *self;
+        let text = match (code, subcode) {
             (1, _) => "invalid message header",
             (2, 1) => "unsupported version",
             (2, 2) => "bad peer AS",
@@ -146,7 +168,7 @@ impl fmt::Display for Notification {
             (6, _) => "cease",
             _ => "unknown error",
         };
-        write!(f, "{text} ({}/{})", self.0, self.1)
+        write!(f, "{text} ({code}/{subcode})")
     }
 }
 
@@ -258,7 +280,8 @@ impl Open {
             has_restarted,
         }) = self.restart
         {
-            let mut value = (seconds | u16::from(has_restarted) << 15).to_be_bytes().to_vec();
+            let flags = if has_restarted { FLAG_RESTARTED } else { 0 };
+            let mut value = (flags | seconds).to_be_bytes().to_vec();
             for family in &self.families {
                 // The forwarding state is always preserved: it is in the kernel.
                 value.extend(family.unicast());
@@ -321,7 +344,7 @@ fn update(withdrawn: &[u8], attributes: &[u8], reachable: &[u8]) -> Vec<u8> {
     frame(UPDATE, &body)
 }
 
-fn attribute((flags, code): (u8, u8), value: &[u8]) -> Vec<u8> {
+fn attribute(AttributeType { flags, code }: AttributeType, value: &[u8]) -> Vec<u8> {
     match u8::try_from(value.len()) {
         Ok(length) => [&[flags, code, length], value].concat(),
         Err(_) => {

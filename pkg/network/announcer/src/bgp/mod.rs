@@ -39,15 +39,15 @@ use self::tables::{Routes, State, Status};
 pub(crate) use self::view::{Configuration, Kind};
 use crate::publish;
 
-/// How long the first sessions wait for the ingress. The end of their first routes makes routers drop the
-/// others, which they keep for twice as long.
+/// How long the first sessions wait for the ingress. Their End-of-RIB marker makes routers drop the routes of
+/// the previous process, which routers otherwise keep for twice this time.
 const INGRESS_WAIT: Duration = Duration::from_secs(15);
 
 /// For each address that a BGPAdvertisement selects: the routers that have a route to it through this node, or
 /// why none has.
 pub(crate) type Advertised = BTreeMap<IpAddr, Result<Vec<IpAddr>, String>>;
 
-struct Running {
+struct SessionHandle {
     peer: Peer,
     routes: Arc<Shared<Routes>>,
     status: Arc<Shared<Status>>,
@@ -62,7 +62,7 @@ pub(crate) struct Speaker {
     context: Context,
     desired: Arc<Shared<DesiredTable>>,
     advertised: watch::Sender<Advertised>,
-    sessions: BTreeMap<String, Running>,
+    sessions: BTreeMap<String, SessionHandle>,
     passwords: CachedPasswords,
     /// Notified after each change of a session's status.
     changed: Arc<Notify>,
@@ -87,12 +87,13 @@ impl Speaker {
         }
     }
 
-    /// Runs until shutdown, and returns when all connections are closed: the keeper must not inherit them.
+    /// Runs until shutdown, and returns when all connections are closed, because the process that keeps
+    /// sockets open during a restart must not inherit them.
     pub(crate) async fn run(mut self) {
         self.context
             .shutdown
             .clone()
-            .run_until_cancelled(self.follow())
+            .run_until_cancelled(self.reconcile())
             .await;
 
         for session in self.sessions.into_values() {
@@ -100,7 +101,7 @@ impl Speaker {
         }
     }
 
-    async fn follow(&mut self) {
+    async fn reconcile(&mut self) {
         self.desired.changed().await;
 
         let health = self.context.health.clone();
@@ -144,7 +145,7 @@ impl Speaker {
         }
     }
 
-    /// Passes the changes of the desired state to the sessions, and reports theirs.
+    /// Passes changes of the desired state to the sessions, and reports the sessions' status.
     fn apply(&mut self, has_ingress: bool) {
         let shared = self.desired.clone();
         let mut table = shared.lock();
@@ -198,7 +199,7 @@ impl Speaker {
         secrets
     }
 
-    fn start(&self, peer: &Peer, routes: Routes) -> Running {
+    fn start(&self, peer: &Peer, routes: Routes) -> SessionHandle {
         let labels = Labels::new(&[("peer", &peer.address.to_string())]);
         let session = Session {
             context: self.context.clone(),
@@ -209,7 +210,7 @@ impl Speaker {
             stop: self.context.shutdown.child_token(),
         };
 
-        Running {
+        SessionHandle {
             peer: peer.clone(),
             routes: session.routes.clone(),
             status: session.status.clone(),
@@ -308,27 +309,35 @@ impl Speaker {
         let peers = desired.peers.as_ref().map_err(ToString::to_string)?;
 
         let mut routers = Vec::new();
-        let mut why = String::new();
+        let mut last_error = String::new();
         for running in peers.iter().filter_map(|name| self.sessions.get(name)) {
             let router = running.peer.address.ip();
             let status = running.status.lock();
             match &status.state {
                 State::Established if status.covers(address) => routers.push(router),
                 State::Established => {
-                    why = format!(
+                    last_error = format!(
                         "the BGP session with {router} lacks the address family, or this node's ingress is not ready"
                     );
                 }
-                State::Connecting => why = format!("the BGP session with {router} is not established yet"),
-                State::Down(reason) => why = format!("the BGP session with {router} is down: {reason}"),
+                State::Connecting => {
+                    last_error = format!("the BGP session with {router} is not established yet")
+                }
+                State::Down(reason) => {
+                    last_error = format!("the BGP session with {router} is down: {reason}")
+                }
             }
         }
 
-        if routers.is_empty() { Err(why) } else { Ok(routers) }
+        if routers.is_empty() {
+            Err(last_error)
+        } else {
+            Ok(routers)
+        }
     }
 }
 
-impl Running {
+impl SessionHandle {
     fn is_current(&self, name: &str, desired: &Desired) -> bool {
         desired
             .sessions

@@ -1,4 +1,4 @@
-//! Limits the cached passwords to those of the present peers. Sessions read and write them.
+//! Removes the cached passwords that no peer uses any more. The sessions read and write the files.
 
 use std::collections::{BTreeMap, BTreeSet};
 

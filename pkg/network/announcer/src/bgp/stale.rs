@@ -1,4 +1,4 @@
-//! Tracks which entries of a table have changed since its reader last looked.
+//! Tracks which entries of a table have changed since they were last read.
 
 use std::collections::BTreeSet;
 

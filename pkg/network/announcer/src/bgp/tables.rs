@@ -1,4 +1,4 @@
-//! The tables that the tasks of BGP share. Each is updated in place and marks its changed entries, so that a
+//! The tables that the BGP tasks share. Each is updated in place and marks its changed entries, so that a
 //! change costs the same however many routes there are.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ pub(crate) struct Shared<T> {
     changed: Arc<Notify>,
 }
 
-/// The desired state, from the watches to the speaker.
+/// The desired state, which the watches write and the speaker reads.
 #[derive(Debug, Default)]
 pub(crate) struct DesiredTable {
     pub(super) desired: Desired,
@@ -30,7 +30,7 @@ pub(crate) struct DesiredTable {
     pub(super) stale_prefixes: Stale<IpNet>,
 }
 
-/// The routes for one router, from the speaker to its session.
+/// The routes for one router, which the speaker writes and the session reads.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     pub(super) prefixes: BTreeMap<IpNet, Attributes>,
@@ -39,7 +39,7 @@ pub(super) struct Routes {
     pub(super) stale: Stale<IpNet>,
 }
 
-/// What a router has received, from its session to the speaker.
+/// The state of a session and the prefixes that it has sent. The session writes it and the speaker reads it.
 #[derive(Debug, Default)]
 pub(super) struct Status {
     pub(super) state: State,

@@ -25,7 +25,7 @@ pub(crate) struct Configuration {
     pub(super) peers: Index<Configured<Peer>>,
     pub(super) advertisements: Index<Configured<Advertisement>>,
     pub(super) communities: Index<Configured<BTreeMap<String, Community>>>,
-    /// The names that are defined, and deleted ones that advertisements still use.
+    /// The community aliases that are defined, and deleted ones that advertisements still use.
     pub(super) aliases: BTreeMap<String, Community>,
     /// This node's pod CIDRs.
     pub(super) pod_cidrs: Vec<IpNet>,
@@ -73,9 +73,9 @@ impl Configuration {
     pub(crate) fn observe(&mut self, kind: Kind, change: Change<DynamicObject>) -> bool {
         let was_synced = self.is_synced();
         let is_changed = match kind {
-            Kind::Peer => take(&mut self.peers, change, Peer::read_stored),
-            Kind::Advertisement => take(&mut self.advertisements, change, Advertisement::read),
-            Kind::Community => take(&mut self.communities, change, bgp::aliases),
+            Kind::Peer => update_index(&mut self.peers, change, Peer::read_stored),
+            Kind::Advertisement => update_index(&mut self.advertisements, change, Advertisement::read),
+            Kind::Community => update_index(&mut self.communities, change, bgp::aliases),
         };
 
         let used: Vec<&CommunityRef> = self
@@ -103,11 +103,14 @@ impl Configuration {
         };
 
         let cidrs: Vec<IpNet> = node::pod_cidrs(own).iter().map(|cidr| cidr.net()).collect();
-        std::mem::replace(&mut self.pod_cidrs, cidrs) != self.pod_cidrs
+        let is_changed = cidrs != self.pod_cidrs;
+        self.pod_cidrs = cidrs;
+        is_changed
     }
 }
 
-fn take<T: Clone + PartialEq>(
+/// Applies a change to the index, and returns whether any entry has changed.
+fn update_index<T: Clone + PartialEq>(
     index: &mut Index<Configured<T>>,
     change: Change<DynamicObject>,
     read: fn(&Value) -> Result<T, Vec<FieldError>>,

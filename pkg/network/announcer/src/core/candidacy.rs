@@ -110,6 +110,7 @@ impl Core {
             return Fitness::Unfit;
         };
 
+        // A holder keeps its address even while its roles are not ready.
         let is_kept = self.tenures.has(address)
             && !self.last_resort.contains(&address)
             && (self.won.contains(&address) || !self.membership.is_taken_over(address));

@@ -102,10 +102,16 @@ impl Core {
         if matches!(host, Host::Silent(_)) && self.announced.owns(slot) {
             self.membership.send_now();
 
-            // The node that clients have used waits longest. Among equals, the lower MAC address does.
-            let is_used = self.tenures.is_used(slot.address);
-            let timeout =
-                DISPUTE_TIMEOUT * (1 + 2 * u32::from(is_used) + u32::from(self.precedes(slot, mac)));
+            // The node that clients have used waits longest. Among equals, the one with the lower MAC address
+            // waits longer.
+            let mut timeout = DISPUTE_TIMEOUT;
+            if self.tenures.is_used(slot.address) {
+                timeout += 2 * DISPUTE_TIMEOUT;
+            }
+            if self.precedes(slot, mac) {
+                timeout += DISPUTE_TIMEOUT;
+            }
+
             if self.announced.dispute(now, slot) >= timeout {
                 self.announced.yield_address(now, slot, mac, host);
                 return;

@@ -341,7 +341,7 @@ impl Segment {
     fn send_message(&mut self, from: usize, to: usize, mut message: Message) {
         if self.hosts[from].is_legacy || self.hosts[to].is_legacy {
             match &mut message.body {
-                Body::Heartbeat(beat) => _ = Versions::take(&mut beat.macs),
+                Body::Heartbeat(heartbeat) => _ = Versions::take(&mut heartbeat.macs),
                 Body::Holdings(_) => return,
                 Body::Chunk(_) => {}
             }

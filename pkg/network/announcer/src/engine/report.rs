@@ -15,6 +15,13 @@ use crate::publish;
 use crate::rules::DesiredRules;
 use crate::statuses::{self, Statuses};
 
+/// The type of a Kubernetes Event.
+#[derive(Clone, Copy)]
+enum EventType {
+    Normal,
+    Warning,
+}
+
 impl Running {
     /// Reports an operation in logs, metrics and Events.
     pub(super) fn report(&mut self, operation: &Operation) {
@@ -36,7 +43,12 @@ impl Running {
             .map(|link| link.name.as_str());
         tracing::warn!(%address, link, reason = %conflict, "address in use");
         self.metrics.count(address, Counted::Conflict);
-        self.notify(address, true, "AddressInUse", &format!("{address} is {conflict}"));
+        self.record_event(
+            address,
+            EventType::Warning,
+            "AddressInUse",
+            &format!("{address} is {conflict}"),
+        );
     }
 
     /// Reports the addresses that this node has started or stopped to announce.
@@ -65,7 +77,7 @@ impl Running {
             metrics::takeover();
             // Use MetalLB's message.
             let message = format!("announcing from node {node:?} with protocol \"layer2\"");
-            self.notify(address, false, "nodeAssigned", &message);
+            self.record_event(address, EventType::Normal, "nodeAssigned", &message);
         }
     }
 
@@ -76,13 +88,12 @@ impl Running {
         }
     }
 
-    fn notify(&self, address: IpAddr, warning: bool, reason: &'static str, message: &str) {
+    fn record_event(&self, address: IpAddr, event_type: EventType, reason: &'static str, message: &str) {
         for service in self.services(address) {
-            let about = reference::<Service>(&service.key, &*service.uid);
-            if warning {
-                self.engine.recorder.warning(about, reason, message);
-            } else {
-                self.engine.recorder.normal(about, reason, message);
+            let object = reference::<Service>(&service.key, &*service.uid);
+            match event_type {
+                EventType::Normal => self.engine.recorder.normal(object, reason, message),
+                EventType::Warning => self.engine.recorder.warning(object, reason, message),
             }
         }
     }

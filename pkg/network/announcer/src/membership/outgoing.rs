@@ -56,18 +56,18 @@ impl Membership {
                 known: peer.holdings.complete.version(),
             };
             let idle_mark: &[Mac] = if self.is_idle { &[IDLE_MARK] } else { &[] };
-            let beat = Heartbeat {
+            let heartbeat = Heartbeat {
                 phase: self.phase,
                 list: self.list.version(),
                 held: peer.list.as_ref().map_or(0, |list| list.version()),
                 macs: [&versions.macs()[..], idle_mark, &self.macs].concat(),
                 receiver: self.health.get(name).copied(),
             };
-            messages.push((address, self.message(Body::Heartbeat(beat))));
+            messages.push((address, self.message(Body::Heartbeat(heartbeat))));
 
             // A large list waits for the next regular heartbeat. By then, the peer may have computed the same
             // list itself.
-            if peer.lacks(&self.list) && (due || chunks.len() == 1) {
+            if peer.lacks_list(&self.list) && (due || chunks.len() == 1) {
                 for chunk in self.next_chunks(&chunks) {
                     messages.push((address, self.message(Body::Chunk(chunk))));
                 }

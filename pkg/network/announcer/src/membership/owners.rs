@@ -1,4 +1,4 @@
-//! Which node holds an address, and which one is elected for it.
+//! Determines which node holds an address, and which node is elected for it.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -51,12 +51,12 @@ impl Membership {
     fn peer_competes(&self, name: &str, peer: &Peer, address: IpAddr) -> bool {
         // A node that is not ready withdraws its candidacies. If it does not receive this node's heartbeats,
         // its new list never arrives.
-        let is_current = peer.is_listed() || self.is_ready(name);
+        let is_current = peer.has_current_list() || self.is_ready(name);
         if !peer.is_candidate(address) || !is_current {
             return false;
         }
 
-        // A restarted node that is still settling competes for what it held, unless that has moved.
+        // A restarted node that is still settling competes for the addresses that it held, unless they have moved.
         peer.is_active() || (peer.rank(address).is_some() && !self.is_answered(address))
     }
 
@@ -108,7 +108,7 @@ impl Membership {
         self.competitors(address).any(|name| {
             let state = self.peers.get(name).and_then(|peer| peer.state.as_ref());
             self.score(address, name) >= self.score(address, &self.me)
-                && state.is_some_and(|state| networks::contain(&state.beat.macs, address))
+                && state.is_some_and(|state| networks::contain(&state.heartbeat.macs, address))
         })
     }
 

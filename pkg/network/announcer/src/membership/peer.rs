@@ -36,7 +36,7 @@ pub(super) struct PeerState {
     pub(super) is_idle: bool,
     pub(super) incarnation: u64,
     pub(super) number: u64,
-    pub(super) beat: Heartbeat,
+    pub(super) heartbeat: Heartbeat,
     /// The holdings versions; `None` for a peer of an earlier release.
     pub(super) versions: Option<Versions>,
 }
@@ -51,18 +51,18 @@ struct Incoming {
 
 impl Peer {
     pub(super) fn phase(&self) -> Option<Phase> {
-        self.state.as_ref().map(|state| state.beat.phase)
+        self.state.as_ref().map(|state| state.heartbeat.phase)
     }
 
-    /// The peer's knowledge of this node.
+    /// The health of this node, as the peer reports it.
     pub(super) fn report(&self) -> Option<ReceiverHealth> {
-        self.state.as_ref()?.beat.receiver
+        self.state.as_ref()?.heartbeat.receiver
     }
 
     pub(super) fn has_mac(&self, mac: Mac) -> bool {
         self.state
             .as_ref()
-            .is_some_and(|state| state.beat.macs.contains(&mac))
+            .is_some_and(|state| state.heartbeat.macs.contains(&mac))
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -107,7 +107,7 @@ impl Peer {
             .is_none_or(|versions| versions.own == self.holdings.complete.version())
     }
 
-    /// Whether the peer is up, supports holdings, and does not have these.
+    /// Whether the peer is up, supports holdings, and has not received this version of them.
     pub(super) fn lacks_holdings(&self, holdings: &Holdings) -> bool {
         self.alive
             && self
@@ -116,18 +116,18 @@ impl Peer {
     }
 
     /// Whether the peer's current list is known.
-    pub(super) fn is_listed(&self) -> bool {
-        let version = self.state.as_ref().map(|state| state.beat.list);
+    pub(super) fn has_current_list(&self) -> bool {
+        let version = self.state.as_ref().map(|state| state.heartbeat.list);
         version.is_some() && self.list.as_ref().map(|list| list.version()) == version
     }
 
     /// Whether the peer is up and does not have this list.
-    pub(super) fn lacks(&self, list: &CandidateList) -> bool {
+    pub(super) fn lacks_list(&self, list: &CandidateList) -> bool {
         self.alive
             && self
                 .state
                 .as_ref()
-                .is_some_and(|state| state.beat.held != list.version())
+                .is_some_and(|state| state.heartbeat.held != list.version())
     }
 
     /// Whether the state is newer than the stored one, since datagrams may be reordered. After downtime, a
@@ -141,8 +141,8 @@ impl Peer {
 
     /// Adds a chunk, and returns whether it completes the list.
     pub(super) fn add_chunk(&mut self, chunk: CandidateChunk) -> bool {
-        let expected = self.state.as_ref().map(|state| state.beat.list);
-        if expected != Some(chunk.version) || self.is_listed() {
+        let expected = self.state.as_ref().map(|state| state.heartbeat.list);
+        if expected != Some(chunk.version) || self.has_current_list() {
             return false;
         }
 

@@ -1,4 +1,4 @@
-//! Decides which flows to cache, and for how long. Pure.
+//! Decides which flows to cache, and for how long. This module does no I/O.
 
 #[cfg(test)]
 mod tests;
@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use svcnet_netlink::conntrack::{Entry, Tuple};
 
-use crate::abi::{Entrance, Exit, Flow, Macs, Observation, Usage};
+use crate::abi::{Exit, Flow, Ingress, Macs, Observation, Usage};
 use crate::view::{Interface, Links, Location, Neighbour};
 
 /// A flow without packets leaves the cache after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What conntrack knows about a connection.
+/// The conntrack state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Connection {
     pub(crate) original: Tuple,
     pub(crate) reply: Tuple,
-    /// Whether it is open, and conntrack needs to see none of its data.
+    /// Whether the connection is open, and conntrack does not need to see its data.
     pub(crate) is_cacheable: bool,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Ends {
     pub(crate) to: Location,
 }
 
-/// What adds the VXLAN header to a flow's packets.
+/// The component that adds the VXLAN header to a flow's packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Encapsulation {
     ByCache,
@@ -54,7 +54,8 @@ impl Connection {
         }
     }
 
-    /// The tuple with which an observed packet arrived. It leaves with the inverse of the other direction's.
+    /// The tuple with which an observed packet arrived. A packet leaves with the inverse of the opposite
+    /// direction's tuple.
     pub(crate) fn arriving(&self, observed: &Observation) -> Option<Tuple> {
         if !self.is_cacheable {
             None
@@ -82,15 +83,15 @@ pub(crate) fn flow(
 
     Some(Flow {
         tuple: connection.arriving(observed)?,
-        entrance: entrance(ends.from, links)?,
+        ingress: ingress(ends.from, links)?,
         exit: exit(observed, ends.to, links, encapsulation)?,
         observed: *observed,
     })
 }
 
-/// Packets must arrive the way that replies leave. That keeps anti-spoofing and the guard on the VXLAN port in
-/// effect.
-fn entrance(from: Location, links: &Links) -> Option<Entrance> {
+/// Packets must arrive on the path by which replies leave. That keeps anti-spoofing and the guard on the VXLAN
+/// port in effect.
+fn ingress(from: Location, links: &Links) -> Option<Ingress> {
     let (link, own, neighbour, tunnel) = match from {
         Location::Pod { link, neighbour } => (link, links.bridge?, neighbour, None),
         Location::Direct { .. } if links.is_underlay_filtered => return None,
@@ -118,7 +119,7 @@ fn entrance(from: Location, links: &Links) -> Option<Entrance> {
         destination: own.mac,
         source: neighbour.mac,
     };
-    Some(Entrance { link, macs, tunnel })
+    Some(Ingress { link, macs, tunnel })
 }
 
 fn macs(own: &Interface, neighbour: Neighbour) -> Macs {
@@ -128,7 +129,7 @@ fn macs(own: &Interface, neighbour: Neighbour) -> Macs {
     }
 }
 
-/// The observed packet must have left the way that the kernel's tables specify.
+/// The observed packet must have left by the path that the kernel's tables specify.
 fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Encapsulation) -> Option<Exit> {
     let (exit, link, neighbour) = match to {
         Location::Pod { link, neighbour } => (Exit::Pod(link), links.bridge?, neighbour),
@@ -143,7 +144,8 @@ fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Enca
             match next_hop {
                 Some(next_hop) if encapsulation == Encapsulation::ByCache && peer.is_ipv4() => {
                     let header = &observed.header;
-                    if header.tunnel().1 != peer || header.inner_macs() != macs(vxlan, neighbour) {
+                    let (_, destination) = header.tunnel();
+                    if destination != peer || header.inner_macs() != macs(vxlan, neighbour) {
                         return None;
                     }
                     (Exit::Encapsulated, links.underlay?, next_hop)
@@ -159,7 +161,8 @@ fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Enca
     is_as_observed.then_some(exit)
 }
 
-/// `connection` is `None` if conntrack no longer has it. `idle` is the time since `before` was read.
+/// Decides whether a flow stays in the cache. `connection` is `None` if conntrack no longer has it. `idle` is the
+/// time since `before` was read.
 pub(crate) fn renewal(
     flow: &Flow,
     connection: Option<&Connection>,

@@ -108,16 +108,13 @@ fn plan(observed: &Observation, from: Location, to: Location, by: Encapsulation)
 fn both_directions_of_a_service_connection_are_translated() {
     let request = plan(&request(), pod(), remote(), Encapsulation::ByCache).unwrap();
     assert_eq!(request.tuple, connection().original);
-    assert_eq!(
-        (request.entrance.link, request.entrance.macs.source),
-        (20, [20; 6])
-    );
+    assert_eq!((request.ingress.link, request.ingress.macs.source), (20, [20; 6]));
     assert_eq!(request.exit, Exit::Encapsulated);
 
     let reply = plan(&reply(), remote(), pod(), Encapsulation::ByCache).unwrap();
     assert_eq!(reply.tuple, connection().reply);
-    assert_eq!(reply.entrance.link, VXLAN.index);
-    assert_eq!(reply.entrance.tunnel, Some((PEER, NODE)));
+    assert_eq!(reply.ingress.link, VXLAN.index);
+    assert_eq!(reply.ingress.tunnel, Some((PEER, NODE)));
     assert_eq!(reply.exit, Exit::Pod(20));
 }
 
@@ -143,8 +140,8 @@ fn filters_on_the_underlay_still_see_arriving_packets() {
     let direct = Location::Direct {
         neighbour: neighbour(40),
     };
-    assert_eq!(entrance(remote(), &links).unwrap().tunnel, None);
-    assert_eq!(entrance(direct, &links), None);
+    assert_eq!(ingress(remote(), &links).unwrap().tunnel, None);
+    assert_eq!(ingress(direct, &links), None);
 }
 
 #[test]

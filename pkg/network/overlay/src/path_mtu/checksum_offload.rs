@@ -57,9 +57,9 @@ pub(super) async fn test(ethtool: &Ethtool, own: IpAddr, peers: &[IpAddr]) -> Ch
 async fn is_corrupted(ethtool: &Ethtool, own: IpAddr, peer: IpAddr) -> io::Result<bool> {
     for _ in 0..2 {
         ethtool.set_tx_checksum(VXLAN_NAME, false)?;
-        let without = arrives(own, peer).await;
+        let arrives_without_offload = arrives(own, peer).await;
         ethtool.set_tx_checksum(VXLAN_NAME, true)?;
-        if !without || arrives(own, peer).await {
+        if !arrives_without_offload || arrives(own, peer).await {
             return Ok(false);
         }
     }
@@ -83,7 +83,8 @@ async fn try_datagrams(own: IpAddr, peer: IpAddr) -> io::Result<bool> {
         // The kernel may report the ICMP error for the previous datagram here.
         match socket.send(b"svcnet").await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(true),
-            other => _ = other?,
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
         match timeout(WAIT, socket.recv(&mut [0; 16])).await {
             Err(_elapsed) => {}

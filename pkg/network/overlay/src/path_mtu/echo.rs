@@ -16,35 +16,47 @@ pub(crate) enum ProbePath {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Encapsulated {
-    /// This node's address and the peer's.
-    pub(crate) nodes: (IpAddr, IpAddr),
+    pub(crate) local: TunnelEndpoint,
+    pub(crate) remote: TunnelEndpoint,
     pub(crate) port: u16,
     pub(crate) vni: Vni,
-    /// The MAC addresses of the VXLAN links, this node's first.
-    pub(crate) macs: (MacAddr, MacAddr),
-    /// The IP addresses of the VXLAN links, this node's first.
-    pub(crate) ends: (IpAddr, IpAddr),
+}
+
+/// One node's side of a VXLAN tunnel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TunnelEndpoint {
+    /// The node's address on the underlay.
+    pub(crate) outer: IpAddr,
+    /// The IP address of the node's VXLAN link.
+    pub(crate) inner: IpAddr,
+    /// The MAC address of the node's VXLAN link.
+    pub(crate) mac: MacAddr,
 }
 
 impl ProbePath {
     /// The smallest size to search for: every host accepts it (RFC 791, RFC 8200).
     pub(crate) fn floor(&self) -> u32 {
-        let between = match self {
-            Self::Encapsulated(path) => path.nodes.1,
+        let destination = match self {
+            Self::Encapsulated(path) => path.remote.outer,
             Self::Direct { to, .. } => *to,
         };
-        if between.is_ipv4() { 576 } else { 1280 }
+        if destination.is_ipv4() { 576 } else { 1280 }
     }
 
     /// An echo request with a total size of `size` bytes between the nodes.
     pub(crate) fn request(&self, id: u16, token: [u8; TOKEN_LENGTH], size: u32) -> Vec<u8> {
-        let (ends, around) = match self {
-            Self::Encapsulated(path) => (path.ends, vxlan_overhead(path.nodes.1)),
-            Self::Direct { from, to } => ((*from, *to), 0),
+        let (from, to) = match self {
+            Self::Encapsulated(path) => (path.local.inner, path.remote.inner),
+            Self::Direct { from, to } => (*from, *to),
         };
-        let header = if ends.1.is_ipv4() { 20 } else { 40 };
-        let length = usize::try_from(size.saturating_sub(around + header)).unwrap_or_default();
-        echo::request(id, token, length, ends)
+        let overhead = match self {
+            Self::Encapsulated(path) => vxlan_overhead(path.remote.outer),
+            Self::Direct { .. } => 0,
+        };
+
+        let header = if to.is_ipv4() { 20 } else { 40 };
+        let length = usize::try_from(size.saturating_sub(overhead + header)).unwrap_or_default();
+        echo::request(id, token, length, (from, to))
     }
 }
 
@@ -53,17 +65,17 @@ impl Encapsulated {
     pub(crate) fn datagram(&self, request: &[u8]) -> Vec<u8> {
         const HAS_VNI: u8 = 8;
         let [_, a, b, c] = self.vni.get().to_be_bytes();
-        let ethertype: [u8; 2] = if self.ends.0.is_ipv4() {
+        let ethertype: [u8; 2] = if self.local.inner.is_ipv4() {
             [8, 0]
         } else {
             [0x86, 0xdd]
         };
 
         let mut datagram = vec![HAS_VNI, 0, 0, 0, a, b, c, 0];
-        datagram.extend(self.macs.1.octets());
-        datagram.extend(self.macs.0.octets());
+        datagram.extend(self.remote.mac.octets());
+        datagram.extend(self.local.mac.octets());
         datagram.extend(ethertype);
-        datagram.extend(echo::packet(request, self.ends));
+        datagram.extend(echo::packet(request, (self.local.inner, self.remote.inner)));
         datagram
     }
 }
@@ -78,13 +90,16 @@ mod tests {
         // Headers of IP and UDP around the datagram.
         for (nodes, outer) in [(("172.30.0.11", "172.30.0.12"), 28), (("fd00::1", "fd00::2"), 48)] {
             for ends in [("10.244.1.0", "10.244.2.0"), ("fd00:1::", "fd00:2::")] {
-                let pair = |(a, b): (&str, &str)| (a.parse().unwrap(), b.parse().unwrap());
+                let endpoint = |name, outer: &str, inner: &str| TunnelEndpoint {
+                    outer: outer.parse().unwrap(),
+                    inner: inner.parse().unwrap(),
+                    mac: vxlan_mac(name),
+                };
                 let path = Encapsulated {
-                    nodes: pair(nodes),
+                    local: endpoint("n1", nodes.0, ends.0),
+                    remote: endpoint("n2", nodes.1, ends.1),
                     port: 8472,
                     vni: Vni::new(0x0001_0203).unwrap(),
-                    macs: (vxlan_mac("n1"), vxlan_mac("n2")),
-                    ends: pair(ends),
                 };
                 let request = ProbePath::Encapsulated(path.clone()).request(7, [1; 8], 1500);
                 let datagram = path.datagram(&request);

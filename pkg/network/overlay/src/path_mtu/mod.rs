@@ -13,7 +13,6 @@ mod echo;
 mod search;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::future::ready;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -26,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use echo::{Encapsulated, ProbePath};
+pub(crate) use echo::{Encapsulated, ProbePath, TunnelEndpoint};
 use search::{Outcome, Search, SearchProgress};
 use svcnet_runtime::ops::shrink::Shrink as _;
 
@@ -45,7 +44,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// errors.
 const CHECKSUM_TESTS_MAX: u8 = 3;
 /// Maximum number of peers used in such a test.
-const WITNESSES_MAX: usize = 3;
+const TEST_PEERS_MAX: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
@@ -74,8 +73,15 @@ pub(crate) struct Probes {
     has_failed: bool,
 }
 
+/// The link and the address that probes are sent from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Source {
+    link: u32,
+    address: IpAddr,
+}
+
 struct Prober {
-    from: (u32, IpAddr),
+    from: Source,
     targets: watch::Sender<BTreeMap<String, Target>>,
     findings: mpsc::Receiver<Finding>,
     _task: AbortOnDropHandle<()>,
@@ -84,20 +90,25 @@ struct Prober {
 impl Probes {
     /// Probes from this link and address, in the calling thread's network namespace.
     pub(crate) fn send_from(&mut self, facts: &Facts, interval: Duration) {
-        let from = (facts.underlay.link, facts.underlay.address);
+        let from = Source {
+            link: facts.underlay.link,
+            address: facts.underlay.address,
+        };
         self.is_stale = true;
         if self.prober.as_ref().is_some_and(|prober| prober.from == from) {
             return;
         }
 
-        if self.prober.take().is_some() {
+        if self.prober.is_some() {
+            self.prober = None;
             self.checksums = Checksums::Untested;
         }
 
         match Prober::start(from, interval) {
             Ok(prober) => self.prober = Some(prober),
             Err(error) => {
-                if !std::mem::replace(&mut self.has_failed, true) {
+                if !self.has_failed {
+                    self.has_failed = true;
                     tracing::warn!(%error, "cannot probe the path MTU to other nodes (needs CAP_NET_RAW)");
                 }
             }
@@ -113,18 +124,23 @@ impl Probes {
     }
 
     pub(crate) async fn next(&mut self) -> Finding {
-        let finding = if_any(self.prober.as_mut().map(|prober| prober.findings.recv())).await;
-        if_any(finding.map(ready)).await
+        if let Some(prober) = &mut self.prober
+            && let Some(finding) = prober.findings.recv().await
+        {
+            return finding;
+        }
+
+        std::future::pending().await
     }
 }
 
 impl Prober {
-    fn start(from: (u32, IpAddr), interval: Duration) -> io::Result<Self> {
+    fn start(from: Source, interval: Duration) -> io::Result<Self> {
         let id = rand::random();
         let (targets, receiver) = watch::channel(BTreeMap::new());
         let (sender, findings) = mpsc::channel(16);
         let task = Task {
-            udp: uncut_udp(from.1)?,
+            udp: uncut_udp(from.address)?,
             v4: EchoSocket::open(false, id)?,
             // Fails on a kernel without IPv6, which has no IPv6 peers.
             v6: EchoSocket::open(true, id).ok(),
@@ -134,7 +150,7 @@ impl Prober {
             peers: BTreeMap::new(),
             due: BTreeSet::new(),
             rounds: HashMap::new(),
-            witnesses: BTreeMap::new(),
+            test_peers: BTreeMap::new(),
             checksum_tests_left: CHECKSUM_TESTS_MAX,
             findings: sender,
         };
@@ -151,10 +167,11 @@ impl Prober {
 struct Peer {
     target: Target,
     due: Instant,
+    /// The running search, with the number of its current round.
     search: Option<(u32, Search)>,
     reported: Option<Outcome>,
     /// The next interval if the peer does not reply.
-    silence: Duration,
+    backoff: Duration,
 }
 
 struct Task {
@@ -168,8 +185,8 @@ struct Task {
     due: BTreeSet<(Instant, String)>,
     /// The peers with running searches, by the number in their tokens.
     rounds: HashMap<u32, String>,
-    /// Peers that have replied over VXLAN, with the addresses of both ends.
-    witnesses: BTreeMap<String, (IpAddr, IpAddr)>,
+    /// Peers that have replied over VXLAN, with the inner source and destination of their probes.
+    test_peers: BTreeMap<String, (IpAddr, IpAddr)>,
     checksum_tests_left: u8,
     findings: mpsc::Sender<Finding>,
 }
@@ -186,8 +203,8 @@ impl Task {
                     let targets = targets.borrow_and_update().clone();
                     self.set_targets(targets);
                 }
-                answer = self.v4.receive() => self.take(answer),
-                answer = if_any(self.v6.as_ref().map(EchoSocket::receive)) => self.take(answer),
+                reply = self.v4.receive() => self.handle_reply(reply),
+                reply = if_any(self.v6.as_ref().map(EchoSocket::receive)) => self.handle_reply(reply),
                 () = if_any(due) => {
                     self.probe().await;
                     sleep(PAUSE).await;
@@ -201,7 +218,7 @@ impl Task {
             .peers
             .extract_if(.., |name, peer| targets.get(name) != Some(&peer.target));
         for (name, peer) in obsolete {
-            self.witnesses.remove(&name);
+            self.test_peers.remove(&name);
             self.due.remove(&(peer.due, name));
         }
 
@@ -214,7 +231,7 @@ impl Task {
                     due: now,
                     search: None,
                     reported: None,
-                    silence: NO_REPLY_BACKOFF_FIRST,
+                    backoff: NO_REPLY_BACKOFF_FIRST,
                 }
             });
         }
@@ -223,15 +240,15 @@ impl Task {
         self.rounds.shrink_if_sparse();
     }
 
-    fn take(&mut self, answer: io::Result<[u8; TOKEN_LENGTH]>) {
-        let token = match answer {
+    fn handle_reply(&mut self, reply: io::Result<[u8; TOKEN_LENGTH]>) {
+        let token = match reply {
             Ok(token) => u64::from_be_bytes(token),
             Err(error) => return tracing::debug!(%error, "cannot receive echo replies"),
         };
         let number = (token >> 32) as u32;
         let size = token as u32;
 
-        // A late reply to an earlier search.
+        // Ignore late replies to an earlier round.
         let Some(name) = self.rounds.get(&number) else {
             return;
         };
@@ -240,16 +257,17 @@ impl Task {
         };
 
         if let ProbePath::Encapsulated(path) = &peer.target.path
-            && self.witnesses.len() < WITNESSES_MAX
+            && self.test_peers.len() < TEST_PEERS_MAX
         {
-            self.witnesses.insert(name.clone(), path.ends);
+            self.test_peers
+                .insert(name.clone(), (path.local.inner, path.remote.inner));
         }
 
         if let Some((current, search)) = &mut peer.search
             && *current == number
         {
             search.passed(size);
-            if search.is_settled() {
+            if search.is_round_complete() {
                 self.due.remove(&(peer.due, name.clone()));
                 peer.due = Instant::now();
                 self.due.insert((peer.due, name.clone()));
@@ -305,7 +323,7 @@ impl Task {
             let request = path.request(self.id, token.to_be_bytes(), size);
             let sent = match path {
                 ProbePath::Encapsulated(path) => {
-                    let to = SocketAddr::new(path.nodes.1, path.port);
+                    let to = SocketAddr::new(path.remote.outer, path.port);
                     self.udp.send_to(&path.datagram(&request), &to.into()).map(drop)
                 }
                 ProbePath::Direct { to, .. } if to.is_ipv4() => self.v4.send(&request, *to),
@@ -334,16 +352,17 @@ impl Task {
         let mtu = match outcome {
             // Keep the last known path MTU.
             Outcome::Silent => {
-                let pause = peer.silence;
-                peer.silence = NO_REPLY_BACKOFF_MAX.min(pause * 2);
+                let pause = peer.backoff;
+                peer.backoff = NO_REPLY_BACKOFF_MAX.min(pause * 2);
                 return pause;
             }
-            Outcome::Whole => None,
+            Outcome::Full => None,
             Outcome::Limited(mtu) => Some(mtu),
         };
 
-        peer.silence = NO_REPLY_BACKOFF_FIRST;
-        if peer.reported.replace(outcome) != Some(outcome) {
+        peer.backoff = NO_REPLY_BACKOFF_FIRST;
+        if peer.reported != Some(outcome) {
+            peer.reported = Some(outcome);
             let name = name.to_string();
             // Fails if the role has stopped.
             _ = self.findings.send(Finding::PathMtu { name, mtu }).await;
@@ -356,13 +375,14 @@ impl Task {
         self.interval
     }
 
-    /// Probe replies queue in their sockets in the meantime. If some are lost, those peers are probed again.
+    /// Tests checksum offloading. Probe replies queue in their sockets in the meantime; if some are lost, those
+    /// peers are probed again.
     async fn test_checksums(&mut self) {
-        let Some((own, _)) = self.witnesses.values().next().copied() else {
+        let Some((own, _)) = self.test_peers.values().next().copied() else {
             return;
         };
         let peers: Vec<IpAddr> = self
-            .witnesses
+            .test_peers
             .values()
             .filter(|(from, _)| *from == own)
             .map(|(_, peer)| *peer)

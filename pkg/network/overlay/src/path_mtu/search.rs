@@ -1,4 +1,4 @@
-//! The search for the path MTU. Pure: the caller sends the packets and keeps the time.
+//! Searches for the path MTU. The caller sends the packets and keeps the time.
 
 /// Number of sizes probed in parallel.
 const PARALLEL_PROBES: u32 = 16;
@@ -8,7 +8,7 @@ const TRIES: u32 = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// Packets of the expected size pass.
-    Whole,
+    Full,
     /// This is the largest size that passes.
     Limited(u32),
     Silent,
@@ -24,7 +24,7 @@ pub(crate) enum SearchProgress {
 /// [`Search::end_round`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Search {
-    whole: u32,
+    expected: u32,
     floor: u32,
     stage: SearchStage,
     best: Option<u32>,
@@ -32,7 +32,7 @@ pub(crate) struct Search {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SearchStage {
-    Whole {
+    Full {
         tries: u32,
     },
     /// Testing whether the smallest size passes.
@@ -47,12 +47,12 @@ enum SearchStage {
 }
 
 impl Search {
-    /// Searches between the smallest size, `floor`, and the expected size, `whole`.
-    pub(crate) fn new(whole: u32, floor: u32) -> Self {
+    /// Searches between the smallest size, `floor`, and the expected size, `expected`.
+    pub(crate) fn new(expected: u32, floor: u32) -> Self {
         Self {
-            whole,
-            floor: floor.min(whole),
-            stage: SearchStage::Whole { tries: 1 },
+            expected,
+            floor: floor.min(expected),
+            stage: SearchStage::Full { tries: 1 },
             best: None,
         }
     }
@@ -60,11 +60,11 @@ impl Search {
     /// The sizes to send in this round, in bytes.
     pub(crate) fn sizes(&self) -> Vec<u32> {
         match self.stage {
-            SearchStage::Whole { .. } => vec![self.whole],
+            SearchStage::Full { .. } => vec![self.expected],
             SearchStage::Smallest { .. } => vec![self.floor],
             // Retry the full size: the peer may have started after the first rounds.
             SearchStage::Between { low, high } => sizes_between(low, high)
-                .chain([self.whole])
+                .chain([self.expected])
                 .flat_map(|size| [size, size])
                 .collect(),
         }
@@ -76,9 +76,9 @@ impl Search {
     }
 
     /// Whether further replies in this round cannot change the result.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(crate) fn is_round_complete(&self) -> bool {
         match self.stage {
-            SearchStage::Whole { .. } | SearchStage::Smallest { .. } => self.best.is_some(),
+            SearchStage::Full { .. } | SearchStage::Smallest { .. } => self.best.is_some(),
             SearchStage::Between { .. } => false,
         }
     }
@@ -87,19 +87,19 @@ impl Search {
     pub(crate) fn end_round(mut self) -> SearchProgress {
         let best = self.best.take();
         self.stage = match (self.stage, best) {
-            (SearchStage::Whole { .. }, Some(_)) => return SearchProgress::Done(Outcome::Whole),
-            (SearchStage::Whole { tries }, None) if tries < TRIES => SearchStage::Whole { tries: tries + 1 },
-            (SearchStage::Whole { .. }, None) => SearchStage::Smallest { tries: 1 },
+            (SearchStage::Full { .. }, Some(_)) => return SearchProgress::Done(Outcome::Full),
+            (SearchStage::Full { tries }, None) if tries < TRIES => SearchStage::Full { tries: tries + 1 },
+            (SearchStage::Full { .. }, None) => SearchStage::Smallest { tries: 1 },
             (SearchStage::Smallest { .. }, Some(_)) => SearchStage::Between {
                 low: self.floor,
-                high: self.whole,
+                high: self.expected,
             },
             (SearchStage::Smallest { tries }, None) if tries < TRIES => {
                 SearchStage::Smallest { tries: tries + 1 }
             }
             (SearchStage::Smallest { .. }, None) => return SearchProgress::Done(Outcome::Silent),
-            (SearchStage::Between { .. }, Some(best)) if best >= self.whole => {
-                return SearchProgress::Done(Outcome::Whole);
+            (SearchStage::Between { .. }, Some(best)) if best >= self.expected => {
+                return SearchProgress::Done(Outcome::Full);
             }
             (SearchStage::Between { low, high }, best) => {
                 let passes = best.unwrap_or(low).max(low);
@@ -133,8 +133,8 @@ mod tests {
     use super::*;
 
     /// Searches a path with this MTU. `loses` selects further packets to lose, by their number.
-    fn search(whole: u32, path_mtu: u32, loses: impl Fn(usize) -> bool) -> (Outcome, usize) {
-        let (mut search, mut sent) = (Search::new(whole, 576), 0);
+    fn search(expected: u32, path_mtu: u32, loses: impl Fn(usize) -> bool) -> (Outcome, usize) {
+        let (mut search, mut sent) = (Search::new(expected, 576), 0);
         loop {
             for size in search.sizes() {
                 sent += 1;
@@ -151,8 +151,8 @@ mod tests {
 
     #[test]
     fn a_path_of_full_size_costs_one_packet() {
-        assert_eq!(search(1500, 1500, |_| false), (Outcome::Whole, 1));
-        assert_eq!(search(1500, 9000, |sent| sent == 1), (Outcome::Whole, 2));
+        assert_eq!(search(1500, 1500, |_| false), (Outcome::Full, 1));
+        assert_eq!(search(1500, 9000, |sent| sent == 1), (Outcome::Full, 2));
         assert_eq!(search(1500, 0, |_| false), (Outcome::Silent, 4));
     }
 
@@ -160,17 +160,17 @@ mod tests {
     fn a_peer_that_starts_during_the_search_has_a_path_of_full_size() {
         for lost in 0..8 {
             let (outcome, _) = search(1500, 1500, |sent| sent <= lost);
-            let expected = if lost < 4 { Outcome::Whole } else { Outcome::Silent };
+            let expected = if lost < 4 { Outcome::Full } else { Outcome::Silent };
             assert_eq!(outcome, expected, "{lost} packets lost");
         }
     }
 
     proptest! {
         #[test]
-        fn a_smaller_path_is_found_to_the_byte(whole in 600..9100u32, less in 1..8000u32) {
-            let path_mtu = whole.saturating_sub(less).max(576);
-            prop_assume!(path_mtu < whole);
-            let (outcome, sent) = search(whole, path_mtu, |_| false);
+        fn a_smaller_path_is_found_to_the_byte(expected in 600..9100u32, less in 1..8000u32) {
+            let path_mtu = expected.saturating_sub(less).max(576);
+            prop_assume!(path_mtu < expected);
+            let (outcome, sent) = search(expected, path_mtu, |_| false);
             prop_assert_eq!(outcome, Outcome::Limited(path_mtu));
             prop_assert!(sent < 150, "{} packets", sent);
         }

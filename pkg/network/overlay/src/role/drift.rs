@@ -1,4 +1,4 @@
-//! Detects changes by other programs to what the overlay owns or depends on.
+//! Detects changes that other programs make to the kernel objects that the overlay owns or depends on.
 
 use svcnet_model::types::MacAddr;
 use svcnet_model::wellknown::OWN_LINKS;
@@ -69,15 +69,15 @@ impl Overlay {
                 contradicts(desired, ChangeKind::Set, entry)
             }
             Event::Neighbour(_, _, address, _) => desired.entries.contains_key(&Key::Neighbour(*address)),
-            Event::Fdb(happened, fdb) => {
+            Event::Fdb(change, fdb) => {
                 let entry = Entry::Fdb {
                     mac: MacAddr::new(fdb.mac),
                     destination: fdb.destination,
                 };
-                Some(fdb.link) == links.vxlan && contradicts(desired, *happened, entry)
+                Some(fdb.link) == links.vxlan && contradicts(desired, *change, entry)
             }
-            Event::Route(happened, route) => {
-                let is_set = *happened == ChangeKind::Set;
+            Event::Route(change, route) => {
+                let is_set = *change == ChangeKind::Set;
                 let moves_peers = matches!(self.config.mode, Mode::Direct | Mode::Auto)
                     && route.link == links.underlay
                     && on_link_net(route).is_some_and(|net| facts.on_link.contains(&net) != is_set);
@@ -88,7 +88,7 @@ impl Overlay {
                 let has_drifted = is_ours
                     && links
                         .entry(route)
-                        .map_or(is_set, |entry| contradicts(desired, *happened, entry));
+                        .map_or(is_set, |entry| contradicts(desired, *change, entry));
 
                 let is_known = facts.foreign.iter().any(|(net, _)| *net == route.destination);
                 let is_elsewhere = ![links.vxlan, links.bridge].contains(&Some(route.link));
@@ -111,19 +111,19 @@ impl Overlay {
             return true;
         }
 
-        let holds = observe::holds_masquerade(nft, desired)
+        let holds_overlay = observe::holds_masquerade(nft, desired)
             .and_then(|holds| Ok(holds && observe::holds_shared_filter(nft, desired)?))
             .unwrap_or(true);
-        let holds = holds && self.mesh.as_ref().is_none_or(|mesh| mesh.holds_rules(nft));
+        let holds = holds_overlay && self.mesh.as_ref().is_none_or(|mesh| mesh.holds_rules(nft));
         self.checked_generation = if holds { generation } else { None };
         holds
     }
 }
 
 /// Whether a change has set an entry that is not desired, or deleted one that is.
-fn contradicts(desired: &Desired, happened: ChangeKind, entry: Entry) -> bool {
+fn contradicts(desired: &Desired, change: ChangeKind, entry: Entry) -> bool {
     let is_desired = desired.entries.get(&entry.key()) == Some(&entry);
-    is_desired != (happened == ChangeKind::Set)
+    is_desired != (change == ChangeKind::Set)
 }
 
 fn own_links(links: Links) -> impl Iterator<Item = u32> {

@@ -10,7 +10,7 @@ use crate::desired::{
     vxlan_mac, vxlan_mtu,
 };
 use crate::disagreement::route_conflict;
-use crate::path_mtu::{Encapsulated, ProbePath, Target};
+use crate::path_mtu::{Encapsulated, ProbePath, Target, TunnelEndpoint};
 use crate::status::OverlayStatus;
 use crate::view::NodeNet;
 use crate::wireguard::Mesh;
@@ -71,7 +71,8 @@ impl Overlay {
             tracing::warn!(reason, "this node does not encrypt");
         }
 
-        if std::mem::take(&mut self.probes.is_stale) {
+        if self.probes.is_stale {
+            self.probes.is_stale = false;
             self.report_peers(facts, &mut status);
         }
         if let Some(now) = &status.wireguard {
@@ -191,11 +192,18 @@ impl Overlay {
 
         Some(Target {
             path: ProbePath::Encapsulated(Encapsulated {
-                nodes: (own_address, peer),
+                local: TunnelEndpoint {
+                    outer: own_address,
+                    inner: from,
+                    mac: vxlan_mac(&self.view.own_name),
+                },
+                remote: TunnelEndpoint {
+                    outer: peer,
+                    inner: to,
+                    mac,
+                },
                 port: self.config.port,
                 vni: self.config.vni,
-                macs: (vxlan_mac(&self.view.own_name), mac),
-                ends: (from, to),
             }),
             size: vxlan_mtu(&self.config, facts) + vxlan_overhead(peer),
         })

@@ -24,8 +24,9 @@ const OURS: RouteFilter = RouteFilter {
 /// masquerade their traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wait {
-    /// An API without ServiceCIDRs counts as an empty list.
+    /// Waits without a timeout. An API without ServiceCIDRs counts as an empty list.
     ForList,
+    /// The timeout starts when the Nodes arrive.
     ForNodes,
     Until(Instant),
     Over,

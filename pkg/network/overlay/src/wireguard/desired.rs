@@ -83,7 +83,9 @@ pub(super) fn desired(cluster: &Cluster, states: &States) -> Desired {
         desired.carriers.insert(name.clone(), carrier);
         match carrier {
             Carrier::Through(channel) => desired.add_routes(&peer, channel, &networks, &endpoints),
-            Carrier::Unencrypted => _ = desired.tunnels.unencrypted.insert(name.clone()),
+            Carrier::Unencrypted => {
+                desired.tunnels.unencrypted.insert(name.clone());
+            }
         }
     }
 
@@ -161,21 +163,34 @@ pub(super) fn clients(cluster: &Cluster) -> BTreeMap<&str, Vec<&VpnClient>> {
 
         let mut clients = Vec::new();
         for client in &member.vpn_clients {
-            let is_valid = client.addresses.iter().all(|&address| {
-                cluster.host.cluster_cidr.contains(address)
-                    && !members
-                        .values()
-                        .flat_map(|member| &member.pod_cidrs)
-                        .any(|pods| pods.contains(address))
-                    && taken.insert(address)
-            });
-            if is_valid {
+            if reserve_addresses(cluster, &members, client, &mut taken) {
                 clients.push(client);
             }
         }
         valid.insert(*name, clients);
     }
     valid
+}
+
+/// Adds a client's addresses to `taken`. Stops and returns false at the first address that is invalid or taken.
+fn reserve_addresses(
+    cluster: &Cluster,
+    members: &BTreeMap<&str, &Member>,
+    client: &VpnClient,
+    taken: &mut BTreeSet<IpAddr>,
+) -> bool {
+    for &address in &client.addresses {
+        let is_in_pod_cidr = members
+            .values()
+            .flat_map(|member| &member.pod_cidrs)
+            .any(|pods| pods.contains(address));
+        if !cluster.host.cluster_cidr.contains(address) || is_in_pod_cidr || taken.contains(&address) {
+            return false;
+        }
+        taken.insert(address);
+    }
+
+    true
 }
 
 /// The MTU of a channel, unless the path MTU is smaller.
@@ -205,7 +220,7 @@ pub(super) fn observations(cluster: &Cluster, states: &States) -> Relay {
         };
 
         let seen = match direct.health() {
-            Health::Answers => direct
+            Health::Responsive => direct
                 .endpoint
                 .filter(|endpoint| !member.has_address(endpoint.ip())),
             Health::Silent | Health::Unknown => published.seen.get(name).copied(),
@@ -215,7 +230,7 @@ pub(super) fn observations(cluster: &Cluster, states: &States) -> Relay {
         }
 
         let is_silent = match direct.health() {
-            Health::Answers => false,
+            Health::Responsive => false,
             Health::Silent => true,
             Health::Unknown => published.silent.contains(name),
         };
@@ -252,8 +267,9 @@ impl Peer<'_> {
             .as_ref()
             .is_some_and(|announced| announced.leaving);
         let is_untested = state.carrier == Some(Carrier::Unencrypted) && !state.answers();
-        if is_leaving && peer_is_leaving || member.has_vxlan && (is_leaving || peer_is_leaving || is_untested)
-        {
+        let are_both_leaving = is_leaving && peer_is_leaving;
+        let prefers_vxlan = member.has_vxlan && (is_leaving || peer_is_leaving || is_untested);
+        if are_both_leaving || prefers_vxlan {
             return Some(Carrier::Unencrypted);
         }
 
@@ -263,10 +279,10 @@ impl Peer<'_> {
         }
 
         let channel = match (state.direct.health(), state.carrier) {
-            (Health::Answers, _) => Channel::Direct,
+            (Health::Responsive, _) => Channel::Direct,
             (Health::Silent, _) => Channel::Relayed,
             (Health::Unknown, Some(Carrier::Through(channel))) => channel,
-            (Health::Unknown, _) if state.relayed.health() == Health::Answers => Channel::Relayed,
+            (Health::Unknown, _) if state.relayed.health() == Health::Responsive => Channel::Relayed,
             (Health::Unknown, _) if cluster.is_at_same_site(self.name) => Channel::Direct,
             (Health::Unknown, _) => Channel::Relayed,
         };
@@ -301,7 +317,7 @@ impl Peer<'_> {
 
     /// Whether an address of the peer belongs to another machine on this host's link, or may do so.
     fn is_shadowed(&self, address: IpAddr) -> bool {
-        self.is_ambiguous(address) && !self.cluster.absent_here.contains(&address)
+        self.is_ambiguous(address) && !self.cluster.absent_locally.contains(&address)
     }
 
     /// Whether an address of the peer is in this host's subnet although the peer is not, as when two home
@@ -309,7 +325,7 @@ impl Peer<'_> {
     fn is_ambiguous(&self, address: IpAddr) -> bool {
         let direct = &self.state.direct;
         let answers_there =
-            direct.health() == Health::Answers && direct.endpoint.is_some_and(|end| end.ip() == address);
+            direct.health() == Health::Responsive && direct.endpoint.is_some_and(|end| end.ip() == address);
         self.cluster.host.is_on_link(address) && !self.cluster.is_at_same_site(self.name) && !answers_there
     }
 
@@ -319,7 +335,7 @@ impl Peer<'_> {
             cluster, name, state, ..
         } = self;
         // A cloud server also has a private address, although its packets to the relays are not translated.
-        let answers_elsewhere = state.direct.health() == Health::Answers && !cluster.is_at_same_site(name);
+        let answers_elsewhere = state.direct.health() == Health::Responsive && !cluster.is_at_same_site(name);
         is_behind_nat(cluster, name, address) || answers_elsewhere && is_foreign(cluster, address)
     }
 }

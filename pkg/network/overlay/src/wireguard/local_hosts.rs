@@ -31,7 +31,7 @@ struct Probe {
 impl LocalHosts {
     /// Sets the addresses to probe on a link, and returns those that no local machine has. Until an address
     /// is probed, it keeps its current route, so that a restart breaks no connection.
-    pub(super) async fn follow(
+    pub(super) async fn update(
         &mut self,
         rt: &mut Rtnl<Shared>,
         link: u32,

@@ -32,7 +32,7 @@ use super::desired::{
 };
 use super::keys::Keys;
 use super::local_hosts::LocalHosts;
-use super::peer_state::{Carrier, PeerState};
+use super::peer_state::{Attempt, Carrier, PeerState};
 use super::prober::Prober;
 use super::view::{Cluster, Host, Member};
 use super::vpn_access::{Frontend, VpnAccess};
@@ -64,7 +64,7 @@ pub(crate) struct Mesh {
     service_changes: mpsc::Receiver<Change<Service>>,
     /// The ports of each Service, which VPN clients may reach.
     frontends: Index<Vec<Frontend>>,
-    /// What this process last wrote to the sets of its tables.
+    /// The elements that this process last wrote to the sets of its tables.
     vpn_access: VpnAccess,
     states: States,
     keys: Keys,
@@ -78,13 +78,40 @@ pub(crate) struct Mesh {
     path_mtu: Probes,
     ticks: u64,
     tick: Tick,
-    api: Option<(watch::Receiver<Vec<IpAddr>>, AbortOnDropHandle<()>)>,
-    /// The wall-clock time that this node has announced, and when it was read.
-    clock: (Timestamp, Instant),
+    api: Option<ApiResolver>,
+    clock: ClockReading,
     previous_transport: PreviousTransport,
     /// Whether the key was replaced on request, and the Node still has that request.
     has_replaced_key: bool,
     cloned_from: Option<String>,
+}
+
+/// The task that resolves the names of the API hosts.
+struct ApiResolver {
+    addresses: watch::Receiver<Vec<IpAddr>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+/// The wall-clock time that this node announces.
+struct ClockReading {
+    wall: Timestamp,
+    read_at: Instant,
+}
+
+impl ClockReading {
+    fn now() -> Self {
+        Self {
+            wall: Timestamp::now(),
+            read_at: Instant::now(),
+        }
+    }
+}
+
+/// A handshake attempt with the peer that has `key`.
+struct PeerAttempt {
+    channel: Channel,
+    key: PublicKey,
+    attempt: Attempt,
 }
 
 /// The transport that this node is migrating away from: VXLAN, or WireGuard if the node is leaving that mode.
@@ -157,7 +184,7 @@ impl Mesh {
             ticks: 0,
             tick: Tick::Done,
             api: None,
-            clock: (Timestamp::now(), Instant::now()),
+            clock: ClockReading::now(),
             previous_transport: PreviousTransport::Gone.next(is_leaving || rt.link(VXLAN_NAME)?.is_some()),
             has_replaced_key: false,
             cloned_from: None,
@@ -165,7 +192,7 @@ impl Mesh {
     }
 
     /// Handles a watch event, and returns whether it affects WireGuard.
-    pub(crate) fn take(&mut self, change: Change<Node>) -> bool {
+    pub(crate) fn observe_nodes(&mut self, change: Change<Node>) -> bool {
         let has_changed = !self
             .members
             .take(change, |node| Some(Member::of(node)))
@@ -191,7 +218,7 @@ impl Mesh {
 
         let link = overlay.facts.underlay.link;
         let ambiguous = ambiguous_addresses(&cluster, &self.states);
-        cluster.absent_here = self.local_hosts.follow(&mut kernel.rt, link, ambiguous).await?;
+        cluster.absent_locally = self.local_hosts.update(&mut kernel.rt, link, ambiguous).await?;
         let mut desired = desired(&cluster, &self.states);
 
         let is_needed = if cluster.host.is_leaving {
@@ -353,13 +380,16 @@ impl Mesh {
 
     fn api_addresses(&mut self) -> Vec<IpAddr> {
         let hosts = &self.settings.api_hosts;
-        let (addresses, _) = self.api.get_or_insert_with(|| {
-            let (sender, receiver) =
+        let resolver = self.api.get_or_insert_with(|| {
+            let (sender, addresses) =
                 watch::channel(hosts.iter().filter_map(|host| host.parse().ok()).collect());
             let task = svcnet_runtime::task::spawn(resolve_all(hosts.clone(), sender));
-            (receiver, AbortOnDropHandle::new(task))
+            ApiResolver {
+                addresses,
+                _task: AbortOnDropHandle::new(task),
+            }
         });
-        addresses.borrow_and_update().clone()
+        resolver.addresses.borrow_and_update().clone()
     }
 
     /// Records the peers' announcements, and returns the peers with a new key.
@@ -376,7 +406,8 @@ impl Mesh {
                 state.direct.clear_results();
                 state.relayed.clear_results();
             }
-            if std::mem::replace(&mut state.key, key) != key {
+            if state.key != key {
+                state.key = key;
                 renewed.push(name.clone());
             }
 
@@ -390,7 +421,11 @@ impl Mesh {
             if let Some(key) = key
                 && let Some(attempt) = attempt
             {
-                attempts.push((Channel::Direct, key, attempt));
+                attempts.push(PeerAttempt {
+                    channel: Channel::Direct,
+                    key,
+                    attempt,
+                });
             }
         }
 
@@ -414,7 +449,8 @@ impl Mesh {
             let port = channel.port(cluster.host.settings.port);
             let control = &mut self.devices[channel as usize];
             let handle = control.ensure(rt, port, cluster.host.mtu).await?;
-            if self.handles.insert(channel, handle) != Some(handle) {
+            let previous = self.handles.insert(channel, handle);
+            if previous != Some(handle) {
                 tracing::info!(link = handle.name, port, implementation = ?handle.implementation, "WireGuard is up");
             }
 
@@ -465,7 +501,7 @@ impl Mesh {
             port: host.settings.port,
             address: host.address,
             endpoint: host.settings.endpoint,
-            time: self.clock.0.as_second(),
+            time: self.clock.wall.as_second(),
             relay: host
                 .settings
                 .is_relay
@@ -507,13 +543,12 @@ impl Mesh {
     fn detect_clock_step(&mut self) -> bool {
         /// Smaller steps are ignored: they delay a handshake by at most this long.
         const STEP_SECONDS: u64 = 30;
-        let (wall, read) = self.clock;
-        let expected = SystemTime::from(wall) + read.elapsed();
+        let expected = SystemTime::from(self.clock.wall) + self.clock.read_at.elapsed();
         let step = expected.elapsed().unwrap_or_else(|ahead| ahead.duration());
         let was_set = step.as_secs() > STEP_SECONDS;
 
         if was_set {
-            self.clock = (Timestamp::now(), Instant::now());
+            self.clock = ClockReading::now();
         }
         was_set
     }
@@ -552,7 +587,11 @@ async fn resolve_all(hosts: Vec<String>, addresses: watch::Sender<Vec<IpAddr>>) 
 
         let mut all: Vec<IpAddr> = known.values().flatten().copied().collect();
         all.compact_sort();
-        addresses.send_if_modified(|former| std::mem::replace(former, all.clone()) != all);
+        addresses.send_if_modified(|current| {
+            let has_changed = *current != all;
+            *current = all;
+            has_changed
+        });
         tokio::time::sleep(RESOLVE_INTERVAL).await;
     }
 }

@@ -23,7 +23,7 @@ const KEYLESS_SECONDS_MAX: u32 = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
     Unknown,
-    Answers,
+    Responsive,
     Silent,
 }
 
@@ -76,14 +76,14 @@ impl ChannelState {
         if self.misses >= MISSES_MAX {
             Health::Silent
         } else if self.has_answered {
-            Health::Answers
+            Health::Responsive
         } else {
             Health::Unknown
         }
     }
 
     /// Whether the last probe was answered.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_stable(&self) -> bool {
         self.has_answered && self.misses == 0 && !self.is_waiting
     }
 
@@ -91,13 +91,14 @@ impl ChannelState {
     /// retry of the first. Until then, a peer that is busy or learns this node's key late looks like a
     /// blocked port.
     pub(super) fn is_in_first_attempts(&self) -> bool {
-        let turns = u32::try_from(self.candidates.len() + 1).unwrap_or(u32::MAX);
-        !self.has_answered && self.misses < MISSES_PER_ENDPOINT.saturating_mul(turns)
+        let passes = u32::try_from(self.candidates.len() + 1).unwrap_or(u32::MAX);
+        !self.has_answered && self.misses < MISSES_PER_ENDPOINT.saturating_mul(passes)
     }
 
     /// Counts the last probe as lost, unless it was answered.
     pub(super) fn expire_probe(&mut self) {
-        if std::mem::take(&mut self.is_waiting) {
+        if self.is_waiting {
+            self.is_waiting = false;
             self.misses = self.misses.saturating_add(1);
             self.record(1);
         }
@@ -109,11 +110,12 @@ impl ChannelState {
 
     pub(super) fn answered(&mut self, round_trip: Duration) {
         // Do not count an outage towards the loss rate of the path that follows it.
-        if self.health() != Health::Answers {
+        if self.health() != Health::Responsive {
             self.history = 0;
             self.probes = 0;
         }
-        if std::mem::take(&mut self.is_waiting) {
+        if self.is_waiting {
+            self.is_waiting = false;
             self.record(0);
         }
 
@@ -187,7 +189,8 @@ impl ChannelState {
         if has_received && !is_early {
             return None;
         }
-        if is_silent && std::mem::take(&mut self.may_reject_peer) {
+        if is_silent && self.may_reject_peer {
+            self.may_reject_peer = false;
             return Some(self.attempt(self.endpoint, true));
         }
 
@@ -263,15 +266,18 @@ impl PeerState {
 
     /// Whether any channel is responding.
     pub(super) fn answers(&self) -> bool {
-        self.direct.health() == Health::Answers || self.relayed.health() == Health::Answers
+        self.direct.health() == Health::Responsive || self.relayed.health() == Health::Responsive
     }
 
     /// Records the time in the peer's announcement, which changes when its agent starts or its clock is
     /// stepped.
     pub(super) fn set_time(&mut self, time: i64) {
-        let Some(former) = self.time.replace(time).filter(|former| *former != time) else {
+        let Some(former) = self.time.replace(time) else {
             return;
         };
+        if former == time {
+            return;
+        }
 
         self.clock_set_back = if former > time {
             Some(former.saturating_sub(time))

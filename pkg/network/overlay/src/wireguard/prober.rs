@@ -10,6 +10,9 @@ use svcnet_runtime::if_any;
 
 use super::Channel;
 
+/// The bit of a token's peer id that marks a probe of the relayed channel.
+const RELAYED_BIT: u32 = 1;
+
 pub(super) struct Reply {
     /// The id of the peer's state.
     pub(super) peer: u32,
@@ -38,7 +41,7 @@ impl Prober {
 
     /// A random id for a peer. The lowest bit is reserved for the channel.
     pub(super) fn new_id() -> u32 {
-        rand::random::<u32>() & !1
+        rand::random::<u32>() & !RELAYED_BIT
     }
 
     /// A timestamp in microseconds, which wraps after 71 minutes.
@@ -46,21 +49,25 @@ impl Prober {
         self.started.elapsed().as_micros() as u32
     }
 
-    pub(super) fn send(&self, peer: u32, channel: Channel, ends: (IpAddr, IpAddr)) {
-        let subject = peer | u32::from(channel == Channel::Relayed);
+    pub(super) fn send(&self, peer: u32, channel: Channel, source: IpAddr, destination: IpAddr) {
+        let subject = if channel == Channel::Relayed {
+            peer | RELAYED_BIT
+        } else {
+            peer
+        };
         let token = u64::from(subject) << 32 | u64::from(self.microseconds());
-        let request = echo::request(self.id, token.to_be_bytes(), 0, ends);
+        let request = echo::request(self.id, token.to_be_bytes(), 0, (source, destination));
 
-        let socket = if ends.1.is_ipv4() {
+        let socket = if destination.is_ipv4() {
             Some(&self.v4)
         } else {
             self.v6.as_ref()
         };
         // A probe that cannot be sent counts as lost.
         if let Some(socket) = socket
-            && let Err(error) = socket.send(&request, ends.1)
+            && let Err(error) = socket.send(&request, destination)
         {
-            tracing::debug!(dst.addr = %ends.1, %error, "cannot send a probe");
+            tracing::debug!(dst.addr = %destination, %error, "cannot send a probe");
         }
     }
 
@@ -73,8 +80,8 @@ impl Prober {
         let token = u64::from_be_bytes(token?);
         let subject = (token >> 32) as u32;
         Ok(Reply {
-            peer: subject & !1,
-            channel: if subject & 1 == 0 {
+            peer: subject & !RELAYED_BIT,
+            channel: if subject & RELAYED_BIT == 0 {
                 Channel::Direct
             } else {
                 Channel::Relayed

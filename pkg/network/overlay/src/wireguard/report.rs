@@ -27,7 +27,7 @@ pub(super) enum Cause {
     },
     /// Handshakes succeed, and probes are lost.
     DroppedInside,
-    /// The relay has no path to this node of the pair either.
+    /// The relay has no path to `node`, which is one of the two peers.
     RelayMisses {
         relay: String,
         node: String,

@@ -26,8 +26,8 @@ pub const TABLE: &str = "svcnet-wireguard";
 const POSTROUTING: &str = "postrouting";
 const TUNNEL: &str = "tunnel";
 
-/// The table for the family of each pod CIDR. VPN clients may reach the `services`. `is_exclusive`: no node
-/// is reached without WireGuard.
+/// The table for the family of each pod CIDR. VPN clients may reach the `services`. `is_exclusive` means that
+/// all nodes are reached through WireGuard.
 pub(super) fn rulesets(
     pods: &[PodCidr],
     cluster: &CidrList,

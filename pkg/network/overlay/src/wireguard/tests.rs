@@ -184,7 +184,7 @@ fn pods_reach_a_node_of_another_site_unless_a_local_machine_has_its_address() {
     let is_tunnelled = |cluster: &Cluster| desired(cluster, &states).pod_routes.contains_key(&address.into());
     assert_eq!(texts(ambiguous_addresses(&cluster, &states)), "192.168.1.14");
     assert!(!is_tunnelled(&cluster));
-    cluster.absent_here.insert(address);
+    cluster.absent_locally.insert(address);
     assert!(is_tunnelled(&cluster));
 }
 

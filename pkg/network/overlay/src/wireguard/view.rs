@@ -72,9 +72,9 @@ impl Member {
     }
 
     /// The node's address in the tunnels, if it runs svcnet with WireGuard.
-    pub(super) fn tunnel_address(&self, purpose: AddressKind) -> Option<IpAddr> {
+    pub(super) fn tunnel_address(&self, kind: AddressKind) -> Option<IpAddr> {
         self.announced.as_ref()?;
-        Some(purpose.address(*self.pod_cidrs.first()?))
+        Some(kind.address(*self.pod_cidrs.first()?))
     }
 
     /// Whether packets from this address come from the node without NAT.
@@ -120,7 +120,7 @@ pub(super) struct Cluster {
     pub(super) own: Member,
     pub(super) peers: BTreeMap<String, Member>,
     /// Addresses of peers at other sites that are in this host's network, but that no machine here has.
-    pub(super) absent_here: BTreeSet<IpAddr>,
+    pub(super) absent_locally: BTreeSet<IpAddr>,
     /// The oldest node with each key.
     key_holders: HashMap<PublicKey, String>,
     /// The addresses that several nodes have.
@@ -157,7 +157,7 @@ impl Cluster {
             host,
             own,
             peers,
-            absent_here: BTreeSet::new(),
+            absent_locally: BTreeSet::new(),
             key_holders,
             shared,
         }

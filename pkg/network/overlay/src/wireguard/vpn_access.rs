@@ -1,6 +1,6 @@
-//! What VPN clients may reach: pods, and the ports of Services.
+//! Restricts VPN clients to pods and the ports of Services.
 //!
-//! Address ranges are not enough to decide that. The cluster DNS address, and in IPVS and userspace mode
+//! Address ranges are not enough for that. The cluster DNS address, and in IPVS and userspace mode
 //! every ClusterIP, is local to the relay, so a wildcard socket accepts connections there. Each pod CIDR also
 //! contains addresses of its node.
 
@@ -25,7 +25,11 @@ const NODES: &str = "nodes";
 const CLIENTS: &str = "vpn-clients";
 const DNS_PORT: u16 = 53;
 
-pub(super) type Frontend = (SocketAddr, Protocol);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Frontend {
+    address: SocketAddr,
+    protocol: Protocol,
+}
 
 /// The elements of the sets, for both families. They are empty on a node without VPN clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,7 +46,10 @@ pub(super) fn frontends(object: &Service) -> Vec<Frontend> {
     let mut frontends = Vec::new();
     for ip in service::cluster_ips(object) {
         for port in service::ports(object) {
-            frontends.push((SocketAddr::new(ip, port.number), port.protocol));
+            frontends.push(Frontend {
+                address: SocketAddr::new(ip, port.number),
+                protocol: port.protocol,
+            });
         }
     }
     frontends
@@ -55,11 +62,11 @@ impl VpnAccess {
             ..Self::default()
         };
         // With dual stack, the Service `kube-dns` has only one of the addresses.
-        for address in &cluster.host.settings.network.dns {
-            let dns = SocketAddr::new(*address, DNS_PORT);
-            access
-                .service_ports
-                .extend([(dns, Protocol::Udp), (dns, Protocol::Tcp)]);
+        for ip in &cluster.host.settings.network.dns {
+            let address = SocketAddr::new(*ip, DNS_PORT);
+            for protocol in [Protocol::Udp, Protocol::Tcp] {
+                access.service_ports.insert(Frontend { address, protocol });
+            }
         }
 
         for cidr in cluster.peers.values().flat_map(|member| &member.pod_cidrs) {
@@ -79,12 +86,15 @@ impl VpnAccess {
     pub(super) fn add_elements(&self, batch: &mut Batch, ruleset: &Ruleset, family: Family) {
         let table = ruleset.table();
 
-        for (to, protocol) in self
-            .service_ports
-            .iter()
-            .filter(|(to, _)| Family::of(to.ip()) == family)
-        {
-            let key = Concat::new().ip(to.ip()).proto(protocol.number()).port(to.port());
+        for Frontend { address, protocol } in &self.service_ports {
+            if Family::of(address.ip()) != family {
+                continue;
+            }
+
+            let key = Concat::new()
+                .ip(address.ip())
+                .proto(protocol.number())
+                .port(address.port());
             batch.add_element(table, SERVICE_PORTS, &Element::key(key.as_bytes()));
         }
 

@@ -10,12 +10,12 @@ use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Peer;
 use svcnet_runtime::if_any;
 
-use super::{Current, Mesh, PreviousTransport, Tick};
+use super::{Current, Mesh, PeerAttempt, PreviousTransport, Tick};
 use crate::desired::vxlan_address;
 use crate::path_mtu::{Finding, ProbePath, Target};
 use crate::wireguard::addresses::AddressKind;
 use crate::wireguard::desired::{channel_mtu, clients};
-use crate::wireguard::peer_state::{Attempt, Carrier, Health, PeerState};
+use crate::wireguard::peer_state::{Carrier, Health, PeerState};
 use crate::wireguard::prober::Reply;
 use crate::wireguard::report::{self, seconds_since};
 use crate::wireguard::view::Cluster;
@@ -29,6 +29,22 @@ const PROBES_PER_SECOND: u64 = 50;
 /// Seconds between attempts to confirm a request for a new key.
 const KEY_RETRY_SECONDS: u64 = 10;
 
+/// A probe that is about to be sent.
+struct Probe {
+    peer: u32,
+    channel: Channel,
+    source: IpAddr,
+    destination: IpAddr,
+}
+
+/// The part of a peer's state whose change requires a sync.
+#[derive(PartialEq)]
+struct PathSummary {
+    direct: Health,
+    relayed: Health,
+    endpoint: Option<SocketAddr>,
+}
+
 impl Mesh {
     /// Waits for a probe reply or another event, and returns whether it requires a sync.
     pub(crate) async fn next(&mut self) -> bool {
@@ -37,10 +53,10 @@ impl Mesh {
             return false;
         }
 
-        let api = self.api.as_mut().map(|(addresses, _)| addresses.changed());
+        let api = self.api.as_mut().map(|resolver| resolver.addresses.changed());
         tokio::select! {
-            reply = self.prober.receive() => reply.is_ok_and(|reply| self.take_reply(&reply)),
-            finding = self.path_mtu.next() => self.take_finding(finding),
+            reply = self.prober.receive() => reply.is_ok_and(|reply| self.handle_reply(&reply)),
+            finding = self.path_mtu.next() => self.handle_finding(finding),
             Ok(()) = if_any(api) => true,
             Some(change) = self.service_changes.recv() => {
                 let updates = self.frontends.take(change, |service| Some(frontends(service)));
@@ -49,18 +65,18 @@ impl Mesh {
         }
     }
 
-    fn take_reply(&mut self, reply: &Reply) -> bool {
+    fn handle_reply(&mut self, reply: &Reply) -> bool {
         let Some(state) = self.states.values_mut().find(|state| state.id == reply.peer) else {
             return false;
         };
 
-        let was_failing = state.channel(reply.channel).health() != Health::Answers;
+        let was_failing = state.channel(reply.channel).health() != Health::Responsive;
         state.channel_mut(reply.channel).answered(reply.round_trip);
         state.clock_set_back = None;
         was_failing
     }
 
-    fn take_finding(&mut self, finding: Finding) -> bool {
+    fn handle_finding(&mut self, finding: Finding) -> bool {
         let Finding::PathMtu { name, mtu } = finding else {
             return false;
         };
@@ -71,7 +87,8 @@ impl Mesh {
             return false;
         };
 
-        let has_changed = std::mem::replace(&mut state.channel_mut(channel).path_mtu, mtu) != mtu;
+        let previous = std::mem::replace(&mut state.channel_mut(channel).path_mtu, mtu);
+        let has_changed = previous != mtu;
         if has_changed && let Some(bytes) = mtu {
             tracing::warn!(
                 node = name,
@@ -89,10 +106,11 @@ impl Mesh {
 
     /// Reads and probes the channels if that was requested. Returns whether a sync is due.
     pub(crate) async fn tick_if_due(&mut self, rt: &mut Rtnl<Shared>) -> bool {
-        if std::mem::replace(&mut self.tick, Tick::Done) == Tick::Done {
+        if self.tick == Tick::Done {
             return false;
         }
 
+        self.tick = Tick::Done;
         self.ticks += 1;
         let before: Vec<_> = self.states.values().map(path_summary).collect();
         for state in self.states.values_mut() {
@@ -105,16 +123,16 @@ impl Mesh {
         }
 
         self.observe_devices().await;
-        let has_changed = !self.states.values().map(path_summary).eq(before);
+        let have_paths_changed = !self.states.values().map(path_summary).eq(before);
         self.probe_due().await;
-        let has_changed = self.local_hosts.tick(rt).await || has_changed;
+        let have_hosts_changed = self.local_hosts.tick(rt).await;
 
-        let is_grace_over = self
-            .previous_transport
-            .next(self.previous_transport == PreviousTransport::Needed)
-            != self.previous_transport;
+        let is_needed = self.previous_transport == PreviousTransport::Needed;
+        let is_grace_over = self.previous_transport.next(is_needed) != self.previous_transport;
         let retries_key = self.ticks.is_multiple_of(KEY_RETRY_SECONDS) && self.is_key_due();
-        self.detect_clock_step() || has_changed || is_grace_over || retries_key
+        let has_clock_stepped = self.detect_clock_step();
+
+        has_clock_stepped || have_paths_changed || have_hosts_changed || is_grace_over || retries_key
     }
 
     /// Reads endpoints and handshakes. The next sync repairs a device that cannot be read.
@@ -152,26 +170,36 @@ impl Mesh {
         let mut attempts = Vec::new();
         let mut probes = Vec::new();
         for (name, state) in &mut self.states {
-            let is_turn = (self.ticks + u64::from(state.id >> 1)).is_multiple_of(interval);
-            let needs_relay = state.direct.health() != Health::Answers;
+            // The random id spreads the probes of healthy peers over the interval.
+            let is_due = (self.ticks + u64::from(state.id >> 1)).is_multiple_of(interval);
+            let needs_relay = state.direct.health() != Health::Responsive;
             for channel in [Channel::Direct, Channel::Relayed] {
                 let is_probed = channel == Channel::Direct || needs_relay;
                 if is_probed
                     && let Some(key) = state.key
-                    && let Some(ends) = ends(cluster, name, channel)
+                    && let Some((source, destination)) = probe_addresses(cluster, name, channel)
                 {
                     let probed = state.channel_mut(channel);
-                    if probed.is_settled() && !is_turn {
+                    if probed.is_stable() && !is_due {
                         continue;
                     }
-                    if !probed.is_settled()
+                    if !probed.is_stable()
                         && let Some(attempt) = probed.next_attempt()
                     {
-                        attempts.push((channel, key, attempt));
+                        attempts.push(PeerAttempt {
+                            channel,
+                            key,
+                            attempt,
+                        });
                     }
 
                     probed.sent();
-                    probes.push((state.id, channel, ends));
+                    probes.push(Probe {
+                        peer: state.id,
+                        channel,
+                        source,
+                        destination,
+                    });
                 } else {
                     state.channel_mut(channel).clear_results();
                 }
@@ -179,8 +207,9 @@ impl Mesh {
         }
 
         self.make_attempts(&attempts).await;
-        for (id, channel, ends) in probes {
-            self.prober.send(id, channel, ends);
+        for probe in probes {
+            self.prober
+                .send(probe.peer, probe.channel, probe.source, probe.destination);
         }
     }
 
@@ -195,21 +224,23 @@ impl Mesh {
             .filter(|(name, state)| state.key.is_some() && is_chosen(name))
         {
             for channel in [Channel::Direct, Channel::Relayed] {
-                if let Some(ends) = ends(cluster, name, channel) {
-                    self.prober.send(state.id, channel, ends);
+                if let Some((source, destination)) = probe_addresses(cluster, name, channel) {
+                    self.prober.send(state.id, channel, source, destination);
                 }
             }
         }
     }
 
-    pub(super) async fn make_attempts(&mut self, attempts: &[(Channel, PublicKey, Attempt)]) {
+    pub(super) async fn make_attempts(&mut self, attempts: &[PeerAttempt]) {
         let Some(Current { desired, .. }) = &self.current else {
             return;
         };
 
         for (channel, handle) in &self.handles {
             let mut changes = Vec::new();
-            for (_, key, attempt) in attempts.iter().filter(|(of, ..)| of == channel) {
+            for PeerAttempt { key, attempt, .. } in
+                attempts.iter().filter(|attempt| attempt.channel == *channel)
+            {
                 if let Some(peer) = desired
                     .devices
                     .get(channel)
@@ -233,8 +264,8 @@ impl Mesh {
         let mut targets = BTreeMap::new();
         for (name, state) in &self.states {
             if let Some(Carrier::Through(channel)) = state.carrier
-                && state.channel(channel).health() == Health::Answers
-                && let Some((from, to)) = ends(cluster, name, channel)
+                && state.channel(channel).health() == Health::Responsive
+                && let Some((from, to)) = probe_addresses(cluster, name, channel)
             {
                 let target = Target {
                     path: ProbePath::Direct { from, to },
@@ -322,27 +353,26 @@ impl Mesh {
     }
 }
 
-/// The part of a peer's state whose change requires a sync.
-fn path_summary(state: &PeerState) -> (Health, Health, Option<SocketAddr>) {
-    (
-        state.direct.health(),
-        state.relayed.health(),
-        state.direct.endpoint,
-    )
+fn path_summary(state: &PeerState) -> PathSummary {
+    PathSummary {
+        direct: state.direct.health(),
+        relayed: state.relayed.health(),
+        endpoint: state.direct.endpoint,
+    }
 }
 
 /// The source and destination of probes of a channel, if the peer has it.
-fn ends(cluster: &Cluster, name: &str, channel: Channel) -> Option<(IpAddr, IpAddr)> {
+fn probe_addresses(cluster: &Cluster, name: &str, channel: Channel) -> Option<(IpAddr, IpAddr)> {
     let member = cluster.peers.get(name)?;
     let own = &cluster.own.pod_cidrs;
-    let purpose = match channel {
+    let kind = match channel {
         Channel::Relayed if cluster.relay_to(name).is_none() => return None,
         Channel::Relayed => AddressKind::Relayed,
         Channel::Direct | Channel::Vpn => AddressKind::Direct,
     };
 
     if member.flannel.is_none() {
-        return Some((purpose.address(*own.first()?), member.tunnel_address(purpose)?));
+        return Some((kind.address(*own.first()?), member.tunnel_address(kind)?));
     }
 
     // flannel gives its device the first address of the pod network, like svcnet.
