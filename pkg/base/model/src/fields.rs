@@ -161,10 +161,15 @@ impl<'a> Field<'a> {
     /// An error for each item of a list that equals an earlier one.
     pub fn duplicates(&self) -> Vec<FieldError> {
         let mut seen = HashSet::new();
-        self.items()
-            .filter(|item| !seen.insert(item.value))
-            .map(|item| item.duplicate())
-            .collect()
+        let mut errors = Vec::new();
+        for item in self.items() {
+            let is_new = seen.insert(item.value);
+            if !is_new {
+                errors.push(item.duplicate());
+            }
+        }
+
+        errors
     }
 
     pub fn check_count(&self, max: usize) -> Option<FieldError> {

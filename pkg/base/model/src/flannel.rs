@@ -19,21 +19,26 @@ use crate::wireguard_key::PublicKey;
 /// flannel ignores Nodes without this annotation, whose value is `true`.
 const MANAGED: &str = "flannel.alpha.coreos.com/kube-subnet-manager";
 const BACKEND: &str = "flannel.alpha.coreos.com/backend-type";
-/// The backend-data and public-IP annotations of each family, IPv4 first.
-const FAMILY_ANNOTATIONS: [[&str; 2]; 2] = [
-    [
-        "flannel.alpha.coreos.com/backend-data",
-        "flannel.alpha.coreos.com/public-ip",
-    ],
-    [
-        "flannel.alpha.coreos.com/backend-v6-data",
-        "flannel.alpha.coreos.com/public-ipv6",
-    ],
+/// The annotation keys of each address family, IPv4 first.
+const FAMILY_ANNOTATIONS: [FamilyKeys; 2] = [
+    FamilyKeys {
+        data: "flannel.alpha.coreos.com/backend-data",
+        address: "flannel.alpha.coreos.com/public-ip",
+    },
+    FamilyKeys {
+        data: "flannel.alpha.coreos.com/backend-v6-data",
+        address: "flannel.alpha.coreos.com/public-ipv6",
+    },
 ];
 const VXLAN: &str = "vxlan";
 /// The backend that routes without encapsulation.
 const HOST_GW: &str = "host-gw";
 const WIREGUARD: &str = "wireguard";
+
+struct FamilyKeys {
+    data: &'static str,
+    address: &'static str,
+}
 
 /// The MAC address of a node's VXLAN link. All svcnet nodes compute it from the node's name.
 pub fn vxlan_mac(node: &str) -> MacAddr {
@@ -83,7 +88,7 @@ impl Announcement {
         }
 
         let backend = annotation(&node.metadata, BACKEND)?;
-        let [v4, v6] = FAMILY_ANNOTATIONS.map(|[data, address]| {
+        let [v4, v6] = FAMILY_ANNOTATIONS.map(|FamilyKeys { data, address }| {
             let address = annotation(&node.metadata, address)?.parse().ok()?;
             let vtep = match backend {
                 VXLAN => Some(Vtep::parse(annotation(&node.metadata, data)?)?),
@@ -113,7 +118,7 @@ impl Announcement {
             .filter_map(|endpoint| endpoint.vtep)
     }
 
-    /// All of flannel's annotations; `None` for those to remove.
+    /// All of flannel's annotations. A value of `None` removes the annotation.
     pub fn annotations(&self) -> BTreeMap<&'static str, Option<String>> {
         let backend = if self.vteps().next().is_some() {
             VXLAN
@@ -126,13 +131,16 @@ impl Announcement {
             (BACKEND, Some(backend.to_string())),
         ]);
 
-        for ([data, address], endpoint) in FAMILY_ANNOTATIONS.into_iter().zip([self.v4, self.v6]) {
-            let text = endpoint.map(|endpoint| match endpoint.vtep {
-                Some(vtep) => vtep.text(),
+        for (keys, endpoint) in FAMILY_ANNOTATIONS.into_iter().zip([self.v4, self.v6]) {
+            let data = endpoint.map(|endpoint| match endpoint.vtep {
+                Some(vtep) => vtep.to_json(),
                 None => "null".to_string(),
             });
-            all.insert(data, text);
-            all.insert(address, endpoint.map(|endpoint| endpoint.address.to_string()));
+            all.insert(keys.data, data);
+            all.insert(
+                keys.address,
+                endpoint.map(|endpoint| endpoint.address.to_string()),
+            );
         }
 
         all
@@ -148,7 +156,7 @@ impl Vtep {
         })
     }
 
-    fn text(&self) -> String {
+    fn to_json(self) -> String {
         let data = BackendData {
             vni: self.vni,
             mac: self.mac.to_string(),
@@ -180,19 +188,21 @@ impl WireguardAnnouncement {
             return None;
         }
 
-        let [v4, v6] = FAMILY_ANNOTATIONS.map(|[data, address]| {
-            let data: WireguardData = serde_json::from_str(annotation(&node.metadata, data)?).ok()?;
-            Some((data.key, annotation(&node.metadata, address)?.parse().ok()?))
+        let [v4, v6] = FAMILY_ANNOTATIONS.map(|keys| {
+            let data: WireguardData = serde_json::from_str(annotation(&node.metadata, keys.data)?).ok()?;
+            let address = annotation(&node.metadata, keys.address)?.parse().ok()?;
+            Some((data.key, address))
         });
+        let (key, _) = v4.or(v6)?;
 
         Some(Self {
-            key: v4.or(v6)?.0,
+            key,
             v4: v4.map(|(_, address)| address),
             v6: v6.map(|(_, address)| address),
         })
     }
 
-    /// All of flannel's annotations; `None` for those to remove.
+    /// All of flannel's annotations. A value of `None` removes the annotation.
     pub fn annotations(&self) -> BTreeMap<&'static str, Option<String>> {
         let mut all = BTreeMap::from([
             (MANAGED, Some("true".to_string())),
@@ -200,9 +210,9 @@ impl WireguardAnnouncement {
         ]);
 
         let text = serde_json::to_string(&WireguardData { key: self.key }).ok();
-        for ([data, name], address) in FAMILY_ANNOTATIONS.into_iter().zip([self.v4, self.v6]) {
-            all.insert(data, address.and(text.clone()));
-            all.insert(name, address.map(|address| address.to_string()));
+        for (keys, address) in FAMILY_ANNOTATIONS.into_iter().zip([self.v4, self.v6]) {
+            all.insert(keys.data, address.and(text.clone()));
+            all.insert(keys.address, address.map(|address| address.to_string()));
         }
 
         all

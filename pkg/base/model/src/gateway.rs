@@ -23,8 +23,8 @@ pub struct Reference<'a> {
 }
 
 impl Reference<'_> {
-    /// Whether the reference stays in its namespace, or one of these ReferenceGrants permits it. `grants`
-    /// have a namespace and a `spec`.
+    /// Whether the reference stays in its namespace, or a ReferenceGrant permits it. Each item of `grants` is
+    /// the namespace and the `spec` of a ReferenceGrant.
     pub fn is_permitted<'g>(&self, mut grants: impl Iterator<Item = (&'g str, &'g Value)>) -> bool {
         self.from_namespace == self.namespace
             || grants.any(|(namespace, spec)| namespace == self.namespace && self.is_granted(spec))

@@ -1,7 +1,7 @@
 //! Which IngressClasses the built-in ingress serves.
 //!
-//! The ingress has one set of addresses. A second installation of ingress-nginx exists to have other ones,
-//! usually for private hosts, so its class is not served unless an administrator requests that.
+//! The ingress has one set of addresses. A second installation of ingress-nginx exists to have different
+//! addresses, usually for private hosts, so its class is only served if an administrator opts in.
 
 use k8s_openapi::api::networking::v1::IngressClass;
 
@@ -19,7 +19,7 @@ pub const CONTROLLER_SVCNET: &str = "svcnet.io/ingress";
 const ANNOTATION_SERVE: &str = "svcnet.io/serve";
 const ANNOTATION_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 
-/// Who is responsible for the Ingresses of a class.
+/// The controller that is responsible for the Ingresses of a class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Owner {
@@ -40,7 +40,7 @@ pub fn owner(class: &IngressClass) -> Owner {
     }
 }
 
-/// Whether the class applies to Ingresses that name none.
+/// Whether the class applies to Ingresses that do not specify a class.
 pub fn is_default(class: &IngressClass) -> bool {
     annotation(&class.metadata, ANNOTATION_DEFAULT) == Some("true")
 }

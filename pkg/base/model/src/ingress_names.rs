@@ -26,7 +26,7 @@ pub fn service_name(gateway: &str) -> String {
     }
 }
 
-/// The value of the label that names a Gateway, whose name may be too long for that.
+/// The value of [`LABEL_GATEWAY`]. A Gateway's name is shortened if it is too long for a label.
 pub fn label_value(gateway: &str) -> String {
     if gateway.len() <= NAME_MAX {
         gateway.to_string()
@@ -36,7 +36,7 @@ pub fn label_value(gateway: &str) -> String {
 }
 
 fn shortened(name: &str, gateway: &str) -> String {
-    // The hash distinguishes names that are cut or differ by dots only.
+    // The hash distinguishes names that are truncated or differ only by dots.
     let hash = fnv1a_32(BASIS_32, gateway.as_bytes());
     let start: String = name.replace('.', "-").chars().take(NAME_MAX - 9).collect();
     format!("{}-{hash:08x}", start.trim_end_matches('-'))

@@ -12,7 +12,7 @@ pub fn namespace(object: &Value) -> &str {
     text(object, "namespace")
 }
 
-/// The number that prints as this `resourceVersion`, so that it can be kept instead of the text.
+/// Parses a `resourceVersion` only if the number formats back to the same text, so that it can be stored instead.
 pub fn canonical_revision(resource_version: &str) -> Option<u64> {
     if resource_version.starts_with(['0', '+']) {
         return None;

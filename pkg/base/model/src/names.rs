@@ -232,14 +232,14 @@ pub fn port_name(value: &str) -> Vec<String> {
     problems
 }
 
-const NO_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
-const NO_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+const INVALID_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
+const INVALID_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
 /// An address in any notation that older fields accept (`IsValidIPForLegacyField`).
 pub fn ip_address(value: &str) -> Vec<String> {
     match legacy::address(value) {
         Some(_) => Vec::new(),
-        None => vec![NO_IP.to_string()],
+        None => vec![INVALID_IP.to_string()],
     }
 }
 
@@ -247,7 +247,7 @@ pub fn ip_address(value: &str) -> Vec<String> {
 pub fn cidr(value: &str) -> Vec<String> {
     match legacy::network(value) {
         Some(_) => Vec::new(),
-        None => vec![NO_CIDR.to_string()],
+        None => vec![INVALID_CIDR.to_string()],
     }
 }
 
@@ -259,7 +259,7 @@ pub fn strict_ip_address(value: &str) -> Vec<String> {
         }
         Ok(address) if address.to_string() == value => Vec::new(),
         Ok(address) => vec![format!("must be in canonical form (\"{address}\")")],
-        Err(_) => vec![NO_IP.to_string()],
+        Err(_) => vec![INVALID_IP.to_string()],
     }
 }
 
@@ -274,7 +274,7 @@ pub fn strict_cidr(value: &str) -> Vec<String> {
         }
         Ok(net) if net.to_string() != value => vec![format!("must be in canonical form (\"{net}\")")],
         Ok(_) => Vec::new(),
-        Err(_) => vec![NO_CIDR.to_string()],
+        Err(_) => vec![INVALID_CIDR.to_string()],
     }
 }
 
@@ -476,9 +476,9 @@ mod tests {
     #[test]
     fn only_newer_fields_reject_leading_zeros() {
         assert!(ip_address("10.0.0.05").is_empty() && cidr("010.0.0.0/8").is_empty());
-        assert_eq!(strict_ip_address("10.0.0.05"), [NO_IP]);
+        assert_eq!(strict_ip_address("10.0.0.05"), [INVALID_IP]);
         assert!(!strict_cidr("010.0.0.0/8").is_empty());
-        assert_eq!(strict_cidr("10.0.0"), [NO_CIDR]);
+        assert_eq!(strict_cidr("10.0.0"), [INVALID_CIDR]);
         assert_eq!(
             strict_ip_address("2001:DB8::1"),
             ["must be in canonical form (\"2001:db8::1\")"]

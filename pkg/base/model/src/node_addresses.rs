@@ -20,7 +20,7 @@ pub const CLASS: &str = "svcnet.io/node";
 /// The condition of each Service that the controller manages. Its message explains missing addresses.
 pub const CONDITION: &str = crate::wellknown::CONDITION_NODE_ADDRESSES;
 pub const ANNOTATION_PORTS: &str = "svcnet.io/load-balancer-ports";
-/// The Services that a node lists in [`ANNOTATION_PORTS`]. Further ones get no grant, not even a refusal.
+/// The maximum number of Services in [`ANNOTATION_PORTS`]. Further Services get no entry at all.
 pub const SERVICES_MAX: usize = 400;
 
 /// The annotations by which a Service requests a pool or an address from one.
@@ -36,7 +36,7 @@ const POOL_ANNOTATIONS: [&str; 4] = [
 #[serde(into = "String", try_from = "String")]
 pub struct Port(pub u16, pub Protocol);
 
-/// What a node does for one Service.
+/// A node's decision about one Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -66,8 +66,8 @@ pub fn ports(service: &Service) -> BTreeSet<Port> {
 }
 
 /// Whether the controller should give the Service the nodes' addresses. `by_default` is the server's flag
-/// `--node-load-balancer`. It does not apply to Services that request a pool, nor to those of the ingress,
-/// which listens on the nodes by itself.
+/// `--node-load-balancer`. The flag does not apply to Services that request a pool, nor to the Services of the
+/// ingress, which listens on the nodes by itself.
 pub fn is_requested(service: &Service, by_default: bool) -> bool {
     if !service::is_load_balancer(service) {
         return false;
@@ -96,10 +96,10 @@ fn has_key(map: Option<&BTreeMap<String, String>>, key: &str) -> bool {
 /// Whether the Service uses the nodes' addresses, for code that does not know the server's flags.
 pub fn is_in_use(service: &Service) -> bool {
     is_requested(service, false)
-        || service::is_load_balancer(service) && service::condition(service, CONDITION).is_some()
+        || (service::is_load_balancer(service) && service::condition(service, CONDITION).is_some())
 }
 
-/// The controller's reason why a Service has no node's address.
+/// The reason why the controller has assigned no node address to a Service.
 pub fn refusal(service: &Service) -> Option<&str> {
     let condition = service::condition(service, CONDITION)?;
     if condition.status == "False" {
@@ -117,7 +117,8 @@ impl Grant {
 
 impl fmt::Display for Port {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.0, self.1.as_str())
+        let Self(number, protocol) = self;
+        write!(f, "{number}/{}", protocol.as_str())
     }
 }
 

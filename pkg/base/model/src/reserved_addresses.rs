@@ -1,10 +1,10 @@
 //! The addresses that servers and nodes reserve, so that no pool assigns them.
 //!
-//! Each server lists its own under one key of a ConfigMap in `kube-system`, as in
+//! Each server lists its addresses under one key of a ConfigMap in `kube-system`, as in
 //! `server: api=192.168.1.10 server=192.168.1.11 pods=10.244.0.0/16`. It writes the entry before it serves
 //! requests, and the entry stays while the server is down.
 //!
-//! A node reserves the addresses in its status and those in an annotation.
+//! A node reserves the addresses in its status and in [`ANNOTATION_HOST_ADDRESSES`].
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -90,7 +90,7 @@ impl Reserved {
             ("pods", net) => {
                 self.pods.insert(net.parse().ok()?);
             }
-            // Written by a later release.
+            // Ignore the keys that a later release has written.
             _ => {}
         }
 

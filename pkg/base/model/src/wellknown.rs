@@ -54,7 +54,7 @@ pub const LAN_ZONE_PORT: u16 = 10053;
 pub const ROLE_VOLUMES: &str = "volumes";
 /// An entry of [`ANNOTATION_ROLES`]: the node answers mDNS queries.
 pub const ROLE_MDNS: &str = "mdns";
-/// The ConfigMap in `kube-system` that records who holds each host name.
+/// The ConfigMap in `kube-system` that records the holder of each host name.
 pub const CONFIG_MAP_NAMES: &str = "svcnet-names";
 /// Annotation of a node's Lease: the `svcnet_runtime::HostId` of the host that renews it.
 pub const ANNOTATION_HOST: &str = "svcnet.io/host";

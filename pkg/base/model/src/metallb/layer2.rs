@@ -1,5 +1,5 @@
-//! Selects the L2Advertisements for the address of a Service. Announcers use this, and the commands that
-//! explain why an address is not announced.
+//! Selects the L2Advertisements for the address of a Service. Both the announcers and the commands that
+//! explain why an address is not announced use this module.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,8 +31,14 @@ pub struct Advertisement {
     service_selectors: Vec<LabelSelector>,
     node_selectors: Vec<LabelSelector>,
     /// Weights for nodes that match a selector.
-    preferences: Vec<(i64, LabelSelector)>,
+    preferences: Vec<NodePreference>,
     interfaces: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct NodePreference {
+    weight: i64,
+    selector: LabelSelector,
 }
 
 /// Why an object cannot be used.
@@ -61,7 +67,7 @@ fn selectors(list: &[meta::LabelSelector]) -> Result<Vec<LabelSelector>, Selecto
 }
 
 /// Whether any selector matches. An empty list matches everything.
-pub(super) fn admits(selectors: &[LabelSelector], labels: &Labels) -> bool {
+pub(super) fn matches_any(selectors: &[LabelSelector], labels: &Labels) -> bool {
     selectors.is_empty() || selectors.iter().any(|s| s.matches_labels(Some(labels)))
 }
 
@@ -84,17 +90,17 @@ impl Pool {
     pub fn of<'a>(pools: impl IntoIterator<Item = &'a Self>, address: IpAddr) -> Option<&'a Self> {
         pools
             .into_iter()
-            .filter(|pool| pool.holds(address))
+            .filter(|pool| pool.contains(address))
             .min_by_key(|pool| &pool.rank)
     }
 
-    pub(super) fn holds_all(&self, network: ipnet::IpNet) -> bool {
+    pub(super) fn contains_network(&self, network: ipnet::IpNet) -> bool {
         self.ranges
             .iter()
             .any(|range| range.contains(network.network()) && range.contains(network.broadcast()))
     }
 
-    fn holds(&self, address: IpAddr) -> bool {
+    fn contains(&self, address: IpAddr) -> bool {
         self.ranges.iter().any(|range| range.contains(address))
     }
 }
@@ -121,7 +127,12 @@ impl Advertisement {
             preferences: spec
                 .preferred_node_selectors
                 .iter()
-                .map(|p| Ok((i64::from(p.weight), LabelSelector::try_from(&p.preference)?)))
+                .map(|preferred| {
+                    Ok(NodePreference {
+                        weight: i64::from(preferred.weight),
+                        selector: LabelSelector::try_from(&preferred.preference)?,
+                    })
+                })
                 .collect::<Result<_, SelectorError>>()?,
             interfaces: spec.interfaces.clone(),
         }))
@@ -134,7 +145,7 @@ impl Advertisement {
 
     /// Whether a node with these labels may announce.
     pub fn takes(&self, node: &Labels) -> bool {
-        admits(&self.node_selectors, node)
+        matches_any(&self.node_selectors, node)
     }
 
     pub fn has_preferences(&self) -> bool {
@@ -149,13 +160,13 @@ impl Advertisement {
 
         self.preferences
             .iter()
-            .filter(|(_, selector)| selector.matches_labels(Some(node)))
-            .map(|(weight, _)| weight)
+            .filter(|preference| preference.selector.matches_labels(Some(node)))
+            .map(|preference| preference.weight)
             .sum()
     }
 
     pub(super) fn selects_service(&self, service: &Labels) -> bool {
-        admits(&self.service_selectors, service)
+        matches_any(&self.service_selectors, service)
     }
 
     /// Whether it selects the pool. Without names and selectors, it selects every pool in its namespace.
@@ -206,7 +217,7 @@ impl<'a> Coverage<'a> {
         let (_, advertisements) = self
             .pools
             .iter()
-            .find(|(pool, _)| pool.holds(address))
+            .find(|(pool, _)| pool.contains(address))
             .ok_or(Unadvertised::NoPool)?;
         if advertisements.is_empty() {
             return Err(Unadvertised::NoAdvertisement);
@@ -227,7 +238,14 @@ impl<'a> Coverage<'a> {
 /// The complete announcement configuration.
 #[derive(Debug, Default)]
 pub struct Announcing {
-    sources: [(Vec<Pool>, Vec<Advertisement>); 2],
+    /// The custom resources, then the legacy ConfigMap.
+    sources: [Source; 2],
+}
+
+#[derive(Debug, Default)]
+struct Source {
+    pools: Vec<Pool>,
+    advertisements: Vec<Advertisement>,
 }
 
 impl Announcing {
@@ -257,8 +275,8 @@ impl Announcing {
         }
 
         let mut coverage = Coverage::default();
-        for (pools, advertisements) in &self.sources {
-            coverage.add(pools, advertisements);
+        for source in &self.sources {
+            coverage.add(&source.pools, &source.advertisements);
         }
 
         let labels = service.metadata.labels.clone().unwrap_or_default();
@@ -273,10 +291,7 @@ impl Announcing {
 }
 
 /// Skips invalid objects, and those without effect.
-fn read_source(
-    pools: &[IPAddressPool],
-    advertisements: &[L2Advertisement],
-) -> (Vec<Pool>, Vec<Advertisement>) {
+fn read_source(pools: &[IPAddressPool], advertisements: &[L2Advertisement]) -> Source {
     let pools = pools
         .iter()
         .filter_map(|pool| Pool::read(pool).ok().flatten())
@@ -285,7 +300,10 @@ fn read_source(
         .iter()
         .filter_map(|advertisement| Advertisement::read(advertisement).ok().flatten())
         .collect();
-    (pools, advertisements)
+    Source {
+        pools,
+        advertisements,
+    }
 }
 
 #[cfg(test)]

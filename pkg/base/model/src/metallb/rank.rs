@@ -1,8 +1,8 @@
 //! Decides which objects of metallb.io have an effect, and which of several pools an address belongs to.
 //!
-//! As in MetalLB, only objects in `metallb-system` do: write access to another namespace must not be enough
-//! to assign addresses of the network. The API server annotates objects in other namespaces. Those without
-//! the annotation were created before it existed, and stay in effect until they are moved.
+//! As in MetalLB, only objects in `metallb-system` have an effect: write access to another namespace must not
+//! be enough to assign addresses of the network. The API server annotates objects in other namespaces. An
+//! object without the annotation predates it, and stays in effect until it is moved.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -44,7 +44,7 @@ impl NamespaceEffect {
 /// first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rank {
-    standing: NamespaceEffect,
+    effect: NamespaceEffect,
     /// In seconds since the epoch, the resolution of the API.
     created: i64,
     namespace: Box<str>,
@@ -54,7 +54,7 @@ pub struct Rank {
 impl Rank {
     pub fn of(meta: &ObjectMeta) -> Self {
         Self {
-            standing: NamespaceEffect::of(meta),
+            effect: NamespaceEffect::of(meta),
             created: meta
                 .creation_timestamp
                 .as_ref()
@@ -65,7 +65,7 @@ impl Rank {
     }
 
     pub fn standing(&self) -> NamespaceEffect {
-        self.standing
+        self.effect
     }
 
     pub fn namespace(&self) -> &str {

@@ -9,7 +9,7 @@ use super::AddressRange;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpecialRange {
     range: AddressRange,
-    /// What each of its addresses is.
+    /// Describes an address of the range, for messages.
     purpose: &'static str,
 }
 

@@ -12,7 +12,8 @@ use crate::wellknown::LABEL_SERVICE_NAME;
 #[derive(Debug, Clone, Copy)]
 pub struct Endpoint<'a> {
     object: &'a discovery::Endpoint,
-    /// Whether it takes new connections. With `publishNotReadyAddresses`, it may be ready without serving.
+    /// Whether the endpoint accepts new connections. With `publishNotReadyAddresses`, it may be ready without
+    /// serving.
     pub ready: bool,
     /// Whether its pod is ready, even if it is terminating.
     pub serving: bool,

@@ -41,9 +41,11 @@ pub fn pod_cidrs(node: &Node) -> Vec<PodCidr> {
     let mut cidrs = Vec::new();
     let mut seen = BTreeSet::new();
     for net in networks {
-        if let Ok(cidr) = PodCidr::try_from(net.trunc())
-            && seen.insert(net.trunc())
-        {
+        let Ok(cidr) = PodCidr::try_from(net.trunc()) else {
+            continue;
+        };
+        let is_new = seen.insert(net.trunc());
+        if is_new {
             cidrs.push(cidr);
         }
     }
@@ -88,7 +90,7 @@ pub fn declared_features(node: &Node) -> &[String] {
         .unwrap_or_default()
 }
 
-/// Where a kubelet serves logs, `exec` and the like.
+/// The port on which the node's kubelet serves logs, `exec` and similar requests.
 pub fn kubelet_port(node: &Node) -> u16 {
     node.status
         .as_ref()

@@ -87,12 +87,13 @@ pub fn host_ports(pod: &Pod) -> impl Iterator<Item = (Option<IpAddr>, u16, Conta
         let number = u16::try_from(port.host_port?)
             .ok()
             .filter(|number| *number != 0)?;
-        let address = port.host_ip.as_ref().and_then(|text| text.parse::<IpAddr>().ok());
-        Some((
-            address.filter(|address| !address.is_unspecified()),
-            number,
-            container_port(port)?,
-        ))
+        let host_ip = port
+            .host_ip
+            .as_ref()
+            .and_then(|text| text.parse::<IpAddr>().ok())
+            .filter(|address| !address.is_unspecified());
+
+        Some((host_ip, number, container_port(port)?))
     })
 }
 

@@ -13,8 +13,8 @@ use crate::wellknown::CONDITION_NODE_ADDRESSES;
 /// Default timeout of ClientIP affinity (`DefaultClientIPServiceAffinitySeconds`).
 const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
 
-/// For cloud load balancers (`v1.AnnotationLoadBalancerSourceRangesKey`), which svcnet replaces. kube-proxy
-/// ignores it, but svcnet must not expose a Service that its author has restricted.
+/// `v1.AnnotationLoadBalancerSourceRangesKey`, meant for the cloud load balancers that svcnet replaces.
+/// kube-proxy ignores it, but svcnet must not expose a Service that its author has restricted.
 const ANNOTATION_SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub fn is_headless(service: &Service) -> bool {
 
 /// One address, or with dual stack one of each family. The first is the primary one.
 pub fn cluster_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
-    parsed(cluster_ip_texts(service))
+    parse_addresses(cluster_ip_texts(service))
 }
 
 /// `externalIPs`: addresses that other hosts route to a node.
@@ -87,10 +87,10 @@ pub fn external_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
         .as_ref()
         .and_then(|spec| spec.external_ips.as_deref())
         .unwrap_or_default();
-    parsed(texts)
+    parse_addresses(texts)
 }
 
-fn parsed(texts: &[String]) -> impl Iterator<Item = IpAddr> {
+fn parse_addresses(texts: &[String]) -> impl Iterator<Item = IpAddr> {
     texts.iter().filter_map(|text| legacy::address(text))
 }
 

@@ -161,8 +161,8 @@ impl Claim {
     /// The class that binds or provisions this claim. `None` if it requests no class, or one that does not
     /// exist.
     ///
-    /// Stored claims may lack a class and rely on the built-in one, so that is the fallback even without its
-    /// StorageClass.
+    /// Stored claims may lack a class and rely on the built-in class, so it is the fallback even if its
+    /// StorageClass object does not exist.
     pub fn class_among<'a>(&self, mut classes: impl Iterator<Item = &'a Class> + Clone) -> Option<Class> {
         let name = match &self.class {
             Some(name) => name.as_str(),
@@ -186,7 +186,7 @@ impl Claim {
             })
     }
 
-    /// The selector is ignored if the claim names its volume.
+    /// The first reason why a volume cannot satisfy this claim. The selector is ignored if `volumeName` is set.
     pub fn mismatch(&self, volume: &Volume) -> Option<Mismatch> {
         let requested = &self.storage;
         let offered = &volume.storage;

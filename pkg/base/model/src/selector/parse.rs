@@ -22,8 +22,8 @@ impl<'a> Token<'a> {
 /// Parses `app=nginx,tier in (a,b),!x`.
 pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, SelectorError> {
     let mut parser = Parser {
-        tokens: tokens(text),
-        at: 0,
+        tokens: tokenize(text),
+        position: 0,
     };
     let mut requirements = Vec::new();
     match parser.peek() {
@@ -55,17 +55,17 @@ fn fail<T>(found: Token<'_>, expected: &str) -> Result<T, SelectorError> {
 
 struct Parser<'a> {
     tokens: Vec<Token<'a>>,
-    at: usize,
+    position: usize,
 }
 
 impl<'a> Parser<'a> {
     fn peek(&self) -> Token<'a> {
-        self.tokens.get(self.at).copied().unwrap_or(Token::End)
+        self.tokens.get(self.position).copied().unwrap_or(Token::End)
     }
 
     fn next(&mut self) -> Token<'a> {
         let token = self.peek();
-        self.at += 1;
+        self.position += 1;
         token
     }
 
@@ -142,7 +142,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn tokens(text: &str) -> Vec<Token<'_>> {
+fn tokenize(text: &str) -> Vec<Token<'_>> {
     let mut tokens = Vec::new();
     let mut rest = text;
 

@@ -99,8 +99,8 @@ impl PodCidr {
         }
     }
 
-    /// The last address, which no pod has: the node's relays connect from it to pods on other nodes. `None`
-    /// if the network is too small.
+    /// The last address, which is never assigned to a pod. The node's relays use it as the source address for
+    /// pods on other nodes. `None` if the network is too small.
     pub fn relay(self) -> Option<IpAddr> {
         let last = self.0.broadcast();
         if last == self.0.network() || last == self.gateway() {

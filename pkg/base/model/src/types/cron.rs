@@ -28,7 +28,7 @@ enum Rule {
     Times(Fields),
 }
 
-/// A bit for each value.
+/// The five fields of a schedule, each as a bit mask of the matching values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Fields {
     minutes: u64,
@@ -36,7 +36,7 @@ struct Fields {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// A day has to match both fields if one of them is `*`, and one of them otherwise.
+    /// Whether a day must match both `days` and `weekdays`, as when either is `*`. Otherwise one match suffices.
     needs_both_days: bool,
 }
 
@@ -54,8 +54,12 @@ impl CronError {
     }
 }
 
-/// The values of a field, and whether it is `*`.
-type Values = (u64, bool);
+/// The values that a field or one of its ranges matches.
+struct Values {
+    bits: u64,
+    /// Whether the text is `*` or `?`.
+    is_wildcard: bool,
+}
 
 impl FromStr for CronSchedule {
     type Err = CronError;
@@ -67,7 +71,7 @@ impl FromStr for CronSchedule {
             "@weekly" => "0 0 * * 0",
             "@daily" | "@midnight" => "0 0 * * *",
             "@hourly" => "0 * * * *",
-            _ if text.starts_with('@') => return every(text),
+            _ if text.starts_with('@') => return parse_every(text),
             _ => text,
         };
 
@@ -80,24 +84,24 @@ impl FromStr for CronSchedule {
             )));
         };
 
-        let (minutes, _) = field(minutes, &(0..=59), &[])?;
-        let (hours, _) = field(hours, &(0..=23), &[])?;
-        let (days, is_any_day) = field(days, &(1..=31), &[])?;
-        let (months, _) = field(months, &(1..=12), &MONTHS)?;
-        let (weekdays, is_any_weekday) = field(weekdays, &(0..=6), &WEEKDAYS)?;
+        let minutes = parse_field(minutes, &(0..=59), &[])?;
+        let hours = parse_field(hours, &(0..=23), &[])?;
+        let days = parse_field(days, &(1..=31), &[])?;
+        let months = parse_field(months, &(1..=12), &MONTHS)?;
+        let weekdays = parse_field(weekdays, &(0..=6), &WEEKDAYS)?;
 
         Ok(Self(Rule::Times(Fields {
-            minutes,
-            hours,
-            days,
-            months,
-            weekdays,
-            needs_both_days: is_any_day || is_any_weekday,
+            minutes: minutes.bits,
+            hours: hours.bits,
+            days: days.bits,
+            months: months.bits,
+            weekdays: weekdays.bits,
+            needs_both_days: days.is_wildcard || weekdays.is_wildcard,
         })))
     }
 }
 
-fn every(text: &str) -> Result<CronSchedule, CronError> {
+fn parse_every(text: &str) -> Result<CronSchedule, CronError> {
     let Some(duration) = text.strip_prefix("@every ") else {
         return Err(CronError(format!("unrecognized descriptor: {text}")));
     };
@@ -112,16 +116,16 @@ fn every(text: &str) -> Result<CronSchedule, CronError> {
 }
 
 /// Parses ranges that are separated by commas, such as `1-5,*/15`.
-fn field(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Result<Values, CronError> {
+fn parse_field(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Result<Values, CronError> {
     let mut bits = 0;
-    let mut is_any = false;
+    let mut is_wildcard = false;
     for range in text.split(',').filter(|range| !range.is_empty()) {
-        let (range_bits, range_is_any) = parse_range(range, allowed, names)?;
-        bits |= range_bits;
-        is_any |= range_is_any;
+        let values = parse_range(range, allowed, names)?;
+        bits |= values.bits;
+        is_wildcard |= values.is_wildcard;
     }
 
-    Ok((bits, is_any))
+    Ok(Values { bits, is_wildcard })
 }
 
 fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Result<Values, CronError> {
@@ -129,9 +133,9 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
     let max = *allowed.end();
 
     let parts: Vec<&str> = text.split('/').collect();
-    let ends: Vec<&str> = parts[0].split('-').collect();
-    let is_any = ["*", "?"].contains(&ends[0]);
-    let (start, mut end) = match ends[..] {
+    let bounds: Vec<&str> = parts[0].split('-').collect();
+    let is_any = ["*", "?"].contains(&bounds[0]);
+    let (start, mut end) = match bounds[..] {
         _ if is_any => (min, max),
         [one] => (number(one, min, names)?, number(one, min, names)?),
         [start, end] => (number(start, min, names)?, number(end, min, names)?),
@@ -142,7 +146,7 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
         [_] => 1,
         [_, step] => {
             // `5/15` means `5-59/15`.
-            if ends.len() == 1 {
+            if bounds.len() == 1 {
                 end = max;
             }
             number(step, 0, &[])?
@@ -173,7 +177,10 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
     let bits = (start..=end)
         .step_by(by)
         .fold(0, |bits, value| bits | 1_u64 << value);
-    Ok((bits, is_any && step == 1))
+    Ok(Values {
+        bits,
+        is_wildcard: is_any && step == 1,
+    })
 }
 
 /// Parses a number or one of `names`. The first name has the value `first`.
@@ -217,8 +224,8 @@ impl CronSchedule {
     pub fn last(&self, after: Timestamp, until: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match &self.0 {
             Rule::Every(every) => {
-                let passed = until.as_second() - after.as_second();
-                let count = passed / every.as_secs();
+                let elapsed = until.as_second() - after.as_second();
+                let count = elapsed / every.as_secs();
                 if count <= 0 {
                     return None;
                 }
@@ -246,21 +253,21 @@ impl CronSchedule {
     }
 }
 
-fn has(bits: u64, value: i8) -> bool {
-    bits >> value & 1 == 1
+fn has_bit(bits: u64, value: i8) -> bool {
+    (bits >> value) & 1 == 1
 }
 
 impl Fields {
     fn has_day(&self, day: Date) -> bool {
-        let month_day = has(self.days, day.day());
-        let weekday = has(self.weekdays, day.weekday().to_sunday_zero_offset());
+        let month_day = has_bit(self.days, day.day());
+        let weekday = has_bit(self.weekdays, day.weekday().to_sunday_zero_offset());
         let is_day = if self.needs_both_days {
             month_day && weekday
         } else {
             month_day || weekday
         };
 
-        has(self.months, day.month()) && is_day
+        has_bit(self.months, day.month()) && is_day
     }
 
     /// The matching times on a day. Times that a daylight saving change skips are missing, and repeated ones
@@ -271,8 +278,8 @@ impl Fields {
             return times;
         }
 
-        for hour in (0..24).filter(|hour| has(self.hours, *hour)) {
-            for minute in (0..60).filter(|minute| has(self.minutes, *minute)) {
+        for hour in (0..24).filter(|hour| has_bit(self.hours, *hour)) {
+            for minute in (0..60).filter(|minute| has_bit(self.minutes, *minute)) {
                 let at = day.to_datetime(time(hour, minute, 0, 0));
                 let offsets: &[_] = match zone.to_ambiguous_timestamp(at).offset() {
                     AmbiguousOffset::Unambiguous { offset } => &[offset],

@@ -33,7 +33,7 @@ impl GoDuration {
 
     /// Parses Go's notation and days, as in `30d`, which Go lacks.
     pub fn with_days(text: &str) -> Result<Self, GoDurationError> {
-        parse(text, true)
+        parse(text, Units::WithDays)
     }
 }
 
@@ -41,11 +41,17 @@ impl FromStr for GoDuration {
     type Err = GoDurationError;
 
     fn from_str(text: &str) -> Result<Self, GoDurationError> {
-        parse(text, false)
+        parse(text, Units::Go)
     }
 }
 
-fn parse(text: &str, days: bool) -> Result<GoDuration, GoDurationError> {
+#[derive(Clone, Copy)]
+enum Units {
+    Go,
+    WithDays,
+}
+
+fn parse(text: &str, units: Units) -> Result<GoDuration, GoDurationError> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -71,7 +77,7 @@ fn parse(text: &str, days: bool) -> Result<GoDuration, GoDurationError> {
             "s" => 1.0,
             "m" => 60.0,
             "h" => 3600.0,
-            "d" if days => 86_400.0,
+            "d" if matches!(units, Units::WithDays) => 86_400.0,
             "" => return Err(GoDurationError::MissingUnit(text.to_string())),
             _ => return Err(GoDurationError::UnknownUnit(unit.to_string(), text.to_string())),
         };

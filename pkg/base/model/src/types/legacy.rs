@@ -10,41 +10,41 @@ use std::net::IpAddr;
 use ipnet::{IpNet, Ipv4Net};
 
 /// Length of the prefix of IPv4-mapped IPv6 addresses (RFC 4291, 2.5.5.2).
-const MAPPED: u8 = 96;
+const MAPPED_PREFIX_LEN: u8 = 96;
 
 pub fn address(text: &str) -> Option<IpAddr> {
-    let address: IpAddr = text.parse().or_else(|_| plain(text).parse()).ok()?;
+    let address: IpAddr = text.parse().or_else(|_| normalize_octets(text).parse()).ok()?;
     Some(address.to_canonical())
 }
 
 /// Host bits may be set.
 pub fn network(text: &str) -> Option<IpNet> {
     let (address, length) = text.split_once('/')?;
-    let address: IpAddr = plain(address).parse().ok()?;
+    let address: IpAddr = normalize_octets(address).parse().ok()?;
     if !is_decimal(length) {
         return None;
     }
 
-    let length: u8 = without_zeros(length).parse().ok()?;
+    let length: u8 = trim_leading_zeros(length).parse().ok()?;
     let net = IpNet::new(address, length).ok()?;
 
     match (address.to_canonical(), address) {
-        (IpAddr::V4(v4), IpAddr::V6(_)) if length >= MAPPED => {
-            Ipv4Net::new(v4, length - MAPPED).ok().map(IpNet::V4)
+        (IpAddr::V4(v4), IpAddr::V6(_)) if length >= MAPPED_PREFIX_LEN => {
+            Ipv4Net::new(v4, length - MAPPED_PREFIX_LEN).ok().map(IpNet::V4)
         }
         _ => Some(net),
     }
 }
 
 /// Removes leading zeros from octets.
-fn plain(text: &str) -> Cow<'_, str> {
+fn normalize_octets(text: &str) -> Cow<'_, str> {
     // An IPv6 address may end with octets.
     let (head, octets) = text.split_at(text.rfind(':').map_or(0, |at| at + 1));
     if !octets.contains('.') || !octets.split('.').all(is_decimal) {
         return Cow::Borrowed(text);
     }
 
-    let octets: Vec<&str> = octets.split('.').map(without_zeros).collect();
+    let octets: Vec<&str> = octets.split('.').map(trim_leading_zeros).collect();
     Cow::Owned(format!("{head}{}", octets.join(".")))
 }
 
@@ -52,7 +52,7 @@ fn is_decimal(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
-fn without_zeros(digits: &str) -> &str {
+fn trim_leading_zeros(digits: &str) -> &str {
     match digits.trim_start_matches('0') {
         "" if !digits.is_empty() => "0",
         rest => rest,

@@ -17,10 +17,10 @@ use crate::node_features;
 pub struct PodWithRequests {
     #[serde(flatten)]
     pub pod: Pod,
-    /// The most that the pod needs at any time, including its overhead.
+    /// The pod's peak requests, including its overhead.
     #[serde(skip)]
     pub requests: ResourceAmounts,
-    /// What the pod's node must list in `status.declaredFeatures`.
+    /// The features that the pod's node must list in `status.declaredFeatures`.
     #[serde(skip)]
     pub node_features: Vec<&'static str>,
 }
@@ -71,10 +71,20 @@ impl ResourceAmounts {
 
     fn combine(&mut self, other: &Self, operation: fn(u128, u128) -> u128) {
         for (name, amount) in other.iter() {
-            match operation(self.get(name).unwrap_or_default(), amount) {
-                0 => self.0.remove(name),
-                result => self.0.insert(name.to_string(), result),
-            };
+            let result = operation(self.get(name).unwrap_or_default(), amount);
+            if result == 0 {
+                self.0.remove(name);
+            } else {
+                self.0.insert(name.to_string(), result);
+            }
+        }
+    }
+
+    /// Raises each amount to at least the one in `other`. Unlike [`Self::combine`], keeps amounts of 0.
+    fn raise_to(&mut self, other: Self) {
+        for (name, amount) in other.0 {
+            let current = self.0.entry(name).or_default();
+            *current = amount.max(*current);
         }
     }
 
@@ -101,10 +111,7 @@ impl ResourceAmounts {
             // A limit is the default of a missing request.
             let mut requests = Self::of_json(&owner["limits"]);
             requests.0.extend(Self::of_json(&owner[field]).0);
-            for (name, amount) in requests.0 {
-                let most = amounts.0.entry(name).or_default();
-                *most = amount.max(*most);
-            }
+            amounts.raise_to(requests);
         }
 
         amounts
@@ -142,10 +149,7 @@ impl ResourceAmounts {
 
         let mut requested = Self::default();
         for (owner, field) in resize.pod_sources("requests") {
-            for (name, amount) in Self::of_json(&owner[field]).0 {
-                let most = requested.0.entry(name).or_default();
-                *most = amount.max(*most);
-            }
+            requested.raise_to(Self::of_json(&owner[field]));
         }
         requested
             .0

@@ -1,10 +1,10 @@
-//! Which amounts count for a pod and its containers during a resize (k8s.io/component-helpers/resource).
+//! Selects the requests and limits that count during an in-place resize (k8s.io/component-helpers/resource).
 
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-/// What a kubelet reports about the resources of a pod and its containers.
+/// The resources of a pod and its containers, as reported by the kubelet.
 pub struct ResizeStatus<'a> {
     pod: &'a Value,
     /// The container statuses that report resources, by name.
@@ -30,8 +30,8 @@ impl<'a> ResizeStatus<'a> {
         }
     }
 
-    /// The lists of amounts whose maximum counts as the `requests` or `limits` of a container, each as an
-    /// object and its field.
+    /// The resource lists whose maximum is the effective `requests` or `limits` of a container. Each list is
+    /// returned as a JSON object and the name of the field that holds it.
     pub fn sources<'b>(&'b self, container: &'b Value, part: &'b str) -> Vec<(&'b Value, &'b str)> {
         let name = container["name"].as_str().unwrap_or_default();
         self.lists(container, self.statuses.get(name).copied(), part)

@@ -83,11 +83,11 @@ impl<'a> QuantityParts<'a> {
             negative: text.starts_with('-'),
             whole: whole.trim_start_matches('0'),
             fraction,
-            format: format(suffix).ok_or(QuantityError::Suffix)?,
+            format: parse_suffix(suffix).ok_or(QuantityError::Suffix)?,
         })
     }
 
-    /// The power of ten that the suffix stands for.
+    /// The power of ten that the suffix denotes.
     pub fn decimal_exponent(&self) -> i64 {
         match self.format {
             Format::Decimal(exponent) | Format::Exponent(exponent) => exponent,
@@ -95,7 +95,7 @@ impl<'a> QuantityParts<'a> {
         }
     }
 
-    /// The power of two that the suffix stands for.
+    /// The power of two that the suffix denotes.
     pub fn binary_exponent(&self) -> u32 {
         match self.format {
             Format::Decimal(_) | Format::Exponent(_) => 0,
@@ -112,7 +112,7 @@ pub fn canonical_quantity(text: &str) -> Result<String, QuantityError> {
     }
 
     let parts = QuantityParts::parse(text)?;
-    if is_kept(&parts) {
+    if is_canonical(&parts) {
         return Ok(text.to_string());
     }
 
@@ -125,17 +125,17 @@ fn format_nano(format: Format, nano: u128) -> String {
     match format {
         _ if nano == 0 => "0".to_string(),
         Format::Binary(_) if nano >= 1024 * PER_UNIT && nano.is_multiple_of(PER_UNIT) => {
-            binary(nano / PER_UNIT)
+            format_binary(nano / PER_UNIT)
         }
         Format::Exponent(_) => {
-            let (amount, exponent) = decimal(nano);
+            let (amount, exponent) = split_exponent(nano);
             match exponent {
                 0 => amount.to_string(),
                 _ => format!("{amount}e{exponent}"),
             }
         }
         Format::Decimal(_) | Format::Binary(_) => {
-            let (mut amount, mut exponent) = decimal(nano);
+            let (mut amount, mut exponent) = split_exponent(nano);
             while exponent > 18 {
                 amount *= 1000;
                 exponent -= 3;
@@ -178,9 +178,14 @@ impl Total {
 
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
+        let is_binary = if self.nano == 0 {
+            other.is_binary
+        } else {
+            self.is_binary
+        };
         Self {
             nano: self.nano.saturating_add(other.nano),
-            is_binary: if self.nano == 0 { other } else { self }.is_binary,
+            is_binary,
         }
     }
 
@@ -231,7 +236,7 @@ fn split_digits(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
 }
 
-fn format(suffix: &str) -> Option<Format> {
+fn parse_suffix(suffix: &str) -> Option<Format> {
     if let Some((_, exponent)) = DECIMAL.iter().find(|(name, _)| *name == suffix) {
         return Some(Format::Decimal(*exponent));
     }
@@ -246,26 +251,26 @@ fn format(suffix: &str) -> Option<Format> {
 }
 
 /// Whether Go considers a text canonical, which it decides by the last digits alone.
-fn is_kept(parts: &QuantityParts<'_>) -> bool {
+fn is_canonical(parts: &QuantityParts<'_>) -> bool {
     let QuantityParts { whole, fraction, .. } = parts;
     let whole = if whole.is_empty() { "0" } else { whole };
     let digits = whole.len() + fraction.len();
 
     match parts.format {
         Format::Binary(exponent) => {
-            // 15 digits, minus those of the factor.
-            let room = 14_usize.saturating_sub(usize::try_from(exponent).unwrap_or_default() * 3 / 10);
-            let odd = whole.parse::<u64>().is_ok_and(|value| value & 7 != 0);
-            fraction.is_empty() && whole.len() <= room && odd
+            // Go's fast path allows 15 digits, minus the digits of the binary factor.
+            let digits_max = 14_usize.saturating_sub(usize::try_from(exponent).unwrap_or_default() * 3 / 10);
+            let is_irreducible = whole.parse::<u64>().is_ok_and(|value| value & 7 != 0);
+            fraction.is_empty() && whole.len() <= digits_max && is_irreducible
         }
         Format::Decimal(exponent) | Format::Exponent(exponent) => {
             let scale = exponent - i64::try_from(fraction.len()).unwrap_or(i64::MAX);
-            let ends = format!("{whole}{fraction}");
+            let mantissa = format!("{whole}{fraction}");
             digits <= SHORT_DIGITS
                 && scale >= -NANO
                 && scale % 3 == 0
-                && !ends.ends_with("000")
-                && !ends.starts_with('0')
+                && !mantissa.ends_with("000")
+                && !mantissa.starts_with('0')
         }
     }
 }
@@ -280,10 +285,10 @@ fn nano(parts: &QuantityParts<'_>) -> u128 {
 
     // Digits beyond 36 have no effect after rounding and capping.
     let kept = &digits[..digits.len().min(36)];
-    let cut = i64::try_from(digits.len() - kept.len()).unwrap_or(i64::MAX);
+    let dropped = i64::try_from(digits.len() - kept.len()).unwrap_or(i64::MAX);
     let fraction = i64::try_from(parts.fraction.len()).unwrap_or(i64::MAX);
     let factor = 1_u128 << parts.binary_exponent();
-    let scale = parts.decimal_exponent() + NANO + cut - fraction;
+    let scale = parts.decimal_exponent() + NANO + dropped - fraction;
 
     let Some(value) = kept
         .parse::<u128>()
@@ -307,7 +312,7 @@ fn nano(parts: &QuantityParts<'_>) -> u128 {
 }
 
 /// Splits billionths into an amount and a power of 1000, as an exponent of ten.
-fn decimal(nano: u128) -> (u128, i64) {
+fn split_exponent(nano: u128) -> (u128, i64) {
     let mut amount = nano;
     let mut exponent = -NANO;
     while amount.is_multiple_of(1000) {
@@ -317,7 +322,7 @@ fn decimal(nano: u128) -> (u128, i64) {
     (amount, exponent)
 }
 
-fn binary(mut amount: u128) -> String {
+fn format_binary(mut amount: u128) -> String {
     let mut suffix = "";
     for (next, _) in BINARY {
         if !amount.is_multiple_of(1024) {

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::community::{Community, CommunityRef, FORMAT};
-use super::{number, parsed};
+use super::{number, parse_optional};
 use crate::field::FieldError;
 use crate::fields::Field;
 use crate::metallb::layer2::{self, Labels, Pool};
@@ -21,12 +21,12 @@ const COMMUNITIES_MAX: usize = 63;
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Advertisement {
-    /// The selectors of pools, Services and nodes, which are those of an L2Advertisement.
+    /// The selectors of pools, Services and nodes. They work as in an L2Advertisement.
     selection: layer2::Advertisement,
     /// Names of BGPPeers. Empty means all.
     peers: Vec<String>,
-    /// The prefix lengths for IPv4 and IPv6.
-    lengths: (u8, u8),
+    aggregation_length_v4: u8,
+    aggregation_length_v6: u8,
     pub local_preference: Option<u32>,
     pub communities: Vec<CommunityRef>,
 }
@@ -44,12 +44,12 @@ impl Advertisement {
         let spec = Field::of(object, "spec");
         let mut errors = Vec::new();
 
-        let lengths = (
-            number(&spec.get("aggregationLength"), 1, 32, &mut errors).unwrap_or(32),
-            number(&spec.get("aggregationLengthV6"), 1, 128, &mut errors).unwrap_or(128),
-        );
+        let aggregation_length_v4 = number(&spec.get("aggregationLength"), 1, 32, &mut errors).unwrap_or(32);
+        let aggregation_length_v6 =
+            number(&spec.get("aggregationLengthV6"), 1, 128, &mut errors).unwrap_or(128);
+        let aggregates = aggregation_length_v4 != 32 || aggregation_length_v6 != 128;
         let services = spec.get("serviceSelectors");
-        if lengths != (32, 128) && services.items().next().is_some() {
+        if aggregates && services.items().next().is_some() {
             errors.push(services.forbidden(
                 "an aggregate would attract the traffic of other Services: remove the aggregation lengths",
             ));
@@ -60,7 +60,7 @@ impl Advertisement {
         errors.extend(listed.check_count(COMMUNITIES_MAX));
         let communities = listed
             .items()
-            .filter_map(|item| parsed(&item, CommunityRef::parse, FORMAT, &mut errors))
+            .filter_map(|item| parse_optional(&item, CommunityRef::parse, FORMAT, &mut errors))
             .collect();
 
         let selectors = Self::selectors(object).map_err(|error| vec![spec.invalid(error.to_string())])?;
@@ -78,8 +78,9 @@ impl Advertisement {
                 .items()
                 .map(|peer| peer.text().to_string())
                 .collect(),
-            lengths,
-            // MetalLB's Go type cannot tell 0 from a missing value.
+            aggregation_length_v4,
+            aggregation_length_v6,
+            // MetalLB's Go type cannot distinguish 0 from a missing value.
             local_preference: local_preference.filter(|preference| *preference != 0),
             communities,
         })
@@ -104,21 +105,21 @@ impl Advertisement {
         self.selection.takes(node)
     }
 
-    /// The BGPPeers that it is limited to. Empty means all.
+    /// The BGPPeers that the advertisement is limited to. Empty means all.
     pub fn peers(&self) -> &[String] {
         &self.peers
     }
 
-    /// The prefix to advertise for an address. The error is an aggregate that exceeds the pool, and would
-    /// attract the traffic of other hosts.
+    /// The prefix to advertise for an address. Returns the prefix as an error if it extends beyond the pool,
+    /// because it would attract the traffic of other hosts.
     pub fn prefix(&self, address: IpAddr, pool: &Pool) -> Result<IpNet, IpNet> {
         let length = if address.is_ipv4() {
-            self.lengths.0
+            self.aggregation_length_v4
         } else {
-            self.lengths.1
+            self.aggregation_length_v6
         };
         let prefix = IpNet::new(address, length).map_or(address.into(), |prefix| prefix.trunc());
-        if pool.holds_all(prefix) {
+        if pool.contains_network(prefix) {
             Ok(prefix)
         } else {
             Err(prefix)

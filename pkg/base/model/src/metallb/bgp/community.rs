@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::parsed;
+use super::parse_optional;
 use crate::field::FieldError;
 use crate::fields::Field;
 
@@ -60,9 +60,11 @@ pub fn aliases(object: &Value) -> Result<BTreeMap<String, Community>, Vec<FieldE
             }
         }
 
-        if let Some(value) = parsed(&value, Community::parse, FORMAT, &mut errors)
-            && aliases.insert(name.text().to_string(), value).is_some()
-        {
+        let Some(community) = parse_optional(&value, Community::parse, FORMAT, &mut errors) else {
+            continue;
+        };
+        let previous = aliases.insert(name.text().to_string(), community);
+        if previous.is_some() {
             errors.push(name.duplicate());
         }
     }

@@ -1,7 +1,7 @@
 //! MetalLB's BGP configuration: BGPPeer, BGPAdvertisement and Community.
 //!
-//! The API server validates objects with the same functions with which agents read them. Under another
-//! Kubernetes, agents are the only ones that check.
+//! The API server validates objects with the same functions that agents use to read them. With a third-party
+//! API server, only the agents validate them.
 
 mod advertisement;
 mod community;
@@ -19,7 +19,7 @@ pub const PEER_VERSION: &str = "v1beta2";
 /// Annotation of a BGPPeer. With the value `true`, each node also advertises its pod CIDRs to it.
 pub const ANNOTATION_POD_NETWORK: &str = "svcnet.io/advertise-pod-network";
 
-/// An optional integer in a range.
+/// Reads an optional integer, and records an error if it is out of range.
 fn number<T: TryFrom<i64>>(field: &Field<'_>, min: i64, max: i64, errors: &mut Vec<FieldError>) -> Option<T> {
     if field.value.is_null() {
         return None;
@@ -36,8 +36,8 @@ fn number<T: TryFrom<i64>>(field: &Field<'_>, min: i64, max: i64, errors: &mut V
     valid
 }
 
-/// Optional text that `parse` accepts. `expected` completes "must be".
-fn parsed<T>(
+/// Parses an optional string. If `parse` rejects it, records the error "must be `expected`".
+fn parse_optional<T>(
     field: &Field<'_>,
     parse: impl Fn(&str) -> Option<T>,
     expected: &str,

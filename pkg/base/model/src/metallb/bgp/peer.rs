@@ -8,10 +8,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{ANNOTATION_POD_NETWORK, number, parsed};
+use super::{ANNOTATION_POD_NETWORK, number, parse_optional};
 use crate::field::FieldError;
 use crate::fields::{Field, Fields as _};
-use crate::metallb::layer2::{Labels, admits};
+use crate::metallb::layer2::{Labels, matches_any};
 use crate::selector::LabelSelector;
 use crate::types::GoDuration;
 use crate::wellknown::NAMESPACE_METALLB;
@@ -82,7 +82,7 @@ impl Peer {
         let (address, source) = addresses(&spec, &mut errors);
         let port = number(&spec.get("peerPort"), 1, u16::MAX.into(), &mut errors).unwrap_or(PORT);
         let asns = asns(&spec, &mut errors);
-        let router_id = parsed(&spec.get("routerID"), router_id, "an IPv4 address", &mut errors);
+        let router_id = parse_optional(&spec.get("routerID"), router_id, "an IPv4 address", &mut errors);
 
         let timers = Timers::read(&spec, &mut errors);
         let password = password(&spec, &mut errors);
@@ -129,7 +129,7 @@ impl Peer {
     }
 
     pub fn selects_node(&self, node: &Labels) -> bool {
-        admits(&self.node_selectors, node)
+        matches_any(&self.node_selectors, node)
     }
 
     /// Whether the session carries routes for the address's family.
@@ -137,7 +137,7 @@ impl Peer {
         self.is_dual_stack || address.is_ipv4() == self.address.is_ipv4()
     }
 
-    /// The settings without those that can change while the session stays established.
+    /// The settings that require a new session when they change. The other fields are cleared.
     #[must_use]
     pub fn session_settings(&self) -> Self {
         Self {
@@ -156,20 +156,20 @@ struct Timers {
 
 impl Timers {
     fn read(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Self {
-        let hold_time = parsed(
+        let hold_time = parse_optional(
             &spec.get("holdTime"),
             |text| seconds(duration(text).filter(|time| time.is_zero() || *time >= HOLD_TIME_MIN)?),
             "0s, or from 3s to 65535s",
             errors,
         );
         let hold_time = hold_time.unwrap_or(DEFAULT_HOLD_TIME);
-        let keepalive = parsed(
+        let keepalive = parse_optional(
             &spec.get("keepaliveTime"),
             |text| duration(text).filter(|time| time.as_secs() <= hold_time.into()),
             "a duration up to holdTime",
             errors,
         );
-        let connect_interval = parsed(
+        let connect_interval = parse_optional(
             &spec.get("connectTime"),
             |text| duration(text).filter(|time| seconds(*time).is_some_and(|seconds| seconds >= 1)),
             "from 1s to 65535s",
@@ -215,14 +215,14 @@ fn addresses(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> (Option<IpAddr>,
     if field.text().is_empty() {
         errors.push(field.required("the router's IP address"));
     }
-    let address = parsed(
+    let address = parse_optional(
         &field,
         unicast,
         "a unicast IP address that is not link-local",
         errors,
     );
 
-    let source = parsed(
+    let source = parse_optional(
         &spec.get("sourceAddress"),
         |text| unicast(text).filter(|source| address.is_none_or(|peer| peer.is_ipv4() == source.is_ipv4())),
         "an IP address of the same family as peerAddress",

@@ -83,16 +83,16 @@ impl<'a> Listener<'a> {
     }
 
     pub fn certificates(self) -> impl Iterator<Item = ObjectRef<'a>> {
-        let references = self.json["tls"].list("certificateRefs");
-        references
+        self.json["tls"]
+            .list("certificateRefs")
             .iter()
             .map(move |reference| ObjectRef::new(reference, "", "Secret", self.namespace))
     }
 
     /// `allowedRoutes.kinds`, as references without a name. An empty list allows all kinds that fit the protocol.
     pub fn allowed_kinds(self) -> impl ExactSizeIterator<Item = ObjectRef<'a>> {
-        let kinds = self.json["allowedRoutes"].list("kinds");
-        kinds
+        self.json["allowedRoutes"]
+            .list("kinds")
             .iter()
             .map(|kind| ObjectRef::new(kind, GROUP_GATEWAY, "", ""))
     }

@@ -172,8 +172,9 @@ impl<'a> Route<'a> {
     }
 
     pub fn parents(self) -> impl Iterator<Item = ParentRef<'a>> {
-        let references = self.0.spec.list("parentRefs");
-        references
+        self.0
+            .spec
+            .list("parentRefs")
             .iter()
             .map(move |reference| ParentRef::new(reference, self.0.namespace))
     }
@@ -200,8 +201,8 @@ impl<'a> ClientValidation<'a> {
     }
 
     pub fn authorities(self) -> impl Iterator<Item = ObjectRef<'a>> {
-        let references = self.json.list("caCertificateRefs");
-        references
+        self.json
+            .list("caCertificateRefs")
             .iter()
             .map(move |reference| ObjectRef::new(reference, "", "ConfigMap", self.namespace))
     }
@@ -230,8 +231,8 @@ impl<'a> Object<'a> {
     }
 
     fn listeners(self) -> impl Iterator<Item = Listener<'a>> {
-        let listeners = self.spec.list("listeners");
-        listeners
+        self.spec
+            .list("listeners")
             .iter()
             .map(move |listener| Listener::new(listener, self.namespace))
     }

@@ -74,7 +74,7 @@ impl<'a> ParentRef<'a> {
 }
 
 impl<'a> BackendRef<'a> {
-    /// `namespace` is that of the route.
+    /// `namespace` is the namespace of the route.
     pub fn new(json: &'a Value, namespace: &'a str) -> Self {
         let weight = json["weight"].as_u64().unwrap_or(1);
         Self {
