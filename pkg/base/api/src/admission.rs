@@ -34,7 +34,7 @@ pub struct Request<'a> {
 
 /// The allocations of a write that is not stored yet.
 ///
-/// Dropping it without [`commit`](Reservation::commit) releases them and keeps those of the old object.
+/// Dropping it without [`commit`](Reservation::commit) releases the new allocations and keeps the old object's.
 pub trait Reservation: Send {
     /// Keeps the allocations, and releases those that only the old object had. Called once the write is
     /// stored.
@@ -54,7 +54,7 @@ pub struct Claims {
     pub freed: Vec<String>,
 }
 
-/// Runs on the write path, so it must not block.
+/// An admission hook. It runs on the write path, so it must not block.
 pub trait Admission: Send + Sync {
     /// May modify `new`, which is `None` on delete. An error is returned to the client, and nothing is
     /// stored.

@@ -102,20 +102,20 @@ impl ApiError {
     /// `services "nginx" not found`
     pub fn not_found(kind: &Kind, name: &str) -> Self {
         let message = format!("{} \"{name}\" not found", kind.resource());
-        Self::about(Reason::NotFound, kind, kind.plural, name, message)
+        Self::with_details(Reason::NotFound, kind, kind.plural, name, message)
     }
 
     /// `services "nginx" already exists`
     pub fn already_exists(kind: &Kind, name: &str) -> Self {
         let message = format!("{} \"{name}\" already exists", kind.resource());
-        Self::about(Reason::AlreadyExists, kind, kind.plural, name, message)
+        Self::with_details(Reason::AlreadyExists, kind, kind.plural, name, message)
     }
 
     /// `Operation cannot be fulfilled on services "nginx": …`
     pub fn conflict(kind: &Kind, name: &str, why: &str) -> Self {
         let resource = kind.resource();
         let message = format!("Operation cannot be fulfilled on {resource} \"{name}\": {why}");
-        Self::about(Reason::Conflict, kind, kind.plural, name, message)
+        Self::with_details(Reason::Conflict, kind, kind.plural, name, message)
     }
 
     /// `services "nginx" is forbidden: …`
@@ -126,7 +126,7 @@ impl ApiError {
             format!(" \"{name}\"")
         };
         let message = format!("{}{object} is forbidden: {why}", kind.resource());
-        Self::about(Reason::Forbidden, kind, kind.plural, name, message)
+        Self::with_details(Reason::Forbidden, kind, kind.plural, name, message)
     }
 
     /// `Service "nginx" is invalid: spec.ports: Required value`
@@ -139,7 +139,7 @@ impl ApiError {
             FieldError::list(errors)
         );
 
-        let mut error = Self::about(Reason::Invalid, kind, kind.kind, name, message);
+        let mut error = Self::with_details(Reason::Invalid, kind, kind.kind, name, message);
         if let Some(details) = &mut error.details {
             details["causes"] = errors.iter().map(FieldError::to_cause).collect();
         }
@@ -184,7 +184,7 @@ impl ApiError {
     }
 
     /// `details.kind` is the plural name, except in errors about fields.
-    fn about(reason: Reason, kind: &Kind, details_kind: &str, name: &str, message: String) -> Self {
+    fn with_details(reason: Reason, kind: &Kind, details_kind: &str, name: &str, message: String) -> Self {
         let mut details = json!({"name": name, "kind": details_kind});
         if !kind.group.is_empty() {
             details["group"] = json!(kind.group);

@@ -47,7 +47,7 @@ pub struct Kind {
     pub name_rule: NameRule,
     /// Whether the kind has a `status` subresource. If so, regular writes do not change the status.
     pub status: bool,
-    /// Metadata fields that a status update does not change.
+    /// The metadata fields that a status update does not change.
     pub status_keeps: &'static [&'static str],
     /// Fields for field selectors, besides `metadata.name` and `metadata.namespace`.
     pub selectable_fields: &'static [&'static str],
@@ -62,13 +62,13 @@ pub struct Kind {
     pub(crate) usage: Option<fn(&Value) -> Usage>,
     /// Whether objects are kept in memory only, as heartbeats are, and never written to disk.
     pub volatile: bool,
-    /// Which objects of a volatile kind a restart may lose, by namespace and name.
+    /// Whether an object of a volatile kind may be lost on restart.
     pub lost_on_restart: fn(namespace: &str, name: &str) -> bool,
     /// Whether objects are encrypted on disk.
     pub encrypted: bool,
     /// The time to live of an object, from its last change.
     pub lifetime: Option<Duration>,
-    /// Why the kind has no objects and accepts none. Clients may still list it.
+    /// If set, the kind has no objects and rejects writes with this reason. Clients may still list it.
     pub always_empty: Option<&'static str>,
     /// A warning for all clients that use the kind.
     pub deprecated: Option<&'static str>,
@@ -153,8 +153,8 @@ impl Kind {
         self.group.is_empty() && self.kind == "Pod"
     }
 
-    /// Whether `metadata.generation` counts changes of annotations too. Those of a Deployment are copied to its
-    /// ReplicaSets.
+    /// Whether `metadata.generation` also counts changes of annotations. It does for a Deployment, whose
+    /// annotations are copied to its ReplicaSets.
     pub fn annotations_count(&self) -> bool {
         self.group == "apps" && self.kind == "Deployment"
     }

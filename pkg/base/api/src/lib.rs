@@ -1,6 +1,7 @@
 //! The kinds that the API server serves, with their defaults, validation, schemas and columns. No I/O, no clock.
 //!
-//! It re-exports `svcnet-model`. A crate that needs nothing else depends on that one, which changes less often.
+//! This crate re-exports `svcnet-model`. Crates that need only the model should depend on it directly, because it
+//! changes less often.
 
 pub mod admission;
 pub mod columns;

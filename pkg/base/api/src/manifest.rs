@@ -82,7 +82,12 @@ pub fn objects(text: &str) -> Result<Vec<Object>, ManifestError> {
     };
 
     let mut found = Vec::new();
-    for (line, value, duplicates) in documents {
+    for Document {
+        line,
+        value,
+        duplicates,
+    } in documents
+    {
         if !value.is_object() {
             return Err(ManifestError::NotAnObject { line });
         }
@@ -92,8 +97,13 @@ pub fn objects(text: &str) -> Result<Vec<Object>, ManifestError> {
     Ok(found)
 }
 
-/// First line, value and messages about duplicate keys.
-type Document = (usize, Value, Vec<String>);
+struct Document {
+    /// The line of the manifest on which the document starts.
+    line: usize,
+    value: Value,
+    /// Messages about duplicate keys.
+    duplicates: Vec<String>,
+}
 
 fn json_documents(text: &str) -> Option<Vec<Document>> {
     if !text.trim_start().starts_with('{') {
@@ -107,7 +117,12 @@ fn json_documents(text: &str) -> Option<Vec<Document>> {
         document.ok()?;
         let end = stream.byte_offset();
         let (value, duplicates) = schema::decode(text.get(start..end)?.as_bytes()).ok()?;
-        documents.push((1 + text.get(..start)?.matches('\n').count(), value, duplicates));
+        let line = 1 + text.get(..start)?.matches('\n').count();
+        documents.push(Document {
+            line,
+            value,
+            duplicates,
+        });
         start = end;
     }
 
@@ -134,17 +149,17 @@ fn yaml_documents(text: &str) -> Result<Vec<Document>, ManifestError> {
             });
         }
 
-        documents.extend(yaml(first_line, &document)?);
+        documents.extend(parse_yaml(first_line, &document)?);
         document.clear();
         first_line = index + 2;
     }
 
-    documents.extend(yaml(first_line, &document)?);
+    documents.extend(parse_yaml(first_line, &document)?);
     Ok(documents)
 }
 
 /// `None` for a document without content.
-fn yaml(first_line: usize, document: &str) -> Result<Option<Document>, ManifestError> {
+fn parse_yaml(first_line: usize, document: &str) -> Result<Option<Document>, ManifestError> {
     // Pad the document, so that errors report line numbers in the file.
     let text = "\n".repeat(first_line - 1) + document;
     // kubectl reads YAML 1.1, in which `defaultMode: 0644` is octal.
@@ -152,7 +167,11 @@ fn yaml(first_line: usize, document: &str) -> Result<Option<Document>, ManifestE
 
     match serde_saphyr::from_str_with_options::<Value>(&text, options) {
         Ok(Value::Null) => Ok(None),
-        Ok(value) => Ok(Some((first_line, value, Vec::new()))),
+        Ok(value) => Ok(Some(Document {
+            line: first_line,
+            value,
+            duplicates: Vec::new(),
+        })),
         Err(error) => Err(ManifestError::Yaml(match error.without_snippet() {
             serde_saphyr::Error::DuplicateMappingKey { key, location } => format!(
                 "yaml: unmarshal errors:\n  line {}: key {:?} already set in map",

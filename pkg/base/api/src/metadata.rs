@@ -159,7 +159,7 @@ fn validate_finalizers(kind: &Kind, finalizers: &Field<'_>, old: Option<&Value>)
     errors
 }
 
-/// The errors for names that have no domain, and are not Kubernetes' own.
+/// Reports finalizers that have no domain prefix and are not standard Kubernetes finalizers.
 pub(crate) fn unqualified_finalizers(finalizers: &Field<'_>) -> Vec<FieldError> {
     const STANDARD: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
     let detail = "name is neither a standard finalizer name nor is it fully qualified";

@@ -8,14 +8,15 @@ use crate::kind::Kind;
 use crate::rules::Fields;
 use crate::types::{ResizeStatus, Total, Usage, is_pod_level};
 
-/// Resources that each container must specify if a quota limits them.
-const REQUIRED: [(&str, &str, &str); 6] = [
-    ("cpu", "requests", "cpu"),
-    ("limits.cpu", "limits", "cpu"),
-    ("limits.memory", "limits", "memory"),
-    ("memory", "requests", "memory"),
-    ("requests.cpu", "requests", "cpu"),
-    ("requests.memory", "requests", "memory"),
+/// The quota resources that each container must specify if a quota limits them. A name without a prefix refers to
+/// requests.
+const REQUIRED: [&str; 6] = [
+    "cpu",
+    "limits.cpu",
+    "limits.memory",
+    "memory",
+    "requests.cpu",
+    "requests.memory",
 ];
 
 /// The quota usage of an object.
@@ -30,7 +31,7 @@ pub fn usage(kind: &Kind, object: &Value) -> Usage {
     usage
 }
 
-/// Whether objects of a kind may use anything that a quota limits.
+/// Whether objects of a kind can consume any resource that a quota limits.
 pub fn concerns(quota: &Value, kind: &Kind) -> bool {
     let hard = &quota["spec"]["hard"];
     let is_counted = kind.group.is_empty() && hard.has(kind.plural);
@@ -135,11 +136,12 @@ pub fn unstated(quota: &Value, pod: &Value) -> Option<String> {
 
     let spec = &pod["spec"];
     let mut missing = Vec::new();
-    for (name, part, resource) in REQUIRED {
+    for name in REQUIRED {
         if !quota["spec"]["hard"].has(name) {
             continue;
         }
 
+        let (part, resource) = name.split_once('.').unwrap_or(("requests", name));
         let containers: Vec<&str> = spec
             .list("initContainers")
             .iter()
@@ -192,7 +194,7 @@ fn largest(sources: Vec<(&Value, &str)>) -> Usage {
     sources
         .into_iter()
         .map(|(owner, field)| listed(owner, field))
-        .fold(Usage::new(), |most, list| merged(most, list, Total::max))
+        .fold(Usage::new(), |maximum, list| merged(maximum, list, Total::max))
 }
 
 pub(crate) fn has_pod_level_resources(spec: &Value) -> bool {
@@ -204,31 +206,30 @@ pub(crate) fn has_pod_level_resources(spec: &Value) -> bool {
 }
 
 /// The peak of a Pod's containers: init containers run sequentially, and sidecars keep running.
-pub(crate) fn peak(spec: &Value, of: &dyn Fn(&Value) -> Usage) -> Usage {
+pub(crate) fn peak(spec: &Value, amounts_of: &dyn Fn(&Value) -> Usage) -> Usage {
     let mut sidecars = Usage::new();
-    let mut most = Usage::new();
+    let mut maximum = Usage::new();
 
     for container in spec.list("initContainers") {
-        let mut running = of(container);
+        let mut running = amounts_of(container);
         for (name, amount) in &mut running {
             *amount = sidecars.get(name).copied().unwrap_or_default().plus(*amount);
         }
         if container.text("restartPolicy") == "Always" {
             sidecars.extend(running.clone());
         }
-        most = merged(most, running, Total::max);
+        maximum = merged(maximum, running, Total::max);
     }
 
-    let running = spec
-        .list("containers")
-        .iter()
-        .fold(sidecars, |sum, container| merged(sum, of(container), Total::plus));
-    merged(running, most, Total::max)
+    let running = spec.list("containers").iter().fold(sidecars, |sum, container| {
+        merged(sum, amounts_of(container), Total::plus)
+    });
+    merged(running, maximum, Total::max)
 }
 
 /// Pod-level amounts replace the peak of the containers.
-fn total(spec: &Value, part: &str, of: &dyn Fn(&Value) -> Usage) -> Usage {
-    let mut total = peak(spec, of);
+fn total(spec: &Value, part: &str, amounts_of: &dyn Fn(&Value) -> Usage) -> Usage {
+    let mut total = peak(spec, amounts_of);
 
     // A pod-level limit is also the default of a request that no container has.
     let mut pod_level = listed(&spec["resources"], "limits");

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::field::FieldError;
 use crate::kind::Kind;
 use crate::kinds::event::view;
-use crate::rules::{Field, without_known};
+use crate::rules::{Field, without_preexisting};
 use crate::wellknown::GROUP_GATEWAY;
 use crate::{kinds, metadata};
 
@@ -101,7 +101,7 @@ impl Kind {
             metadata::validate(self, new, old)
         };
 
-        errors.extend(without_known(self.validate_content(new, old), || {
+        errors.extend(without_preexisting(self.validate_content(new, old), || {
             old.map_or_else(Vec::new, |old| self.validate_content(old, Some(old)))
         }));
         errors
@@ -123,8 +123,8 @@ impl Kind {
         self.validate(new, old).iter().map(ToString::to_string).collect()
     }
 
-    /// Whether the kind presents the objects of another one: `events.k8s.io/v1` those of the core group's
-    /// Events, and older versions those of the stored version.
+    /// Whether the kind serves objects that are stored as another kind. `events.k8s.io/v1` is a view of the core
+    /// group's Events, and an older version is a view of the storage version.
     pub fn is_view(&self) -> bool {
         self.is_event_view() || self.stored_version.is_some()
     }

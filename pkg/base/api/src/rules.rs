@@ -271,7 +271,7 @@ impl Checks for Field<'_> {
 
 /// Removes the errors that the stored object has too, so that an object that an earlier release accepted can
 /// still be updated.
-pub(crate) fn without_known(
+pub(crate) fn without_preexisting(
     mut errors: Vec<FieldError>,
     known: impl FnOnce() -> Vec<FieldError>,
 ) -> Vec<FieldError> {

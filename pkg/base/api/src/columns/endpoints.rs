@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{AGE, NAME, NONE, column, first_three};
+use super::{AGE, NAME, NONE, abbreviated, column};
 use crate::kind::Column;
 use crate::rules::Fields;
 
@@ -79,14 +79,14 @@ fn ready_endpoints(endpoints: &Value) -> String {
         }
     }
 
-    first_three(&all)
+    abbreviated(&all)
 }
 
 fn or_unset(items: Vec<String>) -> String {
     if items.is_empty() {
         "<unset>".to_string()
     } else {
-        first_three(&items)
+        abbreviated(&items)
     }
 }
 

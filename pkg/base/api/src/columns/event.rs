@@ -66,10 +66,14 @@ fn first_seen(event: &Value) -> &str {
 
 fn last_seen(event: &Value) -> &str {
     let series = event["series"].text("lastObservedTime");
-    [series, event.text("lastTimestamp")]
-        .into_iter()
-        .find(|t| !t.is_empty())
-        .unwrap_or_else(|| first_seen(event))
+    if !series.is_empty() {
+        return series;
+    }
+
+    match event.text("lastTimestamp") {
+        "" => first_seen(event),
+        time => time,
+    }
 }
 
 fn count(event: &Value) -> i64 {

@@ -188,7 +188,7 @@ pub(crate) fn or_none(text: &str) -> Value {
 }
 
 /// `a,b,c + 2 more...`, like the printers of endpoints.
-fn first_three(items: &[String]) -> String {
+fn abbreviated(items: &[String]) -> String {
     match items.get(..3) {
         Some(first) if items.len() > 3 => format!("{} + {} more...", first.join(","), items.len() - 3),
         _ => items.join(","),

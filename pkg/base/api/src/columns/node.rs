@@ -50,12 +50,12 @@ fn status(node: &Value) -> String {
         .list("conditions")
         .iter()
         .find(|c| c.text("type") == "Ready");
-    let mut text = match ready.map(|c| c.text("status")) {
+    let readiness = match ready.map(|c| c.text("status")) {
         Some("True") => "Ready",
         Some(_) => "NotReady",
         None => "Unknown",
-    }
-    .to_string();
+    };
+    let mut text = readiness.to_string();
 
     if node["spec"].flag("unschedulable") {
         text.push_str(",SchedulingDisabled");

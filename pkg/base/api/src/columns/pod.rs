@@ -112,7 +112,8 @@ fn status(pod: &Value) -> String {
         for container in status.list("containerStatuses").iter().rev() {
             match container_reason(container) {
                 Some(reason) => text = reason,
-                None => running |= container.flag("ready") && container["state"].has("running"),
+                None if container.flag("ready") && container["state"].has("running") => running = true,
+                None => {}
             }
         }
 

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::l2_advertisement::{as_json, mark};
+use super::l2_advertisement::{as_json, mark_ignored};
 use crate::columns::{NAME, column};
 use crate::kind::{Column, Kind};
 use crate::metallb::bgp::{self, Advertisement, Peer};
@@ -58,7 +58,7 @@ pub(crate) const COMMUNITY: Kind = Kind {
     kind: "Community",
     plural: "communities",
     singular: "community",
-    default: mark,
+    default: mark_ignored,
     validate: |new, _| bgp::aliases(new).err().unwrap_or_default(),
     ..Kind::METALLB
 };
@@ -107,7 +107,7 @@ const ADVERTISEMENT_COLUMNS: [Column; 5] = [
 ];
 
 fn default(new: &mut Value, old: Option<&Value>, defaults: &[(&str, Value)]) {
-    mark(new, old);
+    mark_ignored(new, old);
     if let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut) {
         for (name, value) in defaults {
             set_default(spec, name, value.clone());

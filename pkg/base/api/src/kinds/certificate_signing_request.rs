@@ -1,5 +1,5 @@
-//! CertificateSigningRequest, with the messages of kube-apiserver (pkg/apis/certificates/validation). The API
-//! server checks what depends on X.509, the caller or the subresource.
+//! CertificateSigningRequest, with the messages of kube-apiserver (pkg/apis/certificates/validation). Rules
+//! that depend on X.509, the caller or the subresource are checked in the API server.
 
 use std::collections::HashSet;
 

@@ -33,23 +33,22 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut size = 0;
 
-    for field in ["data", "binaryData"] {
-        for (key, value) in new.entries(field) {
-            let path = FieldPath::new(field).key(key);
-            errors.extend(check_text(&path, key, names::config_key));
-            if field == "data" {
-                size += value.len();
-                continue;
-            }
+    for (key, value) in new.entries("data") {
+        let path = FieldPath::new("data").key(key);
+        errors.extend(check_text(&path, key, names::config_key));
+        size += value.len();
+    }
 
-            size += value.len() / 4 * 3;
-            if new["data"].has(key) {
-                errors.push(FieldError::invalid(
-                    path,
-                    key.as_str(),
-                    "duplicate of key present in data",
-                ));
-            }
+    for (key, base64) in new.entries("binaryData") {
+        let path = FieldPath::new("binaryData").key(key);
+        errors.extend(check_text(&path, key, names::config_key));
+        size += base64.len() / 4 * 3;
+        if new["data"].has(key) {
+            errors.push(FieldError::invalid(
+                path,
+                key.as_str(),
+                "duplicate of key present in data",
+            ));
         }
     }
 

@@ -32,9 +32,9 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 fn default(new: &mut Value, old: Option<&Value>) {
-    let stored = old.map_or(&[][..], |old| old.list("endpoints"));
-    let topologies: HashSet<&Value> = stored
-        .iter()
+    let topologies: HashSet<&Value> = old
+        .into_iter()
+        .flat_map(|old| old.list("endpoints"))
         .filter_map(|endpoint| endpoint.get("deprecatedTopology"))
         .collect();
 
@@ -149,12 +149,12 @@ fn validate_domain(address: &Field<'_>) -> Vec<FieldError> {
 }
 
 fn validate_hints(hints: &Field<'_>) -> Vec<FieldError> {
-    let mut errors = validate_hinted(&hints.get("forZones"), names::label_value);
-    errors.extend(validate_hinted(&hints.get("forNodes"), names::dns_subdomain));
+    let mut errors = validate_hint_names(&hints.get("forZones"), names::label_value);
+    errors.extend(validate_hint_names(&hints.get("forNodes"), names::dns_subdomain));
     errors
 }
 
-fn validate_hinted(hints: &Field<'_>, rule: fn(&str) -> Vec<String>) -> Vec<FieldError> {
+fn validate_hint_names(hints: &Field<'_>, rule: fn(&str) -> Vec<String>) -> Vec<FieldError> {
     let count = hints.items().count();
     if count > HINTS_MAX {
         return vec![FieldError::too_many(hints.path.clone(), count, HINTS_MAX)];

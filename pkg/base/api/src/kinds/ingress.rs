@@ -74,19 +74,21 @@ fn hosts(rules: &[Value]) -> String {
         .collect();
     let shown = all.get(..HOSTS_SHOWN).unwrap_or(&all);
 
-    // As in kube-apiserver, which counts rules rather than hosts after the third host.
-    let third = rules
+    // Like kube-apiserver, count the remaining rules rather than the remaining hosts.
+    let last_shown = rules
         .iter()
         .enumerate()
-        .filter(|(_, r)| !r.text("host").is_empty())
+        .filter(|(_, rule)| !rule.text("host").is_empty())
         .nth(HOSTS_SHOWN - 1);
 
-    match (shown, third) {
-        ([], _) => "*".to_string(),
-        (shown, Some((at, _))) if at + 1 < rules.len() => {
-            format!("{} + {} more...", shown.join(","), rules.len() - HOSTS_SHOWN)
-        }
-        (shown, _) => shown.join(","),
+    let has_more_rules = last_shown.is_some_and(|(index, _)| index + 1 < rules.len());
+
+    if shown.is_empty() {
+        "*".to_string()
+    } else if has_more_rules {
+        format!("{} + {} more...", shown.join(","), rules.len() - HOSTS_SHOWN)
+    } else {
+        shown.join(",")
     }
 }
 
@@ -106,7 +108,7 @@ fn addresses(load_balancer: &Value) -> String {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let spec = Field::of(new, "spec");
-    let legacy = Legacy::of(old);
+    let legacy = LegacyErrors::of(old);
 
     let rules = spec.get("rules");
     let backend = spec.get("defaultBackend");
@@ -146,12 +148,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// Validation errors that the stored object already has. An update may keep them.
 #[derive(Default)]
-struct Legacy {
+struct LegacyErrors {
     secret_names: bool,
     wildcard_rules: bool,
 }
 
-impl Legacy {
+impl LegacyErrors {
     fn of(old: Option<&Value>) -> Self {
         let Some(old) = old else { return Self::default() };
 
@@ -173,7 +175,7 @@ impl Legacy {
 }
 
 /// `validateIngressTLS`
-fn validate_tls(tls: &Field<'_>, legacy: &Legacy) -> Vec<FieldError> {
+fn validate_tls(tls: &Field<'_>, legacy: &LegacyErrors) -> Vec<FieldError> {
     let mut errors: Vec<FieldError> = tls
         .get("hosts")
         .items()
@@ -195,7 +197,7 @@ fn host_name(host: &str) -> Vec<String> {
 }
 
 /// `validateIngressRules`
-fn validate_rule(rule: &Field<'_>, legacy: &Legacy) -> Vec<FieldError> {
+fn validate_rule(rule: &Field<'_>, legacy: &LegacyErrors) -> Vec<FieldError> {
     let host = rule.get("host");
     let mut errors: Vec<FieldError> = host.check_no_address().into_iter().collect();
     errors.extend(host.check_optional(host_name));

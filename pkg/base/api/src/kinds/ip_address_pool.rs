@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::l2_advertisement::{as_json, mark, selectors};
+use super::l2_advertisement::{as_json, mark_ignored, selectors};
 use crate::columns::{NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
@@ -47,7 +47,7 @@ const COLUMNS: [Column; 4] = [
 ];
 
 fn default(new: &mut Value, old: Option<&Value>) {
-    mark(new, old);
+    mark_ignored(new, old);
     // The defaults of MetalLB's CustomResourceDefinition apply only if there is a spec.
     if new.has("spec") {
         let spec = object_in(new, "spec");
@@ -68,19 +68,24 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
         errors.push(addresses.required("pool has no prefixes defined"));
     }
 
-    // Disjoint ranges by their first address: only the nearest one can overlap a new range.
+    // The earlier ranges by first address. They are disjoint, so only the nearest one can overlap a new range.
     let mut known: BTreeMap<_, (&str, AddressRange)> = BTreeMap::new();
     for address in addresses.items() {
-        match address.text().parse::<AddressRange>() {
-            Err(error) => errors.push(address.invalid(error.to_string())),
-            Ok(range) => match known.range(..=range.last()).next_back() {
-                Some((_, (text, other))) if other.overlaps(range) => {
-                    errors.push(address.invalid(format!("overlaps with already defined \"{text}\"")));
-                }
-                _ => {
-                    known.insert(range.first(), (address.text(), range));
-                }
-            },
+        let range = match address.text().parse::<AddressRange>() {
+            Ok(range) => range,
+            Err(error) => {
+                errors.push(address.invalid(error.to_string()));
+                continue;
+            }
+        };
+
+        let nearest = known.range(..=range.last()).next_back().map(|(_, entry)| entry);
+        if let Some((text, other)) = nearest
+            && other.overlaps(range)
+        {
+            errors.push(address.invalid(format!("overlaps with already defined \"{text}\"")));
+        } else {
+            known.insert(range.first(), (address.text(), range));
         }
     }
 

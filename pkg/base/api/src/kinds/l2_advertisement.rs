@@ -60,12 +60,12 @@ pub(super) fn as_json(value: &Value) -> Value {
 }
 
 fn default(new: &mut Value, old: Option<&Value>) {
-    mark(new, old);
+    mark_ignored(new, old);
 }
 
 /// Annotates new objects outside MetalLB's namespace, which have no effect. Updates preserve the annotation:
 /// objects without it predate it and stay in effect.
-pub(super) fn mark(new: &mut Value, old: Option<&Value>) {
+pub(super) fn mark_ignored(new: &mut Value, old: Option<&Value>) {
     let value = match old {
         _ if new["metadata"].text("namespace") == NAMESPACE_METALLB => Value::Null,
         Some(old) => ignored_annotation(old).clone(),
@@ -76,7 +76,7 @@ pub(super) fn mark(new: &mut Value, old: Option<&Value>) {
         return;
     }
 
-    // Either may be missing: validation comes later.
+    // The metadata or its annotations may be missing, because validation runs later.
     object_in(new, "metadata");
     let annotations = object_in(&mut new["metadata"], "annotations");
     if value.is_null() {
@@ -171,7 +171,7 @@ mod tests {
     fn objects_in_other_namespaces_stay_annotated() {
         let made = |namespace: &str, old: Option<&Value>| {
             let mut new = json!({"metadata": {"name": "a", "namespace": namespace}, "spec": {}});
-            mark(&mut new, old);
+            mark_ignored(&mut new, old);
             new
         };
         let marked = made("default", None);

@@ -11,7 +11,7 @@ use crate::columns::{CREATED_AT, NAME};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, check_text, objects, without_known};
+use crate::rules::{Checks as _, Field, Fields, check_text, objects, without_preexisting};
 use crate::types::nano_quantity;
 
 const TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "Pod"];
@@ -35,14 +35,14 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     let limits = new.get_mut("spec").and_then(|spec| spec.get_mut("limits"));
     for limit in objects(limits) {
         if limit.get("type").is_some_and(|kind| kind == "Container") {
-            fill(limit, "default", "max");
-            fill(limit, "defaultRequest", "default");
-            fill(limit, "defaultRequest", "min");
+            default_from(limit, "default", "max");
+            default_from(limit, "defaultRequest", "default");
+            default_from(limit, "defaultRequest", "min");
         }
     }
 }
 
-fn fill(limit: &mut Map<String, Value>, field: &str, from: &str) {
+fn default_from(limit: &mut Map<String, Value>, field: &str, from: &str) {
     let Some(amounts) = limit.get(from).and_then(Value::as_object).cloned() else {
         return;
     };
@@ -63,7 +63,7 @@ fn fill(limit: &mut Map<String, Value>, field: &str, from: &str) {
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    without_known(validate_limits(new), || {
+    without_preexisting(validate_limits(new), || {
         old.map(validate_limits).unwrap_or_default()
     })
 }
@@ -168,68 +168,103 @@ fn validate_names(limit: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Two amounts, of which the first must not exceed the second, and the fields that supply the error's path
-/// and value.
-struct Order {
-    less: (&'static str, &'static str),
-    more: (&'static str, &'static str),
-    at: (&'static str, &'static str),
+/// A field of a LimitRange item, and how error messages refer to it.
+#[derive(Clone, Copy)]
+struct Bound {
+    field: &'static str,
+    label: &'static str,
 }
 
-const MIN: (&str, &str) = ("min", "min value");
-const MAX: (&str, &str) = ("max", "max value");
-const REQUEST: (&str, &str) = ("defaultRequest", "default request value");
-const DEFAULT: (&str, &str) = ("default", "default value");
+/// Requires that the amounts in `less` do not exceed the amounts in `more`.
+struct Order {
+    less: Bound,
+    more: Bound,
+    /// The field at which an error is reported.
+    error_path: Bound,
+    /// The field whose value the error shows.
+    error_value: Bound,
+}
+
+const MIN: Bound = Bound {
+    field: "min",
+    label: "min value",
+};
+const MAX: Bound = Bound {
+    field: "max",
+    label: "max value",
+};
+const REQUEST: Bound = Bound {
+    field: "defaultRequest",
+    label: "default request value",
+};
+const DEFAULT: Bound = Bound {
+    field: "default",
+    label: "default value",
+};
+const DEFAULT_LIMIT: Bound = Bound {
+    field: "default",
+    label: "default limit value",
+};
 
 const ORDERS: [Order; 6] = [
     Order {
         less: MIN,
         more: MAX,
-        at: ("min", "min"),
+        error_path: MIN,
+        error_value: MIN,
     },
     Order {
         less: MIN,
         more: REQUEST,
-        at: ("defaultRequest", "defaultRequest"),
+        error_path: REQUEST,
+        error_value: REQUEST,
     },
     Order {
         less: REQUEST,
         more: MAX,
-        at: ("defaultRequest", "defaultRequest"),
+        error_path: REQUEST,
+        error_value: REQUEST,
     },
     Order {
         less: REQUEST,
-        more: ("default", "default limit value"),
-        at: ("defaultRequest", "defaultRequest"),
+        more: DEFAULT_LIMIT,
+        error_path: REQUEST,
+        error_value: REQUEST,
     },
     Order {
         less: MIN,
         more: DEFAULT,
-        at: ("default", "min"),
+        error_path: DEFAULT,
+        error_value: MIN,
     },
     Order {
         less: DEFAULT,
         more: MAX,
-        at: ("default", "max"),
+        error_path: DEFAULT,
+        error_value: MAX,
     },
 ];
 
 fn validate_order(limit: &Field<'_>, order: &Order) -> Vec<FieldError> {
-    let (less, less_subject) = order.less;
-    let (more, more_subject) = order.more;
+    let Order {
+        less,
+        more,
+        error_path,
+        error_value,
+    } = order;
 
     let mut errors = Vec::new();
-    for (name, amount) in limit.value.entries(less) {
-        let max = limit.value[more].text(name);
+    for (name, amount) in limit.value.entries(less.field) {
+        let max = limit.value[more.field].text(name);
         if !max.is_empty()
             && let Ok(nano) = nano_quantity(amount)
             && let Ok(nano_max) = nano_quantity(max)
             && nano > nano_max
         {
-            let (field, value) = order.at;
-            let detail = format!("{less_subject} {amount} is greater than {more_subject} {max}");
-            let path = limit.path.child(field).key(name);
-            errors.push(FieldError::invalid(path, limit.value[value].text(name), detail));
+            let detail = format!("{} {amount} is greater than {} {max}", less.label, more.label);
+            let path = limit.path.child(error_path.field).key(name);
+            let value = limit.value[error_value.field].text(name);
+            errors.push(FieldError::invalid(path, value, detail));
         }
     }
 

@@ -1,5 +1,5 @@
-//! NetworkPolicy: who may connect to pods, and where pods may connect to. Messages and their order are those
-//! of kube-apiserver (pkg/apis/networking/validation, pkg/apis/networking/v1/defaults.go).
+//! NetworkPolicy: the ingress and egress traffic that is allowed for pods. Messages and their order match
+//! kube-apiserver (pkg/apis/networking/validation, pkg/apis/networking/v1/defaults.go).
 
 use serde_json::{Value, json};
 

@@ -92,10 +92,12 @@ fn feature_name(name: &str) -> Vec<String> {
                 && segment.bytes().all(|byte| byte.is_ascii_alphanumeric())
         });
 
+    if is_well_formed && name.len() <= 253 {
+        return Vec::new();
+    }
+
     let problem = if name.len() > 253 {
         "must be no more than 253 characters"
-    } else if is_well_formed {
-        return Vec::new();
     } else {
         "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or \
          MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::conditions;
-use super::workloads::{validate_at_most_all, validate_share};
+use super::workloads::{validate_at_most_100_percent, validate_int_or_percent};
 use crate::columns::{AGE, NAME, column, integer};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
@@ -77,8 +77,8 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     }
 
     for share in shares.iter().filter(|share| share.is_set()) {
-        errors.extend(validate_share(share));
-        errors.extend(validate_at_most_all(share));
+        errors.extend(validate_int_or_percent(share));
+        errors.extend(validate_at_most_100_percent(share));
     }
 
     errors.extend(spec.get("selector").check_label_selector());

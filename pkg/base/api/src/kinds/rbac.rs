@@ -22,7 +22,7 @@ pub(crate) const ROLE: Kind = Kind {
     plural: "roles",
     singular: "role",
     columns: &ROLE_COLUMNS,
-    validate: |new, _| validate_rules(&Field::of(new, "rules"), true),
+    validate: |new, _| validate_rules(&Field::of(new, "rules"), Scope::Namespace),
     ..BASE
 };
 
@@ -42,7 +42,7 @@ pub(crate) const ROLE_BINDING: Kind = Kind {
     singular: "rolebinding",
     columns: &BINDING_COLUMNS,
     default: |new, _| default_binding(new),
-    validate: |new, old| validate_binding(new, old, &["Role", "ClusterRole"]),
+    validate: |new, old| validate_binding(new, old, Scope::Namespace),
     ..BASE
 };
 
@@ -53,9 +53,16 @@ pub(crate) const CLUSTER_ROLE_BINDING: Kind = Kind {
     namespaced: false,
     columns: &BINDING_COLUMNS,
     default: |new, _| default_binding(new),
-    validate: |new, old| validate_binding(new, old, &["ClusterRole"]),
+    validate: |new, old| validate_binding(new, old, Scope::Cluster),
     ..BASE
 };
+
+/// Whether a role or binding applies to one namespace or to the whole cluster.
+#[derive(Clone, Copy, PartialEq)]
+enum Scope {
+    Namespace,
+    Cluster,
+}
 
 const ROLE_COLUMNS: [Column; 2] = [NAME, CREATED_AT];
 
@@ -97,7 +104,7 @@ fn subjects(binding: &Value, kind: &str) -> Value {
 }
 
 /// `ValidatePolicyRule`
-fn validate_rules(rules: &Field<'_>, is_namespaced: bool) -> Vec<FieldError> {
+fn validate_rules(rules: &Field<'_>, scope: Scope) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for rule in rules.items() {
         let verbs = rule.get("verbs");
@@ -110,7 +117,7 @@ fn validate_rules(rules: &Field<'_>, is_namespaced: bool) -> Vec<FieldError> {
         }
 
         if !urls.is_empty() {
-            if is_namespaced {
+            if scope == Scope::Namespace {
                 errors.push(urls.invalid_json("namespaced rules cannot apply to non-resource URLs"));
             }
             if !(groups.is_empty() && resources.is_empty()) {
@@ -133,7 +140,7 @@ fn validate_rules(rules: &Field<'_>, is_namespaced: bool) -> Vec<FieldError> {
 }
 
 fn validate_cluster_role(role: &Value) -> Vec<FieldError> {
-    let mut errors = validate_rules(&Field::of(role, "rules"), false);
+    let mut errors = validate_rules(&Field::of(role, "rules"), Scope::Cluster);
     let aggregation = Field::of(role, "aggregationRule");
     let selectors = aggregation.get("clusterRoleSelectors");
     if aggregation.is_set() && selectors.is_empty() {
@@ -163,7 +170,12 @@ fn default_binding(new: &mut Value) {
 }
 
 /// `ValidateRoleBinding`, `ValidateClusterRoleBinding`
-fn validate_binding(new: &Value, old: Option<&Value>, roles: &[&str]) -> Vec<FieldError> {
+fn validate_binding(new: &Value, old: Option<&Value>, scope: Scope) -> Vec<FieldError> {
+    let roles: &[&str] = match scope {
+        Scope::Namespace => &["Role", "ClusterRole"],
+        Scope::Cluster => &["ClusterRole"],
+    };
+
     let role = Field::of(new, "roleRef");
     let mut errors: Vec<FieldError> = role
         .get("apiGroup")
@@ -173,9 +185,8 @@ fn validate_binding(new: &Value, old: Option<&Value>, roles: &[&str]) -> Vec<Fie
     errors.extend(role.get("kind").check_supported(roles));
     errors.extend(role.get("name").check_required(names::path_segment));
 
-    let is_cluster_wide = roles.len() == 1;
     for subject in Field::of(new, "subjects").items() {
-        errors.extend(validate_subject(&subject, is_cluster_wide));
+        errors.extend(validate_subject(&subject, scope));
     }
 
     if old.is_some_and(|old| old["roleRef"] != *role.value) {
@@ -185,7 +196,7 @@ fn validate_binding(new: &Value, old: Option<&Value>, roles: &[&str]) -> Vec<Fie
     errors
 }
 
-fn validate_subject(subject: &Field<'_>, needs_namespace: bool) -> Vec<FieldError> {
+fn validate_subject(subject: &Field<'_>, scope: Scope) -> Vec<FieldError> {
     let name = subject.get("name");
     let namespace = subject.get("namespace");
     let group = subject.get("apiGroup");
@@ -202,7 +213,7 @@ fn validate_subject(subject: &Field<'_>, needs_namespace: bool) -> Vec<FieldErro
             if !group.is_empty() {
                 errors.push(FieldError::not_supported(group.path.clone(), group.text(), &[""]));
             }
-            if needs_namespace && namespace.is_empty() {
+            if scope == Scope::Cluster && namespace.is_empty() {
                 errors.push(namespace.required(""));
             }
         }

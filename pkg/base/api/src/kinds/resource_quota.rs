@@ -21,7 +21,7 @@ const SCOPES: [&str; 7] = [
     "VolumeAttributesClass",
 ];
 const CONFLICTS: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
-/// The standard quota resources: object counts, then summed quantities.
+/// The standard quota resources that count objects.
 const COUNTED: [&str; 10] = [
     "configmaps",
     "persistentvolumeclaims",
@@ -34,6 +34,7 @@ const COUNTED: [&str; 10] = [
     "services.nodeports",
     "resourceclaims",
 ];
+/// The standard quota resources that sum quantities.
 const SUMMED: [&str; 4] = ["cpu", "ephemeral-storage", "memory", "storage"];
 
 pub(crate) const KIND: Kind = Kind {
@@ -56,21 +57,21 @@ const COLUMNS: [Column; 4] = [
     column(
         "Request",
         "Request represents a minimum amount of cpu/memory that a container may consume.",
-        |quota, _| json!(usage(quota, false)),
+        |quota, _| json!(usage(quota, |name| !name.starts_with("limits"))),
     ),
     column(
         "Limit",
         "Limits control the maximum amount of cpu/memory that a container may use independent of contention on the node.",
-        |quota, _| json!(usage(quota, true)),
+        |quota, _| json!(usage(quota, |name| name.starts_with("limits"))),
     ),
     AGE,
 ];
 
-/// `cpu: 0/1, pods: 1/3`
-fn usage(quota: &Value, of_limits: bool) -> String {
+/// Formats the usage of the resources that `include` selects, as in `cpu: 0/1, pods: 1/3`.
+fn usage(quota: &Value, include: fn(&str) -> bool) -> String {
     let status = &quota["status"];
     let mut hard: Vec<(&String, &str)> = status.entries("hard").collect();
-    hard.retain(|(name, _)| name.starts_with("limits") == of_limits);
+    hard.retain(|(name, _)| include(name));
     hard.compact_sort();
 
     let mut texts = Vec::new();

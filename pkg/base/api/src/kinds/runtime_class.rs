@@ -54,7 +54,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let tolerations = scheduling.get("tolerations");
     for toleration in tolerations.items() {
         errors.extend(template::validate_toleration(&toleration));
-        if !seen.insert(["key", "operator", "value", "effect"].map(|name| toleration.value.text(name))) {
+        let key = ["key", "operator", "value", "effect"].map(|name| toleration.value.text(name));
+        if !seen.insert(key) {
             errors.push(toleration.duplicate());
         }
     }

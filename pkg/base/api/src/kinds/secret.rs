@@ -24,7 +24,7 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 /// The annotation with the name of a token's ServiceAccount.
-const ACCOUNT: &str = "kubernetes.io/service-account.name";
+const ANNOTATION_SERVICE_ACCOUNT: &str = "kubernetes.io/service-account.name";
 
 const COLUMNS: [Column; 4] = [
     NAME,
@@ -68,10 +68,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     for key in missing_keys(new) {
         errors.push(FieldError::required(data.key(key), ""));
     }
-    errors.extend(docker_config(new));
+    errors.extend(validate_docker_config(new));
     if lacks_account(new) && !old.is_some_and(lacks_account) {
         let annotations = FieldPath::new("metadata").child("annotations");
-        errors.push(FieldError::required(annotations.key(ACCOUNT), ""));
+        errors.push(FieldError::required(
+            annotations.key(ANNOTATION_SERVICE_ACCOUNT),
+            "",
+        ));
     }
 
     if let Some(old) = old {
@@ -84,12 +87,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// Whether the Secret is a ServiceAccount token that does not specify its ServiceAccount.
 fn lacks_account(secret: &Value) -> bool {
-    let account = &secret["metadata"]["annotations"][ACCOUNT];
+    let account = &secret["metadata"]["annotations"][ANNOTATION_SERVICE_ACCOUNT];
     secret.text("type") == "kubernetes.io/service-account-token" && account.as_str().is_none_or(str::is_empty)
 }
 
 /// Validates the JSON of a docker configuration (`ValidateSecret`), without revealing it.
-fn docker_config(secret: &Value) -> Option<FieldError> {
+fn validate_docker_config(secret: &Value) -> Option<FieldError> {
     let key = match secret.text("type") {
         "kubernetes.io/dockercfg" => ".dockercfg",
         "kubernetes.io/dockerconfigjson" => ".dockerconfigjson",
@@ -117,7 +120,7 @@ fn missing_keys(secret: &Value) -> Vec<&'static str> {
         "kubernetes.io/ssh-auth" => &["ssh-privatekey"],
         "kubernetes.io/dockercfg" => &[".dockercfg"],
         "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
-        // Either is enough.
+        // Basic authentication needs only one of the two keys.
         "kubernetes.io/basic-auth" if !secret["data"].has("username") && !secret["data"].has("password") => {
             &["username", "password"]
         }
@@ -168,7 +171,7 @@ mod tests {
             [],
             "stored by an earlier release"
         );
-        secret["metadata"]["annotations"] = json!({ACCOUNT: "default"});
+        secret["metadata"]["annotations"] = json!({ANNOTATION_SERVICE_ACCOUNT: "default"});
         assert_eq!(KIND.validate(&secret, None), []);
     }
 

@@ -46,7 +46,7 @@ impl Check {
 }
 
 pub fn check(kind: &Kind, object: &Value) -> Check {
-    let mut walk = SchemaChecker {
+    let mut checker = SchemaChecker {
         struct_name: "",
         path: Vec::new(),
         is_in_union: false,
@@ -54,9 +54,9 @@ pub fn check(kind: &Kind, object: &Value) -> Check {
     };
 
     if let Some(root) = SchemaNode::root(kind) {
-        walk.value(object, root);
+        checker.value(object, root);
     }
-    walk.found
+    checker.found
 }
 
 /// Emulates decoding into a Go type: removes unknown fields and nulls, replaces nulls in lists and maps by
@@ -167,7 +167,7 @@ fn is_rfc_3339(text: &str) -> bool {
             .is_ok_and(|time| time.as_second() >= YEAR_ZERO_SECONDS)
 }
 
-/// Whether `text` equals `shape`, in which `0` stands for any digit.
+/// Whether `text` equals `shape`, in which `0` matches any digit.
 pub(super) fn has_shape(text: &str, shape: &str) -> bool {
     text.len() == shape.len()
         && text
@@ -208,14 +208,14 @@ impl<'a> SchemaChecker<'a> {
                 }
             }
             (Type::Object, Value::Object(fields)) => {
-                let outside = std::mem::replace(&mut self.struct_name, schema.struct_name());
+                let previous = std::mem::replace(&mut self.struct_name, schema.struct_name());
                 for (name, value) in fields {
                     match schema.property(name) {
                         Some(child) => self.step(Step::Field(name), value, child),
                         None => self.unknown(name),
                     }
                 }
-                self.struct_name = outside;
+                self.struct_name = previous;
             }
             (Type::Map, Value::Object(entries)) => {
                 if let Some(child) = schema.additional_properties() {
@@ -250,7 +250,7 @@ impl<'a> SchemaChecker<'a> {
             return;
         };
 
-        let outside = std::mem::replace(&mut self.is_in_union, true);
+        let previous = std::mem::replace(&mut self.is_in_union, true);
         match (union, value) {
             (_, Value::Object(_)) => self.value(value, member),
             (Union::OrArray, Value::Array(items)) => items.iter().for_each(|item| self.value(item, member)),
@@ -265,7 +265,7 @@ impl<'a> SchemaChecker<'a> {
             }
             _ => {}
         }
-        self.is_in_union = outside;
+        self.is_in_union = previous;
     }
 
     fn step(&mut self, step: Step<'a>, value: &'a Value, schema: SchemaNode) {
@@ -277,10 +277,13 @@ impl<'a> SchemaChecker<'a> {
     fn unknown(&mut self, name: &str) {
         let mut path = String::new();
         for step in &self.path {
-            _ = match step {
-                Step::Field(name) | Step::Key(name) => write!(path, ".{name}"),
-                Step::Index(index) => write!(path, "[{index}]"),
-            };
+            match step {
+                Step::Field(name) | Step::Key(name) => {
+                    path.push('.');
+                    path.push_str(name);
+                }
+                Step::Index(index) => _ = write!(path, "[{index}]"),
+            }
         }
         _ = write!(path, ".{name}");
 

@@ -9,8 +9,8 @@ use super::check::{has_shape, zero};
 use super::model::{SchemaNode, Type};
 use crate::kind::Kind;
 
-/// By Go struct, the fields that are neither pointers nor omitted when empty. Not listed are `spec` and
-/// `status`, the required fields of a status, and those that have defaults or that validation requires.
+/// For each Go struct, the fields that are neither pointers nor omitted when empty. The list excludes `spec`,
+/// `status`, the required fields of a status, and fields that have defaults or that validation requires.
 const NEVER_OMITTED: [(&str, &[&str]); 15] = [
     ("APIServiceSpec", &["groupPriorityMinimum", "versionPriority"]),
     ("ContainerStatus", &["lastState", "state"]),
@@ -65,14 +65,14 @@ pub fn complete(kind: &Kind, object: &mut Value) -> bool {
         return false;
     };
 
-    let mut walk = Completion {
+    let mut completion = Completion {
         adds_fields: !kind.is_custom(),
         has_changed: false,
     };
 
-    walk.add(fields, root, ["spec", "status"]);
-    walk.object(fields, root, false);
-    walk.has_changed
+    completion.add(fields, root, ["spec", "status"]);
+    completion.object(fields, root, false);
+    completion.has_changed
 }
 
 struct Completion {
@@ -161,8 +161,10 @@ impl Completion {
         };
 
         let canonical = time.strftime(format).to_string();
-        self.has_changed |= *text != canonical;
-        *text = canonical;
+        if *text != canonical {
+            *text = canonical;
+            self.has_changed = true;
+        }
     }
 }
 
@@ -175,7 +177,8 @@ fn may_change(value: &Value) -> bool {
     }
 }
 
-/// Such a text is either invalid or canonical. Leap seconds are neither: they are parsed as second 59.
+/// Whether `text` is in UTC with whole seconds, so that it is either canonical or invalid and needs no conversion.
+/// Leap seconds do need one: they are parsed as second 59.
 fn is_in_utc_seconds(text: &str) -> bool {
     has_shape(text, "0000-00-00T00:00:00Z") && !text.ends_with("60Z")
 }

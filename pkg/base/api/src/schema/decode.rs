@@ -116,7 +116,8 @@ impl<'de> Visitor<'de> for ValueAtPath<'_> {
                 duplicates: self.duplicates,
             })?;
 
-            if fields.insert(key, value).is_some() && self.duplicates.len() < DUPLICATES_MAX {
+            let is_duplicate = fields.insert(key, value).is_some();
+            if is_duplicate && self.duplicates.len() < DUPLICATES_MAX {
                 let message = format!("duplicate field \"{:.PATH_CHARS_MAX$}\"", self.path);
                 if !self.duplicates.contains(&message) {
                     self.duplicates.push(message);

@@ -1,4 +1,4 @@
-//! What the Go types of a CustomResourceDefinition do beyond their published schema
+//! Emulates the behaviour of a CustomResourceDefinition's Go types that their published schema does not describe
 //! (k8s.io/apiextensions-apiserver, pkg/apis/apiextensions/v1).
 //!
 //! A definition must have the same stored form whether a client sends JSON or protobuf. Otherwise an update
@@ -11,7 +11,7 @@ use super::model::{SchemaNode, Type};
 /// Integers up to this magnitude are exact in a `float64`.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
-/// By Go struct, the pointers and the fields without `omitempty`. All other fields of these structs are
+/// For each Go struct, the pointers and the fields without `omitempty`. All other fields of these structs are
 /// omitted if they are `false`, 0 or empty.
 const KEPT: [(&str, &[&str]); 6] = [
     ("CustomResourceColumnDefinition", &["jsonPath", "name", "type"]),
@@ -39,7 +39,7 @@ const KEPT: [(&str, &[&str]); 6] = [
     ("ValidationRule", &["optionalOldSelf", "reason", "rule"]),
 ];
 
-/// A value that is a schema or something else.
+/// A Go union type that holds either a schema or another kind of value.
 #[derive(Clone, Copy)]
 #[expect(clippy::enum_variant_names, reason = "the names of the Go types")]
 pub(super) enum Union {

@@ -98,7 +98,7 @@ impl Source {
             return definitions;
         };
 
-        // In the names of the definitions, and in their `x-kubernetes-group-version-kind`.
+        // Replace the version in the definitions' names and in their `x-kubernetes-group-version-kind`.
         let older = self.version;
         String::from_utf8_lossy(&definitions)
             .replace(

@@ -228,7 +228,7 @@ impl SchemaNode {
     }
 }
 
-/// The length and the first byte of a name, which tell most fields of a struct apart.
+/// The length and the first byte of a name, which distinguish most fields of a struct.
 fn fingerprint(name: &str) -> u16 {
     let length = u8::try_from(name.len()).unwrap_or(u8::MAX);
     let first = name.bytes().next().unwrap_or_default();
@@ -294,18 +294,18 @@ struct RawKind {
 
 #[derive(Default)]
 struct Builder {
-    /// Empty until a node is defined, or until `finish`.
+    /// A slot holds a placeholder until its node is defined, or until `finish` for inline nodes.
     nodes: Vec<Node>,
-    /// The nodes of the definitions, also of those that are only referred to so far.
+    /// The index of each named definition, including forward references.
     named: HashMap<String, usize>,
-    /// The nodes without a name. Equal ones are stored once: most are just strings.
+    /// The index of each anonymous node. Equal nodes are stored once, because most are plain strings.
     inline: HashMap<Node, usize>,
     kinds: HashMap<String, Vec<Root>>,
 }
 
 impl Builder {
     fn define(&mut self, name: &str, raw: Raw) {
-        let at = self.named(name);
+        let index = self.named(name);
         for gvk in &raw.kinds {
             let roots = self.kinds.entry(gvk.kind.clone()).or_default();
             roots.retain(|root| root.group != gvk.group || root.version != gvk.version);
@@ -314,14 +314,14 @@ impl Builder {
                 group: gvk.group.clone(),
                 version: gvk.version.clone(),
                 slot: SchemaUse {
-                    node: at,
+                    node: index,
                     ..SchemaUse::default()
                 },
             });
         }
 
         let mut parts = name.rsplit('.').map(Box::from);
-        self.nodes[at] = Node {
+        self.nodes[index] = Node {
             name: parts.next().unwrap_or_default(),
             package: parts.next().unwrap_or_default(),
             atomic_map: raw.map_type.as_deref() == Some("atomic"),
@@ -334,18 +334,18 @@ impl Builder {
             .is_some_and(|rest| rest.starts_with("Or"))
         {
             let node = self.named(SCHEMA_PROPS);
-            self.nodes[at].inner = Some(SchemaUse {
+            self.nodes[index].inner = Some(SchemaUse {
                 node,
                 ..SchemaUse::default()
             });
         } else if name.ends_with(".CustomResourceSubresourceStatus") {
-            self.nodes[at].type_ = Type::Object;
+            self.nodes[index].type_ = Type::Object;
         }
     }
 
     fn finish(mut self) -> Model {
-        for (node, at) in self.inline {
-            self.nodes[at] = node;
+        for (node, index) in self.inline {
+            self.nodes[index] = node;
         }
         self.nodes.shrink_to_fit();
         Model {

@@ -54,15 +54,15 @@ impl FieldSelector {
     ) -> Result<Self, FieldSelectorError> {
         let mut terms = Vec::new();
         for part in split_terms(text).into_iter().filter(|p| !p.is_empty()) {
-            let (field, equal, value) = split_term(part).ok_or_else(|| FieldSelectorError::Syntax {
+            let term = split_term(part).ok_or_else(|| FieldSelectorError::Syntax {
                 selector: text.to_string(),
                 term: part.to_string(),
             })?;
-            check(field)?;
+            check(term.field)?;
             terms.push(Term {
-                field: field.to_string(),
-                equal,
-                value: unescape(value)?,
+                field: term.field.to_string(),
+                equal: term.equal,
+                value: unescape(term.escaped_value)?,
             });
         }
 
@@ -97,9 +97,10 @@ impl FieldSelector {
     }
 
     pub fn matches(&self, object: &Value) -> bool {
-        self.terms
-            .iter()
-            .all(|t| (field_value(object, &t.field) == t.value.as_str()) == t.equal)
+        self.terms.iter().all(|term| {
+            let is_equal = field_value(object, &term.field) == term.value.as_str();
+            if term.equal { is_equal } else { !is_equal }
+        })
     }
 }
 
@@ -168,16 +169,28 @@ fn split_terms(text: &str) -> Vec<&str> {
     terms
 }
 
-fn split_term(term: &str) -> Option<(&str, bool, &str)> {
-    let at = term.find("!=").into_iter().chain(term.find('=')).min()?;
-    let (field, rest) = term.split_at(at);
+struct RawTerm<'a> {
+    field: &'a str,
+    equal: bool,
+    escaped_value: &'a str,
+}
 
-    if let Some(value) = rest.strip_prefix("!=") {
-        return Some((field, false, value));
+/// Splits a term at its first operator: `=`, `==` or `!=`.
+fn split_term(term: &str) -> Option<RawTerm<'_>> {
+    let (left, right) = term.split_once('=')?;
+    if let Some(field) = left.strip_suffix('!') {
+        return Some(RawTerm {
+            field,
+            equal: false,
+            escaped_value: right,
+        });
     }
-    rest.strip_prefix("==")
-        .or_else(|| rest.strip_prefix('='))
-        .map(|value| (field, true, value))
+
+    Some(RawTerm {
+        field: left,
+        equal: true,
+        escaped_value: right.strip_prefix('=').unwrap_or(right),
+    })
 }
 
 fn unescape(text: &str) -> Result<String, FieldSelectorError> {

@@ -14,7 +14,7 @@ use crate::rules::{Field, Fields, check_text};
 
 /// Maximum lengths in bytes of `reportingInstance`, `action` and `reason`, and of the message, if `eventTime`
 /// is set (Kubernetes, pkg/apis/core/validation/events.go).
-const WORD_MAX: usize = 128;
+const SHORT_FIELD_MAX: usize = 128;
 const MESSAGE_MAX: usize = 1024;
 
 pub(crate) const KIND: Kind = Kind {
@@ -44,14 +44,14 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
-    let own = new["metadata"].text("namespace");
+    let event_namespace = new["metadata"].text("namespace");
     let involved = Field::of(new, "involvedObject").get("namespace");
     let has_time = time_is_set(new, "eventTime");
     // Events about cluster-scoped objects are in `default`. Newer recorders may also use a namespace other
     // than the object's.
     let matches = match involved.text() {
-        "" => own == "default" || (has_time && own == "kube-system"),
-        namespace => has_time || own == namespace,
+        "" => event_namespace == "default" || (has_time && event_namespace == "kube-system"),
+        namespace => has_time || event_namespace == namespace,
     };
 
     let mut errors = Vec::new();
@@ -65,14 +65,14 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     }
 
     if has_time {
-        errors.extend(validate_newer(new));
+        errors.extend(validate_with_event_time(new));
     }
 
     errors
 }
 
 /// Further rules for recorders that set `eventTime`.
-fn validate_newer(event: &Value) -> Vec<FieldError> {
+fn validate_with_event_time(event: &Value) -> Vec<FieldError> {
     // These recorders write events.k8s.io, and errors use its field names.
     let path = FieldPath::new("reportingController");
     let controller = event.text("reportingComponent");
@@ -82,25 +82,27 @@ fn validate_newer(event: &Value) -> Vec<FieldError> {
     }
     errors.extend(check_text(&path, controller, names::qualified_name));
 
-    let words = ["reportingInstance", "action", "reason"].map(|name| Field::of(event, name));
-    errors.extend(
-        words
-            .iter()
-            .filter(|word| word.is_empty())
-            .map(|word| word.required("")),
-    );
-
-    let message = Field::of(event, "message");
-    let limits = words
-        .iter()
-        .map(|word| (word, WORD_MAX))
-        .chain([(&message, MESSAGE_MAX)]);
-    for (field, max) in limits.filter(|(field, max)| field.text().len() > *max) {
-        let detail = format!("can have at most {max} characters");
-        errors.push(FieldError::invalid(field.path.clone(), "", detail));
+    let required = ["reportingInstance", "action", "reason"];
+    for name in required {
+        let field = Field::of(event, name);
+        if field.is_empty() {
+            errors.push(field.required(""));
+        }
     }
 
+    for name in required {
+        errors.extend(check_length(&Field::of(event, name), SHORT_FIELD_MAX));
+    }
+    errors.extend(check_length(&Field::of(event, "message"), MESSAGE_MAX));
+
     errors
+}
+
+fn check_length(field: &Field<'_>, max: usize) -> Option<FieldError> {
+    if field.text().len() <= max {
+        return None;
+    }
+    Some(field.invalid_without_value(&format!("can have at most {max} characters")))
 }
 
 /// Whether a time is present and not Go's zero time.

@@ -32,8 +32,8 @@ pub(crate) const KIND: Kind = Kind {
     ..super::KIND
 };
 
-/// Fields with different names in the core group and in this one.
-const FIELDS: [(&str, &str); 7] = [
+/// The fields that this group renames, as pairs of the core group's name and this group's.
+const RENAMED_FIELDS: [(&str, &str); 7] = [
     ("involvedObject", "regarding"),
     ("message", "note"),
     ("reportingComponent", "reportingController"),
@@ -44,7 +44,7 @@ const FIELDS: [(&str, &str); 7] = [
 ];
 
 /// Fields that an update through this group cannot change, with the core group's names.
-const FIXED: [&str; 13] = [
+const IMMUTABLE: [&str; 13] = [
     "involvedObject",
     "reason",
     "message",
@@ -62,7 +62,7 @@ const FIXED: [&str; 13] = [
 
 /// Converts an Event of this group to the core group's form.
 pub(crate) fn to_core(event: Value) -> Value {
-    let mut event = renamed(event, "v1", |(core, here)| (here, core));
+    let mut event = renamed(event, Group::Core);
     let is_filled_in = first_seen(&event).is_some_and(|time| event["eventTime"] == time);
     if is_filled_in {
         event["eventTime"] = Value::Null;
@@ -81,7 +81,7 @@ pub(crate) fn from_core(mut event: Value) -> Value {
     {
         event["eventTime"] = time.into();
     }
-    renamed(event, "events.k8s.io/v1", |names| names)
+    renamed(event, Group::Events)
 }
 
 /// The time of the first occurrence, for an older recorder's Event in the core group's form. `None` for
@@ -99,22 +99,44 @@ fn first_seen(event: &Value) -> Option<String> {
     Some(format!("{seconds}.000000Z"))
 }
 
-/// Renames fields. `direction` orders a pair of [`FIELDS`] as the current name and the new name.
-fn renamed(
-    event: Value,
-    api_version: &str,
-    direction: fn((&'static str, &'static str)) -> (&'static str, &'static str),
-) -> Value {
+#[derive(Clone, Copy)]
+enum Group {
+    Core,
+    Events,
+}
+
+impl Group {
+    fn api_version(self) -> &'static str {
+        match self {
+            Self::Core => "v1",
+            Self::Events => "events.k8s.io/v1",
+        }
+    }
+
+    /// Translates a field name of the other group to this one. `None` if both use the same name.
+    fn field_name(self, other: &str) -> Option<&'static str> {
+        RENAMED_FIELDS.into_iter().find_map(|(core, events)| match self {
+            Self::Core if events == other => Some(core),
+            Self::Events if core == other => Some(events),
+            _ => None,
+        })
+    }
+}
+
+/// Converts the field names and the `apiVersion` of an Event to the `target` group.
+fn renamed(event: Value, target: Group) -> Value {
     let Value::Object(fields) = event else {
         return event;
     };
 
     let fields = fields.into_iter().map(|(name, value)| {
         if name == "apiVersion" {
-            return (name, api_version.into());
+            return (name, target.api_version().into());
         }
-        let other = FIELDS.into_iter().map(direction).find(|(from, _)| *from == name);
-        (other.map_or(name, |(_, to)| to.to_string()), value)
+        match target.field_name(&name) {
+            Some(renamed) => (renamed.to_string(), value),
+            None => (name, value),
+        }
     });
     Value::Object(fields.collect())
 }
@@ -131,7 +153,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.extend(validate_series(new));
     }
 
-    for name in FIXED {
+    for name in IMMUTABLE {
         if !is_zero_value(&new[name]) || !is_zero_value(&old[name]) {
             errors.extend(Field::of(new, name).check_unchanged(&old[name]));
         }

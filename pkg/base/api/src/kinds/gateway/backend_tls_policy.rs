@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{broken, check_count, host_name};
+use super::{check_count, host_name, rule_violation};
 use crate::columns::{AGE, NAME};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
@@ -42,7 +42,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     errors.extend(check_count(&authorities, 8));
     if authorities.is_empty() == known.is_empty() {
         let rule = "must specify either CACertificateRefs or WellKnownCACertificates, and not both";
-        errors.push(broken(&validation, rule));
+        errors.push(rule_violation(&validation, rule));
     }
 
     errors

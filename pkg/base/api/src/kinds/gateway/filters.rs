@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::references::check_backend;
-use super::{Default, broken, check_count};
+use super::{FieldDefault, check_count, rule_violation};
 use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Checks as _, Field};
@@ -20,7 +20,7 @@ const FILTERS: [(&str, &str); 7] = [
 ];
 const REDIRECTS: [i64; 5] = [301, 302, 303, 307, 308];
 
-pub(super) const DEFAULTS: &[Default] = &[
+pub(super) const DEFAULTS: &[FieldDefault] = &[
     ("spec.rules[].filters[].requestRedirect.statusCode", || json!(302)),
     ("spec.rules[].filters[].requestMirror.backendRef.group", || {
         json!("")
@@ -41,12 +41,15 @@ pub(super) fn check_filters(parent: &Field<'_>) -> Vec<FieldError> {
     for (type_, _) in FILTERS {
         let may_repeat = matches!(type_, "RequestMirror" | "ExtensionRef");
         if !may_repeat && types.iter().filter(|given| **given == type_).count() > 1 {
-            errors.push(broken(&filters, &format!("{type_} filter cannot be repeated")));
+            errors.push(rule_violation(
+                &filters,
+                &format!("{type_} filter cannot be repeated"),
+            ));
         }
     }
 
     if types.contains(&"RequestRedirect") && types.contains(&"URLRewrite") {
-        errors.push(broken(
+        errors.push(rule_violation(
             &filters,
             "a rule may redirect requests or rewrite them, but not both",
         ));
@@ -68,10 +71,10 @@ fn check_filter(filter: &Field<'_>) -> Vec<FieldError> {
         let is_set = filter.get(field).is_set();
         if is_type && !is_set {
             let rule = format!("filter.{field} must be specified for {name} filter.type");
-            errors.push(broken(filter, &rule));
+            errors.push(rule_violation(filter, &rule));
         } else if is_set && !is_type {
             let rule = format!("filter.{field} must be nil if the filter.type is not {name}");
-            errors.push(broken(filter, &rule));
+            errors.push(rule_violation(filter, &rule));
         }
     }
 
@@ -128,7 +131,7 @@ fn check_path_change(path: &Field<'_>) -> Vec<FieldError> {
     ] {
         if (type_.text() == name) != path.get(field).is_set() {
             let rule = format!("{field} must be specified when type is {name}, and only then");
-            errors.push(broken(path, &rule));
+            errors.push(rule_violation(path, &rule));
         }
     }
 
@@ -136,7 +139,7 @@ fn check_path_change(path: &Field<'_>) -> Vec<FieldError> {
 }
 
 /// Matches of headers or query parameters.
-pub(super) fn check_named(list: &Field<'_>) -> Vec<FieldError> {
+pub(super) fn check_name_value_matches(list: &Field<'_>) -> Vec<FieldError> {
     let mut errors = check_count(list, 16);
     for item in list.items() {
         errors.extend(item.get("name").check_required(header_name));

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::references::accepted;
+use super::references::condition_status;
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
@@ -32,7 +32,7 @@ const COLUMNS: [Column; 5] = [
     column(
         "Accepted",
         "Whether the controller has accepted the class.",
-        |class, _| accepted(&class["status"], "Accepted"),
+        |class, _| condition_status(&class["status"], "Accepted"),
     ),
     AGE,
     Column {

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashSet};
 
 use serde_json::{Value, json};
 
-use super::references::accepted;
-use super::{Default, broken, check_count, host_name, set_defaults};
+use super::references::condition_status;
+use super::{FieldDefault, check_count, host_name, rule_violation, set_defaults};
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
@@ -46,12 +46,12 @@ const COLUMNS: [Column; 5] = [
     column(
         "Programmed",
         "Whether the listeners are programmed.",
-        |gateway, _| accepted(&gateway["status"], "Programmed"),
+        |gateway, _| condition_status(&gateway["status"], "Programmed"),
     ),
     AGE,
 ];
 
-const DEFAULTS: &[Default] = &[
+const DEFAULTS: &[FieldDefault] = &[
     ("spec.addresses[].type", || json!("IPAddress")),
     ("spec.allowedListeners.namespaces", || json!({})),
     ("spec.allowedListeners.namespaces.from", || json!("None")),
@@ -65,7 +65,7 @@ const DEFAULTS: &[Default] = &[
     }),
 ];
 
-pub(super) const LISTENER_DEFAULTS: &[Default] = &[
+pub(super) const LISTENER_DEFAULTS: &[FieldDefault] = &[
     (
         "spec.listeners[].allowedRoutes",
         || json!({"namespaces": {"from": "Same"}}),
@@ -105,7 +105,7 @@ fn check_frontend(frontend: &Field<'_>) -> Vec<FieldError> {
         errors.extend(entry.get("port").check_port());
         errors.extend(check_validation(&entry.get("tls").get("validation")));
         if !seen.insert(entry.get("port").number()) {
-            errors.push(broken(
+            errors.push(rule_violation(
                 &ports,
                 "Port for TLS configuration must be unique within the Gateway",
             ));
@@ -142,14 +142,14 @@ pub(super) fn check_listeners(spec: &Field<'_>) -> Vec<FieldError> {
     errors.extend(listeners.items().flat_map(|listener| check_listener(&listener)));
 
     if has_duplicates(spec.value.list("listeners"), &["name"]) {
-        errors.push(broken(
+        errors.push(rule_violation(
             &listeners,
             "Listener name must be unique within the Gateway",
         ));
     }
     if has_duplicates(spec.value.list("listeners"), &["port", "protocol", "hostname"]) {
         let rule = "Combination of port, protocol and hostname must be unique for each listener";
-        errors.push(broken(&listeners, rule));
+        errors.push(rule_violation(&listeners, rule));
     }
 
     errors
@@ -158,10 +158,14 @@ pub(super) fn check_listeners(spec: &Field<'_>) -> Vec<FieldError> {
 /// Whether two listeners are equal in all of `fields`.
 fn has_duplicates(listeners: &[Value], fields: &[&str]) -> bool {
     let mut seen = HashSet::new();
-    listeners.iter().any(|listener| {
+    for listener in listeners {
         let key: Vec<Value> = fields.iter().map(|name| listener[*name].clone()).collect();
-        !seen.insert(key)
-    })
+        if !seen.insert(key) {
+            return true;
+        }
+    }
+
+    false
 }
 
 fn check_listener(listener: &Field<'_>) -> Vec<FieldError> {
@@ -187,19 +191,22 @@ fn check_listener(listener: &Field<'_>) -> Vec<FieldError> {
 
     let is_plain = matches!(protocol.text(), "HTTP" | "TCP" | "UDP");
     if is_plain && tls.is_set() {
-        errors.push(broken(
+        errors.push(rule_violation(
             listener,
             "tls must not be specified for protocols ['HTTP', 'TCP', 'UDP']",
         ));
     }
     if protocol.text() == "HTTPS" && mode.text() == "Passthrough" {
-        errors.push(broken(listener, "tls mode must be Terminate for protocol HTTPS"));
+        errors.push(rule_violation(
+            listener,
+            "tls mode must be Terminate for protocol HTTPS",
+        ));
     }
     if protocol.text() == "TLS" && mode.is_empty() {
-        errors.push(broken(listener, "tls mode must be set for protocol TLS"));
+        errors.push(rule_violation(listener, "tls mode must be set for protocol TLS"));
     }
     if matches!(protocol.text(), "TCP" | "UDP") && !hostname.is_empty() {
-        errors.push(broken(
+        errors.push(rule_violation(
             listener,
             "hostname must not be specified for protocols ['TCP', 'UDP']",
         ));
@@ -212,7 +219,7 @@ fn check_listener(listener: &Field<'_>) -> Vec<FieldError> {
         .is_some_and(|all| !all.is_empty());
     if mode.text() == "Terminate" && tls.get("certificateRefs").is_empty() && !has_options {
         let rule = "certificateRefs or options must be specified when mode is Terminate";
-        errors.push(broken(&tls, rule));
+        errors.push(rule_violation(&tls, rule));
     }
 
     errors

@@ -2,9 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::filters::{check_filters, check_named};
+use super::filters::{check_filters, check_name_value_matches};
 use super::references::{check_backends, check_parents};
-use super::{Default, broken, check_count, check_hostnames, filters, http_route, references, set_defaults};
+use super::{
+    FieldDefault, check_count, check_hostnames, filters, http_route, references, rule_violation, set_defaults,
+};
 use crate::field::FieldError;
 use crate::kind::Kind;
 use crate::rules::{Checks as _, Field};
@@ -23,7 +25,7 @@ pub(crate) const KIND: Kind = Kind {
     ..Kind::GATEWAY_API
 };
 
-const DEFAULTS: &[Default] = &[("spec.rules[].matches[].method.type", || json!("Exact"))];
+const DEFAULTS: &[FieldDefault] = &[("spec.rules[].matches[].method.type", || json!("Exact"))];
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
@@ -34,7 +36,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     for rule in spec.get("rules").items() {
         errors.extend(check_count(&rule.get("matches"), 64));
         for route_match in rule.get("matches").items() {
-            errors.extend(check_named(&route_match.get("headers")));
+            errors.extend(check_name_value_matches(&route_match.get("headers")));
 
             let method = route_match.get("method");
             errors.extend(
@@ -43,7 +45,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
                     .check_supported(&["Exact", "RegularExpression"]),
             );
             if method.is_set() && method.get("service").is_empty() && method.get("method").is_empty() {
-                errors.push(broken(
+                errors.push(rule_violation(
                     &method,
                     "One or both of 'service' or 'method' must be specified",
                 ));

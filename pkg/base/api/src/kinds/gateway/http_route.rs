@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::filters::{check_filters, check_named};
+use super::filters::{check_filters, check_name_value_matches};
 use super::references::{check_backends, check_parents};
-use super::{Default, broken, check_count, check_hostnames, filters, references, set_defaults};
+use super::{FieldDefault, check_count, check_hostnames, filters, references, rule_violation, set_defaults};
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
@@ -39,7 +39,7 @@ pub(super) const COLUMNS: [Column; 3] = [
     AGE,
 ];
 
-const DEFAULTS: &[Default] = &[
+const DEFAULTS: &[FieldDefault] = &[
     ("spec.rules", || json!([{}])),
     ("spec.rules[].matches", || json!([{"path": {}}])),
     ("spec.rules[].matches[].path", || json!({})),
@@ -81,7 +81,7 @@ fn check_rule(rule: &Field<'_>) -> Vec<FieldError> {
 
     for filter in rule.get("filters").items() {
         if filter.get("requestRedirect").is_set() && !rule.get("backendRefs").is_empty() {
-            errors.push(broken(
+            errors.push(rule_violation(
                 rule,
                 "RequestRedirect filter must not be used together with backendRefs",
             ));
@@ -92,7 +92,7 @@ fn check_rule(rule: &Field<'_>) -> Vec<FieldError> {
             .any(|name| filter.get(name).get("path").get("replacePrefixMatch").is_set());
         if replaces_prefix && !has_one_prefix {
             let text = "replacePrefixMatch needs exactly one match in the rule, of type PathPrefix";
-            errors.push(broken(rule, text));
+            errors.push(rule_violation(rule, text));
         }
     }
 
@@ -118,8 +118,8 @@ fn check_retry(retry: &Field<'_>) -> Vec<FieldError> {
 fn check_match(route_match: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     errors.extend(route_match.get("method").check_supported(&METHODS));
-    errors.extend(check_named(&route_match.get("headers")));
-    errors.extend(check_named(&route_match.get("queryParams")));
+    errors.extend(check_name_value_matches(&route_match.get("headers")));
+    errors.extend(check_name_value_matches(&route_match.get("queryParams")));
 
     let type_ = route_match.get("path").get("type");
     let value = route_match.get("path").get("value");

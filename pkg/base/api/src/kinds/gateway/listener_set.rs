@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::gateways::{LISTENER_DEFAULTS, check_listeners};
-use super::references::accepted;
-use super::{Default, set_defaults};
+use super::references::condition_status;
+use super::{FieldDefault, set_defaults};
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::gateway::GROUP;
@@ -31,15 +31,15 @@ const COLUMNS: [Column; 4] = [
     column(
         "Accepted",
         "Whether the Gateway has accepted the listeners.",
-        |set, _| accepted(&set["status"], "Accepted"),
+        |set, _| condition_status(&set["status"], "Accepted"),
     ),
     column("Programmed", "Whether the listeners are programmed.", |set, _| {
-        accepted(&set["status"], "Programmed")
+        condition_status(&set["status"], "Programmed")
     }),
     AGE,
 ];
 
-const DEFAULTS: &[Default] = &[
+const DEFAULTS: &[FieldDefault] = &[
     ("spec.parentRef.group", || json!(GROUP)),
     ("spec.parentRef.kind", || json!("Gateway")),
 ];

@@ -21,10 +21,10 @@ use crate::names;
 use crate::rules::{Checks as _, Field};
 
 /// A field path and its default. `[]` after a name selects every item of the list.
-pub(super) type Default = (&'static str, fn() -> Value);
+pub(super) type FieldDefault = (&'static str, fn() -> Value);
 
 /// Sets missing fields. Missing parent objects are not created.
-pub(super) fn set_defaults(object: &mut Value, defaults: &[Default]) {
+pub(super) fn set_defaults(object: &mut Value, defaults: &[FieldDefault]) {
     for (path, value) in defaults {
         set_default(object, path, *value);
     }
@@ -84,7 +84,7 @@ pub(super) fn check_count(list: &Field<'_>, max: usize) -> Vec<FieldError> {
 }
 
 /// The error for a cross-field rule, in kube-apiserver's format.
-pub(super) fn broken(object: &Field<'_>, rule: &str) -> FieldError {
+pub(super) fn rule_violation(object: &Field<'_>, rule: &str) -> FieldError {
     let type_ = if object.value.is_array() {
         "array"
     } else {
@@ -93,7 +93,7 @@ pub(super) fn broken(object: &Field<'_>, rule: &str) -> FieldError {
     FieldError::invalid(object.path.clone(), type_, rule)
 }
 
-/// Whether a reference is to a kind of this group; both have defaults.
+/// Whether a reference points to a Gateway. Its `group` and `kind` are always set, because both have defaults.
 pub(super) fn is_gateway(reference: &Field<'_>) -> bool {
     reference.get("group").text() == GROUP && reference.get("kind").text() == "Gateway"
 }

@@ -1,4 +1,4 @@
-//! ReferenceGrant: allows other namespaces to refer to Services and Secrets of its own.
+//! ReferenceGrant: allows objects in other namespaces to refer to Services and Secrets in the grant's namespace.
 
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use super::{Default, broken, check_count, is_gateway};
+use super::{FieldDefault, check_count, is_gateway, rule_violation};
 use crate::field::FieldError;
 use crate::gateway::GROUP;
 use crate::names;
@@ -12,7 +12,7 @@ use crate::rules::{Checks as _, Field, Fields};
 
 const WEIGHT_MAX: i64 = 1_000_000;
 
-pub(super) const DEFAULTS: &[Default] = &[
+pub(super) const DEFAULTS: &[FieldDefault] = &[
     ("spec.parentRefs[].group", || json!(GROUP)),
     ("spec.parentRefs[].kind", || json!("Gateway")),
     ("spec.rules[].backendRefs[].group", || json!("")),
@@ -21,7 +21,7 @@ pub(super) const DEFAULTS: &[Default] = &[
 ];
 
 /// The status of a condition, for a column.
-pub(super) fn accepted(status: &Value, condition: &str) -> Value {
+pub(super) fn condition_status(status: &Value, condition: &str) -> Value {
     status
         .list("conditions")
         .iter()
@@ -41,17 +41,24 @@ pub(super) fn check_parents(spec: &Field<'_>) -> Vec<FieldError> {
         }
     }
 
-    let mut seen = HashSet::new();
-    let has_duplicates = parents.items().filter(is_gateway).any(|parent| {
-        let key = ["namespace", "name", "sectionName", "port"].map(|name| parent.value[name].clone());
-        !seen.insert(key)
-    });
-    if has_duplicates {
+    if has_duplicate_parents(&parents) {
         let rule = "sectionName or port must be unique when parentRefs includes 2 or more references to the same parent";
-        errors.push(broken(&parents, rule));
+        errors.push(rule_violation(&parents, rule));
     }
 
     errors
+}
+
+fn has_duplicate_parents(parents: &Field<'_>) -> bool {
+    let mut seen = HashSet::new();
+    for parent in parents.items().filter(is_gateway) {
+        let key = ["namespace", "name", "sectionName", "port"].map(|name| parent.value[name].clone());
+        if !seen.insert(key) {
+            return true;
+        }
+    }
+
+    false
 }
 
 pub(super) fn check_backends(rule: &Field<'_>) -> Vec<FieldError> {
@@ -77,7 +84,7 @@ pub(super) fn check_backend(backend: &Field<'_>) -> Vec<FieldError> {
     if backend.get("port").is_set() {
         errors.extend(backend.get("port").check_port());
     } else if is_service {
-        errors.push(broken(backend, "Must have port for Service reference"));
+        errors.push(rule_violation(backend, "Must have port for Service reference"));
     }
 
     errors

@@ -88,101 +88,126 @@ impl Amount {
             Self::Current => "current",
         }
     }
+
+    /// Where v2 and v1 store the metrics of the spec or of the status.
+    fn layout(self) -> Layout {
+        match self {
+            Self::Target => Layout {
+                part: "spec",
+                v2_list: "metrics",
+                v1_cpu: CPU_TARGET,
+                v1_annotation: METRICS,
+            },
+            Self::Current => Layout {
+                part: "status",
+                v2_list: "currentMetrics",
+                v1_cpu: CPU_CURRENT,
+                v1_annotation: CURRENT_METRICS,
+            },
+        }
+    }
+}
+
+struct Layout {
+    /// `spec` or `status`.
+    part: &'static str,
+    v2_list: &'static str,
+    v1_cpu: &'static str,
+    /// The annotation with all metrics other than CPU utilization.
+    v1_annotation: &'static str,
+}
+
+/// A metric field's JSON pointer in v2, and its name in v1.
+struct FieldMapping {
+    v2_path: String,
+    v1_name: String,
 }
 
 fn to_stored(mut scaler: Value) -> Value {
-    let metrics = take_annotation(&mut scaler, METRICS);
-    let current = take_annotation(&mut scaler, CURRENT_METRICS);
+    metrics_to_v2(&mut scaler, Amount::Target);
+    metrics_to_v2(&mut scaler, Amount::Current);
+
     let behavior = take_annotation(&mut scaler, BEHAVIOR);
-    let conditions = take_annotation(&mut scaler, CONDITIONS);
-
-    for (part, metrics, field, amount, cpu) in [
-        ("spec", metrics, "metrics", Amount::Target, CPU_TARGET),
-        ("status", current, "currentMetrics", Amount::Current, CPU_CURRENT),
-    ] {
-        let mut all: Vec<Value> = metrics
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|metric| to_v2(metric, amount))
-            .collect();
-
-        if let Some(utilization) = scaler.get_mut(part).and_then(|fields| take(fields, cpu))
-            && !utilization.is_null()
-        {
-            let mut value = json!({"averageUtilization": utilization});
-            if amount == Amount::Target {
-                value["type"] = "Utilization".into();
-            }
-            all.push(json!({"type": "Resource", "resource": {"name": "cpu", amount.field(): value}}));
-        }
-
-        if !all.is_empty() {
-            scaler[part][field] = all.into();
-        }
+    if !behavior.is_null() {
+        scaler["spec"]["behavior"] = behavior;
     }
 
-    for (part, field, value) in [
-        ("spec", "behavior", behavior),
-        ("status", "conditions", conditions),
-    ] {
-        if !value.is_null() {
-            scaler[part][field] = value;
-        }
+    let conditions = take_annotation(&mut scaler, CONDITIONS);
+    if !conditions.is_null() {
+        scaler["status"]["conditions"] = conditions;
     }
 
     scaler
 }
 
+fn metrics_to_v2(scaler: &mut Value, amount: Amount) {
+    let layout = amount.layout();
+    let mut metrics: Vec<Value> = take_annotation(scaler, layout.v1_annotation)
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|metric| to_v2(metric, amount))
+        .collect();
+
+    let utilization = take_field(scaler, layout.part, layout.v1_cpu).unwrap_or_default();
+    if !utilization.is_null() {
+        let mut value = json!({"averageUtilization": utilization});
+        if amount == Amount::Target {
+            value["type"] = "Utilization".into();
+        }
+        metrics.push(json!({"type": "Resource", "resource": {"name": "cpu", amount.field(): value}}));
+    }
+
+    if !metrics.is_empty() {
+        scaler[layout.part][layout.v2_list] = metrics.into();
+    }
+}
+
 fn to_served(mut scaler: Value) -> Value {
-    let mut annotations = Vec::new();
-    for (part, field, amount, cpu, annotation) in [
-        ("spec", "metrics", Amount::Target, CPU_TARGET, METRICS),
-        (
-            "status",
-            "currentMetrics",
-            Amount::Current,
-            CPU_CURRENT,
-            CURRENT_METRICS,
-        ),
-    ] {
-        let metrics = scaler.get_mut(part).and_then(|fields| take(fields, field));
-        let Some(Value::Array(mut metrics)) = metrics else {
-            continue;
-        };
+    metrics_to_v1(&mut scaler, Amount::Target);
+    metrics_to_v1(&mut scaler, Amount::Current);
 
-        let cpu_index = metrics.iter().position(|metric| {
-            metric["resource"].text("name") == "cpu" && !utilization(metric, amount).is_null()
-        });
-        if let Some(index) = cpu_index {
-            scaler[part][cpu] = utilization(&metrics.remove(index), amount).clone();
-        }
-
-        if !metrics.is_empty() {
-            let converted: Value = metrics.iter().map(|metric| to_v1(metric, amount)).collect();
-            annotations.push((annotation, converted));
-        }
+    if let Some(behavior) = take_field(&mut scaler, "spec", "behavior") {
+        set_annotation(&mut scaler, BEHAVIOR, &behavior);
+    }
+    if let Some(conditions) = take_field(&mut scaler, "status", "conditions") {
+        set_annotation(&mut scaler, CONDITIONS, &conditions);
     }
 
-    for (part, field, annotation) in [
-        ("spec", "behavior", BEHAVIOR),
-        ("status", "conditions", CONDITIONS),
-    ] {
-        if let Some(value) = scaler.get_mut(part).and_then(|fields| take(fields, field)) {
-            annotations.push((annotation, value));
-        }
-    }
-
-    for (name, value) in annotations {
-        scaler["metadata"]["annotations"][name] = value.to_string().into();
-    }
-
-    // Optional in v2, required in v1.
+    // `currentReplicas` is optional in v2, but required in v1.
     if let Some(Value::Object(status)) = scaler.get_mut("status") {
         status.entry("currentReplicas").or_insert(0.into());
     }
 
     scaler
+}
+
+fn metrics_to_v1(scaler: &mut Value, amount: Amount) {
+    let layout = amount.layout();
+    let Some(Value::Array(mut metrics)) = take_field(scaler, layout.part, layout.v2_list) else {
+        return;
+    };
+
+    let cpu_index = metrics.iter().position(|metric| {
+        metric["resource"].text("name") == "cpu" && !utilization(metric, amount).is_null()
+    });
+    if let Some(index) = cpu_index {
+        let cpu = metrics.remove(index);
+        scaler[layout.part][layout.v1_cpu] = utilization(&cpu, amount).clone();
+    }
+
+    if !metrics.is_empty() {
+        let converted: Value = metrics.iter().map(|metric| to_v1(metric, amount)).collect();
+        set_annotation(scaler, layout.v1_annotation, &converted);
+    }
+}
+
+fn set_annotation(scaler: &mut Value, name: &str, value: &Value) {
+    scaler["metadata"]["annotations"][name] = value.to_string().into();
+}
+
+fn take_field(scaler: &mut Value, part: &str, field: &str) -> Option<Value> {
+    take(scaler.get_mut(part)?, field)
 }
 
 fn take(object: &mut Value, field: &str) -> Option<Value> {
@@ -203,11 +228,14 @@ fn utilization(metric: &Value, amount: Amount) -> &Value {
 }
 
 /// The source of a metric, with the names of its fields in v2 and v1.
-fn fields(metric: &Value, amount: Amount) -> Option<(&'static str, Vec<(String, String)>)> {
+fn fields(metric: &Value, amount: Amount) -> Option<(&'static str, Vec<FieldMapping>)> {
     let (source, patterns) = SOURCES.iter().find(|(source, _)| metric[*source].is_object())?;
     let fields = patterns
         .iter()
-        .map(|(v2, v1)| (v2.replace('*', amount.field()), v1.replace('*', amount.field())))
+        .map(|(v2, v1)| FieldMapping {
+            v2_path: v2.replace('*', amount.field()),
+            v1_name: v1.replace('*', amount.field()),
+        })
         .collect();
     Some((*source, fields))
 }
@@ -218,7 +246,7 @@ fn to_v1(metric: &Value, amount: Amount) -> Value {
         return converted;
     };
 
-    for (v2_path, v1_name) in fields {
+    for FieldMapping { v2_path, v1_name } in fields {
         if let Some(value) = metric[source].pointer(&v2_path) {
             converted[source][v1_name] = value.clone();
         }
@@ -233,7 +261,7 @@ fn to_v2(metric: &Value, amount: Amount) -> Value {
         return converted;
     };
 
-    for (v2_path, v1_name) in fields {
+    for FieldMapping { v2_path, v1_name } in fields {
         if let Some(value) = metric[source].get(&v1_name) {
             let mut field = &mut converted[source];
             for name in v2_path.split('/').skip(1) {

@@ -24,9 +24,9 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     for list in ["containers", "initContainers"] {
         objects(spec.get_mut(list)).for_each(resources::default_requests);
     }
-    objects(spec.get_mut("volumes")).for_each(image_volume);
+    objects(spec.get_mut("volumes")).for_each(default_image_volume);
 
-    // The kubelet would take new requests of a stored pod for a resize.
+    // Adding requests to a stored pod would look like a resize to the kubelet.
     if old.is_none_or(|old| resources::missing_pod_requests(&old["spec"]).is_empty()) {
         for (name, amount) in resources::missing_pod_requests(&new["spec"]) {
             object_in(&mut new["spec"]["resources"], "requests").insert(name, amount.to_string().into());
@@ -34,7 +34,7 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     }
 
     if new["spec"]["hostNetwork"] == true && old.is_none_or(|old| host_ports_are_set(&old["spec"])) {
-        host_ports(&mut new["spec"]);
+        default_host_ports(&mut new["spec"]);
     }
     if old.is_none() {
         app_armor::copy_annotations(new);
@@ -54,8 +54,8 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     }
 }
 
-/// The defaults that a pod template has too (`SetDefaults_PodSpec`). Pods get the others when they are
-/// created.
+/// Sets the defaults that also apply to pod templates (`SetDefaults_PodSpec`). The remaining defaults are set
+/// when a Pod is created.
 pub(super) fn default_spec(spec: &mut Map<String, Value>) {
     disabled::drop_from_spec(spec);
     set_default(spec, "restartPolicy", "Always");
@@ -64,20 +64,20 @@ pub(super) fn default_spec(spec: &mut Map<String, Value>) {
     set_default(spec, "terminationGracePeriodSeconds", 30);
     set_default(spec, "securityContext", json!({}));
 
-    // The older name of the field.
+    // `serviceAccount` is the deprecated name of `serviceAccountName`.
     if let Some(name) = spec.get("serviceAccount").cloned() {
         set_default(spec, "serviceAccountName", name);
     }
 
     for list in ["containers", "initContainers", "ephemeralContainers"] {
-        objects(spec.get_mut(list)).for_each(container);
+        objects(spec.get_mut(list)).for_each(default_container);
     }
     objects(spec.get_mut("volumes")).for_each(volumes::default);
 }
 
 /// With the host's network, container ports are host ports, which schedulers take into account
 /// (`defaultHostNetworkPorts`).
-fn host_ports(spec: &mut Value) {
+fn default_host_ports(spec: &mut Value) {
     for list in ["containers", "initContainers"] {
         let containers = spec.objects_mut(list);
         for port in containers.flat_map(|container| objects(container.get_mut("ports"))) {
@@ -98,7 +98,7 @@ fn host_ports_are_set(spec: &Value) -> bool {
         .all(|port| port.number("hostPort") != 0)
 }
 
-fn container(container: &mut Map<String, Value>) {
+fn default_container(container: &mut Map<String, Value>) {
     set_default(container, "terminationMessagePath", "/dev/termination-log");
     set_default(container, "terminationMessagePolicy", "File");
     set_default(container, "resources", json!({}));
@@ -115,7 +115,7 @@ fn container(container: &mut Map<String, Value>) {
 
     for variable in objects(container.get_mut("env")) {
         if let Some(source) = variable.get_mut("valueFrom").and_then(Value::as_object_mut) {
-            volumes::field_reference(source);
+            volumes::default_field_reference(source);
         }
     }
 
@@ -134,7 +134,7 @@ fn container(container: &mut Map<String, Value>) {
 }
 
 /// Templates do not get this default: it would replace the pods of stored workloads.
-fn image_volume(volume: &mut Map<String, Value>) {
+fn default_image_volume(volume: &mut Map<String, Value>) {
     if let Some(source) = volume.get_mut("image").and_then(Value::as_object_mut) {
         let reference = source.get("reference").and_then(Value::as_str);
         let policy = pull_policy(reference.unwrap_or_default());

@@ -8,7 +8,7 @@ use crate::rules::{Fields, objects};
 
 const FIELD: &str = "observedGeneration";
 
-/// Keeps the stored generations that a write omits, as clients do that predate the field.
+/// Keeps the stored generations if a write omits them. Clients that predate the field do so.
 pub(super) fn preserve(status: &mut Map<String, Value>, old: &Value) {
     keep(status, old.number(FIELD));
 

@@ -7,7 +7,13 @@ use crate::rules::Fields;
 use crate::types::{Total, Usage, is_pod_level};
 
 /// The resources that determine the QoS class.
-const COUNTED: [&str; 2] = ["cpu", "memory"];
+const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
+
+/// The resource requirements of a container or of a whole pod.
+struct Requirements {
+    requests: Usage,
+    limits: Usage,
+}
 
 /// Missing requests default to the limits.
 pub(super) fn default_requests(container: &mut Map<String, Value>) {
@@ -28,8 +34,8 @@ pub(super) fn default_requests(container: &mut Map<String, Value>) {
     }
 }
 
-/// The pod-level requests that a pod with pod-level limits lacks: what its containers request, or else the
-/// limit (`defaultPodRequests`).
+/// The pod-level requests to add to a pod with pod-level limits. Each defaults to the sum of the containers'
+/// requests, or else to the limit (`defaultPodRequests`).
 pub(super) fn missing_pod_requests(spec: &Value) -> Usage {
     let limits = listed(&spec["resources"], "limits");
     if limits.is_empty() {
@@ -38,7 +44,7 @@ pub(super) fn missing_pod_requests(spec: &Value) -> Usage {
 
     let mut requests = declared(spec, "requests");
     // Huge pages cannot be overcommitted.
-    requests.retain(|name, _| COUNTED.contains(&name.as_str()));
+    requests.retain(|name, _| QOS_RESOURCES.contains(&name.as_str()));
     for (name, limit) in limits {
         requests.entry(name).or_insert(limit);
     }
@@ -50,26 +56,35 @@ pub(super) fn missing_pod_requests(spec: &Value) -> Usage {
 /// `Guaranteed` if the limits of all containers equal their requests, `BestEffort` if no container has
 /// either. Pod-level resources take the place of the containers'.
 pub(super) fn qos_class(spec: &Value) -> &'static str {
-    let owners: Vec<[Usage; 2]> = if has_pod_level_resources(spec) {
-        vec![[declared(spec, "requests"), listed(&spec["resources"], "limits")]]
+    let owners: Vec<Requirements> = if has_pod_level_resources(spec) {
+        vec![Requirements {
+            requests: declared(spec, "requests"),
+            limits: listed(&spec["resources"], "limits"),
+        }]
     } else {
         spec.list("containers")
             .iter()
             .chain(spec.list("initContainers"))
-            .map(|container| ["requests", "limits"].map(|part| listed(&container["resources"], part)))
+            .map(|container| Requirements {
+                requests: listed(&container["resources"], "requests"),
+                limits: listed(&container["resources"], "limits"),
+            })
             .collect()
     };
 
     let mut has_any = false;
     let mut is_guaranteed = true;
-    for parts in &owners {
-        for name in COUNTED {
-            let [request, limit] = parts
-                .each_ref()
-                .map(|part| part.get(name).copied().unwrap_or_default());
+    for owner in &owners {
+        for name in QOS_RESOURCES {
+            let request = owner.requests.get(name).copied().unwrap_or_default();
+            let limit = owner.limits.get(name).copied().unwrap_or_default();
             let is_limited = limit.exceeds(Total::default());
-            has_any |= is_limited || request.exceeds(Total::default());
-            is_guaranteed &= is_limited && !limit.exceeds(request) && !request.exceeds(limit);
+            if is_limited || request.exceeds(Total::default()) {
+                has_any = true;
+            }
+            if !is_limited || limit.exceeds(request) || request.exceeds(limit) {
+                is_guaranteed = false;
+            }
         }
     }
 

@@ -20,7 +20,7 @@ pub(crate) fn default(owner: &mut Value) {
 
     let account = spec.get("serviceAccountName");
     if let Some(name) = account.filter(|name| !is_unset(Some(name))).cloned() {
-        // For clients that know only the older name.
+        // Old clients read only the deprecated field.
         spec.insert("serviceAccount".to_string(), name);
     }
 }

@@ -7,7 +7,7 @@ use crate::rules::Fields;
 use crate::types::{Total, Usage};
 
 /// Resources whose requests a quota may also limit without the `requests.` prefix.
-const PLAIN: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
+const UNPREFIXED: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
 
 pub(super) fn usage(pod: &Value) -> Usage {
     let mut usage = Usage::new();
@@ -18,7 +18,7 @@ pub(super) fn usage(pod: &Value) -> Usage {
     usage.insert("pods".to_string(), Total::count(1));
     for part in ["requests", "limits"] {
         for (name, amount) in charged(pod, part) {
-            if part == "requests" && (PLAIN.contains(&name.as_str()) || name.starts_with("hugepages-")) {
+            if part == "requests" && (UNPREFIXED.contains(&name.as_str()) || name.starts_with("hugepages-")) {
                 usage.insert(name.clone(), amount);
             }
             usage.insert(format!("{part}.{name}"), amount);

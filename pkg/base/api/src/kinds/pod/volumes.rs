@@ -5,8 +5,7 @@ use serde_json::{Map, Value, json};
 
 use crate::rules::{objects, set_default};
 
-/// 0644
-const FILE_MODE: u32 = 420;
+const FILE_MODE: u32 = 0o644;
 /// One hour, in seconds.
 const TOKEN_LIFETIME: u32 = 3600;
 
@@ -28,12 +27,12 @@ pub(super) fn default(volume: &mut Map<String, Value>) {
         set_default(path, "type", "");
     }
 
-    downward_items(volume);
+    default_downward_items(volume);
     let projected = volume
         .get_mut("projected")
         .and_then(|projected| projected.get_mut("sources"));
     for source in objects(projected) {
-        downward_items(source);
+        default_downward_items(source);
         if let Some(token) = source
             .get_mut("serviceAccountToken")
             .and_then(Value::as_object_mut)
@@ -43,15 +42,15 @@ pub(super) fn default(volume: &mut Map<String, Value>) {
     }
 }
 
-fn downward_items(source: &mut Map<String, Value>) {
+fn default_downward_items(source: &mut Map<String, Value>) {
     let items = source
         .get_mut("downwardAPI")
         .and_then(|downward| downward.get_mut("items"));
-    objects(items).for_each(field_reference);
+    objects(items).for_each(default_field_reference);
 }
 
-/// Sets the version of the field that `fieldRef` names.
-pub(super) fn field_reference(owner: &mut Map<String, Value>) {
+/// Defaults the `apiVersion` of a `fieldRef`.
+pub(super) fn default_field_reference(owner: &mut Map<String, Value>) {
     if let Some(field) = owner.get_mut("fieldRef").and_then(Value::as_object_mut) {
         set_default(field, "apiVersion", "v1");
     }

@@ -47,7 +47,7 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     }
 }
 
-/// Go does not distinguish these from missing fields, and omits them.
+/// Removes zero values. Go does not distinguish them from missing fields, and omits them.
 fn drop_zero_values(spec: &mut Value) {
     let Value::Object(fields) = spec else { return };
     fields.retain(|name, value| {
@@ -90,7 +90,7 @@ fn set_defaults(spec: &mut Value) {
     if matches!(type_.as_str(), "ClusterIP" | "NodePort" | "LoadBalancer") {
         set_default(fields, "internalTrafficPolicy", "Cluster");
     } else if type_ == "ExternalName" {
-        // kube-apiserver validates it, and removes it on read.
+        // For this type, kube-apiserver validates `internalTrafficPolicy`, and removes it on read.
         let policy = fields.get("internalTrafficPolicy").and_then(Value::as_str);
         if matches!(policy, Some("Cluster" | "Local")) {
             fields.remove("internalTrafficPolicy");

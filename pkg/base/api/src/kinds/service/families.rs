@@ -2,7 +2,6 @@
 //! other.
 
 use std::collections::HashSet;
-
 use std::net::IpAddr;
 
 use serde_json::Value;

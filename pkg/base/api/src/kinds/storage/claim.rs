@@ -90,17 +90,17 @@ fn if_bound(claim: &Value, cell: impl Fn() -> String) -> Value {
 
 /// The defaults of a claim, and of the template for claims in a StatefulSet.
 pub(crate) fn default_fields(claim: &mut Map<String, Value>) {
-    for (part, field, value) in [
-        ("spec", "volumeMode", "Filesystem"),
-        ("status", "phase", "Pending"),
-    ] {
-        let part = claim.entry(part).or_insert_with(|| json!({}));
-        if part.is_null() {
-            *part = json!({});
-        }
-        if let Value::Object(part) = part {
-            set_default(part, field, value);
-        }
+    default_nested(claim, "spec", "volumeMode", "Filesystem");
+    default_nested(claim, "status", "phase", "Pending");
+}
+
+fn default_nested(claim: &mut Map<String, Value>, part: &str, field: &str, value: &str) {
+    let part = claim.entry(part).or_insert(Value::Null);
+    if part.is_null() {
+        *part = json!({});
+    }
+    if let Value::Object(part) = part {
+        set_default(part, field, value);
     }
 }
 

@@ -25,17 +25,17 @@ const ACCESS_MODES: [(&str, &str); 4] = [
 const ATTRIBUTES_CLASS: Column = column(
     "VolumeAttributesClass",
     "VolumeAttributesClass of the volume",
-    |object, _| unset(object["spec"].text("volumeAttributesClassName")),
+    |object, _| or_unset(object["spec"].text("volumeAttributesClassName")),
 );
 
 const VOLUME_MODE: Column = wide(column(
     "VolumeMode",
     "volumeMode defines if a volume is intended to be used with a formatted filesystem or to remain in raw block state.",
-    |object, _| unset(object["spec"].text("volumeMode")),
+    |object, _| or_unset(object["spec"].text("volumeMode")),
 ));
 
-fn unset(text: &str) -> Value {
-    if text.is_empty() { "<unset>" } else { text }.into()
+fn or_unset(text: &str) -> Value {
+    Value::from(if text.is_empty() { "<unset>" } else { text })
 }
 
 fn short_access_modes(modes: &[Value]) -> String {

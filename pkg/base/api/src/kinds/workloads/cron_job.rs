@@ -95,16 +95,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
 
     let schedule = spec.get("schedule");
-    errors.extend(match schedule.text() {
-        "" => Some(schedule.required("")),
-        text if text.contains("TZ") => {
-            Some(schedule.invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead"))
-        }
-        text => text
-            .parse::<CronSchedule>()
-            .err()
-            .map(|why| schedule.invalid(why.to_string())),
-    });
+    errors.extend(validate_schedule(&schedule));
     errors.extend(validate_time_zone(&spec.get("timeZone")));
     errors.extend(
         spec.get("concurrencyPolicy")
@@ -131,6 +122,19 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
 
     errors
+}
+
+fn validate_schedule(schedule: &Field<'_>) -> Option<FieldError> {
+    let text = schedule.text();
+    if text.is_empty() {
+        return Some(schedule.required(""));
+    }
+    if text.contains("TZ") {
+        return Some(schedule.invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead"));
+    }
+
+    let error = text.parse::<CronSchedule>().err()?;
+    Some(schedule.invalid(error.to_string()))
 }
 
 fn validate_time_zone(zone: &Field<'_>) -> Option<FieldError> {

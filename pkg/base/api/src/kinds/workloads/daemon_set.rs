@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, SELECTOR, share_amount, validate_at_most_all, validate_not_negative, validate_share,
-    validate_template, validate_template_labels,
+    CONTAINERS, IMAGES, SELECTOR, int_or_percent_value, validate_at_most_100_percent,
+    validate_int_or_percent, validate_not_negative, validate_template, validate_template_labels,
 };
 use crate::columns::{AGE, NAME, column, format_labels, integer};
 use crate::field::FieldError;
@@ -154,12 +154,15 @@ fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
     let rolling = strategy.get("rollingUpdate");
     let unavailable = rolling.get("maxUnavailable");
     let surge = rolling.get("maxSurge");
-    let mut errors = validate_share(&unavailable);
-    errors.extend(validate_share(&surge));
-    errors.extend(validate_at_most_all(&unavailable));
-    errors.extend(validate_at_most_all(&surge));
+    let mut errors = validate_int_or_percent(&unavailable);
+    errors.extend(validate_int_or_percent(&surge));
+    errors.extend(validate_at_most_100_percent(&unavailable));
+    errors.extend(validate_at_most_100_percent(&surge));
 
-    match (share_amount(unavailable.value), share_amount(surge.value)) {
+    match (
+        int_or_percent_value(unavailable.value),
+        int_or_percent_value(surge.value),
+    ) {
         (0, 0) => errors.push(unavailable.required("cannot be 0 when maxSurge is 0")),
         (0, _) | (_, 0) => {}
         _ => errors.push(surge.invalid("may not be set when maxUnavailable is non-zero")),

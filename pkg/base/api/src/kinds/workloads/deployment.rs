@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, INVALID_SELECTOR, READY, SELECTOR, share_amount, validate_at_most_all,
-    validate_not_negative, validate_selector, validate_share, validate_template, validate_template_labels,
+    CONTAINERS, IMAGES, INVALID_SELECTOR, READY, SELECTOR, int_or_percent_value,
+    validate_at_most_100_percent, validate_int_or_percent, validate_not_negative, validate_selector,
+    validate_template, validate_template_labels,
 };
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
@@ -101,12 +102,15 @@ fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
             let unavailable = rolling.get("maxUnavailable");
             let surge = rolling.get("maxSurge");
 
-            let mut errors = validate_share(&unavailable);
-            errors.extend(validate_share(&surge));
-            if errors.is_empty() && share_amount(unavailable.value) == 0 && share_amount(surge.value) == 0 {
+            let mut errors = validate_int_or_percent(&unavailable);
+            errors.extend(validate_int_or_percent(&surge));
+            if errors.is_empty()
+                && int_or_percent_value(unavailable.value) == 0
+                && int_or_percent_value(surge.value) == 0
+            {
                 errors.push(unavailable.invalid("may not be 0 when `maxSurge` is 0"));
             }
-            errors.extend(validate_at_most_all(&unavailable));
+            errors.extend(validate_at_most_100_percent(&unavailable));
             errors
         }
         other => vec![FieldError::not_supported(

@@ -15,8 +15,8 @@ use crate::selector::LabelSelector;
 const LABEL_UID: &str = "batch.kubernetes.io/controller-uid";
 const LABEL_NAME: &str = "batch.kubernetes.io/job-name";
 /// The legacy names of the two labels, which Kubernetes also sets.
-const FORMER_UID: &str = "controller-uid";
-const FORMER_NAME: &str = "job-name";
+const LEGACY_LABEL_UID: &str = "controller-uid";
+const LEGACY_LABEL_NAME: &str = "job-name";
 
 pub(crate) const KIND: Kind = Kind {
     group: "batch",
@@ -36,13 +36,13 @@ const FILLED_IN: [&[&str]; 11] = [
     &["metadata", "labels"],
     &["metadata", "labels", LABEL_UID],
     &["metadata", "labels", LABEL_NAME],
-    &["metadata", "labels", FORMER_UID],
-    &["metadata", "labels", FORMER_NAME],
+    &["metadata", "labels", LEGACY_LABEL_UID],
+    &["metadata", "labels", LEGACY_LABEL_NAME],
     &["spec", "template", "metadata", "labels"],
     &["spec", "template", "metadata", "labels", LABEL_UID],
     &["spec", "template", "metadata", "labels", LABEL_NAME],
-    &["spec", "template", "metadata", "labels", FORMER_UID],
-    &["spec", "template", "metadata", "labels", FORMER_NAME],
+    &["spec", "template", "metadata", "labels", LEGACY_LABEL_UID],
+    &["spec", "template", "metadata", "labels", LEGACY_LABEL_NAME],
 ];
 
 const COLUMNS: [Column; 8] = [
@@ -111,7 +111,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
     set_default(spec, "parallelism", 1);
 
     let per_index = has_field(spec, "backoffLimitPerIndex");
-    // Each index has its own limit then.
+    // With a limit per index, the limit for the whole Job is effectively disabled.
     set_default(spec, "backoffLimit", if per_index { i32::MAX } else { 6 });
 
     set_default(spec, "completionMode", "NonIndexed");
@@ -152,9 +152,9 @@ fn generate_selector(job: &mut Value) {
     let labels = object_in(&mut job["spec"]["template"]["metadata"], "labels");
     for (label, value) in [
         (LABEL_UID, &uid),
-        (FORMER_UID, &uid),
+        (LEGACY_LABEL_UID, &uid),
         (LABEL_NAME, &name),
-        (FORMER_NAME, &name),
+        (LEGACY_LABEL_NAME, &name),
     ] {
         labels.entry(label).or_insert_with(|| value.as_str().into());
     }
@@ -186,7 +186,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_hostnames(new));
 
     if let Some(old) = old {
-        errors.extend(validate_change(&spec, &old["spec"], is_waiting(old)));
+        errors.extend(validate_change(&spec, old));
         errors.extend(job_status::validate(new, old));
     }
 
@@ -219,8 +219,8 @@ fn validate_generated(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
     let expected = [
         (LABEL_UID, "uid"),
         (LABEL_NAME, "name"),
-        (FORMER_UID, "uid"),
-        (FORMER_NAME, "name"),
+        (LEGACY_LABEL_UID, "uid"),
+        (LEGACY_LABEL_NAME, "name"),
     ];
 
     for (label, field) in expected {
@@ -249,14 +249,15 @@ fn validate_generated(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
 }
 
 /// Whether a Job is suspended, and its controller has stopped its pods (`shouldAllowMutablePodTemplate`).
-fn is_waiting(job: &Value) -> bool {
+fn allows_template_change(job: &Value) -> bool {
     let status = &job["status"];
     let is_stopped = !status.has("startTime") || has_condition(status, "Suspended", "True");
     job["spec"].flag("suspend") && is_stopped && status.number("active") == 0
 }
 
 /// `ValidateJobSpecUpdate`
-fn validate_change(spec: &Field<'_>, old: &Value, is_waiting: bool) -> Vec<FieldError> {
+fn validate_change(spec: &Field<'_>, old_job: &Value) -> Vec<FieldError> {
+    let old = &old_job["spec"];
     let immutable = [
         "selector",
         "completionMode",
@@ -281,7 +282,7 @@ fn validate_change(spec: &Field<'_>, old: &Value, is_waiting: bool) -> Vec<Field
 
     // Queue controllers decide where a suspended Job runs, and with which resources.
     let template = spec.get("template");
-    if !is_waiting {
+    if !allows_template_change(old_job) {
         errors.extend(template.check_unchanged(&old["template"]));
     } else if immutable_fields(&template.value["spec"]) != immutable_fields(&old["template"]["spec"]) {
         errors.push(template.get("spec").invalid("field is immutable"));

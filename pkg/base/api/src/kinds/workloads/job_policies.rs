@@ -136,10 +136,13 @@ fn validate_success_rule(rule: &Field<'_>, completions: i64) -> Vec<FieldError> 
     if indexes.text().len() > INDEXES_BYTES_MAX {
         errors.push(FieldError::too_long(indexes.path.clone(), INDEXES_BYTES_MAX));
     }
-    let ranges = job_indexes::parse(indexes.text(), completions).unwrap_or_else(|why| {
-        errors.push(indexes.invalid(format!("error parsing succeededIndexes: {why}")));
-        Vec::new()
-    });
+    let ranges = match job_indexes::parse(indexes.text(), completions) {
+        Ok(ranges) => ranges,
+        Err(why) => {
+            errors.push(indexes.invalid(format!("error parsing succeededIndexes: {why}")));
+            Vec::new()
+        }
+    };
 
     errors.extend(count.check_not_negative());
     if count.is_set() && count.number() > completions {

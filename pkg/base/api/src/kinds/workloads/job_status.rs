@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{job_indexes, validate_not_negative};
 use crate::field::FieldError;
-use crate::rules::{Checks as _, Field, Fields, without_known};
+use crate::rules::{Checks as _, Field, Fields, without_preexisting};
 
 const COMPLETE: &str = "Complete";
 const FAILED: &str = "Failed";
@@ -24,7 +24,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     }
 
     // A change of the spec can invalidate the stored status, and the controller corrects it field by field.
-    let mut errors = without_known(validate_state(spec, &status), || validate_state(spec, &old));
+    let mut errors = without_preexisting(validate_state(spec, &status), || validate_state(spec, &old));
     errors.extend(validate_transition(spec, &status, &old));
     errors
 }

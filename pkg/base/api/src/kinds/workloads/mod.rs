@@ -102,7 +102,7 @@ fn validate_selector(spec: &Field<'_>, kind: &str, invalid_detail: &str) -> Vec<
     errors
 }
 
-/// Whether the template's labels match the selector. A missing selector matches nothing.
+/// Requires that the template's labels match the selector. A missing selector matches nothing.
 fn validate_template_labels(spec: &Field<'_>) -> Option<FieldError> {
     let selector = spec.get("selector");
     let labels = spec.get("template").get("metadata").get("labels");
@@ -137,7 +137,7 @@ fn validate_not_negative(spec: &Field<'_>, names: &[&str]) -> Vec<FieldError> {
 }
 
 /// A number of pods, or a percentage of them (`ValidatePositiveIntOrPercent`).
-pub(super) fn validate_share(share: &Field<'_>) -> Vec<FieldError> {
+pub(super) fn validate_int_or_percent(share: &Field<'_>) -> Vec<FieldError> {
     if share.value.is_string() {
         share.check(names::percentage)
     } else {
@@ -146,15 +146,15 @@ pub(super) fn validate_share(share: &Field<'_>) -> Vec<FieldError> {
 }
 
 /// Rejects percentages above 100% (`IsNotMoreThan100Percent`).
-pub(super) fn validate_at_most_all(share: &Field<'_>) -> Option<FieldError> {
-    if share.value.is_string() && share_amount(share.value) > 100 {
+pub(super) fn validate_at_most_100_percent(share: &Field<'_>) -> Option<FieldError> {
+    if share.value.is_string() && int_or_percent_value(share.value) > 100 {
         return Some(share.invalid("must not be greater than 100%"));
     }
     None
 }
 
 /// The number in `3` or `"25%"`; 0 for invalid texts, as in Go.
-fn share_amount(share: &Value) -> i64 {
+fn int_or_percent_value(share: &Value) -> i64 {
     let percentage = share
         .as_str()
         .and_then(|text| text.strip_suffix('%')?.parse().ok());

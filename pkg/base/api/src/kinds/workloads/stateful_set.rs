@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use serde_json::{Value, json};
 
 use super::{
-    CONTAINERS, IMAGES, READY, validate_at_most_all, validate_not_negative, validate_selector,
-    validate_share, validate_template, validate_template_labels,
+    CONTAINERS, IMAGES, READY, validate_at_most_100_percent, validate_int_or_percent, validate_not_negative,
+    validate_selector, validate_template, validate_template_labels,
 };
 use crate::columns::{AGE, NAME};
 use crate::field::FieldError;
@@ -166,11 +166,11 @@ fn validate_strategy(strategy: &Field<'_>) -> Vec<FieldError> {
 
             let unavailable = rolling.get("maxUnavailable");
             if unavailable.is_set() {
-                errors.extend(validate_share(&unavailable));
-                if super::share_amount(unavailable.value) == 0 {
+                errors.extend(validate_int_or_percent(&unavailable));
+                if super::int_or_percent_value(unavailable.value) == 0 {
                     errors.push(unavailable.invalid("cannot be 0"));
                 }
-                errors.extend(validate_at_most_all(&unavailable));
+                errors.extend(validate_at_most_100_percent(&unavailable));
             }
 
             errors

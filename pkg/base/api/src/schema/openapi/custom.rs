@@ -14,7 +14,7 @@ use crate::schema::{SOURCES, inflate};
 
 const CONVENTIONS: &str =
     "More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md";
-const PRESERVES: &str = "x-kubernetes-preserve-unknown-fields";
+const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// The `openAPIV3Schema` of a custom kind. It is compressed, so that a document can be built from the schemas of
 /// all kinds while only one of them is parsed.
@@ -41,7 +41,7 @@ impl Published {
     /// The definitions of the kind and of its list, by name.
     pub(super) fn definitions(&self, kind: &Kind, format: Format) -> [(String, Value); 2] {
         let mut schema: Value = serde_json::from_slice(&inflate(&self.0)).unwrap_or_default();
-        if !schema.is_object() || format == Format::V2 && schema.flag(PRESERVES) {
+        if !schema.is_object() || (format == Format::V2 && schema.flag(PRESERVE_UNKNOWN_FIELDS)) {
             // kubectl would reject unknown fields next to any property.
             schema = json!({"type": "object"});
         } else {
@@ -70,7 +70,7 @@ impl Published {
     }
 }
 
-/// The JSON parser has limited the depth of the recursion.
+/// Converts a schema to `format`. The JSON parser's depth limit bounds the recursion.
 fn convert(schema: &mut Value, format: Format) {
     if !schema.is_object() {
         return;
@@ -92,20 +92,22 @@ fn convert(schema: &mut Value, format: Format) {
         }
     }
 
-    if schema.flag("x-kubernetes-embedded-resource") && !(format == Format::V2 && schema.flag(PRESERVES)) {
+    if schema.flag("x-kubernetes-embedded-resource")
+        && !(format == Format::V2 && schema.flag(PRESERVE_UNKNOWN_FIELDS))
+    {
         describe_embedded(schema, format);
     }
 }
 
-/// Removes what version 2 cannot express, and whatever kubectl would then reject valid objects for.
+/// Removes the keywords that OpenAPI v2 cannot express, and those that would make kubectl reject valid objects.
 fn restrict_to_v2(schema: &mut Value) {
-    if schema.flag("nullable") || schema.flag(PRESERVES) {
+    if schema.flag("nullable") || schema.flag(PRESERVE_UNKNOWN_FIELDS) {
         remove(schema, &["items", "properties"]);
     }
 
     let is_untyped = match schema.text("type") {
         "array" => !schema.has("items"),
-        "object" => schema.flag(PRESERVES),
+        "object" => schema.flag(PRESERVE_UNKNOWN_FIELDS),
         _ => false,
     };
 
@@ -217,7 +219,7 @@ fn reference(name: &str, format: Format) -> Value {
     json!({"$ref": format!("{prefix}{name}")})
 }
 
-/// Version 3 ignores the siblings of a reference.
+/// A reference with a description. OpenAPI v3 ignores the siblings of `$ref`, so it is wrapped in `allOf`.
 fn described(name: &str, description: &str, format: Format) -> Value {
     let mut schema = reference(name, format);
     if format == Format::V3 {

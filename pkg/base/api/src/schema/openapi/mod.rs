@@ -118,13 +118,13 @@ pub fn custom_v2_protobuf(kinds: &[(&Kind, Published)]) -> Document {
     let mut writer = Writer::new();
     writer.write(&v2::encode_header(&info()));
     each_path(&sources, kinds, &mut |path, item| {
-        if writer.claim(path) {
+        if writer.insert_key(path) {
             writer.write(&v2::encode_path(path, &v2::path_item(item)));
         }
     });
 
     each_v2_definition(kinds, &mut |name, schema| {
-        if writer.claim(name) {
+        if writer.insert_key(name) {
             writer.write(&v2::encode_definition(name, schema));
         }
     });

@@ -36,7 +36,7 @@ pub(super) fn add(version: GroupVersion, paths: &mut Map<String, Value>) {
         let one = json!({"get": operation(kind, Verb::Get)});
         paths.insert(
             format!("{collection}/{{name}}"),
-            with_parameters(one, path_parameters(kind, true)),
+            with_parameters(one, object_parameters(kind)),
         );
         paths.insert(collection, json!({"get": operation(kind, Verb::List)}));
     }
@@ -52,7 +52,7 @@ fn create_only(kind: &Kind) -> Value {
         "x-kubernetes-action": "post",
         "x-kubernetes-group-version-kind": {"group": kind.group, "kind": kind.kind, "version": kind.version},
     }});
-    with_parameters(item, path_parameters(kind, false))
+    with_parameters(item, collection_parameters(kind))
 }
 
 /// Sets the parameters of a path item or an operation. Go omits an empty list, so a document with one would
@@ -72,18 +72,21 @@ fn collection_path(kind: &Kind, root: &str) -> String {
     }
 }
 
-/// The parameters in the path of a collection, or with `is_named` of one object.
-fn path_parameters(kind: &Kind, is_named: bool) -> Vec<Value> {
-    let mut parameters = Vec::new();
-    if is_named {
-        let description = format!("name of the {}", kind.kind);
-        parameters.push(parameter("name", "path", "string", &description));
-    }
-    if kind.namespaced {
-        let description = "object name and auth scope, such as for teams and projects";
-        parameters.push(parameter("namespace", "path", "string", description));
-    }
+/// The parameters in the path of one object.
+fn object_parameters(kind: &Kind) -> Vec<Value> {
+    let mut parameters = vec![path_parameter("name", &format!("name of the {}", kind.kind))];
+    parameters.extend(collection_parameters(kind));
     parameters
+}
+
+/// The parameters in the path of a collection.
+fn collection_parameters(kind: &Kind) -> Vec<Value> {
+    if !kind.namespaced {
+        return Vec::new();
+    }
+
+    let description = "object name and auth scope, such as for teams and projects";
+    vec![path_parameter("namespace", description)]
 }
 
 fn add_paths(paths: &mut Map<String, Value>, kind: &Kind, root: &str) {
@@ -100,10 +103,10 @@ fn add_paths(paths: &mut Map<String, Value>, kind: &Kind, root: &str) {
     });
     paths.insert(
         collection.clone(),
-        with_parameters(item, path_parameters(kind, false)),
+        with_parameters(item, collection_parameters(kind)),
     );
 
-    let shared = path_parameters(kind, true);
+    let shared = object_parameters(kind);
     paths.insert(
         format!("{collection}/{{name}}"),
         json!({
@@ -165,87 +168,98 @@ impl Verb {
     }
 
     fn parameters(self) -> Vec<Value> {
-        let listing: &[[&str; 3]] = match self {
-            Self::List => &LIST_PARAMETERS,
-            _ => &[],
-        };
-        let selecting: &[[&str; 3]] = match self {
-            Self::List | Self::DeleteCollection => &SELECTOR_PARAMETERS,
-            _ => &[],
-        };
-        let writing: &[[&str; 3]] = match self {
-            Self::Get | Self::List => &[],
-            Self::Delete | Self::DeleteCollection => &WRITE_PARAMETERS[..1],
-            Self::Create | Self::Update => &WRITE_PARAMETERS[..3],
-            Self::Patch => &WRITE_PARAMETERS,
+        let parameters: &[QueryParameter] = match self {
+            Self::Get => &[],
+            Self::List => &[
+                LIMIT,
+                CONTINUE,
+                RESOURCE_VERSION,
+                WATCH,
+                ALLOW_WATCH_BOOKMARKS,
+                TIMEOUT_SECONDS,
+                LABEL_SELECTOR,
+                FIELD_SELECTOR,
+            ],
+            Self::Create | Self::Update => &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION],
+            Self::Patch => &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION, FORCE],
+            Self::Delete => &[DRY_RUN],
+            Self::DeleteCollection => &[LABEL_SELECTOR, FIELD_SELECTOR, DRY_RUN],
         };
 
-        listing
+        parameters
             .iter()
-            .chain(selecting)
-            .chain(writing)
-            .map(|[name, type_, description]| parameter(name, "query", type_, description))
+            .map(|query| parameter(query.name, "query", query.type_, query.description))
             .collect()
     }
 }
 
-const LIST_PARAMETERS: [[&str; 3]; 6] = [
-    [
-        "limit",
-        "integer",
-        "limit is a maximum number of responses to return for a list call.",
-    ],
-    ["continue", "string", "The token for the next page of a list."],
-    [
-        "resourceVersion",
-        "string",
-        "The revision that a watch starts from, or that a list must have reached.",
-    ],
-    [
-        "watch",
-        "boolean",
-        "Watch for changes to the described resources.",
-    ],
-    [
-        "allowWatchBookmarks",
-        "boolean",
-        "Ask for watch events of type BOOKMARK.",
-    ],
-    ["timeoutSeconds", "integer", "Timeout for the list/watch call."],
-];
+struct QueryParameter {
+    name: &'static str,
+    type_: &'static str,
+    description: &'static str,
+}
 
-const SELECTOR_PARAMETERS: [[&str; 3]; 2] = [
-    [
-        "labelSelector",
-        "string",
-        "A selector to restrict the list of returned objects by their labels.",
-    ],
-    [
-        "fieldSelector",
-        "string",
-        "A selector to restrict the list of returned objects by their fields.",
-    ],
-];
-
-/// The first also applies to deletions, the last only to patches.
-const WRITE_PARAMETERS: [[&str; 3]; 4] = [
-    [
-        "dryRun",
-        "string",
-        "When present, indicates that modifications should not be persisted.",
-    ],
-    [
-        "fieldManager",
-        "string",
-        "fieldManager is a name associated with the actor.",
-    ],
-    [
-        "fieldValidation",
-        "string",
-        "How to handle objects with unknown or duplicate fields. Valid values are: Ignore, Warn, Strict.",
-    ],
-    ["force", "boolean", "Force is going to \"force\" Apply requests."],
-];
+const LIMIT: QueryParameter = QueryParameter {
+    name: "limit",
+    type_: "integer",
+    description: "limit is a maximum number of responses to return for a list call.",
+};
+const CONTINUE: QueryParameter = QueryParameter {
+    name: "continue",
+    type_: "string",
+    description: "The token for the next page of a list.",
+};
+const RESOURCE_VERSION: QueryParameter = QueryParameter {
+    name: "resourceVersion",
+    type_: "string",
+    description: "The revision that a watch starts from, or that a list must have reached.",
+};
+const WATCH: QueryParameter = QueryParameter {
+    name: "watch",
+    type_: "boolean",
+    description: "Watch for changes to the described resources.",
+};
+const ALLOW_WATCH_BOOKMARKS: QueryParameter = QueryParameter {
+    name: "allowWatchBookmarks",
+    type_: "boolean",
+    description: "Ask for watch events of type BOOKMARK.",
+};
+const TIMEOUT_SECONDS: QueryParameter = QueryParameter {
+    name: "timeoutSeconds",
+    type_: "integer",
+    description: "Timeout for the list/watch call.",
+};
+const LABEL_SELECTOR: QueryParameter = QueryParameter {
+    name: "labelSelector",
+    type_: "string",
+    description: "A selector to restrict the list of returned objects by their labels.",
+};
+const FIELD_SELECTOR: QueryParameter = QueryParameter {
+    name: "fieldSelector",
+    type_: "string",
+    description: "A selector to restrict the list of returned objects by their fields.",
+};
+const DRY_RUN: QueryParameter = QueryParameter {
+    name: "dryRun",
+    type_: "string",
+    description: "When present, indicates that modifications should not be persisted.",
+};
+const FIELD_MANAGER: QueryParameter = QueryParameter {
+    name: "fieldManager",
+    type_: "string",
+    description: "fieldManager is a name associated with the actor.",
+};
+const FIELD_VALIDATION: QueryParameter = QueryParameter {
+    name: "fieldValidation",
+    type_: "string",
+    description: "How to handle objects with unknown or duplicate fields. Valid values are: Ignore, Warn, \
+                  Strict.",
+};
+const FORCE: QueryParameter = QueryParameter {
+    name: "force",
+    type_: "boolean",
+    description: "Force is going to \"force\" Apply requests.",
+};
 
 fn operation(kind: &Kind, verb: Verb) -> Value {
     operation_on(kind, verb, &definition(kind))
@@ -335,15 +349,17 @@ fn qualified(kind: &Kind, name: &str) -> String {
     format!("{package}.{}.{name}", kind.version)
 }
 
-fn parameter(name: &str, place: &str, type_: &str, description: &str) -> Value {
-    let mut parameter = json!({
+fn path_parameter(name: &str, description: &str) -> Value {
+    let mut parameter = parameter(name, "path", "string", description);
+    parameter["required"] = json!(true);
+    parameter
+}
+
+fn parameter(name: &str, location: &str, type_: &str, description: &str) -> Value {
+    json!({
         "name": name,
-        "in": place,
+        "in": location,
         "schema": {"type": type_, "uniqueItems": true},
         "description": description,
-    });
-    if place == "path" {
-        parameter["required"] = json!(true);
-    }
-    parameter
+    })
 }

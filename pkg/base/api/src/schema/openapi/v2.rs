@@ -57,7 +57,7 @@ fn content(body: &Value) -> Option<(Vec<&String>, Value)> {
     Some((content.keys().collect(), schema(&first["schema"])))
 }
 
-/// Version 2 has no separate schema for parameters.
+/// Converts a parameter. Version 2 has no separate schema for parameters, so the schema's fields are inlined.
 fn parameter(parameter: &Value) -> Value {
     let mut converted = parameter.clone();
     let schema = converted
@@ -246,7 +246,7 @@ fn constraints(message: &mut Message, schema: &Value) {
     }
 }
 
-/// Extensions have YAML values, hence JSON works.
+/// Encodes the `x-` extensions. Their values are YAML text, of which JSON is a subset.
 fn extension_messages(message: &mut Message, field: u32, value: &Value) {
     for (name, value) in extensions(value) {
         let mut any = Message::default();

@@ -64,18 +64,20 @@ impl Writer {
         self.write(text.as_bytes());
     }
 
-    /// Returns false if the current section already has the key.
-    pub(super) fn claim(&mut self, key: &str) -> bool {
+    /// Records a key of the current section. Returns false if it is a duplicate.
+    pub(super) fn insert_key(&mut self, key: &str) -> bool {
         self.keys.insert(key.to_string())
     }
 
     /// Writes a member of the current JSON object. The first value of a key wins.
     pub(super) fn member(&mut self, key: &str, value: &Value) {
         let separator = if self.keys.is_empty() { "" } else { "," };
-        if self.claim(key) {
-            self.write(format!("{separator}{}:", Value::from(key)).as_bytes());
-            self.write(value.to_string().as_bytes());
+        if !self.insert_key(key) {
+            return;
         }
+
+        self.write(format!("{separator}{}:", Value::from(key)).as_bytes());
+        self.write(value.to_string().as_bytes());
     }
 
     pub(super) fn finish(self) -> Document {

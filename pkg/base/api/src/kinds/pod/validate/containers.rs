@@ -43,7 +43,7 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
         init.items()
             .flat_map(|container| probes::validate_init(&container)),
     );
-    errors.extend(validate_host_ports(&main, spec.value.flag("hostNetwork")));
+    errors.extend(validate_host_ports(spec));
 
     errors
 }
@@ -105,7 +105,10 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
 }
 
 /// Rejects a host port that is used twice.
-fn validate_host_ports(containers: &Field<'_>, has_host_network: bool) -> Vec<FieldError> {
+fn validate_host_ports(spec: &Field<'_>) -> Vec<FieldError> {
+    let containers = spec.get("containers");
+    let has_host_network = spec.value.flag("hostNetwork");
+
     let mut errors = Vec::new();
     let mut known = HashSet::new();
     let ports = containers

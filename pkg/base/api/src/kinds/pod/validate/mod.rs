@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use super::default::default;
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::{Checks as _, Field, Fields, check_text, without_known};
+use crate::rules::{Checks as _, Field, Fields, check_text, without_preexisting};
 
 pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
@@ -42,16 +42,16 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             }
         }
         Some(old) if old["spec"] != new["spec"] => {
-            // Earlier versions set fewer defaults. In an update, those of the spec depend on nothing else.
-            let mut filled = json!({});
-            filled["spec"] = old["spec"].clone();
-            default(&mut filled, Some(old));
+            // Earlier versions set fewer defaults. On update, the spec's defaults depend only on the spec.
+            let mut defaulted = json!({});
+            defaulted["spec"] = old["spec"].clone();
+            default(&mut defaulted, Some(old));
 
-            errors.extend(without_known(validate_spec(&spec), || {
-                validate_spec(&Field::of(&filled, "spec"))
+            errors.extend(without_preexisting(validate_spec(&spec), || {
+                validate_spec(&Field::of(&defaulted, "spec"))
             }));
-            errors.extend(validate_change(&spec, &filled["spec"]));
-            errors.extend(ephemeral::validate(&spec, &filled["spec"]));
+            errors.extend(validate_change(&spec, &defaulted["spec"]));
+            errors.extend(ephemeral::validate(&spec, &defaulted["spec"]));
         }
         Some(_) => {}
     }
@@ -73,13 +73,13 @@ pub(super) fn validate_resize(new: &Value, old: &Value) -> Vec<FieldError> {
     }
 
     // Earlier versions set fewer defaults.
-    let mut filled = old.clone();
-    default(&mut filled, Some(old));
+    let mut defaulted = old.clone();
+    default(&mut defaulted, Some(old));
     let spec = Field::of(new, "spec");
-    let mut errors = without_known(validate_spec(&spec), || {
-        validate_spec(&Field::of(&filled, "spec"))
+    let mut errors = without_preexisting(validate_spec(&spec), || {
+        validate_spec(&Field::of(&defaulted, "spec"))
     });
-    errors.extend(resize::validate_change(&spec, &filled));
+    errors.extend(resize::validate_change(&spec, &defaulted));
     errors
 }
 

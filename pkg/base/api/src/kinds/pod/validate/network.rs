@@ -13,10 +13,7 @@ const HOSTNAME_BYTES_MAX: usize = 64;
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     let policies = ["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"];
     let mut errors: Vec<FieldError> = spec.get("dnsPolicy").check_known(&policies).into_iter().collect();
-    errors.extend(validate_dns_config(
-        &spec.get("dnsConfig"),
-        spec.value.text("dnsPolicy") == "None",
-    ));
+    errors.extend(validate_dns_config(spec));
     errors.extend(spec.get("hostname").check_optional(names::dns_label));
     errors.extend(spec.get("subdomain").check_optional(names::dns_label));
     errors.extend(validate_hostname_override(spec));
@@ -50,7 +47,9 @@ fn validate_hostname_override(spec: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-fn validate_dns_config(config: &Field<'_>, is_required: bool) -> Vec<FieldError> {
+fn validate_dns_config(spec: &Field<'_>) -> Vec<FieldError> {
+    let config = spec.get("dnsConfig");
+    let is_required = spec.value.text("dnsPolicy") == "None";
     let servers = config.get("nameservers");
     let searches = config.get("searches");
     if is_required && !config.is_set() {
@@ -62,14 +61,11 @@ fn validate_dns_config(config: &Field<'_>, is_required: bool) -> Vec<FieldError>
     }
 
     let mut errors = Vec::new();
-    let limits = [
-        (&servers, NAMESERVERS_MAX, "nameservers"),
-        (&searches, SEARCHES_MAX, "search paths"),
-    ];
-    for (list, max, what) in limits {
-        if list.value.as_array().is_some_and(|items| items.len() > max) {
-            errors.push(list.invalid_json(&format!("must not have more than {max} {what}")));
-        }
+    if servers.items().count() > NAMESERVERS_MAX {
+        errors.push(servers.invalid_json(&format!("must not have more than {NAMESERVERS_MAX} nameservers")));
+    }
+    if searches.items().count() > SEARCHES_MAX {
+        errors.push(searches.invalid_json(&format!("must not have more than {SEARCHES_MAX} search paths")));
     }
 
     errors.extend(servers.items().flat_map(|server| server.check(names::ip_address)));

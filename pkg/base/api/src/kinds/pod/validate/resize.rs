@@ -94,7 +94,7 @@ pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> 
     let init_containers = container_pairs(spec, &old["spec"], "initContainers");
     let containers = container_pairs(spec, &old["spec"], "containers");
     for (new, old) in init_containers.iter().chain(&containers) {
-        errors.extend(validate_kept(
+        errors.extend(validate_not_removed(
             &new.get("resources"),
             &old["resources"],
             "resource",
@@ -130,7 +130,7 @@ fn validate_pod_level(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
         return vec![resources.forbidden("pod-level resources cannot be removed")];
     }
 
-    let mut errors = validate_kept(&resources, &old["resources"], "pod-level resource");
+    let mut errors = validate_not_removed(&resources, &old["resources"], "pod-level resource");
     if differs(spec.value, old, &RESIZABLE) {
         errors.push(spec.forbidden("only cpu and memory resources are mutable at pod-level"));
     }
@@ -191,7 +191,7 @@ fn validate_order(spec: &Field<'_>, old: &Value, list: &str) -> Vec<FieldError> 
 }
 
 /// Rejects the removal of a request or a limit.
-fn validate_kept(resources: &Field<'_>, old: &Value, noun: &str) -> Vec<FieldError> {
+fn validate_not_removed(resources: &Field<'_>, old: &Value, noun: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for part in PARTS {
         if old

@@ -60,7 +60,8 @@ fn validate_sysctls(spec: &Field<'_>) -> Vec<FieldError> {
     for sysctl in spec.get("securityContext").get("sysctls").items() {
         let name = sysctl.get("name");
         let malformed = name.check_required(names::sysctl);
-        if !known.insert(name.text()) && malformed.is_empty() {
+        let is_duplicate = !known.insert(name.text());
+        if is_duplicate && malformed.is_empty() {
             errors.push(name.duplicate());
         }
         errors.extend(malformed);
@@ -86,7 +87,8 @@ fn host_namespace_field(sysctl: &str) -> Option<&'static str> {
     }
 }
 
-/// Kubelets still honour these annotations, and Pod Security does not check updates of annotations.
+/// Rejects changes of AppArmor annotations. Kubelets still honour them, and Pod Security does not check updates
+/// of annotations.
 pub(super) fn validate_app_armor_change(new: &Value, old: &Value) -> Vec<FieldError> {
     let annotations = Field::of(new, "metadata").get("annotations");
     let old = &old["metadata"];

@@ -30,8 +30,7 @@ const HOST_PATH_TYPES: [&str; 8] = [
     "Socket",
 ];
 pub(super) const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
-/// 0777
-const MODE_MAX: i64 = 511;
+const MODE_MAX: i64 = 0o777;
 /// The minimum token lifetime, in seconds.
 const TOKEN_LIFETIME_MIN: i64 = 600;
 
@@ -50,7 +49,8 @@ pub(super) fn validate(volumes: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Only a pod needs them. A template may leave them to a mutating webhook.
+/// Requires the `reference` of image volumes. This applies only to Pods: a template may leave the reference to a
+/// mutating webhook.
 pub(super) fn validate_image_references(volumes: &Field<'_>) -> Vec<FieldError> {
     volumes
         .items()
@@ -143,7 +143,7 @@ pub(crate) fn validate_host_path(source: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// The modes, keys and paths of files.
+/// Validates the modes and paths of the files that a volume projects.
 fn validate_files(source: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     errors.extend(validate_mode(&source.get("defaultMode")));
@@ -153,7 +153,7 @@ fn validate_files(source: &Field<'_>) -> Vec<FieldError> {
         if path.is_empty() {
             errors.push(path.required(""));
         }
-        errors.extend(path.check_optional(inner_path));
+        errors.extend(path.check_optional(descending_path));
         errors.extend(validate_mode(&item.get("mode")));
     }
 
@@ -218,7 +218,11 @@ pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) ->
         } else {
             // kube-apiserver leaves out the index in the paths of these fields, and of `mountPropagation`.
             for name in ["subPath", "subPathExpr"] {
-                errors.extend(mount.get_below(&mounts.path, name).check_optional(inner_path));
+                errors.extend(
+                    mount
+                        .get_below(&mounts.path, name)
+                        .check_optional(descending_path),
+                );
             }
         }
 
@@ -230,7 +234,7 @@ pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) ->
 }
 
 /// A path within a volume (`validateLocalDescendingPath`).
-fn inner_path(path: &str) -> Vec<String> {
+fn descending_path(path: &str) -> Vec<String> {
     let mut problems = no_backsteps(path);
     if path.starts_with('/') {
         problems.insert(0, "must be a relative path".to_string());
