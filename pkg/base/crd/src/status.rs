@@ -8,7 +8,7 @@ use crate::definition::conversion::ca_bundle_error;
 use crate::definition::{Definition, Names, condition_holds};
 
 /// The complete status that a definition should have. `others_of_group` are the other definitions of its group,
-/// whose accepted names are taken. `now` is an RFC 3339 timestamp, for conditions whose status changes.
+/// whose accepted names are unavailable. `now` is an RFC 3339 timestamp, for conditions whose status changes.
 ///
 /// Conditions of other types and `storedVersions` are kept. Applied to its own result, it changes nothing.
 pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -> Value {
@@ -37,11 +37,11 @@ pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -
     );
 
     match &conflict {
-        Some((reason, message)) => conditions.set("NamesAccepted", false, reason, message),
+        Some(conflict) => conditions.set("NamesAccepted", false, conflict.reason, &conflict.message),
         None => conditions.set("NamesAccepted", true, "NoConflicts", "no conflicts found"),
     }
 
-    // An established definition stays established, under the names that it has.
+    // An established definition stays established, under the names that were accepted earlier.
     if !conditions.holds("Established") {
         if conflict.is_some() {
             conditions.set("Established", false, "NotAccepted", "not all names are accepted");
@@ -81,8 +81,14 @@ pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -
 /// The finalizer that keeps a definition until its objects are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-/// Accepts the requested names that are free. Returns the reason and message of the last conflict.
-fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Option<(&'static str, String)> {
+/// The reason and message of a `NamesAccepted` condition that is false.
+struct NameConflict {
+    reason: &'static str,
+    message: String,
+}
+
+/// Accepts the requested names that are free, and returns the last conflict.
+fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Option<NameConflict> {
     let mut conflict = None;
 
     for (reason, requested, accepted) in [
@@ -90,7 +96,10 @@ fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Op
         ("SingularConflict", &requested.singular, &mut accepted.singular),
     ] {
         if requested != accepted && is_resource_taken(requested, others) {
-            conflict = Some((reason, in_use(requested)));
+            conflict = Some(NameConflict {
+                reason,
+                message: in_use(requested),
+            });
         } else {
             accepted.clone_from(requested);
         }
@@ -106,10 +115,17 @@ fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Op
         }
     }
 
-    match &problems[..] {
-        [] => accepted.short_names.clone_from(&requested.short_names),
-        [one] => conflict = Some(("ShortNamesConflict", one.clone())),
-        many => conflict = Some(("ShortNamesConflict", format!("[{}]", many.join(", ")))),
+    if problems.is_empty() {
+        accepted.short_names.clone_from(&requested.short_names);
+    } else {
+        let message = match &problems[..] {
+            [one] => one.clone(),
+            many => format!("[{}]", many.join(", ")),
+        };
+        conflict = Some(NameConflict {
+            reason: "ShortNamesConflict",
+            message,
+        });
     }
 
     for (reason, requested, accepted) in [
@@ -117,7 +133,10 @@ fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Op
         ("ListKindConflict", &requested.list_kind, &mut accepted.list_kind),
     ] {
         if requested != accepted && is_kind_taken(requested, others) {
-            conflict = Some((reason, in_use(requested)));
+            conflict = Some(NameConflict {
+                reason,
+                message: in_use(requested),
+            });
         } else {
             accepted.clone_from(requested);
         }

@@ -1,4 +1,4 @@
-//! The evaluation of a JSONPath. `None` is an error, which leaves the cell empty.
+//! Evaluates a JSONPath. The functions return `None` on an error, which leaves the cell empty.
 
 use std::cmp::Ordering;
 

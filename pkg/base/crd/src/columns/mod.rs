@@ -53,7 +53,7 @@ impl Column {
         })
     }
 
-    /// The column of a version that defines none.
+    /// The default column, for a version without `additionalPrinterColumns`.
     pub(crate) fn age() -> Self {
         Self {
             name: "Age".to_string(),
@@ -78,7 +78,7 @@ impl Column {
         };
 
         match (self.type_.as_str(), value) {
-            ("string", value) => printed(value).into(),
+            ("string", value) => format_value(value).into(),
             ("integer", Value::Number(number)) => match number.as_i64() {
                 Some(integer) => integer.into(),
                 None => number.as_f64().map(|float| float as i64).into(),
@@ -108,17 +108,17 @@ fn age(time: &str, now: i64) -> String {
 }
 
 /// Formats a value like client-go's JSONPath: scalars with `fmt.Print`, the rest with `json.Marshal`.
-fn printed(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".to_string(),
         Value::String(text) => text.clone(),
-        Value::Number(number) if !number.is_i64() => printed_float(number.as_f64().unwrap_or_default()),
+        Value::Number(number) if !number.is_i64() => format_float(number.as_f64().unwrap_or_default()),
         other => go_json(other),
     }
 }
 
 /// Go's `%v`. Whole numbers below 2^63 are integers once they have been stored.
-fn printed_float(float: f64) -> String {
+fn format_float(float: f64) -> String {
     let is_integer = float.fract() == 0.0 && float.abs() < i64::MAX as f64;
     if is_integer {
         float.to_string()

@@ -50,14 +50,14 @@ impl Path {
         if text.len() > BYTES_MAX {
             return None;
         }
-        Self::nested(text, 0)
+        Self::parse_nested(text, 0)
     }
 
     pub(super) fn of_fields(names: &[&str]) -> Self {
         Self(names.iter().map(|name| Step::Field(name.to_string())).collect())
     }
 
-    fn nested(mut rest: &str, depth: usize) -> Option<Self> {
+    fn parse_nested(mut rest: &str, depth: usize) -> Option<Self> {
         if depth > DEPTH_MAX {
             return None;
         }
@@ -69,17 +69,17 @@ impl Path {
                 // The path is a template without its outer braces. Only its first action yields the cell.
                 '}' => break,
                 ' ' | '@' | '$' => after,
-                '.' => dot(after, &mut steps)?,
+                '.' => parse_dot(after, &mut steps)?,
                 '[' => match after.strip_prefix("?(") {
-                    Some(inside) => filter(inside, depth, &mut steps)?,
+                    Some(inside) => parse_filter(inside, depth, &mut steps)?,
                     None => {
                         let (inside, after) = after.split_once(']')?;
-                        bracket(inside, depth, &mut steps)?;
+                        parse_bracket(inside, depth, &mut steps)?;
                         after
                     }
                 },
-                '"' | '\'' => quoted(after, first, &mut steps)?,
-                '+' | '-' | '0'..='9' => number(rest, &mut steps)?,
+                '"' | '\'' => parse_string(after, first, &mut steps)?,
+                '+' | '-' | '0'..='9' => parse_number(rest, &mut steps)?,
                 _ if is_word(first) => {
                     let (word, after) = rest.split_at(rest.find(is_terminator).unwrap_or(rest.len()));
                     steps.push(match word.parse() {
@@ -108,9 +108,9 @@ fn is_operator(character: char) -> bool {
     "!<>=".contains(character)
 }
 
-// The following functions parse what follows the opening characters of a step, and return the remaining text.
+// Each of the following functions parses one step after its opening characters, and returns the remaining text.
 
-fn dot<'a>(mut rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
+fn parse_dot<'a>(mut rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
     if let Some(after) = rest.strip_prefix('.') {
         if steps.last() == Some(&Step::Descendants) {
             return None;
@@ -122,17 +122,7 @@ fn dot<'a>(mut rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
         rest = after;
     }
 
-    let mut is_escaped = false;
-    let end = rest.find(|character: char| {
-        let is_end = !is_escaped && is_terminator(character);
-        is_escaped = !is_escaped && character == '\\';
-        is_end
-    });
-    if is_escaped {
-        return None;
-    }
-
-    let (name, after) = rest.split_at(end.unwrap_or(rest.len()));
+    let (name, after) = rest.split_at(field_name_len(rest)?);
     steps.push(match name {
         "*" => Step::Wildcard,
         name => Step::Field(name.replace('\\', "")),
@@ -140,11 +130,28 @@ fn dot<'a>(mut rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
     Some(after)
 }
 
-fn bracket(inside: &str, depth: usize, steps: &mut Vec<Step>) -> Option<()> {
+/// The length up to the first unescaped terminator. `None` if the text ends in the middle of an escape.
+fn field_name_len(text: &str) -> Option<usize> {
+    let mut characters = text.char_indices();
+    while let Some((index, character)) = characters.next() {
+        if character == '\\' {
+            characters.next()?;
+        } else if is_terminator(character) {
+            return Some(index);
+        }
+    }
+
+    Some(text.len())
+}
+
+fn parse_bracket(inside: &str, depth: usize, steps: &mut Vec<Step>) -> Option<()> {
     if inside.contains(',') {
         let mut branches = Vec::new();
         for part in inside.split(',') {
-            branches.push(Path::nested(&format!("[{}]", part.trim_matches(' ')), depth + 1)?);
+            branches.push(Path::parse_nested(
+                &format!("[{}]", part.trim_matches(' ')),
+                depth + 1,
+            )?);
         }
         steps.push(Step::Union(branches));
         return Some(());
@@ -155,7 +162,7 @@ fn bracket(inside: &str, depth: usize, steps: &mut Vec<Step>) -> Option<()> {
     if let Some(key) = key
         && !key.contains('\'')
     {
-        steps.extend(Path::nested(&format!(".{key}"), depth + 1)?.0);
+        steps.extend(Path::parse_nested(&format!(".{key}"), depth + 1)?.0);
         return Some(());
     }
 
@@ -187,26 +194,36 @@ fn slice(start: Option<i64>, end: Option<i64>, stride: Option<i64>) -> Step {
     }
 }
 
-fn filter<'a>(rest: &'a str, depth: usize, steps: &mut Vec<Step>) -> Option<&'a str> {
-    // client-go recognizes only the first quoted string of a filter.
+/// The position of the parenthesis that closes a filter. Like client-go, it recognizes only the first quoted
+/// string.
+fn filter_end(text: &str) -> Option<usize> {
     let mut quote = None;
     let mut is_closed = false;
     let mut previous = '(';
-    let end = rest.find(|character: char| {
+    for (index, character) in text.char_indices() {
         match quote {
             None if character == '"' || character == '\'' => quote = Some(character),
             Some(quote) if character == quote && previous != '\\' => is_closed = true,
             _ => {}
         }
+
+        let is_quoted = quote.is_some() && !is_closed;
+        if character == ')' && !is_quoted {
+            return Some(index);
+        }
         previous = character;
-        character == ')' && quote.is_some() == is_closed
-    })?;
-    let (inside, after) = rest.split_at(end);
+    }
+
+    None
+}
+
+fn parse_filter<'a>(rest: &'a str, depth: usize, steps: &mut Vec<Step>) -> Option<&'a str> {
+    let (inside, after) = rest.split_at(filter_end(rest)?);
     let after = after.strip_prefix(")]")?;
 
     let (left, tail) = inside.split_at(inside.find(is_operator).unwrap_or(inside.len()));
     if left.is_empty() || tail.is_empty() {
-        steps.push(Step::Exists(Path::nested(inside, depth + 1)?));
+        steps.push(Step::Exists(Path::parse_nested(inside, depth + 1)?));
         return Some(after);
     }
 
@@ -221,21 +238,21 @@ fn filter<'a>(rest: &'a str, depth: usize, steps: &mut Vec<Step>) -> Option<&'a 
         _ => None,
     };
 
-    let left = Path::nested(left, depth + 1)?;
-    let right = Path::nested(right, depth + 1)?;
+    let left = Path::parse_nested(left, depth + 1)?;
+    let right = Path::parse_nested(right, depth + 1)?;
     steps.push(Step::Compare(left, operator, right));
     Some(after)
 }
 
 /// A string with Go's escape sequences.
-fn quoted<'a>(rest: &'a str, quote: char, steps: &mut Vec<Step>) -> Option<&'a str> {
+fn parse_string<'a>(rest: &'a str, quote: char, steps: &mut Vec<Step>) -> Option<&'a str> {
     let mut text = String::new();
     let mut characters = rest.chars();
     loop {
         let character = match characters.next()? {
             '\n' => return None,
             end if end == quote => break,
-            '\\' => escaped(&mut characters, quote)?,
+            '\\' => parse_escape(&mut characters, quote)?,
             other => other,
         };
         text.push(character);
@@ -245,30 +262,36 @@ fn quoted<'a>(rest: &'a str, quote: char, steps: &mut Vec<Step>) -> Option<&'a s
     Some(characters.as_str())
 }
 
-fn escaped(characters: &mut std::str::Chars<'_>, quote: char) -> Option<char> {
-    let from_letter = characters.as_str();
-    let (digits, radix, rest) = match characters.next()? {
-        'x' => (2, 16, characters.as_str()),
-        'u' => (4, 16, characters.as_str()),
-        'U' => (8, 16, characters.as_str()),
-        '0'..='3' => (3, 8, from_letter),
-        same if same == quote || same == '\\' => return Some(same),
-        'a' => return Some('\x07'),
-        'b' => return Some('\x08'),
-        'f' => return Some('\x0c'),
-        'n' => return Some('\n'),
-        'r' => return Some('\r'),
-        't' => return Some('\t'),
-        'v' => return Some('\x0b'),
-        _ => return None,
-    };
+fn parse_escape(characters: &mut std::str::Chars<'_>, quote: char) -> Option<char> {
+    let sequence = characters.as_str();
+    match characters.next()? {
+        'x' => code_point(characters, 2, 16),
+        'u' => code_point(characters, 4, 16),
+        'U' => code_point(characters, 8, 16),
+        '0'..='3' => {
+            // An octal escape has no prefix, so the digit that was just read is part of the number.
+            *characters = sequence.chars();
+            code_point(characters, 3, 8)
+        }
+        same if same == quote || same == '\\' => Some(same),
+        'a' => Some('\x07'),
+        'b' => Some('\x08'),
+        'f' => Some('\x0c'),
+        'n' => Some('\n'),
+        'r' => Some('\r'),
+        't' => Some('\t'),
+        'v' => Some('\x0b'),
+        _ => None,
+    }
+}
 
-    let (code, rest) = rest.split_at_checked(digits)?;
+fn code_point(characters: &mut std::str::Chars<'_>, digits: usize, radix: u32) -> Option<char> {
+    let (code, rest) = characters.as_str().split_at_checked(digits)?;
     *characters = rest.chars();
     char::from_u32(u32::from_str_radix(code, radix).ok()?)
 }
 
-fn number<'a>(rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
+fn parse_number<'a>(rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
     let unsigned = rest.strip_prefix(['+', '-']).unwrap_or(rest);
     let after = unsigned.trim_start_matches(|character: char| character == '.' || character.is_ascii_digit());
     let number = &rest[..rest.len() - after.len()];

@@ -1,4 +1,4 @@
-//! The annotation that definitions in the groups of the Kubernetes project need.
+//! The API approval annotation, which definitions in the protected groups `*.k8s.io` and `*.kubernetes.io` need.
 
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields};

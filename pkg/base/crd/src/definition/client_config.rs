@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields, names};
 
-const FORM: &str = "; desired format: https://host[/path]";
+const URL_FORMAT: &str = "; desired format: https://host[/path]";
 const PATH_BYTES_MAX: usize = 1024;
 
 /// The parts of a URL, as Go's `url.Parse` splits them.
@@ -54,12 +54,13 @@ impl<'a> Url<'a> {
             ..Self::default()
         };
         if let Some(rest) = path.strip_prefix("//") {
-            let authority;
-            (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            (url.user, url.host) = match authority.rsplit_once('@') {
-                Some((user, host)) => (Some(user), host),
-                None => (None, authority),
-            };
+            let (authority, after) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            path = after;
+            url.host = authority;
+            if let Some((user, host)) = authority.rsplit_once('@') {
+                url.user = Some(user);
+                url.host = host;
+            }
             check_host(url.host)?;
         }
 
@@ -135,7 +136,7 @@ fn validate_url(text: &str, path: &FieldPath, errors: &mut Vec<FieldError>) {
         Ok(url) => url,
         Err(error) => {
             let detail = format!(
-                "url must be a valid URL: parse {}: {error}{FORM}",
+                "url must be a valid URL: parse {}: {error}{URL_FORMAT}",
                 Value::from(text)
             );
             errors.push(FieldError::required(path.clone(), detail));
@@ -144,11 +145,11 @@ fn validate_url(text: &str, path: &FieldPath, errors: &mut Vec<FieldError>) {
     };
 
     if url.scheme != "https" {
-        let detail = format!("'https' is the only allowed URL scheme{FORM}");
+        let detail = format!("'https' is the only allowed URL scheme{URL_FORMAT}");
         errors.push(invalid(path, &url.scheme, &detail));
     }
     if url.host.is_empty() {
-        errors.push(invalid(path, "", &format!("host must be specified{FORM}")));
+        errors.push(invalid(path, "", &format!("host must be specified{URL_FORMAT}")));
     }
     if let Some(user) = url.user {
         errors.push(invalid(

@@ -121,8 +121,8 @@ fn items<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut
         .flatten()
 }
 
-/// Removes what Go's `omitempty` omits, so that equal definitions have equal JSON. `pointers` are only omitted
-/// when they are null.
+/// Removes the fields that Go's `omitempty` omits, so that equal definitions have equal JSON. The fields in
+/// `pointers` are omitted only if they are null.
 fn omit_empty(object: &mut Value, pointers: &[&str]) {
     let Some(fields) = object.as_object_mut() else {
         return;

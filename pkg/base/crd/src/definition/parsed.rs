@@ -296,19 +296,39 @@ impl StoredVersion {
 /// Orders versions like Kubernetes: stable above beta above alpha, then by their numbers. Other names rank
 /// lowest, the alphabetically first of them highest.
 fn priority(name: &str) -> impl Ord {
-    (version_numbers(name), std::cmp::Reverse(name))
+    (parse_version(name), std::cmp::Reverse(name))
 }
 
-/// The stability and the two numbers of a name like `v1beta2`.
-fn version_numbers(name: &str) -> Option<(u8, u64, u64)> {
-    let rest = name.strip_prefix('v')?;
-    let (stability, major, minor) = if let Some((major, minor)) = rest.split_once("alpha") {
-        (0, major, minor)
-    } else if let Some((major, minor)) = rest.split_once("beta") {
-        (1, major, minor)
-    } else {
-        (2, rest, "0")
-    };
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Stability {
+    Alpha,
+    Beta,
+    Stable,
+}
 
-    Some((stability, major.parse().ok()?, minor.parse().ok()?))
+/// A version name like `v1beta2`. The fields are in order of significance.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct KubeVersion {
+    stability: Stability,
+    major: u64,
+    minor: u64,
+}
+
+fn parse_version(name: &str) -> Option<KubeVersion> {
+    let rest = name.strip_prefix('v')?;
+    for (marker, stability) in [("alpha", Stability::Alpha), ("beta", Stability::Beta)] {
+        if let Some((major, minor)) = rest.split_once(marker) {
+            return Some(KubeVersion {
+                stability,
+                major: major.parse().ok()?,
+                minor: minor.parse().ok()?,
+            });
+        }
+    }
+
+    Some(KubeVersion {
+        stability: Stability::Stable,
+        major: rest.parse().ok()?,
+        minor: 0,
+    })
 }

@@ -66,8 +66,12 @@ impl<'de> Visitor<'de> for Pick<'_> {
                 [Segment::Index(wanted), rest @ ..] if *wanted == index => {
                     found = items.next_element_seed(Pick(rest))?;
                 }
-                _ if items.next_element::<IgnoredAny>()?.is_none() => break,
-                _ => {}
+                _ => {
+                    let skipped = items.next_element::<IgnoredAny>()?;
+                    if skipped.is_none() {
+                        break;
+                    }
+                }
             }
         }
 

@@ -242,7 +242,8 @@ fn validate_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
     let mut unmatched: BTreeSet<&str> = stored.iter().filter_map(Value::as_str).collect();
     for version in versions {
         let name = version.text("name");
-        if !unmatched.remove(name) && version.flag("storage") {
+        let is_stored = unmatched.remove(name);
+        if version.flag("storage") && !is_stored {
             let detail = format!("must have the storage version {name}");
             errors.push(FieldError::invalid_struct(
                 path.clone(),

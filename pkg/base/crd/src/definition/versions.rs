@@ -10,7 +10,7 @@ use super::selectable;
 use crate::columns::PATH_BYTES_MAX;
 use crate::schema::{self, RegexBudget};
 
-/// Limits that Kubernetes lacks. Popular charts have up to a dozen versions and 20 columns.
+/// Kubernetes has no such limits. Popular charts have up to a dozen versions and 20 columns.
 const VERSIONS_MAX: usize = 64;
 const COLUMNS_MAX: usize = 128;
 /// Kubernetes allows 8 distinct fields. This bounds the errors that a longer list yields.
@@ -85,7 +85,7 @@ impl<'a> Versions<'a> {
         })
     }
 
-    /// The schemas, a shared one only once.
+    /// The schema of each version, or only one schema if all versions share it.
     pub(super) fn schemas(&self) -> impl Iterator<Item = &'a Value> + use<'a> {
         let count = if self.shared.contains(&Part::Schema) {
             1
@@ -104,7 +104,7 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Validates what differs between the versions.
+    /// Validates the names of the versions, and the fields that differ between them.
     pub(super) fn validate_each(&self, errors: &mut Vec<FieldError>) {
         let list = FieldPath::new("spec.versions");
         for (index, version) in self.all.iter().enumerate() {
@@ -145,7 +145,7 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Validates what is equal in all versions.
+    /// Validates the fields that are equal in all versions.
     pub(super) fn validate_shared(&self, errors: &mut Vec<FieldError>) {
         let Some(version) = self.all.first() else {
             return;
@@ -211,8 +211,8 @@ impl<'a> Versions<'a> {
         ));
     }
 
-    /// Kubernetes looks for the schema in the place to which the fields have moved, so it rejects equal fields
-    /// with different schemas, and the reverse.
+    /// Kubernetes expects the schema and the selectable fields at the same level of its internal type. So it
+    /// rejects selectable fields unless both are equal in all versions, or both differ.
     fn validate_selectable(&self, version: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
         let is_shared = self.shared.contains(&Part::Selectable);
         let schema = schema_of(version);

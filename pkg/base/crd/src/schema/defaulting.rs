@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::limits::DEFAULTS_BYTES_MAX;
 use super::shape::Shape;
 
-/// An object has received only some of its defaults.
+/// Defaulting stopped at the size limit, so the object has only some of its defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DefaultsTooLarge;
@@ -76,7 +76,7 @@ fn copy_default(
     name: &str,
     bytes_left: &mut usize,
 ) -> Result<Option<Value>, DefaultsTooLarge> {
-    let Some((default, size)) = &shape.constraints().default else {
+    let Some(default) = &shape.constraints().default else {
         return Ok(None);
     };
 
@@ -85,6 +85,8 @@ fn copy_default(
     } else {
         name.len() + "\"\":".len()
     };
-    *bytes_left = bytes_left.checked_sub(size + key_size).ok_or(DefaultsTooLarge)?;
-    Ok(Some(default.clone()))
+    *bytes_left = bytes_left
+        .checked_sub(default.json_bytes + key_size)
+        .ok_or(DefaultsTooLarge)?;
+    Ok(Some(default.value.clone()))
 }

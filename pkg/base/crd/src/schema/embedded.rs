@@ -12,20 +12,22 @@ const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
-    /// Only that `apiVersion`, `kind` and `metadata` can be decoded.
+    /// Checks only that `apiVersion`, `kind` and `metadata` can be decoded.
     Types,
     Contents,
 }
 
-/// Any built-in kind provides the schema of ObjectMeta.
-fn carrier() -> Option<&'static Kind> {
+/// A built-in kind through which to access the schema of ObjectMeta, which is the same for all of them.
+fn metadata_kind() -> Option<&'static Kind> {
     registry::by_kind("v1", "ConfigMap")
 }
 
 /// Emulates decoding into ObjectMeta and encoding again, and returns the unknown fields, as in `metadata.foo`.
 /// Malformed metadata is left for validation to report.
 pub(super) fn coerce_metadata(metadata: &mut Value) -> Vec<String> {
-    let Some(kind) = carrier() else { return Vec::new() };
+    let Some(kind) = metadata_kind() else {
+        return Vec::new();
+    };
     let mut object = json!({});
     object["metadata"] = if metadata.is_null() {
         json!({})
@@ -100,7 +102,7 @@ pub(super) fn validate_resource(
     let Some(metadata) = fields.get("metadata") else {
         return;
     };
-    let Some(kind) = carrier() else { return };
+    let Some(kind) = metadata_kind() else { return };
 
     if let Some(error) = schema::check(kind, &json!({"metadata": metadata})).type_error {
         // Kubernetes decodes the metadata by itself, not as a field.

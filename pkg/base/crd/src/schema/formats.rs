@@ -70,7 +70,10 @@ fn is_digits(text: &str) -> bool {
 }
 
 fn uuid_digits(text: &str) -> Option<Vec<u8>> {
-    is_uuid(text).then(|| text.bytes().filter(u8::is_ascii_hexdigit).collect())
+    if !is_uuid(text) {
+        return None;
+    }
+    Some(text.bytes().filter(u8::is_ascii_hexdigit).collect())
 }
 
 fn is_rfc_uuid(text: &str, version: u8) -> bool {
@@ -121,7 +124,9 @@ fn is_duration(text: &str) -> bool {
         }
 
         let unit = unit.to_ascii_lowercase();
-        has_unit |= UNITS.contains(&unit.as_str()) || STEMS.iter().any(|stem| unit.starts_with(stem));
+        if UNITS.contains(&unit.as_str()) || STEMS.iter().any(|stem| unit.starts_with(stem)) {
+            has_unit = true;
+        }
         rest = after;
     }
 

@@ -15,7 +15,7 @@ const NODES_MAX: usize = 100_000;
 const RULE_SCOPE_MAX: usize = 500_000;
 /// Errors or warnings per request.
 pub(super) const ERRORS_MAX: usize = 100;
-/// Longer paths, values and details are cut off in an error. Many errors can repeat the same one.
+/// Longer paths, values and details are truncated in an error, because many errors can repeat the same text.
 pub(super) const ERROR_TEXT_BYTES_MAX: usize = 16 << 10;
 /// Paths of unknown fields per request.
 pub(super) const UNKNOWN_FIELDS_MAX: usize = 1000;
@@ -24,10 +24,11 @@ pub(super) const STEPS_MAX: usize = 20_000_000;
 /// The JSON size of the defaults added to one object. A request has at most 3 MiB.
 pub(super) const DEFAULTS_BYTES_MAX: usize = 4 << 20;
 
-/// The compiled size of the regular expressions in patterns and rules. It bounds the time to check a definition;
-/// `svcnet_regex` bounds what the process retains of them.
+/// The compiled size of the regular expressions in patterns and rules. This bounds the time to check a
+/// definition, while `svcnet_regex` bounds the memory that the process retains for them.
 const REGEX_BYTES_MAX: usize = 256 << 20;
-/// What a regular expression that does not compile counts as. The attempt may have been as expensive as any.
+/// The size that is charged for a regular expression that fails to compile. A failed compilation can be as
+/// expensive as the largest successful one.
 pub(super) const FAILED_REGEX_BYTES: usize = 8 << 20;
 
 #[derive(Debug)]
@@ -76,12 +77,28 @@ impl RegexBudget {
     }
 }
 
+struct Pending<'a> {
+    schema: &'a Value,
+    depth: usize,
+    /// The number of ancestors that have rules.
+    scopes: usize,
+}
+
 pub(super) fn check_size(schema: &Value) -> Result<(), LimitExceeded> {
-    let mut pending = vec![(schema, 1, 0)];
+    let mut pending = vec![Pending {
+        schema,
+        depth: 1,
+        scopes: 0,
+    }];
     let mut count = 0;
     let mut in_scope = 0;
 
-    while let Some((schema, depth, mut scopes)) = pending.pop() {
+    while let Some(Pending {
+        schema,
+        depth,
+        mut scopes,
+    }) = pending.pop()
+    {
         if schema.get(RULES).is_some() {
             scopes += 1;
         }
@@ -98,7 +115,13 @@ pub(super) fn check_size(schema: &Value) -> Result<(), LimitExceeded> {
             return Err(LimitExceeded::RuleScope);
         }
 
-        pending.extend(subschemas(schema).map(|(_, _, child)| (child, depth + 1, scopes)));
+        for (_, _, child) in subschemas(schema) {
+            pending.push(Pending {
+                schema: child,
+                depth: depth + 1,
+                scopes,
+            });
+        }
     }
 
     Ok(())

@@ -43,7 +43,7 @@ pub struct Schema {
     root: Arc<Shape>,
 }
 
-/// What a request writes.
+/// The part of an object that a request writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
     Object,
@@ -81,7 +81,7 @@ impl Schema {
         _ = self.try_default(object);
     }
 
-    /// Like [`Schema::default`], and fails if it has stopped.
+    /// Like [`Schema::default`], but returns an error if the defaults exceed the size limit.
     pub fn try_default(&self, object: &mut Value) -> Result<(), DefaultsTooLarge> {
         defaulting::apply(&self.root, object)
     }
@@ -89,7 +89,8 @@ impl Schema {
     /// Validates a pruned and defaulted object, except for the generic rules of its metadata. On update, values
     /// that have not changed may remain invalid (validation ratcheting).
     pub fn validate(&self, new: &Value, old: Option<&Value>, part: Part) -> Vec<FieldError> {
-        self.validate_with_warnings(new, old, part).0
+        let (errors, _) = self.validate_with_warnings(new, old, part);
+        errors
     }
 
     /// Like [`Schema::validate`], and also returns the warnings about unchanged values that violate a rule.

@@ -33,7 +33,7 @@ pub(super) fn exceeds_format(type_: &str, format: &str, number: &Number) -> bool
     }
 }
 
-/// An integer is compared with the truncated keywords.
+/// Checks `multipleOf`, `minimum` and `maximum`. For an integer, their values are truncated to integers first.
 pub(super) fn check(constraints: &Constraints, number: &Number) -> Vec<Violation> {
     let integer = number.as_i64();
     let float = number.as_f64().unwrap_or_default();
@@ -63,13 +63,13 @@ fn check_factor(integer: Option<i64>, float: f64, factor: f64) -> Option<Violati
         Some(integer) if factor >= 1.0 => integer % factor as i64 == 0,
         None if factor >= 1.0 => is_integer(float / factor),
         None if factor > 0.0 => is_integer(1.0 / factor * float),
-        _ => return Some(Violation::FactorNotPositive(show(integer, factor))),
+        _ => return Some(Violation::FactorNotPositive(format_keyword(integer, factor))),
     };
     if is_multiple {
         return None;
     }
 
-    let factor = show(integer, factor);
+    let factor = format_keyword(integer, factor);
     Some(Violation::Keyword(format!("should be a multiple of {factor}")))
 }
 
@@ -84,13 +84,13 @@ fn check_bound(integer: Option<i64>, float: f64, bound: Bound, expected: Orderin
 
     let relation = if expected.is_lt() { "less" } else { "greater" };
     let or_equal = if bound.is_exclusive { "" } else { "or equal to " };
-    let limit = show(integer, bound.limit);
+    let limit = format_keyword(integer, bound.limit);
     Some(Violation::Keyword(format!(
         "should be {relation} than {or_equal}{limit}"
     )))
 }
 
-fn show(integer: Option<i64>, keyword: f64) -> String {
+fn format_keyword(integer: Option<i64>, keyword: f64) -> String {
     match integer {
         Some(_) => (keyword as i64).to_string(),
         None => go_float(keyword),

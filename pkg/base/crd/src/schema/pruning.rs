@@ -6,14 +6,14 @@ use svcnet_sort::CompactSort;
 use super::embedded;
 use super::limits::UNKNOWN_FIELDS_MAX;
 use super::numbers::INTEGER_MAX;
-use super::report::{Location, shortened};
+use super::report::{Location, truncated};
 use super::shape::{Additional, META_FIELDS, Shape};
 
 /// Returns the paths of the unknown fields. The metadata of the root is left to the caller.
 pub(super) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
     let mut pruner = Pruner::default();
     if let Value::Object(fields) = object {
-        pruner.object(Some(shape), fields, &Location::Root, false, true);
+        pruner.object(Some(shape), fields, &Location::Root, Mode::Root);
     }
 
     pruner.unknown.compact_sort();
@@ -26,11 +26,22 @@ pub(super) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
 pub(super) fn has_unknown_fields(shape: &Shape, value: &Value, is_root: bool) -> bool {
     let mut pruner = Pruner::default();
     match &mut value.clone() {
-        Value::Object(fields) => pruner.object(Some(shape), fields, &Location::Root, false, is_root),
-        value => pruner.value(Some(shape), value, &Location::Root, false),
+        Value::Object(fields) if is_root => pruner.object(Some(shape), fields, &Location::Root, Mode::Root),
+        value => pruner.value(Some(shape), value, &Location::Root, Mode::Prune),
     }
 
     !pruner.unknown.is_empty()
+}
+
+/// How the position of a value affects its fields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// Like [`Self::Prune`], but leaves `apiVersion`, `kind` and `metadata` unchanged.
+    Root,
+    /// Removes unknown fields, unless the value's own schema preserves them.
+    Prune,
+    /// Keeps unknown fields. The items of a list and values without a schema inherit this from their parent.
+    Preserve,
 }
 
 #[derive(Default)]
@@ -40,15 +51,18 @@ struct Pruner {
 }
 
 impl Pruner {
-    /// `preserve` is inherited by the items of a list, and by values without a schema.
-    fn value(&mut self, shape: Option<&Shape>, value: &mut Value, at: &Location<'_>, preserve: bool) {
+    fn value(&mut self, shape: Option<&Shape>, value: &mut Value, at: &Location<'_>, mode: Mode) {
         match value {
-            Value::Object(fields) => self.object(shape, fields, at, preserve, false),
+            Value::Object(fields) => self.object(shape, fields, at, mode),
             Value::Array(items) => {
-                let preserve = preserve || shape.is_some_and(|shape| shape.preserves_unknown);
+                let mode = if shape.is_some_and(|shape| shape.preserves_unknown) {
+                    Mode::Preserve
+                } else {
+                    mode
+                };
                 let shape = shape.and_then(|shape| shape.items.as_deref());
                 for (index, item) in items.iter_mut().enumerate() {
-                    self.value(shape, item, &at.index(index), preserve);
+                    self.value(shape, item, &at.index(index), mode);
                 }
             }
             // Go writes 1.0 as 1, and typed clients cannot decode the former into an integer.
@@ -67,10 +81,10 @@ impl Pruner {
         shape: Option<&Shape>,
         fields: &mut Map<String, Value>,
         at: &Location<'_>,
-        preserve: bool,
-        is_root: bool,
+        mode: Mode,
     ) {
-        let preserve = preserve || shape.is_some_and(|shape| shape.preserves_unknown);
+        let is_root = mode == Mode::Root;
+        let preserve = mode == Mode::Preserve || shape.is_some_and(|shape| shape.preserves_unknown);
         let is_embedded = shape.is_some_and(|shape| shape.is_embedded);
         let is_open = shape.is_some_and(|shape| !matches!(shape.additional, Additional::Unspecified));
 
@@ -89,21 +103,21 @@ impl Pruner {
 
             if is_meta {
                 if name == "metadata" {
-                    let room = UNKNOWN_FIELDS_MAX.saturating_sub(self.unknown_in_metadata.len());
-                    for path in embedded::coerce_metadata(value).into_iter().take(room) {
+                    let capacity = UNKNOWN_FIELDS_MAX.saturating_sub(self.unknown_in_metadata.len());
+                    for path in embedded::coerce_metadata(value).into_iter().take(capacity) {
                         self.unknown_in_metadata
-                            .push(shortened(at.field(&path).to_string()));
+                            .push(truncated(at.field(&path).to_string()));
                     }
                 }
             } else if let Some(shape) = shape
                 && (child.is_some() || is_open)
             {
-                self.value(child, value, &at.member(shape, name), false);
+                self.value(child, value, &at.member(shape, name), Mode::Prune);
             } else if preserve {
-                self.value(None, value, &at.field(name), true);
+                self.value(None, value, &at.field(name), Mode::Preserve);
             } else {
                 if self.unknown.len() < UNKNOWN_FIELDS_MAX {
-                    self.unknown.push(shortened(at.field(name).dotted()));
+                    self.unknown.push(truncated(at.field(name).dotted()));
                 }
                 return false;
             }

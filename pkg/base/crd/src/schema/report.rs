@@ -1,4 +1,4 @@
-//! Paths that cost nothing until an error needs them, a bounded list of errors, and values in Go's notation.
+//! Error reporting: lazily formatted paths, a bounded list of errors, and values in Go's notation.
 
 use std::fmt::{self, Write as _};
 
@@ -10,7 +10,7 @@ use svcnet_sort::CompactSort;
 use super::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX};
 use super::shape::{Keyword, Shape, Slot};
 
-/// Longer keys are cut off in paths, because each error below a key repeats it.
+/// Longer keys are truncated in paths, because each error below a key repeats it.
 const KEY_CHARS_MAX: usize = 1024;
 
 #[derive(Clone, Copy)]
@@ -115,7 +115,7 @@ impl Report {
         self.errors.compact_sort_by_key(ToString::to_string);
     }
 
-    /// For a text that is missing or wrong.
+    /// Reports an empty text as required, and any other text as invalid.
     pub(super) fn required_or_invalid(&mut self, path: FieldPath, text: &str, detail: &str) {
         match text {
             "" => self.required(path, detail),
@@ -177,18 +177,18 @@ impl Report {
     }
 }
 
-/// Cuts off the long parts of an error.
+/// Truncates the long parts of an error.
 pub(super) fn bounded(mut error: FieldError) -> FieldError {
     let path = error.path.to_string();
     if path.len() > ERROR_TEXT_BYTES_MAX {
-        error.path = FieldPath::new(&shortened(path));
+        error.path = FieldPath::new(&truncated(path));
     }
 
-    // Such an error is recognized by the end of its detail.
+    // A type error is recognized by the end of its detail, so it must not be truncated.
     let is_type_invalid = error.is_type_invalid();
     match &mut error.problem {
         Problem::InvalidStruct(text) | Problem::DuplicateStruct(text) if !is_type_invalid => {
-            *text = shortened(std::mem::take(text));
+            *text = truncated(std::mem::take(text));
         }
         Problem::Invalid(value) | Problem::NotFound(value) | Problem::Duplicate(value) => {
             *value = bounded_value(value);
@@ -197,7 +197,7 @@ pub(super) fn bounded(mut error: FieldError) -> FieldError {
     }
 
     if !is_type_invalid {
-        error.detail = shortened(error.detail);
+        error.detail = truncated(error.detail);
     }
 
     error
@@ -209,18 +209,18 @@ pub(super) fn bounded_value(value: &Value) -> Value {
     const STRUCTURED_BYTES_MAX: usize = 512;
 
     if let Value::String(text) = value {
-        return shortened(text.clone()).into();
+        return truncated(text.clone()).into();
     }
 
     let json = value.to_string();
     if json.len() <= STRUCTURED_BYTES_MAX {
         value.clone()
     } else {
-        shortened(json).into()
+        truncated(json).into()
     }
 }
 
-pub(super) fn shortened(text: String) -> String {
+pub(super) fn truncated(text: String) -> String {
     const ELLIPSIS: &str = "...";
 
     if text.len() <= ERROR_TEXT_BYTES_MAX {
@@ -253,21 +253,24 @@ pub(crate) fn go_json(value: &Value) -> String {
 pub(super) fn go_quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for c in text.chars() {
-        _ = match c {
-            '"' | '\\' => write!(quoted, "\\{c}"),
-            '\x07' => quoted.write_str("\\a"),
-            '\x08' => quoted.write_str("\\b"),
-            '\x0c' => quoted.write_str("\\f"),
-            '\n' => quoted.write_str("\\n"),
-            '\r' => quoted.write_str("\\r"),
-            '\t' => quoted.write_str("\\t"),
-            '\x0b' => quoted.write_str("\\v"),
-            _ if c.is_ascii_control() => write!(quoted, "\\x{:02x}", u32::from(c)),
-            _ if c != ' ' && (c.is_control() || c.is_whitespace()) => {
-                write!(quoted, "\\u{:04x}", u32::from(c))
+        match c {
+            '"' => quoted.push_str("\\\""),
+            '\\' => quoted.push_str("\\\\"),
+            '\x07' => quoted.push_str("\\a"),
+            '\x08' => quoted.push_str("\\b"),
+            '\x0c' => quoted.push_str("\\f"),
+            '\n' => quoted.push_str("\\n"),
+            '\r' => quoted.push_str("\\r"),
+            '\t' => quoted.push_str("\\t"),
+            '\x0b' => quoted.push_str("\\v"),
+            _ if c.is_ascii_control() => {
+                let _ = write!(quoted, "\\x{:02x}", u32::from(c));
             }
-            _ => quoted.write_char(c),
-        };
+            _ if c != ' ' && (c.is_control() || c.is_whitespace()) => {
+                let _ = write!(quoted, "\\u{:04x}", u32::from(c));
+            }
+            _ => quoted.push(c),
+        }
     }
 
     quoted + "\""

@@ -52,6 +52,7 @@ pub(super) enum Additional {
     Schema(Arc<Shape>),
 }
 
+/// One node of a compiled schema.
 #[derive(Default)]
 pub(super) struct Shape {
     pub type_: JsonType,
@@ -61,7 +62,7 @@ pub(super) struct Shape {
     pub is_embedded: bool,
     pub is_atomic_map: bool,
     pub preserves_unknown: bool,
-    /// These four describe the whole subtree, so that a walk can skip it.
+    // The four `has_` flags describe the whole subtree, so that a walk can skip it.
     pub has_defaults: bool,
     pub has_embedded: bool,
     pub has_unique_lists: bool,
@@ -79,8 +80,7 @@ pub(super) struct Shape {
 /// The keywords that most nodes lack.
 #[derive(Default)]
 pub(super) struct Constraints {
-    /// With its size as JSON.
-    pub default: Option<(Value, usize)>,
+    pub default: Option<DefaultValue>,
     pub format_name: Box<str>,
     pub format: Option<Format>,
     pub pattern: Option<Arc<LazyPattern>>,
@@ -98,6 +98,12 @@ pub(super) struct Constraints {
     pub not: Option<Arc<Shape>>,
     pub rules: Box<[Rule]>,
     pub compiled: OnceLock<Option<Box<Compiled>>>,
+}
+
+pub(super) struct DefaultValue {
+    pub value: Value,
+    /// The length of the value as JSON text.
+    pub json_bytes: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -278,11 +284,8 @@ impl Shape {
     }
 
     pub(super) fn default_value(&self) -> Option<&Value> {
-        self.constraints
-            .as_ref()?
-            .default
-            .as_ref()
-            .map(|(value, _)| value)
+        let default = self.constraints.as_ref()?.default.as_ref()?;
+        Some(&default.value)
     }
 
     /// The schemas of the properties, of a map's values and of a list's items.
@@ -301,8 +304,12 @@ impl Shape {
         self.has_unique_lists = is_unique || self.children().any(|child| child.has_unique_lists);
         self.has_rules = !self.constraints().rules.is_empty() || self.children().any(|child| child.has_rules);
 
-        self.defaulted = (0..self.properties.len())
-            .filter(|at| self.properties[*at].1.default_value().is_some())
+        self.defaulted = self
+            .properties
+            .iter()
+            .enumerate()
+            .filter(|(_, (_, shape))| shape.default_value().is_some())
+            .map(|(index, _)| index)
             .collect();
     }
 }
@@ -330,12 +337,12 @@ impl Range {
     }
 
     /// The minimum, if `count` is below it.
-    pub(super) fn missed_by(self, count: usize) -> Option<i64> {
+    pub(super) fn violated_min(self, count: usize) -> Option<i64> {
         self.min.filter(|min| (count as i64) < *min)
     }
 
     /// The maximum, if `count` is above it.
-    pub(super) fn exceeded_by(self, count: usize) -> Option<usize> {
+    pub(super) fn violated_max(self, count: usize) -> Option<usize> {
         let max = self.max.filter(|max| count as i64 > *max)?;
         Some(usize::try_from(max).unwrap_or_default())
     }
@@ -393,12 +400,17 @@ pub(super) fn build(schema: &Value) -> Arc<Shape> {
 
 #[derive(Default)]
 struct Builder<'a> {
-    /// By their keywords and the addresses of their children.
+    /// The shapes built so far, keyed by their keywords and the addresses of their children.
     shapes: HashMap<String, Arc<Shape>>,
     patterns: HashMap<&'a str, Arc<LazyPattern>>,
 }
 
-type Children<'a> = Vec<(Keyword, Slot<'a>, Arc<Shape>)>;
+/// A compiled subschema, and its position in its parent.
+struct Child<'a> {
+    keyword: Keyword,
+    slot: Slot<'a>,
+    shape: Arc<Shape>,
+}
 
 impl<'a> Builder<'a> {
     fn shape(&mut self, schema: &'a Value) -> Arc<Shape> {
@@ -419,12 +431,16 @@ impl<'a> Builder<'a> {
             _ = write!(identity, "{keyword:?}{value},");
         }
 
-        let mut children = Children::new();
+        let mut children = Vec::new();
         for (keyword, slot, child) in subschemas(schema) {
             let child = self.shape(child);
             let name = if let Slot::Name(name) = slot { name } else { "" };
             _ = write!(identity, "{keyword}{name:?}{:p},", Arc::as_ptr(&child));
-            children.push((keyword, slot, child));
+            children.push(Child {
+                keyword,
+                slot,
+                shape: child,
+            });
         }
 
         if let Some(shape) = self.shapes.get(&identity) {
@@ -442,10 +458,13 @@ impl<'a> Builder<'a> {
         shape
     }
 
-    fn constraints(&mut self, schema: &'a Value, children: &Children<'_>) -> Constraints {
+    fn constraints(&mut self, schema: &'a Value, children: &[Child<'_>]) -> Constraints {
         let default = match &schema["default"] {
             Value::Null => None,
-            value => Some((value.clone(), value.to_string().len())),
+            value => Some(DefaultValue {
+                value: value.clone(),
+                json_bytes: value.to_string().len(),
+            }),
         };
         let pattern = match schema.text("pattern") {
             "" => None,
@@ -465,10 +484,10 @@ impl<'a> Builder<'a> {
             items: Range::parse(schema, "minItems", "maxItems"),
             properties: Range::parse(schema, "minProperties", "maxProperties"),
             list_keys: texts(schema, LIST_KEYS),
-            all_of: under(children, Keyword::AllOf).collect(),
-            any_of: under(children, Keyword::AnyOf).collect(),
-            one_of: under(children, Keyword::OneOf).collect(),
-            not: under(children, Keyword::Not).next(),
+            all_of: shapes_of(children, Keyword::AllOf).collect(),
+            any_of: shapes_of(children, Keyword::AnyOf).collect(),
+            one_of: shapes_of(children, Keyword::OneOf).collect(),
+            not: shapes_of(children, Keyword::Not).next(),
             rules: schema.list(RULES).iter().map(Rule::parse).collect(),
             compiled: OnceLock::new(),
         }
@@ -485,16 +504,16 @@ impl<'a> Builder<'a> {
     }
 }
 
-fn structure(schema: &Value, children: &Children<'_>) -> Shape {
+fn structure(schema: &Value, children: &[Child<'_>]) -> Shape {
     let mut properties: Vec<(Box<str>, Arc<Shape>)> = Vec::new();
-    for (keyword, slot, child) in children {
-        if *keyword == Keyword::Properties
-            && let Slot::Name(name) = slot
+    for child in children {
+        if child.keyword == Keyword::Properties
+            && let Slot::Name(name) = child.slot
         {
-            properties.push(((*name).into(), child.clone()));
+            properties.push((name.into(), child.shape.clone()));
         }
     }
-    properties.compact_sort_by(|a, b| a.0.cmp(&b.0));
+    properties.compact_sort_by(|(a, _), (b, _)| a.cmp(b));
 
     let allowed = schema["additionalProperties"].as_bool();
     let type_ = JsonType::NAMED
@@ -515,21 +534,21 @@ fn structure(schema: &Value, children: &Children<'_>) -> Shape {
         is_atomic_map: schema.text(MAP_TYPE) == "atomic",
         preserves_unknown: schema.flag(PRESERVE),
         properties: properties.into(),
-        additional: match under(children, Keyword::AdditionalProperties).next() {
+        additional: match shapes_of(children, Keyword::AdditionalProperties).next() {
             Some(shape) => Additional::Schema(shape),
             None => allowed.map_or(Additional::Unspecified, Additional::Allowed),
         },
-        items: under(children, Keyword::Items).next(),
+        items: shapes_of(children, Keyword::Items).next(),
         required: texts(schema, "required"),
         ..Shape::default()
     }
 }
 
-fn under(children: &Children<'_>, keyword: Keyword) -> impl Iterator<Item = Arc<Shape>> {
+fn shapes_of(children: &[Child<'_>], keyword: Keyword) -> impl Iterator<Item = Arc<Shape>> {
     children
         .iter()
-        .filter(move |(own, ..)| *own == keyword)
-        .map(|(_, _, shape)| shape.clone())
+        .filter(move |child| child.keyword == keyword)
+        .map(|child| child.shape.clone())
 }
 
 fn texts(schema: &Value, keyword: &str) -> Box<[String]> {

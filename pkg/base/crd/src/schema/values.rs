@@ -9,7 +9,7 @@ use svcnet_regex::{OutOfSteps, Steps};
 use super::correlation::{OldItems, is_unchanged};
 use super::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, STEPS_MAX};
 use super::numbers::{self, Violation};
-use super::report::{Location, Report, bounded, bounded_value, go_json, go_quote, go_value, shortened};
+use super::report::{Location, Report, bounded, bounded_value, go_json, go_quote, go_value, truncated};
 use super::shape::{Additional, JsonType, LazyPattern, Range, Shape};
 
 /// The steps that an error counts as, in addition to its size.
@@ -60,7 +60,8 @@ pub(super) fn validate(
 struct Validator<'a> {
     subject: Subject<'a>,
     errors: Vec<FieldError>,
-    /// Smaller within a branch, so that nested branches together hold few more errors than a response.
+    /// The limit on `errors`. It is lower within a branch, so that nested branches together hold not many more
+    /// errors than a response does.
     errors_max: usize,
     steps: usize,
 }
@@ -73,7 +74,7 @@ struct Branch {
 
 // The methods that return a number count matches like kube-openapi's `Result.MatchCount`.
 impl Validator<'_> {
-    /// Drops the errors of a value that has not changed.
+    /// Validates a value, and drops its errors if it has not changed (ratcheting).
     fn correlated(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>) -> usize {
         let before = self.errors.len();
         let matches = self.value(shape, new, old, at);
@@ -112,8 +113,8 @@ impl Validator<'_> {
 
     fn type_(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) -> usize {
         let is_default = matches!(self.subject, Subject::Default(_));
-        let is_either = shape.is_int_or_string && !is_default;
-        let expected = if is_either {
+        let is_int_or_string = shape.is_int_or_string && !is_default;
+        let expected = if is_int_or_string {
             "integer,string"
         } else {
             shape.type_.name()
@@ -141,9 +142,9 @@ impl Validator<'_> {
             Value::Object(_) => (JsonType::Object, ""),
         };
 
-        let allows_integer = is_either || shape.type_ == JsonType::Integer;
-        let allows_number = !is_either && shape.type_ == JsonType::Number;
-        let is_expected = if is_either {
+        let allows_integer = is_int_or_string || shape.type_ == JsonType::Integer;
+        let allows_number = !is_int_or_string && shape.type_ == JsonType::Number;
+        let is_expected = if is_int_or_string {
             matches!(actual, JsonType::Integer | JsonType::String)
         } else {
             shape.type_ == actual
@@ -219,13 +220,14 @@ impl Validator<'_> {
         matches
     }
 
-    /// Counts up to `enough` valid alternatives, and returns the first of them or else the best failure.
+    /// Counts valid alternatives, and stops at `valid_max`. Also returns the first valid branch, or else the failed
+    /// branch with the most matches.
     fn choose(
         &mut self,
         shapes: &[Arc<Shape>],
         value: &Value,
         at: &Location<'_>,
-        enough: usize,
+        valid_max: usize,
     ) -> (usize, Option<Branch>) {
         let mut valid = 0;
         let mut best: Option<Branch> = None;
@@ -240,7 +242,7 @@ impl Validator<'_> {
             if is_valid {
                 valid += 1;
             }
-            if valid == enough {
+            if valid == valid_max {
                 break;
             }
         }
@@ -248,7 +250,7 @@ impl Validator<'_> {
         (valid, best)
     }
 
-    /// `held` is the number of errors that the caller keeps of another branch.
+    /// Validates one alternative. `held` is the number of errors that the caller retains from another branch.
     fn branch(&mut self, shape: &Shape, value: &Value, at: &Location<'_>, held: usize) -> Branch {
         let outer = std::mem::take(&mut self.errors);
         let outer_max = self.errors_max;
@@ -262,8 +264,8 @@ impl Validator<'_> {
 
     fn merge(&mut self, branch: Option<Branch>) -> usize {
         let Some(branch) = branch else { return 0 };
-        let room = self.errors_max.saturating_sub(self.errors.len());
-        self.errors.extend(branch.errors.into_iter().take(room));
+        let capacity = self.errors_max.saturating_sub(self.errors.len());
+        self.errors.extend(branch.errors.into_iter().take(capacity));
         branch.matches
     }
 
@@ -273,9 +275,9 @@ impl Validator<'_> {
         let has_range = constraints.length.min.is_some() || constraints.length.max.is_some();
         let length = if has_range { text.chars().count() } else { 0 };
 
-        if let Some(max) = constraints.length.exceeded_by(length) {
+        if let Some(max) = constraints.length.violated_max(length) {
             self.push(FieldError::too_long(self.path(at), max), 0);
-        } else if let Some(min) = constraints.length.missed_by(length) {
+        } else if let Some(min) = constraints.length.violated_min(length) {
             self.invalid(
                 at,
                 go_quote(text),
@@ -392,14 +394,14 @@ impl Validator<'_> {
     }
 
     fn count(&mut self, range: Range, count: usize, noun: &str, at: &Location<'_>) {
-        if let Some(min) = range.missed_by(count) {
+        if let Some(min) = range.violated_min(count) {
             self.invalid(
                 at,
                 count.to_string(),
                 &format!("should have at least {min} {noun}"),
             );
         }
-        if let Some(max) = range.exceeded_by(count) {
+        if let Some(max) = range.violated_max(count) {
             self.push(FieldError::too_many(self.path(at), count, max), 0);
         }
     }
@@ -420,7 +422,7 @@ impl Validator<'_> {
             }
             let text = entry.as_str().map_or_else(|| go_json(entry), str::to_string);
             known_bytes += text.len() + 1;
-            texts.push(shortened(text));
+            texts.push(truncated(text));
         }
 
         let known: Vec<&str> = texts.iter().map(String::as_str).collect();
@@ -432,8 +434,8 @@ impl Validator<'_> {
     }
 
     fn wrong_type(&mut self, at: &Location<'_>, expected: &str, actual: &str) {
-        let name = shortened(at.to_string());
-        let error = FieldError::type_invalid(self.path(at), &name, expected, &shortened(go_quote(actual)));
+        let name = truncated(at.to_string());
+        let error = FieldError::type_invalid(self.path(at), &name, expected, &truncated(go_quote(actual)));
         self.push(error, 0);
     }
 

@@ -14,8 +14,8 @@ use crate::schema::shape::{InvalidRule, RULES, Rule, Shape};
 const EXPRESSION_COST_MAX: u64 = 10_000_000;
 /// StaticEstimatedCRDCostLimit
 const SCHEMA_COST_MAX: u64 = 100_000_000;
-/// How many expressions are blamed for the total cost.
-const BLAMED_MAX: usize = 4;
+/// The maximum number of expressions that are reported as contributors to an excessive total cost.
+const CONTRIBUTORS_MAX: usize = 4;
 const REASONS: [&str; 4] = [
     "FieldValueDuplicate",
     "FieldValueForbidden",
@@ -23,6 +23,7 @@ const REASONS: [&str; 4] = [
     "FieldValueRequired",
 ];
 
+/// The position of a schema within the whole, as far as it affects the schema's rules.
 #[derive(Clone, Copy)]
 pub(super) struct Placement<'a> {
     pub is_root: bool,
@@ -33,6 +34,7 @@ pub(super) struct Placement<'a> {
 }
 
 pub(super) struct Costs {
+    /// Whether the cost limit for a single expression applies.
     limits_each: bool,
     total: u64,
     most_expensive: Vec<(u64, FieldPath)>,
@@ -58,7 +60,7 @@ impl Costs {
             self.most_expensive.push((cost, rule.child(field)));
             self.most_expensive
                 .compact_sort_by_key(|(cost, _)| Reverse(*cost));
-            self.most_expensive.truncate(BLAMED_MAX);
+            self.most_expensive.truncate(CONTRIBUTORS_MAX);
         }
     }
 
@@ -173,8 +175,8 @@ pub(super) fn check_programs(
         return report.push(FieldError::internal(at.child(RULES), detail));
     };
 
-    let fitting = REQUEST_BYTES_MAX / (compiled.declared.json_bytes_min + 1);
-    let cardinality = placement.cardinality.unwrap_or(fitting);
+    let count_max = REQUEST_BYTES_MAX / (compiled.declared.json_bytes_min + 1);
+    let cardinality = placement.cardinality.unwrap_or(count_max);
 
     for (index, (rule, programs)) in rules.iter().zip(&compiled.programs).enumerate() {
         let path = at.child(RULES).index(index);
@@ -213,11 +215,11 @@ pub(super) fn check_programs(
 }
 
 fn compile_error(path: FieldPath, rule: &Rule, error: &InvalidRule) -> FieldError {
-    FieldError::invalid_struct(path, show(rule), error.detail.as_str())
+    FieldError::invalid_struct(path, format_rule(rule), error.detail.as_str())
 }
 
-/// Kubernetes prints its internal struct.
-fn show(rule: &Rule) -> String {
+/// Formats a rule like Kubernetes, which prints its internal struct as JSON.
+fn format_rule(rule: &Rule) -> String {
     let reason = match &*rule.reason {
         "" => Value::Null,
         reason => reason.into(),

@@ -13,7 +13,8 @@ use crate::schema::shape::{
     subschemas,
 };
 
-/// Rules are compiled only with `costs`. Their errors follow all others.
+/// Checks the keywords of all schemas. Rules are compiled only if `costs` is set, and their errors are reported
+/// last.
 pub(super) fn check(
     schema: &Value,
     root: &Shape,
@@ -46,17 +47,17 @@ struct Checker<'a> {
     costs: Option<&'a mut Costs>,
 }
 
-/// What a schema inherits from its ancestors.
+/// The context that a schema inherits from its ancestors.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     placement: Placement<'a>,
     is_in_meta: bool,
-    /// Where the schema is, if defaults are forbidden there.
+    /// Set if defaults are forbidden. The text describes the position for the error message.
     no_defaults: Option<&'a str>,
 }
 
 impl Checker<'_> {
-    /// There is no `shape` within a junctor.
+    /// `shape` is `None` within a junctor (`allOf`, `anyOf`, `oneOf` or `not`).
     fn node(&mut self, schema: &Value, shape: Option<&Shape>, at: &Location<'_>, scope: Scope<'_>) {
         if self.report.is_full() {
             return;
@@ -74,7 +75,9 @@ impl Checker<'_> {
             let child_shape = match (keyword, slot) {
                 (Keyword::Properties, Slot::Name(name)) => {
                     let is_meta = META_FIELDS.contains(&name);
-                    inner.is_in_meta |= is_meta && (scope.placement.is_root || schema.flag(EMBEDDED));
+                    if is_meta && (scope.placement.is_root || schema.flag(EMBEDDED)) {
+                        inner.is_in_meta = true;
+                    }
                     if is_meta && scope.placement.is_root {
                         top_level = format!("in top-level {name}");
                         inner.no_defaults = Some(&top_level);
@@ -184,22 +187,10 @@ fn check_topology(schema: &Value, at: &Location<'_>, report: &mut Report) {
         report.invalid(at.child(PRESERVE), &schema[PRESERVE], "must be true or undefined");
     }
 
+    check_topology_keyword(schema, MAP_TYPE, "object", &["atomic", "granular"], at, report);
+    check_topology_keyword(schema, LIST_TYPE, "array", &["atomic", "set", "map"], at, report);
+
     let type_ = schema.text("type");
-    for (keyword, expected, known) in [
-        (MAP_TYPE, "object", &["atomic", "granular"][..]),
-        (LIST_TYPE, "array", &["atomic", "set", "map"]),
-    ] {
-        let Some(value) = schema[keyword].as_str() else {
-            continue;
-        };
-        if type_ != expected {
-            let detail = format!("must be {expected} if {keyword} is specified");
-            report.required_or_invalid(at.child("type"), type_, &detail);
-        }
-        if !known.contains(&value) {
-            report.push(FieldError::not_supported(at.child(keyword), value, known));
-        }
-    }
 
     let items = &schema["items"];
     let not_atomic = match items.text("type") {
@@ -219,6 +210,29 @@ fn check_topology(schema: &Value, at: &Location<'_>, report: &mut Report) {
     if is_set(schema, LIST_KEYS) && schema[LIST_TYPE] != "map" {
         let detail = format!("must be map if {LIST_KEYS} is non-empty");
         report.required_or_invalid(at.child(LIST_TYPE), schema.text(LIST_TYPE), &detail);
+    }
+}
+
+/// Checks that a keyword has a `known` value, and appears only in a schema of `required_type`.
+fn check_topology_keyword(
+    schema: &Value,
+    keyword: &str,
+    required_type: &str,
+    known: &[&str],
+    at: &Location<'_>,
+    report: &mut Report,
+) {
+    let Some(value) = schema[keyword].as_str() else {
+        return;
+    };
+
+    let type_ = schema.text("type");
+    if type_ != required_type {
+        let detail = format!("must be {required_type} if {keyword} is specified");
+        report.required_or_invalid(at.child("type"), type_, &detail);
+    }
+    if !known.contains(&value) {
+        report.push(FieldError::not_supported(at.child(keyword), value, known));
     }
 }
 
@@ -274,7 +288,7 @@ fn check_map_list(schema: &Value, at: &Location<'_>, report: &mut Report) {
     }
 }
 
-/// What identifies an item of a set or map list must always be present.
+/// Requires that the items of a set, and the keys of a map list, can never be missing or null.
 fn check_identities(schema: &Value, at: &Location<'_>, report: &mut Report) {
     let list_type = schema.text(LIST_TYPE);
     let items = &schema["items"];

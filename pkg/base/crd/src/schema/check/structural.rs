@@ -106,6 +106,13 @@ enum Level {
     Field,
 }
 
+/// Whether to check the `anyOf` of a nested schema. The int-or-string pattern is exempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AnyOf {
+    Check,
+    Skip,
+}
+
 struct Checker<'a> {
     report: Report,
     valid_patterns: HashSet<&'a str>,
@@ -135,8 +142,10 @@ impl<'a> Checker<'a> {
                     self.node(child, Level::Field, &at)
                 }
                 (Keyword::AnyOf, _) if is_int_or_string(schema) => {}
-                (Keyword::AllOf, Slot::Index(0)) => self.nested(child, is_int_or_string(child), &at),
-                _ => self.nested(child, false, &at),
+                (Keyword::AllOf, Slot::Index(0)) if is_int_or_string(child) => {
+                    self.nested(child, AnyOf::Skip, &at)
+                }
+                _ => self.nested(child, AnyOf::Check, &at),
             }
         }
     }
@@ -165,7 +174,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// The root, or an embedded resource.
+    /// Checks the schema of the root or of an embedded resource.
     fn resource(&mut self, schema: &Value, level: Level, at: &Location<'_>) {
         let additional = "additionalProperties";
         if level == Level::Root && is_set(schema, additional) {
@@ -205,8 +214,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// A schema within a junctor.
-    fn nested(&mut self, schema: &'a Value, skips_any_of: bool, at: &Location<'_>) {
+    /// Checks a schema within a junctor (`allOf`, `anyOf`, `oneOf` or `not`).
+    fn nested(&mut self, schema: &'a Value, any_of: AnyOf, at: &Location<'_>) {
         self.pattern(schema, at);
         for (keyword, expected) in NOT_IN_JUNCTORS {
             if is_set(schema, keyword) {
@@ -230,8 +239,8 @@ impl<'a> Checker<'a> {
         for (keyword, slot, child) in subschemas(schema) {
             match keyword {
                 Keyword::AdditionalProperties => {}
-                Keyword::AnyOf if skips_any_of => {}
-                _ => self.nested(child, false, &Location::Schema(at, keyword, slot)),
+                Keyword::AnyOf if any_of == AnyOf::Skip => {}
+                _ => self.nested(child, AnyOf::Check, &Location::Schema(at, keyword, slot)),
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::schema::shape::{Declared, JsonType, ListType, META_FIELDS, Shape};
 
 /// The size of the largest request, which bounds everything that a schema does not.
 pub(in crate::schema) const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
-/// Without the enclosing quotes or brackets.
+/// The size of the largest string or list, without the enclosing quotes or brackets.
 const CONTENT_BYTES_MAX: u64 = REQUEST_BYTES_MAX - 2;
 /// Object types are named after their paths. Beyond this length they are numbered.
 const NAME_BYTES_MAX: usize = 256;
@@ -38,20 +38,20 @@ impl Declarer {
             (JsonType::String, _) => string(shape),
             (JsonType::Array, _) => {
                 let items = self.child(shape.items.as_deref()?, name, "@idx")?;
-                let fitting = CONTENT_BYTES_MAX / (items.json_bytes_min + 1);
+                let count_max = CONTENT_BYTES_MAX / (items.json_bytes_min + 1);
                 let kind = match shape.list_type {
                     Some(ListType::Set) => ListKind::Set,
                     Some(ListType::Map) => ListKind::Map(constraints.list_keys.to_vec().into()),
                     _ => ListKind::Atomic,
                 };
-                let size_max = constraints.items.limit().unwrap_or(fitting);
+                let size_max = constraints.items.limit().unwrap_or(count_max);
                 (Type::list_of_kind(items.type_, kind).bounded(size_max), 2)
             }
             (JsonType::Object, Some(values)) => {
                 let values = self.child(values, name, "@elem")?;
                 // Each entry has a key of two characters in quotes, a colon and a comma.
-                let fitting = CONTENT_BYTES_MAX / (values.json_bytes_min + 6);
-                let size_max = constraints.properties.limit().unwrap_or(fitting);
+                let count_max = CONTENT_BYTES_MAX / (values.json_bytes_min + 6);
+                let size_max = constraints.properties.limit().unwrap_or(count_max);
                 (Type::map(Type::String, values.type_).bounded(size_max), 2)
             }
             (JsonType::Object, None) => self.object(shape, name, is_root || shape.is_embedded),

@@ -16,7 +16,7 @@ use super::shape::{Compiled, InvalidRule, Programs, Rule, Shape};
 
 /// MaxEvaluatedMessageExpressionSizeBytes
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
-const NO_FURTHER: &str = "no further validation rules will be run";
+const NO_FURTHER_RULES: &str = "no further validation rules will be run";
 
 /// The rules of one node, compiled on first use. `None` if the node has no CEL type.
 pub(super) fn compiled(shape: &Shape, is_root: bool) -> Option<&Compiled> {
@@ -108,7 +108,7 @@ fn compile_charged(env: &Env, source: &str, regexes: &RegexBudget) -> Result<Pro
     program
 }
 
-/// Returns the violations by unchanged values, as warnings.
+/// Evaluates all rules. Violations by unchanged values are returned as warnings instead of being reported.
 pub(super) fn validate_object(
     root: &Shape,
     new: &Value,
@@ -166,7 +166,7 @@ enum Message {
     Computed(String),
     /// There is no usable result, so the rule's `message` applies.
     Static,
-    /// The evaluation exceeded a cost limit, which stops the validation. With the detail of the error.
+    /// The evaluation exceeded a cost limit, which stops the validation. Holds the detail of the error.
     Aborted(String),
 }
 
@@ -179,17 +179,25 @@ struct Evaluator<'a> {
 }
 
 impl Evaluator<'_> {
-    /// `inherited` says whether the nearest ancestor that has an old value is unchanged. It applies to values
-    /// that have none, such as the items of an atomic list.
-    fn walk(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>, inherited: bool) {
+    /// `parent_unchanged` is whether the nearest ancestor that has an old value is unchanged. It applies to values
+    /// without an old counterpart, such as the items of an atomic list.
+    fn walk(
+        &mut self,
+        shape: &Shape,
+        new: &Value,
+        old: Option<&Value>,
+        at: &Location<'_>,
+        parent_unchanged: bool,
+    ) {
         if !shape.has_rules || new.is_null() || self.report.is_full() {
             return;
         }
 
         let old = old.filter(|old| !old.is_null());
-        let is_same = inherited || (self.ratchets && old.is_some_and(|old| is_unchanged(shape, new, old)));
+        let unchanged =
+            parent_unchanged || (self.ratchets && old.is_some_and(|old| is_unchanged(shape, new, old)));
         if !shape.constraints().rules.is_empty() {
-            self.node(shape, new, old, at, is_same);
+            self.node(shape, new, old, at, unchanged);
         }
 
         match (new, &shape.items) {
@@ -203,21 +211,21 @@ impl Evaluator<'_> {
                         self.walk(child, value, old, &at.field(name), false);
                         self.ratchets = ratchets;
                     } else {
-                        self.walk(child, value, old, &at.member(shape, name), is_same);
+                        self.walk(child, value, old, &at.member(shape, name), unchanged);
                     }
                 }
             }
             (Value::Array(items), Some(item_shape)) if item_shape.has_rules => {
                 let old = OldItems::new(shape, old);
                 for (index, item) in items.iter().enumerate() {
-                    self.walk(item_shape, item, old.get(item), &at.index(index), is_same);
+                    self.walk(item_shape, item, old.get(item), &at.index(index), unchanged);
                 }
             }
             _ => {}
         }
     }
 
-    fn node(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>, is_same: bool) {
+    fn node(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>, unchanged: bool) {
         let Some(compiled) = compiled(shape, std::ptr::eq(shape, self.root)) else {
             return;
         };
@@ -239,7 +247,7 @@ impl Evaluator<'_> {
 
             let programs = match programs {
                 Ok(programs) => programs,
-                // A missing expression is reported as such, not for the default of its node.
+                // The check of the rule's fields reports a missing expression. Do not report it again for a default.
                 Err(_) if rule.expression.trim().is_empty() => continue,
                 Err(error) => {
                     let detail = format!("rule compile error: {}", error.detail);
@@ -260,7 +268,7 @@ impl Evaluator<'_> {
                         Some(Ok(program)) => self.message(program, rule, &variables),
                         _ => Message::Static,
                     };
-                    let is_tolerated = is_same && !programs.uses_old_self;
+                    let is_tolerated = unchanged && !programs.uses_old_self;
                     self.violation(shape, rule, at, message, is_tolerated);
                 }
                 Err(error) => self.failure(shape, rule, at, &error),
@@ -268,7 +276,7 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Reports a rule that has no result.
+    /// Reports a rule whose evaluation failed.
     fn failure(&mut self, shape: &Shape, rule: &Rule, at: &Location<'_>, error: &EvalError) {
         let name = if rule.message.is_empty() {
             rule.expression.trim()
@@ -280,7 +288,7 @@ impl Evaluator<'_> {
             EvalError::OutOfBudget => self.report.abort(rule_error(shape, at, error.to_string())),
             EvalError::CostLimit => {
                 let detail =
-                    format!("'{error}': {NO_FURTHER} due to call cost exceeds limit for rule: {name}");
+                    format!("'{error}': {NO_FURTHER_RULES} due to call cost exceeds limit for rule: {name}");
                 self.report.abort(rule_error(shape, at, detail));
             }
             EvalError::Failed(_) if error.is_no_overload() => {
@@ -306,10 +314,10 @@ impl Evaluator<'_> {
                 Message::Computed(text.to_string())
             }
             Err(EvalError::OutOfBudget) => Message::Aborted(format!(
-                "messageExpression evaluation failed due to running out of cost budget, {NO_FURTHER}"
+                "messageExpression evaluation failed due to running out of cost budget, {NO_FURTHER_RULES}"
             )),
             Err(EvalError::CostLimit) => Message::Aborted(format!(
-                "{NO_FURTHER} due to call cost exceeds limit for messageExpression: {:?}",
+                "{NO_FURTHER_RULES} due to call cost exceeds limit for messageExpression: {:?}",
                 rule.message_expression
             )),
             Err(EvalError::Failed(_)) => Message::Static,
@@ -333,7 +341,7 @@ impl Evaluator<'_> {
             Message::Computed(message) => message,
             Message::Static if rule.message.is_empty() => format!("failed rule: {}", rule.expression.trim()),
             Message::Static => rule.message.trim().to_string(),
-            // Even for an unchanged value: the rules that do not run may concern changed ones.
+            // Abort even for an unchanged value, because the skipped rules may apply to changed values.
             Message::Aborted(detail) => return self.report.abort(FieldError::invalid(path, type_, detail)),
         };
 
