@@ -1,4 +1,4 @@
-//! Which requests a webhook, policy or binding applies to.
+//! Matches requests against the rules and selectors of a webhook, policy or binding.
 
 use serde_json::Value;
 use svcnet_api::selector::LabelSelector;
@@ -19,6 +19,13 @@ pub struct Criteria {
 /// The request's namespace is needed, but does not exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MissingNamespace;
+
+/// Whether a rule's `resourceNames` match a request whose name is not known yet.
+#[derive(Clone, Copy, PartialEq)]
+enum UnknownName {
+    Matches,
+    DoesNotMatch,
+}
 
 #[derive(Debug)]
 struct Rule {
@@ -55,17 +62,20 @@ impl Criteria {
 
     /// The version of the resource that the rules match, if any. The requested one is preferred.
     pub fn version(&self, request: &Attributes<'_>) -> Option<&'static Kind> {
-        if self.find(&self.excluded, request, false).is_some() {
+        if self
+            .find(&self.excluded, request, UnknownName::DoesNotMatch)
+            .is_some()
+        {
             return None;
         }
 
         match &self.rules {
-            Some(rules) => self.find(rules, request, true),
+            Some(rules) => self.find(rules, request, UnknownName::Matches),
             None => Some(request.resource),
         }
     }
 
-    /// Whether a rule has this resource or one of its subresources, rather than a wildcard that covers it.
+    /// Whether a rule lists this resource or one of its subresources explicitly, rather than through a wildcard.
     pub fn names(&self, resource: &str) -> bool {
         self.rules
             .iter()
@@ -91,11 +101,11 @@ impl Criteria {
             return Ok(true);
         }
 
-        let is_written = request.is_for_namespace()
+        let writes_namespace = request.is_for_namespace()
             && request.subresource.is_empty()
             && matches!(request.operation, Operation::Create | Operation::Update);
 
-        let namespace = if is_written { new } else { namespace() };
+        let namespace = if writes_namespace { new } else { namespace() };
         Ok(self.namespaces.matches_object(namespace.ok_or(MissingNamespace)?))
     }
 
@@ -104,7 +114,12 @@ impl Criteria {
         object.is_some_and(|object| object.has("metadata") && self.objects.matches_object(object))
     }
 
-    fn find(&self, rules: &[Rule], request: &Attributes<'_>, if_unnamed: bool) -> Option<&'static Kind> {
+    fn find(
+        &self,
+        rules: &[Rule],
+        request: &Attributes<'_>,
+        if_unnamed: UnknownName,
+    ) -> Option<&'static Kind> {
         if rules
             .iter()
             .any(|rule| rule.matches(request, request.resource, if_unnamed))
@@ -143,8 +158,7 @@ impl Rule {
         }
     }
 
-    /// `if_unnamed` is whether `resourceNames` match a request whose name is not known yet.
-    fn matches(&self, request: &Attributes<'_>, version: &Kind, if_unnamed: bool) -> bool {
+    fn matches(&self, request: &Attributes<'_>, version: &Kind, if_unnamed: UnknownName) -> bool {
         self.is_namespaced
             .is_none_or(|is_namespaced| is_namespaced == version.namespaced)
             && any_covers(&self.operations, request.operation.as_str())
@@ -161,14 +175,14 @@ impl Rule {
         })
     }
 
-    fn matches_name(&self, name: Option<&str>, if_unnamed: bool) -> bool {
+    fn matches_name(&self, name: Option<&str>, if_unnamed: UnknownName) -> bool {
         if self.names.is_empty() {
             return true;
         }
 
         match name {
             Some(name) => self.names.iter().any(|own| own == name),
-            None => if_unnamed,
+            None => if_unnamed == UnknownName::Matches,
         }
     }
 }

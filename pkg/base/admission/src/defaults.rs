@@ -10,46 +10,46 @@ pub fn default(kind: &Kind, new: &mut Value) {
     }
 
     for webhook in items(new, "webhooks") {
-        criteria(webhook);
-        set(webhook, "failurePolicy", json!("Fail"));
-        set(webhook, "timeoutSeconds", json!(10));
+        default_criteria(webhook);
+        set_default(webhook, "failurePolicy", json!("Fail"));
+        set_default(webhook, "timeoutSeconds", json!(10));
         if kind.kind == "MutatingWebhookConfiguration" {
-            set(webhook, "reinvocationPolicy", json!("Never"));
+            set_default(webhook, "reinvocationPolicy", json!("Never"));
         }
 
         if let Some(service) = webhook.pointer_mut("/clientConfig/service") {
-            set(service, "port", json!(443));
+            set_default(service, "port", json!(443));
         }
     }
 
     if matches!(kind.kind, "MutatingAdmissionPolicy" | "ValidatingAdmissionPolicy") {
-        set(new, "spec", json!({}));
+        set_default(new, "spec", json!({}));
         if let Some(spec) = new.get_mut("spec") {
-            set(spec, "failurePolicy", json!("Fail"));
+            set_default(spec, "failurePolicy", json!("Fail"));
             omit_empty_lists(spec);
         }
     }
 
     for pointer in ["/spec/matchConstraints", "/spec/matchResources"] {
         if let Some(resources) = new.pointer_mut(pointer) {
-            criteria(resources);
+            default_criteria(resources);
         }
     }
 }
 
-fn criteria(criteria: &mut Value) {
-    set(criteria, "matchPolicy", json!("Equivalent"));
-    set(criteria, "namespaceSelector", json!({}));
-    set(criteria, "objectSelector", json!({}));
+fn default_criteria(criteria: &mut Value) {
+    set_default(criteria, "matchPolicy", json!("Equivalent"));
+    set_default(criteria, "namespaceSelector", json!({}));
+    set_default(criteria, "objectSelector", json!({}));
 
     for list in ["rules", "resourceRules", "excludeResourceRules"] {
         for rule in items(criteria, list) {
-            set(rule, "scope", json!("*"));
+            set_default(rule, "scope", json!("*"));
         }
     }
 }
 
-/// Go omits them, and a policy needs only one of `validations` and `auditAnnotations`.
+/// Removes empty lists, as Go does. A policy needs only one of `validations` and `auditAnnotations`.
 fn omit_empty_lists(spec: &mut Value) {
     if let Some(fields) = spec.as_object_mut() {
         fields.retain(|_, value| !value.as_array().is_some_and(Vec::is_empty));
@@ -63,8 +63,8 @@ fn items<'a>(object: &'a mut Value, name: &str) -> &'a mut [Value] {
     }
 }
 
-/// All these fields are pointers in Go, so an empty string is a value.
-fn set(object: &mut Value, name: &str, value: Value) {
+/// Sets a missing or null field. An empty string is kept, because all these fields are pointers in Go.
+fn set_default(object: &mut Value, name: &str, value: Value) {
     if let Some(fields) = object.as_object_mut()
         && fields.get(name).is_none_or(Value::is_null)
     {

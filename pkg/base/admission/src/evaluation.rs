@@ -6,7 +6,7 @@ use std::rc::{Rc, Weak};
 use serde_json::Value as Json;
 use svcnet_cel::{AccessRequest, Activation, Authorizer, Budget, EvalError, Fields, Program, Value};
 
-use crate::expression::Expression;
+use crate::expression::{Expression, Variable};
 use crate::request::{Objects, Request};
 
 /// The values of an expression's variables.
@@ -21,7 +21,7 @@ pub struct Inputs<'a> {
 
 /// Why an expression has no result.
 pub(crate) enum Fault {
-    /// The other expressions must not be evaluated.
+    /// The cost budget is exhausted, so the remaining expressions must not be evaluated.
     OutOfBudget,
     Failed(String),
 }
@@ -32,17 +32,18 @@ pub(crate) struct Evaluator<'a>(Rc<Scope<'a>>);
 struct Scope<'a> {
     inputs: Inputs<'a>,
     request: &'a Json,
-    variables: &'a [(String, Expression)],
+    variables: &'a [Variable],
+    /// The cached result of each variable, in the order of `variables`.
     values: RefCell<Vec<Option<Result<Value<'a>, EvalError>>>>,
     remaining: Cell<u64>,
-    /// The memory of `values`.
+    /// The memory that `values` holds.
     retained_bytes: Cell<usize>,
     this: Weak<Self>,
 }
 
 impl<'a> Evaluator<'a> {
     /// `request` is [`Request::to_json`] of the inputs.
-    pub(crate) fn new(inputs: Inputs<'a>, request: &'a Json, variables: &'a [(String, Expression)]) -> Self {
+    pub(crate) fn new(inputs: Inputs<'a>, request: &'a Json, variables: &'a [Variable]) -> Self {
         Self(Rc::new_cyclic(|this| Scope {
             inputs,
             request,
@@ -92,13 +93,13 @@ impl Fault {
 }
 
 impl<'a> Scope<'a> {
-    /// Also returns the memory that the result holds.
+    /// Runs a program and charges its cost. Returns the result and the bytes of memory that it holds.
     fn run(&self, program: &Program) -> (Result<Value<'a>, EvalError>, usize) {
         let before = self.remaining.get();
         let mut budget = Budget::new(before).retaining(self.retained_bytes.get());
         let result = program.eval(self, &mut budget);
 
-        // Variables that were evaluated meanwhile have been charged too.
+        // `self.remaining` may be lower than `before` by now: variables are evaluated and charged on first use.
         let remaining = self.remaining.get().checked_sub(before - budget.remaining());
         self.remaining.set(remaining.unwrap_or(0));
         let result = match remaining {
@@ -159,22 +160,25 @@ impl<'a> Activation<'a> for Scope<'a> {
 
 impl<'a> Fields<'a> for Scope<'a> {
     fn names(&self) -> Vec<&'a str> {
-        self.variables.iter().map(|(name, _)| name.as_str()).collect()
+        self.variables
+            .iter()
+            .map(|variable| variable.name.as_str())
+            .collect()
     }
 
     fn field(&self, name: &str) -> Result<Option<Value<'a>>, EvalError> {
-        let Some(index) = self.variables.iter().rposition(|(known, _)| known == name) else {
+        let Some(index) = self.variables.iter().rposition(|variable| variable.name == name) else {
             return Ok(None);
         };
         if let Some(known) = &self.values.borrow()[index] {
             return known.clone().map(Some);
         }
 
-        // `dyn(variables)` lets a variable reach itself.
+        // A variable can refer to itself through `dyn(variables)`. Cache an error first to stop that recursion.
         let cycle = EvalError::new(format!("composited variable {name:?} depends on itself"));
         self.values.borrow_mut()[index] = Some(Err(cycle));
 
-        let value = self.compute(name, &self.variables[index].1);
+        let value = self.compute(name, &self.variables[index].expression);
         self.values.borrow_mut()[index] = Some(value.clone());
         value.map(Some)
     }

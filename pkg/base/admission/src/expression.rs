@@ -6,7 +6,7 @@ use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_cel::{CompileError, Env, Program, Type};
 
-/// What an expression is for, which determines its result type.
+/// The use of an expression, which determines its result type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Condition,
@@ -21,6 +21,13 @@ pub(crate) enum Purpose {
 pub(crate) struct Expression {
     pub(crate) source: String,
     pub(crate) program: Result<Program, ExpressionError>,
+}
+
+/// An entry of a policy's `spec.variables`.
+#[derive(Debug)]
+pub(crate) struct Variable {
+    pub(crate) name: String,
+    pub(crate) expression: Expression,
 }
 
 #[derive(Debug)]
@@ -52,7 +59,7 @@ pub(crate) struct Compiler {
 pub(crate) const VARIABLES_MAX: usize = 1024;
 
 impl Compiler {
-    /// `params` is the type of that variable, if it is declared.
+    /// `params` is the type of the variable `params`, or `None` to leave it undeclared.
     pub(crate) fn new(object: &Type, params: Option<&Type>) -> Self {
         let mut env = Env::kubernetes()
             .time_zones(svcnet_api::types::time_zone)
@@ -78,7 +85,7 @@ impl Compiler {
     }
 
     /// Compiles and declares the variables of a policy's `spec`. Each may use the earlier ones.
-    pub(crate) fn declare(&mut self, spec: &Value) -> Vec<(String, Expression)> {
+    pub(crate) fn declare(&mut self, spec: &Value) -> Vec<Variable> {
         let mut compiled = Vec::new();
         let mut fields: Vec<(String, Type)> = Vec::new();
         let env = self.env.clone();
@@ -94,7 +101,10 @@ impl Compiler {
             let name = variable.text("name");
             fields.retain(|(known, _)| known != name);
             fields.push((name.to_string(), declared));
-            compiled.push((name.to_string(), expression));
+            compiled.push(Variable {
+                name: name.to_string(),
+                expression,
+            });
             self.env = with_variables(&env, &fields);
         }
 
@@ -112,9 +122,11 @@ impl Compiler {
         let checked = match purpose {
             Purpose::ApplyConfiguration | Purpose::JsonPatch => {
                 let env = self.env.clone().patch_types();
-                Self { env }.check(source, true)
+                Self { env }.check(source)
             }
-            _ => self.check(source, purpose != Purpose::Message),
+            // A `messageExpression` has no access to the authorizer.
+            Purpose::Message => self.env.compile(source),
+            _ => self.check(source),
         };
         let program = checked.map_err(ExpressionError::Compile)?;
 
@@ -143,16 +155,13 @@ impl Compiler {
             .collect()
     }
 
-    /// Compiles an expression of any result type.
-    pub(crate) fn check(&self, source: &str, has_authorizer: bool) -> Result<Program, CompileError> {
-        let mut env = self.env.clone();
-        if has_authorizer {
-            env = env
-                .variable("authorizer", Type::AUTHORIZER)
-                .variable("authorizer.requestResource", Type::RESOURCE_CHECK);
-        }
-
-        env.compile(source)
+    /// Compiles an expression of any result type, with access to the authorizer.
+    pub(crate) fn check(&self, source: &str) -> Result<Program, CompileError> {
+        self.env
+            .clone()
+            .variable("authorizer", Type::AUTHORIZER)
+            .variable("authorizer.requestResource", Type::RESOURCE_CHECK)
+            .compile(source)
     }
 }
 
@@ -161,8 +170,8 @@ fn with_variables(env: &Env, fields: &[(String, Type)]) -> Env {
     env.clone().variable("variables", variables)
 }
 
-/// The type of a variable with this result. As in Kubernetes, only scalars, lists and maps keep theirs. The
-/// depth is limited because each variable can nest the type of the previous one.
+/// The declared type of a variable with this result type. As in Kubernetes, everything but scalars, lists and
+/// maps becomes `dyn`. The depth is limited because each variable can nest the type of the previous one.
 fn widened(result: &Type, depth: usize) -> Type {
     match result.unbounded() {
         _ if depth > 4 => Type::Dyn,
@@ -181,11 +190,11 @@ fn widened(result: &Type, depth: usize) -> Type {
     }
 }
 
-/// An object type with the string fields `strings`, separated by spaces, and `others`.
-fn object(name: &str, strings: &str, others: &[(&str, Type)]) -> Type {
+/// An object type with the string fields `strings` and the typed fields `others`.
+fn object(name: &str, strings: &[&str], others: &[(&str, Type)]) -> Type {
     let fields: Vec<_> = strings
-        .split_whitespace()
-        .map(|field| (field, Type::String))
+        .iter()
+        .map(|&field| (field, Type::String))
         .chain(others.iter().cloned())
         .map(|(field, declared)| (field.to_string(), declared))
         .collect();
@@ -193,20 +202,26 @@ fn object(name: &str, strings: &str, others: &[(&str, Type)]) -> Type {
 }
 
 fn request_type() -> Type {
-    let kind = object("GroupVersionKind", "group version kind", &[]);
-    let resource = object("GroupVersionResource", "group version resource", &[]);
+    let kind = object("GroupVersionKind", &["group", "version", "kind"], &[]);
+    let resource = object("GroupVersionResource", &["group", "version", "resource"], &[]);
 
     let strings = Type::list(Type::String);
     let extra = Type::map(Type::String, strings.clone());
     let user = object(
         "UserInfo",
-        "username uid",
+        &["username", "uid"],
         &[("groups", strings), ("extra", extra)],
     );
 
     object(
         "AdmissionRequest",
-        "subResource requestSubResource name namespace operation",
+        &[
+            "subResource",
+            "requestSubResource",
+            "name",
+            "namespace",
+            "operation",
+        ],
         &[
             ("kind", kind.clone()),
             ("resource", resource.clone()),
@@ -224,7 +239,7 @@ fn namespace_type() -> Type {
     let labels = Type::map(Type::String, Type::String);
     let metadata = object(
         "NamespaceMetadata",
-        "name generateName namespace UID resourceVersion",
+        &["name", "generateName", "namespace", "UID", "resourceVersion"],
         &[
             ("labels", labels.clone()),
             ("annotations", labels),
@@ -237,18 +252,21 @@ fn namespace_type() -> Type {
     );
 
     let time = [("lastTransitionTime", Type::Timestamp)];
-    let conditions = Type::list(object("NamespaceCondition", "status type message reason", &time));
+    let condition = object(
+        "NamespaceCondition",
+        &["status", "type", "message", "reason"],
+        &time,
+    );
+    let status = object(
+        "NamespaceStatus",
+        &["phase"],
+        &[("conditions", Type::list(condition))],
+    );
+    let spec = object("NamespaceSpec", &[], &[finalizers]);
 
     object(
         "Namespace",
-        "",
-        &[
-            ("metadata", metadata),
-            ("spec", object("NamespaceSpec", "", &[finalizers])),
-            (
-                "status",
-                object("NamespaceStatus", "phase", &[("conditions", conditions)]),
-            ),
-        ],
+        &[],
+        &[("metadata", metadata), ("spec", spec), ("status", status)],
     )
 }

@@ -9,12 +9,12 @@ use svcnet_cel::Budget;
 
 use crate::criteria::{Criteria, selector, strings};
 use crate::evaluation::{Evaluator, Fault, Inputs, match_conditions};
-use crate::expression::{Compiler, Expression, Purpose};
+use crate::expression::{Compiler, Expression, Purpose, Variable};
 use crate::mutation::{Mutation, Patch};
 
 /// A longer result of a `messageExpression` is not used.
 const MESSAGE_BYTES_MAX: usize = 5 << 10;
-/// The violations that are reported for one evaluation. The first one decides a denial.
+/// The maximum number of violations that one evaluation reports. A denial uses the first one.
 const VIOLATIONS_MAX: usize = 256;
 /// Longer values of audit annotations are truncated.
 const ANNOTATION_BYTES_MAX: usize = 10 << 10;
@@ -63,7 +63,7 @@ pub struct ParamRef {
 #[derive(Debug, Default)]
 pub struct Evaluation {
     pub(crate) violations: Vec<Violation>,
-    /// Keys and values.
+    /// The keys and values of the audit annotations.
     pub(crate) annotations: Vec<(String, String)>,
     /// The error of an audit annotation, which denies the request whatever the binding's actions are.
     pub(crate) annotation_error: Option<String>,
@@ -80,11 +80,17 @@ pub(crate) struct Violation {
 #[derive(Debug)]
 struct Compiled {
     conditions: Vec<Expression>,
-    variables: Vec<(String, Expression)>,
+    variables: Vec<Variable>,
     mutations: Vec<Mutation>,
-    /// Each with its `messageExpression`.
-    validations: Vec<(Expression, Option<Expression>)>,
+    validations: Vec<Validation>,
     annotations: Vec<Expression>,
+}
+
+#[derive(Debug)]
+struct Validation {
+    expression: Expression,
+    /// The `messageExpression`.
+    message: Option<Expression>,
 }
 
 impl Policy {
@@ -167,8 +173,8 @@ impl Policy {
 
         let evaluator = Evaluator::new(inputs, &request, &compiled.variables);
         let validations = compiled.validations.iter().zip(self.spec.list("validations"));
-        for (index, ((expression, message), source)) in validations.enumerate() {
-            match evaluator.evaluate(expression) {
+        for (index, (validation, source)) in validations.enumerate() {
+            match evaluator.evaluate(&validation.expression) {
                 Ok(value) if value.as_bool() == Some(true) => {}
                 Ok(_) => evaluation.violations.push(Violation {
                     index,
@@ -177,7 +183,7 @@ impl Policy {
                         "RequestEntityTooLarge" => Reason::RequestEntityTooLarge,
                         _ => Reason::Invalid,
                     },
-                    message: describe(&evaluator, message.as_ref(), source)?,
+                    message: failure_message(&evaluator, validation.message.as_ref(), source)?,
                 }),
                 Err(Fault::Failed(message)) => self.record_error(&mut evaluation, index, message),
                 Err(fault) => return Err(fault),
@@ -228,7 +234,7 @@ fn truncate(text: &str, bytes_max: usize) -> &str {
 }
 
 /// The message of a failed validation: its `messageExpression`, else its `message`, else its expression.
-fn describe(
+fn failure_message(
     evaluator: &Evaluator<'_>,
     computed: Option<&Expression>,
     source: &Value,
@@ -286,14 +292,14 @@ impl Compiled {
 }
 
 /// Compiles the `expression` and the `messageExpression` of a validation.
-fn compile_validation(compiler: &Compiler, source: &Value) -> (Expression, Option<Expression>) {
-    let condition = compiler.compile(source.text("expression"), Purpose::Condition);
+fn compile_validation(compiler: &Compiler, source: &Value) -> Validation {
+    let expression = compiler.compile(source.text("expression"), Purpose::Condition);
     let message = match source.text("messageExpression") {
         "" => None,
         message => Some(compiler.compile(message, Purpose::Message)),
     };
 
-    (condition, message)
+    Validation { expression, message }
 }
 
 impl Binding {

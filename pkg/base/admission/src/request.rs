@@ -11,7 +11,7 @@ pub enum Operation {
     Connect,
 }
 
-/// What rules are matched against.
+/// The attributes of a request that rules are matched against.
 #[derive(Debug, Clone)]
 pub struct Attributes<'a> {
     pub operation: Operation,
@@ -22,7 +22,7 @@ pub struct Attributes<'a> {
     pub subresource: &'a str,
     /// For a Namespace, its own name.
     pub namespace: &'a str,
-    /// `None` while the name is unknown, which makes rules match if they match any name.
+    /// `None` while the name is unknown. Rules then match regardless of their `resourceNames`.
     pub name: Option<&'a str>,
 }
 
@@ -36,7 +36,7 @@ pub struct Request<'a> {
     pub dry_run: bool,
 }
 
-/// The objects of a request. Those of some subresources have another kind, such as Scale.
+/// The objects of a request. For some subresources, they are of another kind than the resource, such as Scale.
 #[derive(Debug, Clone, Copy)]
 pub struct Objects<'a> {
     /// The version of the resource that a rule has matched.

@@ -1,5 +1,5 @@
 //! Checks a policy's expressions against the schemas of the kinds that it matches, for `status.typeChecking`.
-//! The result is advice: evaluation does not use these types.
+//! The result is only advisory: evaluation does not use these types.
 
 use serde_json::{Value, json};
 use svcnet_api::schema::{self, SchemaNode};
@@ -79,7 +79,7 @@ fn params_type(param_kind: &Value, kinds: &[&'static Kind], schemas: &dyn Schema
 fn check_all(compilers: &[(&'static Kind, Compiler)], source: &str) -> String {
     let mut issues = Vec::new();
     for (kind, compiler) in compilers {
-        if let Err(error) = compiler.check(source, true) {
+        if let Err(error) = compiler.check(source) {
             issues.push(format!(
                 "{}/{}, Kind={}: {error}\n",
                 kind.group, kind.version, kind.kind
@@ -105,13 +105,14 @@ fn contains(list: &[Value], wanted: &str) -> bool {
 
 fn type_of(kind: &'static Kind, schemas: &dyn Schemas) -> Option<Type> {
     Some(match schemas.custom_schema(kind) {
-        Some(schema) => custom(&schema, kind.kind, true),
-        None => built_in(SchemaNode::root(kind)?, kind.kind, &mut Vec::new()),
+        Some(schema) => custom_type(&schema, kind.kind, true),
+        None => built_in_type(SchemaNode::root(kind)?, kind.kind, &mut Vec::new()),
     })
 }
 
-/// `enclosing` has the names of the structs around the node: the schema of a schema is recursive.
-fn built_in(node: SchemaNode, name: &str, enclosing: &mut Vec<&'static str>) -> Type {
+/// The CEL type of a built-in schema. `enclosing` lists the structs around the node, to cut off recursive types
+/// such as `JSONSchemaProps`.
+fn built_in_type(node: SchemaNode, name: &str, enclosing: &mut Vec<&'static str>) -> Type {
     match node.type_() {
         schema::Type::List => Type::list(built_in_child(node.items(), name, "@idx", enclosing)),
         schema::Type::Map => {
@@ -128,7 +129,7 @@ fn built_in(node: SchemaNode, name: &str, enclosing: &mut Vec<&'static str>) -> 
             let mut fields = Vec::new();
             for (field, node) in node.properties() {
                 let Some(field) = escape(field) else { continue };
-                let declared = built_in(node, &format!("{name}.{field}"), enclosing);
+                let declared = built_in_type(node, &format!("{name}.{field}"), enclosing);
                 fields.push((field.to_string(), declared));
             }
             enclosing.pop();
@@ -152,13 +153,13 @@ fn built_in_child(
     enclosing: &mut Vec<&'static str>,
 ) -> Type {
     match node {
-        Some(node) => built_in(node, &format!("{parent}.{suffix}"), enclosing),
+        Some(node) => built_in_type(node, &format!("{parent}.{suffix}"), enclosing),
         None => Type::Dyn,
     }
 }
 
-/// The recursion is as deep as the schema, which is limited like every stored object.
-fn custom(schema: &Value, name: &str, is_root: bool) -> Type {
+/// The CEL type of a custom resource's schema. The nesting limit of stored objects bounds the recursion.
+fn custom_type(schema: &Value, name: &str, is_root: bool) -> Type {
     match (schema.text("type"), schema.text("format")) {
         ("array", _) => Type::list(custom_child(&schema["items"], name, "@idx")),
         ("object", _) if schema["additionalProperties"].is_object() => {
@@ -193,7 +194,7 @@ fn custom(schema: &Value, name: &str, is_root: bool) -> Type {
 }
 
 fn custom_child(schema: &Value, parent: &str, suffix: &str) -> Type {
-    custom(schema, &format!("{parent}.{suffix}"), false)
+    custom_type(schema, &format!("{parent}.{suffix}"), false)
 }
 
 /// The fields that every resource has.

@@ -10,7 +10,7 @@ use crate::request::Attributes;
 
 const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 /// Maximum warnings, and maximum values of one audit annotation.
-const NOTES_MAX: usize = 256;
+const ENTRIES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub struct Verdict {
@@ -29,7 +29,7 @@ impl Verdict {
                 self.deny(policy, Some(binding), violation.reason, &violation.message);
             }
 
-            if actions.warn && self.warnings.len() < NOTES_MAX {
+            if actions.warn && self.warnings.len() < ENTRIES_MAX {
                 self.warnings.push(format!(
                     "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {}",
                     policy.name, binding.name, violation.message
@@ -108,7 +108,7 @@ impl Verdict {
 
     fn annotate(&mut self, key: String, value: String) {
         let values = self.annotations.entry(key).or_default();
-        if values.len() < NOTES_MAX && !values.contains(&value) {
+        if values.len() < ENTRIES_MAX && !values.contains(&value) {
             values.push(value);
         }
     }

@@ -17,27 +17,27 @@ use crate::expression::{Compiler, Expression};
 use crate::request::{Objects, Request};
 
 /// Maximum warnings, and maximum audit annotations, that are taken from one response.
-const NOTES_MAX: usize = 256;
+const ENTRIES_MAX: usize = 256;
 
-/// The reasons that a denial can have, with their names. For each code, the first is the default.
-const REASONS: [(Reason, &str); 17] = [
-    (Reason::BadRequest, "BadRequest"),
-    (Reason::Unauthorized, "Unauthorized"),
-    (Reason::Forbidden, "Forbidden"),
-    (Reason::NotFound, "NotFound"),
-    (Reason::MethodNotAllowed, "MethodNotAllowed"),
-    (Reason::NotAcceptable, "NotAcceptable"),
-    (Reason::Conflict, "Conflict"),
-    (Reason::AlreadyExists, "AlreadyExists"),
-    (Reason::Gone, "Gone"),
-    (Reason::Expired, "Expired"),
-    (Reason::RequestEntityTooLarge, "RequestEntityTooLarge"),
-    (Reason::UnsupportedMediaType, "UnsupportedMediaType"),
-    (Reason::Invalid, "Invalid"),
-    (Reason::TooManyRequests, "TooManyRequests"),
-    (Reason::InternalError, "InternalError"),
-    (Reason::ServiceUnavailable, "ServiceUnavailable"),
-    (Reason::Timeout, "Timeout"),
+/// The reasons that a denial can have. For each status code, the first one is the default.
+const REASONS: [Reason; 17] = [
+    Reason::BadRequest,
+    Reason::Unauthorized,
+    Reason::Forbidden,
+    Reason::NotFound,
+    Reason::MethodNotAllowed,
+    Reason::NotAcceptable,
+    Reason::Conflict,
+    Reason::AlreadyExists,
+    Reason::Gone,
+    Reason::Expired,
+    Reason::RequestEntityTooLarge,
+    Reason::UnsupportedMediaType,
+    Reason::Invalid,
+    Reason::TooManyRequests,
+    Reason::InternalError,
+    Reason::ServiceUnavailable,
+    Reason::Timeout,
 ];
 
 #[derive(Debug)]
@@ -164,12 +164,12 @@ impl Webhook {
             .iter()
             .filter_map(Value::as_str)
             .filter(|warning| !warning.is_empty())
-            .take(NOTES_MAX)
+            .take(ENTRIES_MAX)
             .map(str::to_string)
             .collect();
         let annotations = response
             .entries("auditAnnotations")
-            .take(NOTES_MAX)
+            .take(ENTRIES_MAX)
             .map(|(key, value)| (format!("{}/{key}", self.name), value.to_string()))
             .filter(|(key, _)| names::qualified_name(key).is_empty())
             .collect();
@@ -300,11 +300,11 @@ impl fmt::Display for InvalidResponse<'_> {
 /// The reason with this code and name, or else the default for the code.
 fn denial_reason(code: i64, name: &str) -> Reason {
     let mut default = None;
-    for &(reason, known) in &REASONS {
+    for reason in REASONS {
         if i64::from(reason.code()) != code {
             continue;
         }
-        if known == name {
+        if reason.as_str() == name {
             return reason;
         }
         default.get_or_insert(reason);
@@ -317,7 +317,7 @@ fn denial_reason(code: i64, name: &str) -> Reason {
     }
 }
 
-/// Decodes a JSON patch, and rewrites the operations that Kubernetes' library accepts against RFC 6902.
+/// Decodes a JSON patch, and rewrites the operations that Kubernetes accepts although RFC 6902 forbids them.
 fn decode_patch(encoded: &str) -> Result<Vec<Value>, Box<dyn Error>> {
     let text = STANDARD.decode(encoded)?;
     if text.is_empty() {
@@ -331,7 +331,7 @@ fn decode_patch(encoded: &str) -> Result<Vec<Value>, Box<dyn Error>> {
     };
 
     for operation in &mut operations {
-        // Replacing a missing key adds it. A number may be the index of a list, where the two differ.
+        // In Kubernetes, `replace` adds a missing key. Skip keys that may be list indexes, where `add` would insert.
         let key = operation.text("path").rsplit_once('/').map(|(_, key)| key);
         if operation["op"] == "replace" && key.is_some_and(|key| key != "-" && key.parse::<i64>().is_err()) {
             operation["op"] = "add".into();

@@ -52,14 +52,14 @@ fn validate_operations(resources: &Field<'_>) {
 fn validate_mutation(mutation: &Field<'_>, compiler: &Compiler) {
     let patch_type = mutation.get("patchType");
     let name = patch_type.text();
-    let (own, other, purpose) = match name {
+    let (field, other, purpose) = match name {
         "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", Purpose::ApplyConfiguration),
         "JSONPatch" => ("jsonPatch", "applyConfiguration", Purpose::JsonPatch),
         "" => return patch_type.required(""),
         _ => return patch_type.check_supported(&["ApplyConfiguration", "JSONPatch"]),
     };
 
-    let patch = mutation.get(own);
+    let patch = mutation.get(field);
     let expression = patch.get("expression");
     let source = expression.text().trim();
     if !patch.is_set() {

@@ -12,7 +12,30 @@ use crate::expression::{Compiler, Purpose, VARIABLES_MAX};
 const ANNOTATIONS_MAX: usize = 20;
 const ANNOTATION_EXPRESSION_BYTES_MAX: usize = 5 << 10;
 const NO_EXPRESSION: &str = "expression is not specified";
-const RESERVED: &str = "true false null in as break const continue else for function if import let loop package namespace return var void while";
+/// CEL's reserved words.
+const RESERVED: [&str; 21] = [
+    "true",
+    "false",
+    "null",
+    "in",
+    "as",
+    "break",
+    "const",
+    "continue",
+    "else",
+    "for",
+    "function",
+    "if",
+    "import",
+    "let",
+    "loop",
+    "package",
+    "namespace",
+    "return",
+    "var",
+    "void",
+    "while",
+];
 
 pub(super) fn validate(metadata: &Value, spec: &Field<'_>) {
     validate_constraints(spec);
@@ -63,17 +86,17 @@ pub(super) fn validate_declarations(spec: &Field<'_>) -> Option<Compiler> {
         return None;
     }
 
-    for (variable, (_, compiled)) in variables.items().zip(compiler.declare(spec.value)) {
+    for (variable, compiled) in variables.items().zip(compiler.declare(spec.value)) {
         validate_variable_name(&variable.get("name"));
         variable
             .get("expression")
-            .check_expression(&compiled, NO_EXPRESSION);
+            .check_expression(&compiled.expression, NO_EXPRESSION);
     }
 
     Some(compiler)
 }
 
-/// Validates what a binding refers to: its policy, parameters and resources.
+/// Validates a binding's references to its policy, parameters and resources.
 pub(super) fn validate_references(spec: &Field<'_>) {
     spec.get("policyName").check_required(names::dns_subdomain);
     if spec.value.has("paramRef") {
@@ -177,7 +200,7 @@ fn validate_variable_name(name: &Field<'_>) {
         .bytes()
         .all(|byte| byte == b'_' || byte.is_ascii_alphanumeric())
         && !text.starts_with(|c: char| c.is_ascii_digit())
-        && !RESERVED.split(' ').any(|word| word == text);
+        && !RESERVED.contains(&text);
 
     if text.trim().is_empty() {
         name.required("name is not specified");

@@ -10,7 +10,7 @@ use super::rules::{validate_conditions, validate_rule};
 use crate::expression::Compiler;
 
 const URL_FORMAT: &str = "; desired format: https://host[/path]";
-/// Each error quotes the whole path.
+/// The maximum number of errors about a service's path. Each of them quotes the whole path.
 const PATH_ERRORS_MAX: usize = 8;
 
 pub(super) fn validate(webhooks: &Field<'_>) {
@@ -157,7 +157,7 @@ fn syntax_error(url: &str, host: &str) -> Option<String> {
 }
 
 fn validate_service(service: &Field<'_>) {
-    // kube-apiserver reports each of these two fields under the other's path. Here the path is the right one.
+    // kube-apiserver swaps the paths of these two fields in its errors. svcnet reports the correct paths.
     for name in ["name", "namespace"] {
         let field = service.get(name);
         if field.text().is_empty() {
