@@ -1,11 +1,11 @@
-//! What the variable `authorizer` needs from its host.
+//! The interface through which the variable `authorizer` queries the host for authorization decisions.
 
-/// Answers `check()`, for the user whose request is being admitted.
+/// Implements `check()` for the user whose request is being admitted.
 pub trait Authorizer {
     fn check(&self, request: &AccessRequest) -> Decision;
 }
 
-/// The attributes that an expression has collected. Those that it did not set are empty.
+/// The attributes of an authorization check. Attributes that the expression did not set are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessRequest {
     /// The namespace and name of a service account to check instead of the user.

@@ -1,11 +1,12 @@
 //! Run-time limits.
 //!
-//! *Cost* has Kubernetes' units. *Work* counts the bytes that an evaluation allocates, and comparable amounts for
-//! what it visits. An expression is charged the larger of its cost and its work divided by [`WORK_PER_COST`]. That is
-//! the cost for ordinary expressions.
+//! *Cost* is measured in Kubernetes' units. *Work* counts the bytes that an evaluation allocates, and
+//! comparable amounts for the nodes and items that it visits. An expression is charged the larger of its cost
+//! and its work divided by [`WORK_PER_COST`]. For ordinary expressions, the cost is the larger one.
 //!
-//! *Memory* is what an evaluation may still hold of its allocations. It also counts what is too cheap to show in the
-//! cost, and what other evaluations hold meanwhile: those that wait for this one, and the results that the caller keeps.
+//! *Memory* is an upper bound of the bytes that an evaluation still holds. It includes allocations that are too
+//! small to affect the cost. The limit is shared with the outer evaluations that are suspended while this one
+//! runs, and with the earlier results that the caller retains.
 
 use std::cell::Cell;
 
@@ -19,24 +20,26 @@ const WORK_PER_STEP: u64 = 4;
 /// Comparing, counting and searching bytes is vectorized.
 const SCANNED_BYTES_PER_WORK: usize = 16;
 const SEARCH_STEPS_PER_WORK: u64 = 4;
-/// As much as the work of one expression.
+/// Equal to the work limit of one expression.
 const MEMORY_BYTES_MAX: usize = 32_000_000;
 
 thread_local! {
-    /// The memory of the evaluations that wait for a lazy field.
-    static WAITING_BYTES: Cell<usize> = const { Cell::new(0) };
+/// The memory of the outer evaluations that are suspended while a lazy field is computed.
+    static SUSPENDED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Restores [`WAITING_BYTES`], also if the host's code panics.
-struct Waiting(usize);
+/// Restores [`SUSPENDED_BYTES`], also if the host's code panics.
+struct SuspendGuard {
+    previous_bytes: usize,
+}
 
-impl Drop for Waiting {
+impl Drop for SuspendGuard {
     fn drop(&mut self) {
-        WAITING_BYTES.set(self.0);
+        SUSPENDED_BYTES.set(self.previous_bytes);
     }
 }
 
-/// What the expressions of one request may still cost together.
+/// The remaining cost budget that the expressions of one request share.
 #[derive(Clone, Debug)]
 pub struct Budget {
     remaining: u64,
@@ -60,7 +63,7 @@ impl Budget {
         }
     }
 
-    /// Counts the results of earlier evaluations that the caller keeps against the memory limit.
+    /// Counts `retained_bytes` against the memory limit, for earlier results that the caller still holds.
     #[must_use]
     pub fn retaining(self, retained_bytes: usize) -> Self {
         Self {
@@ -76,12 +79,12 @@ impl Budget {
 
     pub(crate) fn meter(&self) -> Meter {
         Meter {
-            memory_limit: MEMORY_BYTES_MAX.saturating_sub(self.retained_bytes + WAITING_BYTES.get()),
+            memory_limit: MEMORY_BYTES_MAX.saturating_sub(self.retained_bytes + SUSPENDED_BYTES.get()),
             ..Meter::new(self.remaining)
         }
     }
 
-    pub(crate) fn settle(&mut self, meter: &Meter) -> Result<()> {
+    pub(crate) fn charge_meter(&mut self, meter: &Meter) -> Result<()> {
         self.result_bytes = meter.memory;
         self.charge(meter.spent())
     }
@@ -133,7 +136,7 @@ impl Meter {
         self.check()
     }
 
-    /// Call this before allocating, with the number of bytes.
+    /// Accounts for `work` bytes, both as work and as memory. Call this before allocating them.
     pub(crate) fn work(&mut self, work: usize) -> Result<()> {
         self.visit(work as u64)?;
         self.allocate(work)
@@ -152,15 +155,17 @@ impl Meter {
         self.memory
     }
 
-    /// Call this when everything that was allocated since [`Meter::memory`] returned `memory` is freed.
+    /// Resets the memory to an earlier value of [`Meter::memory`], once all later allocations have been freed.
     pub(crate) fn release_to(&mut self, memory: usize) {
         self.memory = memory;
     }
 
     /// Runs the host's code, whose own evaluations share the memory limit with this one.
-    pub(crate) fn wait_for<T>(&self, host: impl FnOnce() -> T) -> T {
-        let waiting = Waiting(WAITING_BYTES.get());
-        WAITING_BYTES.set(waiting.0 + self.memory);
+    pub(crate) fn suspend_for<T>(&self, host: impl FnOnce() -> T) -> T {
+        let guard = SuspendGuard {
+            previous_bytes: SUSPENDED_BYTES.get(),
+        };
+        SUSPENDED_BYTES.set(guard.previous_bytes + self.memory);
         host()
     }
 
@@ -172,13 +177,13 @@ impl Meter {
         self.visit((bytes / SCANNED_BYTES_PER_WORK) as u64)
     }
 
-    /// What a regular expression may take. Pass it to [`Meter::searched`] afterwards.
+    /// The steps that a regular expression search may take. Pass them to [`Meter::charge_search`] afterwards.
     pub(crate) fn search_steps(&self) -> Steps {
         let work = ((self.limit + 1) * WORK_PER_COST).saturating_sub(self.work);
         Steps::new((work * SEARCH_STEPS_PER_WORK) as usize)
     }
 
-    pub(crate) fn searched<T>(&mut self, steps: &Steps, result: Result<T, OutOfSteps>) -> Result<T> {
+    pub(crate) fn charge_search<T>(&mut self, steps: &Steps, result: Result<T, OutOfSteps>) -> Result<T> {
         self.visit(steps.taken() as u64 / SEARCH_STEPS_PER_WORK)?;
         result.map_err(|_| EvalError::CostLimit)
     }

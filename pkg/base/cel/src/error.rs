@@ -36,7 +36,8 @@ pub(crate) struct Issue {
 pub(crate) const ISSUES_MAX: usize = 100;
 /// Longer lines are not quoted, so that the message is not many times as large as the source.
 const QUOTED_BYTES_MAX: usize = 16384;
-/// The message of an evaluation is cut off here. It may quote a value of any size, and callers collect many.
+/// The message of an evaluation error is truncated to this length. It may quote a value of any size, and callers
+/// collect many messages.
 const MESSAGE_BYTES_MAX: usize = 4096;
 /// How cel-go begins the message for operands that fit no overload of a function.
 pub(crate) const NO_OVERLOAD: &str = "no such overload";
@@ -46,11 +47,11 @@ struct Message(String);
 
 impl fmt::Write for Message {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let room = MESSAGE_BYTES_MAX - self.0.len();
-        let end = (0..=room.min(text.len())).rfind(|end| text.is_char_boundary(*end));
+        let capacity = MESSAGE_BYTES_MAX - self.0.len();
+        let end = (0..=capacity.min(text.len())).rfind(|end| text.is_char_boundary(*end));
         self.0.push_str(&text[..end.unwrap_or(0)]);
 
-        if text.len() > room {
+        if text.len() > capacity {
             Err(fmt::Error)
         } else {
             Ok(())
@@ -102,7 +103,7 @@ impl CompileError {
         Self { variables, ..self }
     }
 
-    /// Whether the expression is known to refer to a variable. That is known only for the errors that cel-go
+    /// Whether the expression is known to refer to a variable. This is known only for the errors that cel-go
     /// finds after the type check, such as a constant that cannot be converted.
     pub fn uses(&self, variable: &str) -> bool {
         self.variables.iter().any(|used| used == variable)

@@ -2,8 +2,29 @@
 
 use std::borrow::Cow;
 
-const RESERVED: &str = "true false null in as break const continue else for function if import let loop package \
-                        namespace return var void while";
+const RESERVED: [&str; 21] = [
+    "true",
+    "false",
+    "null",
+    "in",
+    "as",
+    "break",
+    "const",
+    "continue",
+    "else",
+    "for",
+    "function",
+    "if",
+    "import",
+    "let",
+    "loop",
+    "package",
+    "namespace",
+    "return",
+    "var",
+    "void",
+    "while",
+];
 
 const SEQUENCES: [(&str, &str); 4] = [
     ("__", "__underscores__"),
@@ -13,7 +34,7 @@ const SEQUENCES: [(&str, &str); 4] = [
 ];
 
 pub(crate) fn is_reserved(word: &str) -> bool {
-    RESERVED.split(' ').any(|reserved| reserved == word)
+    RESERVED.contains(&word)
 }
 
 /// The identifier that selects a property, or `None` if expressions cannot access it.

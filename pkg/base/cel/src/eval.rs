@@ -30,7 +30,7 @@ impl<'a> Activation<'a> for Vec<(&str, Value<'a>)> {
     }
 }
 
-/// The stack that may be in use when a lazy field starts another evaluation. Their chain has no other limit.
+/// The stack that may be in use when a lazy field starts another evaluation. Nothing else limits that nesting.
 const NESTED_STACK_BYTES_MAX: usize = 512 << 10;
 
 thread_local! {
@@ -39,11 +39,13 @@ thread_local! {
 }
 
 /// Restores [`STACK_BASE`], also if the host's code panics.
-struct Nesting(Option<usize>);
+struct StackBaseGuard {
+    previous: Option<usize>,
+}
 
-impl Drop for Nesting {
+impl Drop for StackBaseGuard {
     fn drop(&mut self) {
-        STACK_BASE.set(self.0);
+        STACK_BASE.set(self.previous);
     }
 }
 
@@ -53,9 +55,11 @@ pub(crate) fn run<'a>(
     time_zones: TimeZones,
     budget: &mut Budget,
 ) -> Result<Value<'a>> {
-    let nesting = Nesting(STACK_BASE.get());
-    let here = std::ptr::from_ref(&nesting).addr();
-    let base = nesting.0.unwrap_or(here);
+    let guard = StackBaseGuard {
+        previous: STACK_BASE.get(),
+    };
+    let here = std::ptr::from_ref(&guard).addr();
+    let base = guard.previous.unwrap_or(here);
 
     if base.abs_diff(here) > NESTED_STACK_BYTES_MAX {
         fail!("variables are nested too deeply");
@@ -70,7 +74,7 @@ pub(crate) fn run<'a>(
     };
 
     let result = evaluator.eval(root);
-    budget.settle(&evaluator.context.meter)?;
+    budget.charge_meter(&evaluator.context.meter)?;
     result
 }
 
@@ -101,13 +105,13 @@ impl<'a> Evaluator<'_, 'a> {
             Kind::Variable(_) | Kind::Local(_) => self.name(expr, 1),
             Kind::Select(field, selection) => self.select(expr, field, *selection),
             Kind::Call(call) => self.call(call, &expr.operands),
-            Kind::Logical(decisive) => self.logical(*decisive, &expr.operands),
+            Kind::Logical { decisive } => self.logical(*decisive, &expr.operands),
             Kind::List(optional) => self.list(expr, optional),
             Kind::Map(optional) => self.map(expr, optional),
             Kind::Loop(names) => self.iteration(&expr.operands, names.len()),
-            Kind::Bind(_) | Kind::MapOptional(..) => self.binding(expr),
+            Kind::Bind(_) | Kind::MapOptional { .. } => self.binding(expr),
             Kind::Message(message) => self.message(message, &expr.operands),
-            Kind::Name(_) | Kind::Apply(..) => Err(EvalError::no_overload()),
+            Kind::Name(_) | Kind::Apply { .. } => Err(EvalError::no_overload()),
         }
     }
 
@@ -223,7 +227,8 @@ impl<'a> Evaluator<'_, 'a> {
         library::accumulate(accumulator, arguments, &mut self.context.meter)
     }
 
-    /// The decisive value takes precedence over errors, wherever it is.
+    /// Evaluates `&&` or `||`. An operand with the `decisive` value determines the result, even if an earlier
+    /// operand has failed.
     fn logical(&mut self, decisive: bool, operands: &[Expr]) -> Result<Value<'a>> {
         let mut failure = None;
         for operand in operands {
@@ -300,7 +305,7 @@ impl<'a> Evaluator<'_, 'a> {
             self.locals.truncate(accumulator);
             // Only `all` and `exists` can recover from an error.
             match next {
-                Err(error) if error.is_fatal() || !matches!(operands[3].kind, Kind::Logical(_)) => {
+                Err(error) if error.is_fatal() || !matches!(operands[3].kind, Kind::Logical { .. }) => {
                     return Err(error);
                 }
                 _ => self.locals.push(next),
@@ -323,7 +328,7 @@ impl<'a> Evaluator<'_, 'a> {
         self.locals.pop();
 
         match expr.kind {
-            Kind::MapOptional(_, false) => {
+            Kind::MapOptional { is_flat: false, .. } => {
                 let value = Value::present(result?)?;
                 self.context.meter.allocate(value.header_bytes())?;
                 Ok(value)
@@ -335,7 +340,7 @@ impl<'a> Evaluator<'_, 'a> {
 
 enum Range<'a> {
     List(List<'a>),
-    /// With its keys.
+    /// A map, with its keys in the order of iteration.
     Map(Vec<Value<'a>>, Map<'a>),
 }
 
@@ -347,7 +352,7 @@ impl<'a> Range<'a> {
         }
     }
 
-    /// An item that cannot be read is an error only where it is used.
+    /// Pushes the loop variables of one iteration. An unreadable item fails only the expressions that use it.
     fn bind(
         &self,
         index: usize,

@@ -47,7 +47,7 @@ impl Env {
         self
     }
 
-    /// Declares what the mutations of an admission policy may use: `Object{...}`, `JSONPatch{...}` and
+    /// Declares the names that the mutations of an admission policy may use: `Object{...}`, `JSONPatch{...}` and
     /// `jsonpatch.escapeKey`.
     #[must_use]
     pub fn patch_types(mut self) -> Self {

@@ -80,7 +80,7 @@ pub enum Opaque {
 }
 
 impl Type {
-    /// What `type()` returns for the values of this type, if that is known.
+    /// The name that `type()` returns for the values of this type, if it is known statically.
     pub(crate) fn runtime_name(&self) -> Option<&str> {
         Some(match self {
             Self::Null => "null_type",

@@ -1,4 +1,4 @@
-//! What Kubernetes requires of literals in an expression whose types are correct.
+//! Validates the literals of a well-typed expression, as Kubernetes does.
 
 use svcnet_regex::Pattern;
 
@@ -11,10 +11,11 @@ use crate::syntax::{Call, Expr, Kind, Literal};
 use crate::types::Type;
 use crate::value::{List, Map, Value};
 
-/// For all regular expressions of one expression, which the program retains.
+/// The maximum total compiled size of an expression's regular expressions, which the program retains.
 const PATTERN_BYTES_MAX: usize = 32 << 20;
 
-/// Also compiles the regular expressions. Without other issues, it returns the late one, if any.
+/// Validates the literals, and compiles the regular expressions. `Ok(Some(_))` is an issue that cel-go would
+/// find only when it builds the program.
 pub(super) fn validate(root: &mut Expr) -> Result<Option<Issue>, Vec<Issue>> {
     let mut validator = Validator {
         issues: Vec::new(),
@@ -33,13 +34,13 @@ pub(super) fn validate(root: &mut Expr) -> Result<Option<Issue>, Vec<Issue>> {
 
 struct Validator {
     issues: Vec<Issue>,
-    /// cel-go finds these when it builds the program, so it reports only the first, and only if there are no others.
+    /// The first issue that cel-go would find when it builds the program. It is reported only if `issues` is empty.
     late_issue: Option<Issue>,
     pattern_bytes: usize,
 }
 
 impl Validator {
-    /// The arguments of `format` may have different types.
+    /// `is_in_format` is set within a call of `format`, whose list of arguments may mix types.
     fn visit(&mut self, expr: &mut Expr, mut is_in_format: bool) {
         match &expr.kind {
             Kind::List(optional) if !is_in_format => self.homogeneous(&expr.operands, 1, optional),

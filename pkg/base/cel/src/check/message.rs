@@ -36,7 +36,7 @@ impl Checker<'_> {
     }
 
     fn initializer(&mut self, declared: &ObjectType, field: &Initializer, value: &Expr) {
-        let mut provided = self.types.resolve(&value.checked, false);
+        let mut provided = self.types.resolve(&value.checked);
         if field.is_optional {
             match &provided {
                 Type::Optional(inner) => provided = Type::clone(inner),

@@ -16,7 +16,7 @@ use crate::types::{Opaque, Type};
 /// No variable, type or function has a name with more parts.
 const NAME_PARTS_MAX: usize = 4;
 
-/// An expression that passes the check can still have an issue that cel-go finds when it builds the program.
+/// Type-checks an expression. `Ok(Some(_))` is an issue that cel-go would find only when it builds the program.
 pub(crate) fn check(
     root: &mut Expr,
     variables: &[(String, Type)],
@@ -59,12 +59,12 @@ impl Checker<'_> {
         expr.checked = match &expr.kind {
             Kind::Literal(literal) => literal_type(literal),
             Kind::Name(_) | Kind::Select(..) => self.reference(expr),
-            Kind::Apply(..) => self.call(expr),
-            Kind::Logical(_) => self.logical(expr),
+            Kind::Apply { .. } => self.call(expr),
+            Kind::Logical { .. } => self.logical(expr),
             Kind::List(_) | Kind::Map(_) => self.aggregate(expr),
             Kind::Message(_) => self.message(expr),
             Kind::Loop(_) => self.iteration(expr),
-            Kind::Bind(_) | Kind::MapOptional(..) => self.binding(expr),
+            Kind::Bind(_) | Kind::MapOptional { .. } => self.binding(expr),
             Kind::Variable(_) | Kind::Local(_) | Kind::Call(_) => return,
         };
     }
@@ -76,7 +76,7 @@ impl Checker<'_> {
     }
 
     fn finish(&mut self, expr: &mut Expr) {
-        expr.checked = self.types.resolve(&expr.checked, true);
+        expr.checked = self.types.resolve_final(&expr.checked);
         for operand in &mut expr.operands {
             self.finish(operand);
         }
@@ -108,7 +108,8 @@ impl Checker<'_> {
 
     fn look_up(&self, name: &str) -> Option<(Kind, Type)> {
         if let Some(position) = self.locals.iter().rposition(|(local, _)| **local == *name) {
-            return Some((Kind::Local(position), self.locals[position].1.clone()));
+            let (_, declared) = &self.locals[position];
+            return Some((Kind::Local(position), declared.clone()));
         }
 
         if let Some((_, declared)) = self.variables.iter().find(|(variable, _)| variable == name) {
@@ -120,7 +121,7 @@ impl Checker<'_> {
     }
 
     fn select(&mut self, expr: &Expr, field: &str, selection: Selection) -> Type {
-        let operand = self.types.resolve(&expr.operands[0].checked, false);
+        let operand = self.types.resolve(&expr.operands[0].checked);
         let (target, is_optional) = match &operand {
             Type::Optional(inner) => (&**inner, true),
             other => (other, selection == Selection::Optional),
@@ -154,7 +155,7 @@ impl Checker<'_> {
     }
 
     fn call(&mut self, expr: &mut Expr) -> Type {
-        let Kind::Apply(name, is_member) = &expr.kind else {
+        let Kind::Apply { name, is_member } = &expr.kind else {
             return Type::Error;
         };
         let name = name.clone();
@@ -200,7 +201,7 @@ impl Checker<'_> {
         for signature in signatures {
             if self.types.assign_all(&arguments, &signature.parameters) {
                 overloads.push(signature.overload());
-                let returned = self.types.resolve(&signature.result, false);
+                let returned = self.types.resolve(&signature.result);
                 result = Some(if result.is_none_or(|other| other == returned) {
                     returned
                 } else {
@@ -209,11 +210,10 @@ impl Checker<'_> {
             }
         }
 
-        let updates_accumulator = matches!(
-            expr.operands.first(),
-            Some(Expr { kind: Kind::Local(position), checked: Type::List(..) | Type::Map(..), .. })
-                if *self.locals[*position].0 == *ACCUMULATOR
-        );
+        let updates_accumulator = expr
+            .operands
+            .first()
+            .is_some_and(|operand| self.is_collection_accumulator(operand));
         expr.kind = Kind::Call(Box::new(Call {
             declaration,
             is_member,
@@ -227,10 +227,20 @@ impl Checker<'_> {
         result.unwrap_or_else(|| self.no_overload(expr.offset, declaration.name, is_member, &arguments))
     }
 
+    /// Whether an operand is the accumulator of a macro that builds a list or map.
+    fn is_collection_accumulator(&self, operand: &Expr) -> bool {
+        let Kind::Local(position) = operand.kind else {
+            return false;
+        };
+
+        let (name, _) = &self.locals[position];
+        **name == *ACCUMULATOR && matches!(operand.checked, Type::List(..) | Type::Map(..))
+    }
+
     fn no_overload(&mut self, offset: u32, name: &str, is_member: bool, arguments: &[Type]) -> Type {
         let mut shown: Vec<String> = arguments
             .iter()
-            .map(|argument| self.types.resolve(argument, true).to_string())
+            .map(|argument| self.types.resolve_final(argument).to_string())
             .collect();
 
         let receiver = if is_member {
@@ -315,11 +325,11 @@ impl Checker<'_> {
         self.locals.truncate(outer + 1);
         self.check(result);
         self.locals.truncate(outer);
-        self.types.resolve(&result.checked, false)
+        self.types.resolve(&result.checked)
     }
 
     fn declare_loop_variables(&mut self, names: &[Box<str>], range: &Expr) {
-        let types = match self.types.resolve(&range.checked, false) {
+        let types = match self.types.resolve(&range.checked) {
             Type::List(items, _) if names.len() == 1 => [(*items).clone(), Type::Error],
             Type::List(items, _) => [Type::Int, (*items).clone()],
             Type::Map(keys, values) => [(*keys).clone(), (*values).clone()],
@@ -345,7 +355,7 @@ impl Checker<'_> {
         self.check(value);
 
         let local = match &expr.kind {
-            Kind::MapOptional(name, _) => (name.clone(), self.unwrap_optional(value, expr.offset)),
+            Kind::MapOptional { name, .. } => (name.clone(), self.unwrap_optional(value, expr.offset)),
             Kind::Bind(name) => (name.clone(), value.checked.clone()),
             _ => return Type::Error,
         };
@@ -354,10 +364,12 @@ impl Checker<'_> {
         self.check(body);
         self.locals.pop();
 
-        let result = self.types.resolve(&body.checked, false);
+        let result = self.types.resolve(&body.checked);
         match expr.kind {
-            Kind::MapOptional(_, false) => Type::optional(result),
-            Kind::MapOptional(_, true) if !self.types.assign(&result, &Type::optional(Type::Dyn)) => {
+            Kind::MapOptional { is_flat: false, .. } => Type::optional(result),
+            Kind::MapOptional { is_flat: true, .. }
+                if !self.types.assign(&result, &Type::optional(Type::Dyn)) =>
+            {
                 let arguments = [Type::Bool, result, Type::optional(Type::Dyn)];
                 self.no_overload(expr.offset, "_?_:_", false, &arguments)
             }
@@ -368,7 +380,7 @@ impl Checker<'_> {
     fn unwrap_optional(&mut self, value: &Expr, offset: u32) -> Type {
         let inner = self.types.fresh();
         if self.types.assign(&value.checked, &Type::optional(inner.clone())) {
-            return self.types.resolve(&inner, false);
+            return self.types.resolve(&inner);
         }
 
         // In cel-go, the macro expands to calls of both functions.

@@ -17,6 +17,13 @@ pub(super) struct Unifier {
     pub(super) is_exhausted: bool,
 }
 
+/// How to resolve a type variable that is not bound.
+#[derive(Clone, Copy)]
+enum Unbound {
+    Keep,
+    ToDyn,
+}
+
 fn is_dynamic(checked: &Type) -> bool {
     matches!(checked, Type::Dyn | Type::Error)
 }
@@ -56,33 +63,44 @@ impl Unifier {
         self.assign_all(std::slice::from_ref(from), std::slice::from_ref(to))
     }
 
-    /// Replaces the bound variables. If `is_final`, the others become dyn.
-    pub(super) fn resolve(&mut self, checked: &Type, is_final: bool) -> Type {
+    /// Replaces the bound type variables.
+    pub(super) fn resolve(&mut self, checked: &Type) -> Type {
+        self.substitute(checked, Unbound::Keep)
+    }
+
+    /// Replaces the bound type variables, and turns the unbound ones into `dyn`.
+    pub(super) fn resolve_final(&mut self, checked: &Type) -> Type {
+        self.substitute(checked, Unbound::ToDyn)
+    }
+
+    fn substitute(&mut self, checked: &Type, unbound: Unbound) -> Type {
         if !self.enter() {
             return Type::Error;
         }
 
         let resolved = match checked {
-            Type::Param(variable) => match self.bindings[*variable as usize].clone() {
-                Some(bound) => self.resolve(&bound, is_final),
-                None if is_final => Type::Dyn,
-                None => checked.clone(),
+            Type::Param(variable) => match (self.bindings[*variable as usize].clone(), unbound) {
+                (Some(bound), _) => self.substitute(&bound, unbound),
+                (None, Unbound::ToDyn) => Type::Dyn,
+                (None, Unbound::Keep) => checked.clone(),
             },
-            _ => checked.map_parameters(&mut |parameter| self.resolve(parameter, is_final)),
+            _ => checked.map_parameters(&mut |parameter| self.substitute(parameter, unbound)),
         };
 
         self.depth -= 1;
         resolved
     }
 
+    /// Takes one step and descends one level. Returns false if either limit has been reached.
     fn enter(&mut self) -> bool {
-        self.is_exhausted |= self.steps_left == 0 || self.depth == DEPTH_MAX;
-        if !self.is_exhausted {
-            self.steps_left -= 1;
-            self.depth += 1;
+        if self.is_exhausted || self.steps_left == 0 || self.depth == DEPTH_MAX {
+            self.is_exhausted = true;
+            return false;
         }
 
-        !self.is_exhausted
+        self.steps_left -= 1;
+        self.depth += 1;
+        true
     }
 
     fn assignable(&mut self, from: &Type, to: &Type) -> bool {
@@ -91,10 +109,7 @@ impl Unifier {
         }
 
         let is_assignable = match (from, to) {
-            (_, Type::Param(variable)) if self.bindings[*variable as usize].is_some() => {
-                self.bind(*variable, from)
-            }
-            (_, Type::Param(variable)) if self.bind(*variable, from) => true,
+            (_, Type::Param(variable)) => self.assignable_to_variable(from, *variable),
             (Type::Param(variable), _) => self.bind(*variable, to),
             _ if is_dynamic(from) || is_dynamic(to) => true,
             (Type::Null, other) | (other, Type::Null) => matches!(
@@ -118,6 +133,22 @@ impl Unifier {
 
         self.depth -= 1;
         is_assignable
+    }
+
+    fn assignable_to_variable(&mut self, from: &Type, variable: u32) -> bool {
+        let was_bound = self.bindings[variable as usize].is_some();
+        if self.bind(variable, from) {
+            return true;
+        }
+        if was_bound {
+            return false;
+        }
+
+        // An unbound variable cannot be bound to a type that contains it, so try the other direction.
+        match from {
+            Type::Param(other) => self.bind(*other, &Type::Param(variable)),
+            _ => is_dynamic(from),
+        }
     }
 
     fn bind(&mut self, variable: u32, checked: &Type) -> bool {

@@ -1,6 +1,6 @@
 //! The estimated cost of functions, and the sizes of their results.
 
-use super::size::{Entries, Facts, Path, Size};
+use super::size::{Entries, NodeEstimate, Path, Size};
 use crate::budget::{regex_cost, scaled, selector_cost, traversal};
 use crate::functions::{Function as F, Library, Overload, Shape};
 use crate::syntax::{Call, Expr, Kind, Literal};
@@ -9,16 +9,16 @@ use crate::types::{Opaque, Type};
 /// The cost of a call without its operands, and the size of its result.
 type Outcome = (u64, Option<Size>);
 
-pub(super) struct Estimate<'c, 'e> {
+pub(super) struct CallEstimator<'c, 'e> {
     pub(super) call: &'c Call,
     pub(super) expr: &'c Expr,
-    pub(super) operands: &'c [Facts<'e>],
+    pub(super) operands: &'c [NodeEstimate<'e>],
     pub(super) origin: Option<&'e Type>,
 }
 
-impl<'e> Estimate<'_, 'e> {
-    pub(super) fn facts(&self, operands_cost: u64) -> Facts<'e> {
-        let mut facts = Facts::costing(0);
+impl<'e> CallEstimator<'_, 'e> {
+    pub(super) fn estimate(&self, operands_cost: u64) -> NodeEstimate<'e> {
+        let mut estimate = NodeEstimate::with_cost(0);
         for overload in &self.call.overloads {
             let (cost, size) = match self.call.declaration.library {
                 Library::Operator | Library::Conversion => self.standard(*overload),
@@ -27,38 +27,38 @@ impl<'e> Estimate<'_, 'e> {
                 _ => self.kubernetes(*overload),
             };
 
-            facts.cost = facts.cost.max(cost);
+            estimate.cost = estimate.cost.max(cost);
             if let Some(size) = size {
-                facts.size = Some(facts.size.map_or(size, |known| known.union(size)));
+                estimate.size = Some(estimate.size.map_or(size, |known| known.union(size)));
             }
         }
-        facts.cost = facts.cost.saturating_add(operands_cost);
+        estimate.cost = estimate.cost.saturating_add(operands_cost);
 
         match (self.call.declaration.function, self.operands) {
             (F::Conditional, [condition, left, right]) => {
-                facts.cost = condition.cost.saturating_add(left.cost.max(right.cost));
-                facts.size = Some(left.size().union(right.size()));
-                facts.entries = Entries::union(left.entries, right.entries);
+                estimate.cost = condition.cost.saturating_add(left.cost.max(right.cost));
+                estimate.size = Some(left.size().union(right.size()));
+                estimate.entries = Entries::union(left.entries, right.entries);
             }
             (F::ToDyn, [inner]) => {
-                facts.size = inner.size;
-                facts.entries = inner.entries;
+                estimate.size = inner.size;
+                estimate.entries = inner.entries;
             }
-            (F::Add, [left, right]) => facts.entries = Entries::union(left.entries, right.entries),
+            (F::Add, [left, right]) => estimate.entries = Entries::union(left.entries, right.entries),
             (F::Index, [container, _]) if self.call.overloads.iter().any(takes_container) => {
-                facts.size = container.entries.map(|entries| entries.values);
-                facts.path = container.path.items(self.origin);
+                estimate.size = container.entries.map(|entries| entries.values);
+                estimate.path = container.path.items(self.origin);
             }
             _ => {}
         }
 
-        facts
+        estimate
     }
 
     fn standard(&self, overload: Overload) -> Outcome {
         let first = self.size(0);
         let second = self.size(1);
-        let is_text = matches!(overload.0, Shape::String | Shape::Bytes);
+        let is_text = matches!(overload.first, Shape::String | Shape::Bytes);
         let comparison = (traversal(first.max.min(second.max)), None);
 
         match self.call.declaration.function {
@@ -74,16 +74,16 @@ impl<'e> Estimate<'_, 'e> {
             F::NotEqual => comparison,
             F::Less | F::LessOrEqual | F::Greater | F::GreaterOrEqual if is_text => comparison,
             F::Add if is_text => (traversal(first.plus(second).max), Some(first.plus(second))),
-            F::Add if overload.0 == Shape::List => (1, Some(first.plus(second))),
-            F::In if overload.1 == Shape::List => (second.max, None),
-            F::ToBytes if overload.0 == Shape::String => {
+            F::Add if overload.first == Shape::List => (1, Some(first.plus(second))),
+            F::In if overload.last == Shape::List => (second.max, None),
+            F::ToBytes if overload.first == Shape::String => {
                 let size = Size {
                     max: first.max.wrapping_mul(4),
                     ..first
                 };
                 (traversal(first.max), Some(size))
             }
-            F::ToString if overload.0 == Shape::Bytes => {
+            F::ToString if overload.first == Shape::Bytes => {
                 let size = Size {
                     min: first.min / 4,
                     ..first
@@ -176,7 +176,7 @@ impl<'e> Estimate<'_, 'e> {
     fn kubernetes(&self, overload: Overload) -> Outcome {
         let first = self.size(0);
         let second = self.size(1);
-        let parsing = if overload.1 == Shape::String {
+        let parsing = if overload.last == Shape::String {
             traversal(second.max)
         } else {
             0
@@ -217,7 +217,7 @@ impl<'e> Estimate<'_, 'e> {
     }
 
     fn size(&self, index: usize) -> Size {
-        self.operands.get(index).map_or(Size::UNKNOWN, Facts::size)
+        self.operands.get(index).map_or(Size::UNKNOWN, NodeEstimate::size)
     }
 
     fn item_type(&self, index: usize) -> Option<&Type> {
@@ -248,7 +248,7 @@ impl<'e> Estimate<'_, 'e> {
 }
 
 fn takes_container(overload: &Overload) -> bool {
-    matches!(overload.0, Shape::List | Shape::Map)
+    matches!(overload.first, Shape::List | Shape::Map)
 }
 
 /// The outcome of a function that builds a list.

@@ -7,7 +7,7 @@
 mod calls;
 mod size;
 
-use size::{Entries, Facts, Path, Size};
+use size::{Entries, NodeEstimate, Path, Size};
 
 use crate::syntax::{Call, Expr, Kind, Literal, Selection};
 use crate::types::Type;
@@ -24,7 +24,7 @@ pub(crate) fn estimate(root: &Expr, variables: &[(String, Type)]) -> u64 {
 
 struct Estimator<'e> {
     variables: &'e [(String, Type)],
-    locals: Vec<Facts<'e>>,
+    locals: Vec<NodeEstimate<'e>>,
     origin: Option<&'e Type>,
 }
 
@@ -38,10 +38,10 @@ impl<'e> Estimator<'e> {
     }
 
     /// Boxed to keep the frames of the recursion small.
-    fn visit(&mut self, expr: &Expr) -> Box<Facts<'e>> {
-        let mut facts = match &expr.kind {
+    fn visit(&mut self, expr: &Expr) -> Box<NodeEstimate<'e>> {
+        let mut estimate = match &expr.kind {
             Kind::Loop(names) => self.iteration(expr, names.len()),
-            Kind::Bind(_) | Kind::MapOptional(..) => self.binding(expr),
+            Kind::Bind(_) | Kind::MapOptional { .. } => self.binding(expr),
             _ => {
                 let mut operands = Vec::new();
                 for operand in &expr.operands {
@@ -51,44 +51,44 @@ impl<'e> Estimator<'e> {
             }
         };
 
-        facts.complete(&expr.checked);
-        facts
+        estimate.complete(&expr.checked);
+        estimate
     }
 
-    fn combine(&self, expr: &Expr, operands: &[Facts<'e>]) -> Box<Facts<'e>> {
+    fn combine(&self, expr: &Expr, operands: &[NodeEstimate<'e>]) -> Box<NodeEstimate<'e>> {
         let inner = operands
             .iter()
             .fold(0, |sum: u64, operand| sum.saturating_add(operand.cost));
 
         Box::new(match &expr.kind {
-            Kind::Literal(Literal::String(text)) => Facts::sized(inner, text.chars().count()),
-            Kind::Literal(Literal::Bytes(bytes)) => Facts::sized(inner, bytes.len()),
-            Kind::Literal(Literal::Type(_)) => Facts {
+            Kind::Literal(Literal::String(text)) => NodeEstimate::sized(inner, text.chars().count()),
+            Kind::Literal(Literal::Bytes(bytes)) => NodeEstimate::sized(inner, bytes.len()),
+            Kind::Literal(Literal::Type(_)) => NodeEstimate {
                 path: Path::To(self.origin),
-                ..Facts::costing(inner.saturating_add(1))
+                ..NodeEstimate::with_cost(inner.saturating_add(1))
             },
-            Kind::Literal(_) => Facts::sized(inner, 1),
-            Kind::Variable(name) => Facts {
+            Kind::Literal(_) => NodeEstimate::sized(inner, 1),
+            Kind::Variable(name) => NodeEstimate {
                 path: Path::To(self.declared(name)),
-                ..Facts::costing(inner.saturating_add(1))
+                ..NodeEstimate::with_cost(inner.saturating_add(1))
             },
             Kind::Local(position) => {
                 let local = self.locals[*position];
-                Facts {
+                NodeEstimate {
                     cost: 1,
                     size: local.path.size().or(local.size),
                     ..local
                 }
             }
-            Kind::Select(_, Selection::Optional) => Facts::costing(inner.saturating_add(1)),
+            Kind::Select(_, Selection::Optional) => NodeEstimate::with_cost(inner.saturating_add(1)),
             Kind::Select(field, Selection::Required) => {
                 let cost = match &expr.operands[0].checked {
                     Type::Map(..) | Type::Object(_) => 1,
                     _ => 0,
                 };
-                Facts {
+                NodeEstimate {
                     path: operands[0].path.field(field, self.origin),
-                    ..Facts::costing(inner.saturating_add(cost))
+                    ..NodeEstimate::with_cost(inner.saturating_add(cost))
                 }
             }
             Kind::List(_) => {
@@ -97,9 +97,9 @@ impl<'e> Estimator<'e> {
                     keys: Size::exactly(1),
                     values: Size::of_all(operands, 1),
                 };
-                Facts {
+                NodeEstimate {
                     entries: Some(entries),
-                    ..Facts::sized(inner.saturating_add(10), operands.len())
+                    ..NodeEstimate::sized(inner.saturating_add(10), operands.len())
                 }
             }
             Kind::Map(_) => {
@@ -109,19 +109,24 @@ impl<'e> Estimator<'e> {
                     keys: Size::of_all(operands, 2),
                     values,
                 };
-                Facts {
+                NodeEstimate {
                     entries: Some(entries),
-                    ..Facts::sized(inner.saturating_add(30), operands.len() / 2)
+                    ..NodeEstimate::sized(inner.saturating_add(30), operands.len() / 2)
                 }
             }
-            Kind::Message(_) => Facts::costing(inner.saturating_add(40)),
-            Kind::Call(call) => self.call(call, expr, operands).facts(inner),
-            _ => Facts::costing(inner),
+            Kind::Message(_) => NodeEstimate::with_cost(inner.saturating_add(40)),
+            Kind::Call(call) => self.call(call, expr, operands).estimate(inner),
+            _ => NodeEstimate::with_cost(inner),
         })
     }
 
-    fn call<'c>(&self, call: &'c Call, expr: &'c Expr, operands: &'c [Facts<'e>]) -> calls::Estimate<'c, 'e> {
-        calls::Estimate {
+    fn call<'c>(
+        &self,
+        call: &'c Call,
+        expr: &'c Expr,
+        operands: &'c [NodeEstimate<'e>],
+    ) -> calls::CallEstimator<'c, 'e> {
+        calls::CallEstimator {
             call,
             expr,
             operands,
@@ -129,7 +134,7 @@ impl<'e> Estimator<'e> {
         }
     }
 
-    fn iteration(&mut self, expr: &Expr, variables: usize) -> Box<Facts<'e>> {
+    fn iteration(&mut self, expr: &Expr, variables: usize) -> Box<NodeEstimate<'e>> {
         let range = self.visit(&expr.operands[0]);
         let initial = self.visit(&expr.operands[1]);
 
@@ -161,19 +166,19 @@ impl<'e> Estimator<'e> {
         result
     }
 
-    fn declare_loop_variables(&mut self, range: &Facts<'e>, checked: &Type, variables: usize) {
+    fn declare_loop_variables(&mut self, range: &NodeEstimate<'e>, checked: &Type, variables: usize) {
         let is_list = range
             .entries
             .map_or(matches!(checked, Type::List(..)), |entries| entries.is_list);
-        let key = Facts {
+        let key = NodeEstimate {
             path: range.path.keys(self.origin),
             size: range.entries.map(|entries| entries.keys),
-            ..Facts::costing(0)
+            ..NodeEstimate::with_cost(0)
         };
-        let value = Facts {
+        let value = NodeEstimate {
             path: range.path.items(self.origin),
             size: range.entries.map(|entries| entries.values),
-            ..Facts::costing(0)
+            ..NodeEstimate::with_cost(0)
         };
 
         match variables {
@@ -183,10 +188,10 @@ impl<'e> Estimator<'e> {
         }
     }
 
-    fn binding(&mut self, expr: &Expr) -> Box<Facts<'e>> {
+    fn binding(&mut self, expr: &Expr) -> Box<NodeEstimate<'e>> {
         let value = self.visit(&expr.operands[0]);
         let local = match expr.kind {
-            Kind::MapOptional(..) => Facts::costing(0),
+            Kind::MapOptional { .. } => NodeEstimate::with_cost(0),
             _ => *value,
         };
 
@@ -198,9 +203,9 @@ impl<'e> Estimator<'e> {
         body.cost = body.cost.saturating_add(value.cost).saturating_add(10);
         body.path = Path::None;
 
-        if let Kind::MapOptional(_, is_flat) = expr.kind {
+        if let Kind::MapOptional { is_flat, .. } = expr.kind {
             let calls = if is_flat { 2 } else { 3 };
-            *body = Facts::costing(body.cost.saturating_add(value.cost).saturating_add(calls));
+            *body = NodeEstimate::with_cost(body.cost.saturating_add(value.cost).saturating_add(calls));
             if !size::is_scalar(&expr.checked) {
                 body.size = Some(Size::UNKNOWN);
             }

@@ -1,9 +1,9 @@
-//! What the estimate knows about the value of an expression.
+//! The sizes and costs that the estimator derives for each expression.
 
 use crate::types::Type;
 
 #[derive(Clone, Copy)]
-pub(super) struct Facts<'e> {
+pub(super) struct NodeEstimate<'e> {
     pub(super) cost: u64,
     pub(super) size: Option<Size>,
     pub(super) entries: Option<Entries>,
@@ -16,7 +16,7 @@ pub(super) struct Size {
     pub(super) max: u64,
 }
 
-/// The sizes of what a list or map contains, if it was built from literals.
+/// The sizes of the keys and values of a list or map that was built from literals.
 #[derive(Clone, Copy)]
 pub(super) struct Entries {
     pub(super) is_list: bool,
@@ -24,15 +24,16 @@ pub(super) struct Entries {
     pub(super) values: Size,
 }
 
+/// The position of a value within the declared variables, which provides its size bound.
 #[derive(Clone, Copy)]
 pub(super) enum Path<'e> {
     None,
-    /// With the declared type at its end, unless it has left the declarations.
+    /// Holds the declared type at the end of the path, or `None` if the path leads to an undeclared field.
     To(Option<&'e Type>),
 }
 
-impl Facts<'_> {
-    pub(super) fn costing(cost: u64) -> Self {
+impl NodeEstimate<'_> {
+    pub(super) fn with_cost(cost: u64) -> Self {
         Self {
             cost,
             size: None,
@@ -44,7 +45,7 @@ impl Facts<'_> {
     pub(super) fn sized(cost: u64, size: usize) -> Self {
         Self {
             size: Some(Size::exactly(size as u64)),
-            ..Self::costing(cost)
+            ..Self::with_cost(cost)
         }
     }
 
@@ -83,11 +84,11 @@ impl Size {
     }
 
     /// The union of the sizes of every `stride`-th item.
-    pub(super) fn of_all(items: &[Facts<'_>], stride: usize) -> Self {
+    pub(super) fn of_all(items: &[NodeEstimate<'_>], stride: usize) -> Self {
         items
             .iter()
             .step_by(stride)
-            .map(Facts::size)
+            .map(NodeEstimate::size)
             .reduce(Self::union)
             .unwrap_or(Self::exactly(0))
     }

@@ -1,4 +1,4 @@
-//! What the checker, the cost estimate and the evaluator know a function by.
+//! Function declarations, which the checker, the cost estimator and the evaluator share.
 
 #[derive(Debug)]
 pub(crate) struct Declaration {
@@ -26,7 +26,7 @@ pub(crate) enum Library {
     Authorization,
 }
 
-/// One paragraph for each [`Library`].
+/// All functions, grouped by [`Library`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[rustfmt::skip]
 pub(crate) enum Function {

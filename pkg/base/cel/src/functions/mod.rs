@@ -29,9 +29,12 @@ pub(crate) struct Signature {
     pub(crate) result: Type,
 }
 
-/// What the cost of a call depends on: the first and last parameter of a signature.
+/// The shapes of a signature's first and last parameter, which determine the cost of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Overload(pub(crate) Shape, pub(crate) Shape);
+pub(crate) struct Overload {
+    pub(crate) first: Shape,
+    pub(crate) last: Shape,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
@@ -84,10 +87,10 @@ impl Declaration {
 
 impl Signature {
     pub(crate) fn overload(&self) -> Overload {
-        Overload(
-            Shape::of(self.parameters.first()),
-            Shape::of(self.parameters.last()),
-        )
+        Overload {
+            first: Shape::of(self.parameters.first()),
+            last: Shape::of(self.parameters.last()),
+        }
     }
 }
 

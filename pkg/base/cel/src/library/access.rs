@@ -28,7 +28,10 @@ pub(crate) fn select<'a>(
         return Ok(Value::Bool(found.is_some()));
     }
 
-    meter.cost(u64::from(found.is_some() || !is_optional))?;
+    // Selecting an absent optional field is free.
+    let cost = if is_optional && found.is_none() { 0 } else { 1 };
+    meter.cost(cost)?;
+
     match found {
         _ if is_optional => Ok(Value::optional(found)),
         Some(value) => Ok(value),
@@ -36,7 +39,7 @@ pub(crate) fn select<'a>(
     }
 }
 
-/// No container can be indexed with a value of another type, not even with `[?key]`.
+/// Rejects a key whose type cannot index any container, even with `[?key]`.
 pub(crate) fn check_key(key: &Value<'_>) -> Result<()> {
     match key {
         Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::String(_) => Ok(()),
@@ -81,7 +84,7 @@ pub(super) fn index<'a>(
     }
 }
 
-/// The value that an item of a literal contributes. One that is marked with `?` must be an optional.
+/// The value that an item adds to a list or map literal, if any. An item marked with `?` must be an optional.
 fn contribution(value: Value<'_>, is_marked: bool) -> Result<Option<Value<'_>>> {
     match value {
         _ if !is_marked => Ok(Some(value)),

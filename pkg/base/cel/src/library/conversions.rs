@@ -107,8 +107,9 @@ pub(super) fn time_part<'a>(
         _ => return Err(EvalError::no_overload()),
     };
 
-    // An offset can lead into the year 10000, which `jiff` lacks. The calendar repeats after 400 years.
-    let cycles = i64::from(timestamp.seconds() > 0);
+    // An offset can reach the year 10000, which `jiff` does not support. The calendar repeats every 400 years, so
+    // late times are moved back by one cycle.
+    let cycles = if timestamp.seconds() > 0 { 1 } else { 0 };
     let time = timestamp.civil(offset - cycles * CALENDAR_CYCLE_SECONDS);
 
     Ok(Value::Int(match function {

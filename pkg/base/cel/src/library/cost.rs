@@ -6,7 +6,8 @@ use crate::functions::{Function as F, Library};
 use crate::syntax::Call;
 use crate::value::Value;
 
-/// Charges what depends on the arguments. Functions whose cost depends on their result charge that themselves.
+/// Charges the cost that depends on the arguments. Functions whose cost depends on their result charge it
+/// themselves.
 pub(super) fn charge(call: &Call, arguments: &[Value<'_>], meter: &mut Meter) -> Result<()> {
     let function = call.declaration.function;
     for argument in arguments {

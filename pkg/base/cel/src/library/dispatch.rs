@@ -72,10 +72,10 @@ fn accepts(signature: &Signature, arguments: &[Value<'_>]) -> bool {
             .parameters
             .iter()
             .zip(arguments)
-            .all(|(expected, value)| fits(expected, value))
+            .all(|(expected, value)| has_type(expected, value))
 }
 
-fn fits(expected: &Type, value: &Value<'_>) -> bool {
+fn has_type(expected: &Type, value: &Value<'_>) -> bool {
     expected
         .runtime_name()
         .is_none_or(|name| name == value.type_name())

@@ -117,7 +117,7 @@ impl Output<'_> {
         self.push(&text)
     }
 
-    /// A control character takes four bytes.
+    /// Quotes a string. Each control character grows from one byte to four.
     fn quote(&mut self, text: &str) -> Result<String> {
         let controls = text.bytes().filter(u8::is_ascii_control).count();
         self.meter.allocate(3 * controls)?;
@@ -143,7 +143,7 @@ impl Output<'_> {
             self.item(&key)?;
             keys.push((self.text.split_off(start), key));
         }
-        svcnet_sort::CompactSort::compact_sort_by(&mut keys[..], |left, right| left.0.cmp(&right.0));
+        svcnet_sort::CompactSort::compact_sort_by(&mut keys[..], |(left, _), (right, _)| left.cmp(right));
 
         self.push("{")?;
         for (index, (text, key)) in keys.iter().enumerate() {

@@ -22,8 +22,14 @@ pub(super) fn url<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -
     Ok(match function {
         F::Scheme => url.scheme.clone().into(),
         F::Host => url.host.clone().into(),
-        F::Hostname => url.hostname_and_port().0.to_owned().into(),
-        F::Port => url.hostname_and_port().1.to_owned().into(),
+        F::Hostname => {
+            let (hostname, _) = url.hostname_and_port();
+            hostname.to_owned().into()
+        }
+        F::Port => {
+            let (_, port) = url.hostname_and_port();
+            port.to_owned().into()
+        }
         F::EscapedPath => url.escaped_path().into(),
         F::Query => return query(url, meter),
         _ => return Err(EvalError::no_overload()),
@@ -45,7 +51,7 @@ fn query<'a>(url: &Url, meter: &mut Meter) -> Result<Value<'a>> {
     Ok(Value::Map(map))
 }
 
-/// Quantities and versions, which share the names of their comparisons.
+/// The functions of quantities and semantic versions, which have comparison functions of the same names.
 pub(super) fn measure<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
     if let [Value::String(text), rest @ ..] = arguments {
         return parse_measure(function, text, rest, meter);

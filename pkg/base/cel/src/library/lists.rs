@@ -52,10 +52,11 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
 
             Ok(Value::List(distinct))
         }
-        (F::SetContains, [Value::List(other)]) => Ok((!has_item(other, list, false, meter)?).into()),
-        (F::SetIntersects, [Value::List(other)]) => Ok(has_item(list, other, true, meter)?.into()),
+        (F::SetContains, [Value::List(other)]) => Ok(contains_all(list, other, meter)?.into()),
+        (F::SetIntersects, [Value::List(other)]) => Ok(contains_any(other, list, meter)?.into()),
         (F::SetEquivalent, [Value::List(other)]) => {
-            Ok((!has_item(other, list, false, meter)? && !has_item(list, other, false, meter)?).into())
+            let is_equivalent = contains_all(list, other, meter)? && contains_all(other, list, meter)?;
+            Ok(is_equivalent.into())
         }
         _ => Err(EvalError::no_overload()),
     }
@@ -71,10 +72,19 @@ pub(super) fn zero<'a>(checked: &Type) -> Value<'a> {
     }
 }
 
-/// Whether `list` has an item that is in `other`, or one that is not.
-fn has_item<'a>(list: &List<'a>, other: &List<'a>, is_in_other: bool, meter: &mut Meter) -> Result<bool> {
-    for index in 0..list.len() {
-        if contains(other, &list.get(index, meter)?, meter)? == is_in_other {
+fn contains_all<'a>(list: &List<'a>, items: &List<'a>, meter: &mut Meter) -> Result<bool> {
+    for index in 0..items.len() {
+        if !contains(list, &items.get(index, meter)?, meter)? {
+            return Ok(false);
+        }
+    }
+
+    Ok(true)
+}
+
+fn contains_any<'a>(list: &List<'a>, items: &List<'a>, meter: &mut Meter) -> Result<bool> {
+    for index in 0..items.len() {
+        if contains(list, &items.get(index, meter)?, meter)? {
             return Ok(true);
         }
     }
@@ -182,12 +192,13 @@ fn flatten<'a>(list: &List<'a>, depth: i64, items: &mut Vec<Value<'a>>, meter: &
 
 fn sort<'a>(list: &List<'a>, keys: &List<'a>, meter: &mut Meter) -> Result<Value<'a>> {
     let pairs: Vec<_> = keys.to_vec(meter)?.into_iter().zip(list.to_vec(meter)?).collect();
+    let key_type = pairs.first().map(|(key, _)| key.type_name());
     for (key, _) in &pairs {
         // Each key is compared about ten times: the cost of sorting limits the list to 707 items.
         if matches!(key, Value::String(_) | Value::Bytes(_)) {
             meter.work(key.size() as usize)?;
         }
-        if key.type_name() != pairs[0].0.type_name() {
+        if Some(key.type_name()) != key_type {
             fail!("list elements must have the same type");
         }
         match order(key, key, meter) {
@@ -199,8 +210,8 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>, meter: &mut Meter) -> Result<Value
 
     // The sort may panic unless the order is total, so the comparisons must not run out of budget.
     let mut sorted: Vec<_> = pairs.iter().collect();
-    sorted.compact_sort_by(|left, right| {
-        order(&left.0, &right.0, &mut Meter::new(u64::MAX)).unwrap_or(Ordering::Equal)
+    sorted.compact_sort_by(|(left, _), (right, _)| {
+        order(left, right, &mut Meter::new(u64::MAX)).unwrap_or(Ordering::Equal)
     });
 
     List::value(sorted.into_iter().map(|(_, item)| item.clone()).collect())

@@ -1,4 +1,4 @@
-//! The functions. Each one accounts for its work before it allocates, and as it iterates.
+//! The implementations of all functions. Each accounts for its work before it allocates, and as it iterates.
 
 mod access;
 mod authorization;

@@ -16,13 +16,13 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>]) -> Result<Value<'a>
         (F::ToIp, Value::String(text), _) => Extension::Ip(parse_ip(text)?).into(),
         (F::ToCidr, Value::String(text), _) => Extension::Cidr(parse_cidr(text)?).into(),
         (F::IsCanonical, Value::String(text), _) => (parse_ip(text)?.to_string() == **text).into(),
-        (_, _, Some(Extension::Ip(address))) => of_address(function, *address)?,
-        (_, _, Some(Extension::Cidr(network))) => of_network(function, *network, arguments.get(1))?,
+        (_, _, Some(Extension::Ip(address))) => address_method(function, *address)?,
+        (_, _, Some(Extension::Cidr(network))) => network_method(function, *network, arguments.get(1))?,
         _ => return Err(EvalError::no_overload()),
     })
 }
 
-fn of_address<'a>(function: F, address: IpAddr) -> Result<Value<'a>> {
+fn address_method<'a>(function: F, address: IpAddr) -> Result<Value<'a>> {
     Ok(match function {
         F::IpFamily => Value::Int(if address.is_ipv4() { 4 } else { 6 }),
         F::IsUnspecified => address.is_unspecified().into(),
@@ -54,7 +54,7 @@ fn is_global_unicast(address: IpAddr) -> bool {
     !(is_special || is_broadcast || is_link_local_unicast(address))
 }
 
-fn of_network<'a>(function: F, network: IpNet, argument: Option<&Value<'a>>) -> Result<Value<'a>> {
+fn network_method<'a>(function: F, network: IpNet, argument: Option<&Value<'a>>) -> Result<Value<'a>> {
     Ok(match (function, argument, argument.and_then(Value::extension)) {
         (F::ToIp, ..) => Extension::Ip(network.addr()).into(),
         (F::PrefixLength, ..) => Value::Int(network.prefix_len().into()),
@@ -73,7 +73,7 @@ fn parse_ip(text: &str) -> Result<IpAddr> {
         Ok(IpAddr::V6(_)) if !zone.is_empty() => {
             fail!("IP address {} with zone value is not allowed", quote(text))
         }
-        Ok(parsed) if address == text => unmapped(parsed, text),
+        Ok(parsed) if address == text => reject_ipv4_mapped(parsed, text),
         _ => fail!(
             "IP Address {} parse error during conversion from string: {}",
             quote(text),
@@ -129,7 +129,7 @@ fn parse_cidr(text: &str) -> Result<IpNet> {
         Err(error) => fail!("{PREFIX}: {PREFIX}: netip.ParsePrefix({}): {error}", quote(text)),
     };
 
-    match unmapped(network.addr(), text) {
+    match reject_ipv4_mapped(network.addr(), text) {
         Ok(_) => Ok(network),
         Err(error) => fail!("{PREFIX}: {error}"),
     }
@@ -147,7 +147,7 @@ fn parse_prefix(text: &str) -> Result<IpNet, ScalarError> {
     IpNet::new(address, length).map_err(|_| "prefix length out of range".into())
 }
 
-fn unmapped(address: IpAddr, text: &str) -> Result<IpAddr> {
+fn reject_ipv4_mapped(address: IpAddr, text: &str) -> Result<IpAddr> {
     if address.to_canonical() != address {
         fail!("IPv4-mapped IPv6 address {} is not allowed", quote(text));
     }

@@ -68,7 +68,7 @@ fn count_limit(count: i64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
-/// The byte at which a code point begins. The index after the last one is valid.
+/// The byte offset of the code point at `index`. The index after the last code point is valid too.
 fn position(text: &str, index: i64) -> Result<usize> {
     let mut positions = text
         .char_indices()
@@ -179,7 +179,7 @@ pub(super) fn search<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Con
         F::Matches => {
             let mut steps = meter.search_steps();
             let is_match = pattern.is_match_within(text, &mut steps);
-            Ok(meter.searched(&steps, is_match)?.into())
+            Ok(meter.charge_search(&steps, is_match)?.into())
         }
         F::Find => {
             let first = matches(pattern, text, 1, meter)?.pop();
@@ -202,7 +202,7 @@ fn matches<'a>(pattern: &Pattern, text: &str, limit: usize, meter: &mut Meter) -
         copied.is_ok() && items.len() < limit
     });
 
-    meter.searched(&steps, searched)?;
+    meter.charge_search(&steps, searched)?;
     copied?;
     Ok(items)
 }

@@ -62,7 +62,9 @@ fn hexadecimal(text: &str) -> Option<f64> {
             mantissa = (mantissa << 4) | digit;
         } else {
             // Further digits only decide how a tie is rounded.
-            mantissa |= u64::from(digit != 0);
+            if digit != 0 {
+                mantissa |= 1;
+            }
             exponent += 4;
         }
     }

@@ -57,7 +57,7 @@ impl Format {
         }
     }
 
-    /// The problems of a text.
+    /// Returns a message for each way in which a text violates the format.
     pub(crate) fn validate(self, text: &str) -> Vec<String> {
         let masked;
         let mut text = text;

@@ -84,7 +84,7 @@ impl Quantity {
             let dropped = (places.unsigned_abs() as usize).min(self.digits.len());
             let kept = self.digits.split_off(dropped);
             let is_inexact = self.digits.iter().any(|digit| *digit != 0);
-            self.digits = add(&kept, &[u8::from(is_inexact)], 1);
+            self.digits = add(&kept, if is_inexact { &[1] } else { &[0] }, 1);
         } else if !self.digits.is_empty() {
             self.digits = [&vec![0; places as usize][..], &self.digits].concat();
         }

@@ -14,6 +14,13 @@ pub struct Semver {
     prerelease: String,
 }
 
+/// A dot-separated part of a prerelease. Numeric identifiers precede the others.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Identifier<'a> {
+    Numeric(u64),
+    Alphanumeric(&'a str),
+}
+
 impl Semver {
     pub(crate) fn parse(text: &str) -> Result<Self, ScalarError> {
         if text.is_empty() {
@@ -77,11 +84,11 @@ impl Semver {
             .then_with(|| self.identifiers().cmp(other.identifiers()))
     }
 
-    /// The parts of the prerelease. Numeric ones are `Ok`, so that they precede the others.
-    fn identifiers(&self) -> impl Iterator<Item = Result<u64, &str>> {
-        self.prerelease
-            .split('.')
-            .map(|part| part.parse().map_err(|_| part))
+    fn identifiers(&self) -> impl Iterator<Item = Identifier<'_>> {
+        self.prerelease.split('.').map(|part| match part.parse() {
+            Ok(number) => Identifier::Numeric(number),
+            Err(_) => Identifier::Alphanumeric(part),
+        })
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn quote(text: &str) -> String {
     quoted + "\""
 }
 
-/// What follows the backslash, if Go has a short escape sequence for the character.
+/// The character after the backslash, if Go has a short escape sequence for `c`.
 pub(crate) fn escape_letter(c: char) -> Option<char> {
     Some(match c {
         '\x07' => 'a',
@@ -63,7 +63,7 @@ pub(crate) enum Piece<'t> {
     Clause(char, usize),
 }
 
-/// Consumes the first piece of a template that is not empty.
+/// Consumes the first piece of a template. The template must not be empty.
 pub(crate) fn next_piece<'t>(rest: &mut &'t str) -> Result<Piece<'t>, ScalarError> {
     const PREFIX: &str = "could not parse formatting clause";
 
@@ -93,7 +93,7 @@ pub(crate) fn next_piece<'t>(rest: &mut &'t str) -> Result<Piece<'t>, ScalarErro
     }
 }
 
-/// Also returns the text after the digits.
+/// Returns the precision and the text after its digits.
 fn parse_precision(text: &str) -> Result<(usize, &str), &'static str> {
     let end = text
         .find(|c: char| !c.is_ascii_digit())
@@ -106,30 +106,51 @@ fn parse_precision(text: &str) -> Result<(usize, &str), &'static str> {
     Ok((precision, rest))
 }
 
+/// The run-time names of the types that `%s` accepts.
+const STRING_CLAUSE_TYPES: [&str; 12] = [
+    "string",
+    "bool",
+    "bytes",
+    "int",
+    "uint",
+    "double",
+    "map",
+    "list",
+    "type",
+    "null_type",
+    "google.protobuf.Duration",
+    "google.protobuf.Timestamp",
+];
+
 /// Checks that a verb applies to the type with this run-time name.
 pub(crate) fn check_clause(verb: char, type_name: &str) -> Result<(), ScalarError> {
-    let (accepted, rule) = match verb {
-        'd' => ("int uint", "decimal clause can only be used on integers"),
-        'o' => ("int uint", "octal clause can only be used on integers"),
+    let (accepted, rule): (&[&str], &str) = match verb {
+        'd' => (&["int", "uint"], "decimal clause can only be used on integers"),
+        'o' => (&["int", "uint"], "octal clause can only be used on integers"),
         'b' => (
-            "int uint bool",
+            &["int", "uint", "bool"],
             "only integers and bools can be formatted as binary",
         ),
         'x' | 'X' => (
-            "int uint string bytes",
+            &["int", "uint", "string", "bytes"],
             "only integers, byte buffers, and strings can be formatted as hex",
         ),
-        'f' => ("double string", "fixed-point clause can only be used on doubles"),
-        'e' => ("double string", "scientific clause can only be used on doubles"),
+        'f' => (
+            &["double", "string"],
+            "fixed-point clause can only be used on doubles",
+        ),
+        'e' => (
+            &["double", "string"],
+            "scientific clause can only be used on doubles",
+        ),
         _ => (
-            "string bool bytes int uint double map list type null_type google.protobuf.Duration \
-             google.protobuf.Timestamp",
+            &STRING_CLAUSE_TYPES,
             "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, durations, \
              and timestamps",
         ),
     };
 
-    if !accepted.split(' ').any(|name| name == type_name) {
+    if !accepted.contains(&type_name) {
         return Err(format!("error during formatting: {rule}, was given {type_name}").into());
     }
     Ok(())

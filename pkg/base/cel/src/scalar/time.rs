@@ -155,8 +155,8 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
     let mut total: i128 = 0;
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let unit;
-        (unit, rest) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        rest = after;
         let unit = i128::from(match unit {
             "ns" => 1,
             "us" | "µs" | "μs" => 1000,
@@ -188,20 +188,38 @@ fn is_numeric(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
+struct DurationUnit {
+    abbreviations: &'static [&'static str],
+    /// The prefix of the unit's long names.
+    prefix: &'static str,
+    nanoseconds: i64,
+}
+
+const fn unit(
+    abbreviations: &'static [&'static str],
+    prefix: &'static str,
+    nanoseconds: i64,
+) -> DurationUnit {
+    DurationUnit {
+        abbreviations,
+        prefix,
+        nanoseconds,
+    }
+}
+
+const UNITS: [DurationUnit; 8] = [
+    unit(&["ns"], "nano", 1),
+    unit(&["us", "µs"], "micro", 1000),
+    unit(&["ms"], "milli", 1_000_000),
+    unit(&["s"], "sec", SECOND),
+    unit(&["m"], "min", 60 * SECOND),
+    unit(&["h", "hr"], "hour", 3600 * SECOND),
+    unit(&["d"], "day", 86_400 * SECOND),
+    unit(&["w", "wk"], "week", 604_800 * SECOND),
+];
+
 /// The format `duration` of a schema, which also allows `3 days` and `1w`.
 pub(crate) fn parse_schema_duration(text: &str) -> Option<i64> {
-    // The abbreviations of each unit, and the prefix of its long names.
-    const UNITS: [(&str, &str, i64); 8] = [
-        ("ns", "nano", 1),
-        ("us µs", "micro", 1000),
-        ("ms", "milli", 1_000_000),
-        ("s", "sec", SECOND),
-        ("m", "min", 60 * SECOND),
-        ("h hr", "hour", 3600 * SECOND),
-        ("d", "day", 86_400 * SECOND),
-        ("w wk", "week", 604_800 * SECOND),
-    ];
-
     if let Some(nanoseconds) = parse_duration(text) {
         return Some(nanoseconds);
     }
@@ -215,9 +233,10 @@ pub(crate) fn parse_schema_duration(text: &str) -> Option<i64> {
         rest = after.trim_start_matches(|c: char| c.is_ascii_alphabetic() || c == 'µ');
 
         let name = after[..after.len() - rest.len()].to_ascii_lowercase();
-        for (short, long, unit) in UNITS {
-            if short.split(' ').any(|short| short == name) || name.starts_with(long) {
-                total = Some(total.unwrap_or(0).checked_add(count.checked_mul(unit)?)?);
+        for unit in &UNITS {
+            if unit.abbreviations.contains(&name.as_str()) || name.starts_with(unit.prefix) {
+                let nanoseconds = count.checked_mul(unit.nanoseconds)?;
+                total = Some(total.unwrap_or(0).checked_add(nanoseconds)?);
             }
         }
     }

@@ -9,13 +9,20 @@ use super::text::quote;
 pub struct Url {
     pub(crate) scheme: String,
     user: String,
-    /// With the port.
+    /// The host, including the port.
     pub(crate) host: String,
-    /// As written, like the remaining parts.
+    /// This field and the following ones keep their percent-encoding.
     path: String,
     opaque: String,
     query: String,
     fragment: String,
+}
+
+/// The Go function to emulate.
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Parse,
+    ParseRequestUri,
 }
 
 impl Url {
@@ -25,7 +32,7 @@ impl Url {
 
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
         unescape(fragment).map_err(|error| parse_error(text, &error))?;
-        let mut url = Self::parse_parts(rest, false).map_err(|error| parse_error(text, &error))?;
+        let mut url = Self::parse_parts(rest, Mode::Parse).map_err(|error| parse_error(text, &error))?;
         url.fragment = fragment.into();
 
         Ok(url)
@@ -33,13 +40,13 @@ impl Url {
 
     /// Like `ParseRequestURI`, for which `#` is an ordinary character.
     pub(crate) fn check(text: &str) -> Result<(), ScalarError> {
-        match Self::parse_parts(text, true) {
+        match Self::parse_parts(text, Mode::ParseRequestUri) {
             Ok(_) => Ok(()),
             Err(error) => Err(parse_error(text, &error)),
         }
     }
 
-    fn parse_parts(text: &str, is_request: bool) -> Result<Self, ScalarError> {
+    fn parse_parts(text: &str, mode: Mode) -> Result<Self, ScalarError> {
         if text.bytes().any(|byte| byte.is_ascii_control()) {
             return Err("net/url: invalid control character in URL".into());
         }
@@ -74,13 +81,17 @@ impl Url {
         }
 
         if let Some(rest) = path.strip_prefix("//")
-            && (!scheme.is_empty() || !(is_request || rest.starts_with('/')))
+            && (!scheme.is_empty() || (mode == Mode::Parse && !rest.starts_with('/')))
         {
-            let authority;
-            (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            let (authority, after) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            path = after;
+
             let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
             url.host = parse_host(host)?;
-            if !user.bytes().all(|byte| is_among(byte, "-._:~!$&'()*+,;=%@")) {
+            if !user
+                .bytes()
+                .all(|byte| is_alphanumeric_or(byte, "-._:~!$&'()*+,;=%@"))
+            {
                 return Err("net/url: invalid userinfo".into());
             }
             url.user = lossy(&unescape(user)?);
@@ -118,14 +129,14 @@ impl Url {
         if self
             .path
             .bytes()
-            .all(|byte| is_among(byte, "-_.~$&+,/:;=@!'()*[]%"))
+            .all(|byte| is_alphanumeric_or(byte, "-_.~$&+,/:;=@!'()*[]%"))
         {
             return self.path.clone();
         }
 
         let mut escaped = String::new();
         for byte in unescape(&self.path).unwrap_or_default() {
-            if is_among(byte, "-_.~$&+,/:;=@") {
+            if is_alphanumeric_or(byte, "-_.~$&+,/:;=@") {
                 escaped.push(byte.into());
             } else {
                 let _ = write!(escaped, "%{byte:02X}");
@@ -152,7 +163,8 @@ fn parse_error(url: &str, cause: &ScalarError) -> ScalarError {
 }
 
 fn is_scheme(text: &str) -> bool {
-    text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.bytes().all(|byte| is_among(byte, "+-."))
+    text.starts_with(|c: char| c.is_ascii_alphabetic())
+        && text.bytes().all(|byte| is_alphanumeric_or(byte, "+-."))
 }
 
 /// An empty port is valid.
@@ -181,7 +193,7 @@ fn parse_host(host: &str) -> Result<String, ScalarError> {
         {
             return Err(format!("invalid URL escape {}", quote(escape)).into());
         }
-        if byte.is_ascii() && !is_among(byte, "-_.~!$&'()*+,;=:[]<>\"%") {
+        if byte.is_ascii() && !is_alphanumeric_or(byte, "-_.~!$&'()*+,;=:[]<>\"%") {
             return Err(format!("invalid character {} in host name", quote(&host[index..=index])).into());
         }
     }
@@ -199,7 +211,7 @@ fn parse_host(host: &str) -> Result<String, ScalarError> {
 }
 
 /// Whether the byte is a letter, a digit, or one of the symbols.
-fn is_among(byte: u8, symbols: &str) -> bool {
+fn is_alphanumeric_or(byte: u8, symbols: &str) -> bool {
     byte.is_ascii_alphanumeric() || symbols.as_bytes().contains(&byte)
 }
 

@@ -1,4 +1,4 @@
-//! Tokens, according to CEL's grammar.
+//! Splits source text into the tokens of CEL's grammar.
 
 use std::fmt;
 
@@ -24,7 +24,7 @@ pub(super) struct Token<'s> {
 }
 
 enum TokenError<'s> {
-    /// With the text at which no token begins.
+    /// No token starts with this text.
     Unrecognized(&'s str),
     /// A number that is out of range for the type with this name.
     InvalidLiteral(&'static str),
@@ -42,7 +42,7 @@ impl fmt::Display for TokenError<'_> {
     }
 }
 
-/// A class with the length of the token.
+/// The class of a token and its length in bytes.
 type Scanned<'s> = Result<(Class, usize), TokenError<'s>>;
 
 /// The last token is [`Class::End`].
@@ -121,7 +121,7 @@ fn symbol(rest: &str) -> Scanned<'_> {
     Err(TokenError::Unrecognized(&rest[..end]))
 }
 
-/// 0 beyond the end.
+/// The byte at `index`, or 0 beyond the end.
 fn byte_at(text: &str, index: usize) -> u8 {
     text.as_bytes().get(index).copied().unwrap_or(0)
 }
@@ -217,7 +217,7 @@ fn quoted<'s>(source: &'s str, prefix: &str) -> Scanned<'s> {
     Ok((Class::Literal(literal), length))
 }
 
-/// Decodes what follows a backslash, and returns its length.
+/// Decodes the escape sequence after a backslash. Returns the character and the length of the sequence.
 fn escape_sequence(rest: &str, is_bytes: bool) -> Option<(char, usize)> {
     let (digits, radix) = match rest.chars().next()? {
         'a' => return Some(('\x07', 1)),

@@ -38,7 +38,16 @@ pub(super) fn expand(
         (true, "sortBy", 3) => (Macro::SortBy, 1),
         (true, "optMap", 3) => (Macro::MapOptional { is_flat: false }, 1),
         (true, "optFlatMap", 3) => (Macro::MapOptional { is_flat: true }, 1),
-        _ => return Expr::new(Kind::Apply(name.into(), is_member), offset, operands),
+        _ => {
+            return Expr::new(
+                Kind::Apply {
+                    name: name.into(),
+                    is_member,
+                },
+                offset,
+                operands,
+            );
+        }
     };
 
     let mut names: Vec<Box<str>> = Vec::new();
@@ -65,7 +74,10 @@ pub(super) fn expand(
     let builder = Builder { offset, names };
     match found {
         Macro::MapOptional { is_flat } => Expr::new(
-            Kind::MapOptional(builder.names[0].clone(), is_flat),
+            Kind::MapOptional {
+                name: builder.names[0].clone(),
+                is_flat,
+            },
             offset,
             operands,
         ),
@@ -120,7 +132,7 @@ impl Builder {
                 condition = self.apply("@not_strictly_false", vec![undecided])?;
 
                 let step = Expr::new(
-                    Kind::Logical(decisive),
+                    Kind::Logical { decisive },
                     self.offset,
                     vec![self.accumulator(), body],
                 )?;
@@ -169,7 +181,10 @@ impl Builder {
     fn sort_by(&self, list: Expr, key: Expr) -> Result<Expr, Issue> {
         const INPUT: &str = "@input";
         let keys = self.iteration(Macro::ToList, self.name(INPUT), None, key)?;
-        let function = Kind::Apply("@sortByAssociatedKeys".into(), true);
+        let function = Kind::Apply {
+            name: "@sortByAssociatedKeys".into(),
+            is_member: true,
+        };
         let sorted = Expr::new(function, self.offset, vec![self.name(INPUT), keys])?;
         Expr::new(Kind::Bind(INPUT.into()), self.offset, vec![list, sorted])
     }

@@ -1,4 +1,4 @@
-//! From source text to a tree in which macros are expanded.
+//! Parses source text into a syntax tree, and expands its macros.
 
 mod lexer;
 mod macros;

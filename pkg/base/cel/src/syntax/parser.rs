@@ -29,7 +29,7 @@ pub(crate) fn parse(source: &str) -> Result<Expr, CompileError> {
         depth: 0,
     };
 
-    match parser.whole() {
+    match parser.parse_to_end() {
         Ok(root) => Ok(*root),
         Err(issue) => Err(CompileError::new(source, vec![issue])),
     }
@@ -58,7 +58,7 @@ fn precedence(symbol: &str) -> Option<u8> {
 
 #[expect(clippy::boxed_local, reason = "see `Parsed`")]
 impl<'s> Parser<'s> {
-    fn whole(&mut self) -> Parsed {
+    fn parse_to_end(&mut self) -> Parsed {
         let root = self.expression()?;
         match self.peek(0).class {
             Class::End => Ok(root),
@@ -112,15 +112,23 @@ impl<'s> Parser<'s> {
         let symbol = self.peek(0).text;
         let offset = self.advance();
         let kind = match symbol {
-            "&&" | "||" => Kind::Logical(symbol == "||"),
-            "in" => Kind::Apply("@in".into(), false),
-            _ => Kind::Apply(format!("_{symbol}_").into(), false),
+            "&&" | "||" => Kind::Logical {
+                decisive: symbol == "||",
+            },
+            "in" => Kind::Apply {
+                name: "@in".into(),
+                is_member: false,
+            },
+            _ => Kind::Apply {
+                name: format!("_{symbol}_").into(),
+                is_member: false,
+            },
         };
 
         let mut operands = vec![*left];
         loop {
             operands.push(*self.binary(level + 1)?);
-            if !matches!(kind, Kind::Logical(_)) || !self.accept(symbol) {
+            if !matches!(kind, Kind::Logical { .. }) || !self.accept(symbol) {
                 return node(kind, offset, operands);
             }
         }
@@ -182,7 +190,7 @@ impl<'s> Parser<'s> {
         Expr::apply(function, offset, vec![*operand, *index]).map(Box::new)
     }
 
-    /// `operands` has the receiver, if there is one.
+    /// Parses the arguments of a call. `operands` already contains the receiver, if there is one.
     fn call(&mut self, name: &str, mut operands: Vec<Expr>) -> Parsed {
         let is_member = !operands.is_empty();
         let offset = self.advance();
@@ -318,11 +326,11 @@ impl<'s> Parser<'s> {
 
     fn literal(&mut self) -> Parsed {
         let offset = self.peek(0).offset;
-        let sign: i8 = if self.is_negative_number() && self.accept("-") {
-            -1
-        } else {
-            1
-        };
+        let is_negative = self.is_negative_number();
+        if is_negative {
+            self.advance();
+        }
+        let sign: i8 = if is_negative { -1 } else { 1 };
 
         let literal = match &self.peek(0).class {
             Class::Integer(magnitude) => match i64::try_from(i128::from(*magnitude) * i128::from(sign)) {
@@ -361,7 +369,7 @@ impl<'s> Parser<'s> {
         &self.tokens[(self.position + ahead).min(self.tokens.len() - 1)]
     }
 
-    /// Returns the offset of the token that it consumed.
+    /// Consumes the next token, and returns its offset.
     fn advance(&mut self) -> u32 {
         let offset = self.peek(0).offset;
         self.position += 1;

@@ -8,7 +8,7 @@ use crate::error::Issue;
 use crate::functions::{Declaration, Overload};
 use crate::types::Type;
 
-/// The variable in which a loop collects its result. No source text can spell it.
+/// The variable in which a loop collects its result. It is not a valid identifier, so it cannot collide.
 pub(crate) const ACCUMULATOR: &str = "@result";
 /// As in cel-go. Every pass over the tree recurses this deep.
 pub(super) const HEIGHT_MAX: u8 = 250;
@@ -36,24 +36,34 @@ pub(crate) enum Kind {
     /// A variable of a macro, by its position among those in scope, outermost first.
     Local(usize),
     Select(Box<str>, Selection),
-    /// Before checking. If the flag is set, the first operand is the receiver.
-    Apply(Box<str>, bool),
+    /// A call before checking. With `is_member`, the first operand is the receiver.
+    Apply {
+        name: Box<str>,
+        is_member: bool,
+    },
     Call(Box<Call>),
-    /// `&&` or `||` of any number of operands. The flag is the value that decides the result: true for `||`.
-    Logical(bool),
-    /// With a flag for each item that is marked with `?`.
+    /// `&&` or `||` of any number of operands. An operand with the `decisive` value determines the result: it is
+    /// true for `||`.
+    Logical {
+        decisive: bool,
+    },
+    /// A list literal. Each flag is whether the item is marked with `?`.
     List(Box<[bool]>),
-    /// Keys and values alternate. With a flag for each entry that is marked with `?`.
+    /// A map literal, whose operands alternate between keys and values. Each flag is whether the entry is marked
+    /// with `?`.
     Map(Box<[bool]>),
     /// `Name{field: value}`. The operands are the values of the fields.
     Message(Box<Message>),
-    /// With its one or two variables. The operands are the range, the initial accumulator, the condition, the step
-    /// and the result.
+    /// A comprehension with its one or two variables. The operands are the range, the initial accumulator, the
+    /// condition, the step and the result.
     Loop(Box<[Box<str>]>),
     /// Evaluates the second operand, with a variable for the first.
     Bind(Box<str>),
-    /// `optMap`, or `optFlatMap` if the flag is set.
-    MapOptional(Box<str>, bool),
+    /// `optMap`, or `optFlatMap` with `is_flat`.
+    MapOptional {
+        name: Box<str>,
+        is_flat: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -97,13 +107,13 @@ pub(crate) struct Initializer {
 pub(crate) struct Call {
     pub(crate) declaration: &'static Declaration,
     pub(crate) is_member: bool,
-    /// The step of a macro, which extends a list or map.
+    /// Whether the call is the step of a macro, which extends a list or map.
     pub(crate) updates_accumulator: bool,
-    /// The conversion of a constant.
+    /// Whether the call converts a constant, which has no run-time cost.
     pub(crate) is_free: bool,
     /// The checked type of the result.
     pub(crate) result: Type,
-    /// Those that the types of the operands allow.
+    /// The overloads that match the types of the operands.
     pub(crate) overloads: Vec<Overload>,
     /// The compiled regular expression, if it is a literal.
     pub(crate) pattern: Option<Pattern>,
@@ -139,7 +149,14 @@ impl Expr {
     }
 
     pub(super) fn apply(function: &str, offset: u32, operands: Vec<Self>) -> Result<Self, Issue> {
-        Self::new(Kind::Apply(function.into(), false), offset, operands)
+        Self::new(
+            Kind::Apply {
+                name: function.into(),
+                is_member: false,
+            },
+            offset,
+            operands,
+        )
     }
 
     pub(crate) fn string(&self) -> Option<&str> {

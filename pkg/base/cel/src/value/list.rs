@@ -14,7 +14,7 @@ pub struct List<'a>(Storage<'a>);
 
 #[derive(Clone)]
 enum Storage<'a> {
-    /// With the type of the list, not of its items.
+    /// The type is that of the whole list, not of its items.
     Json(&'a [Json], &'a Type),
     Built(Rc<Built<'a>>),
 }

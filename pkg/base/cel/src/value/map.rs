@@ -18,7 +18,8 @@ type JsonObject = serde_json::Map<String, Json>;
 pub trait Fields<'a> {
     fn names(&self) -> Vec<&'a str>;
 
-    /// Called for each selection, so cache what is expensive. It may evaluate other programs.
+    /// Called for each selection, so implementations should cache expensive results. It may evaluate other
+    /// programs.
     fn field(&self, name: &str) -> Result<Option<Value<'a>>, EvalError>;
 }
 
@@ -136,7 +137,7 @@ impl<'a> Map<'a> {
                     Some(json) => Value::read(json, declared, meter).map(Some),
                 }
             }
-            Storage::Lazy(fields) => meter.wait_for(|| fields.field(name)),
+            Storage::Lazy(fields) => meter.suspend_for(|| fields.field(name)),
             _ => self.property(name, meter),
         }
     }
@@ -162,7 +163,7 @@ impl<'a> Map<'a> {
                 let key = Key::String(Text::Shared(name.into()));
                 Ok(built.entries.get(&key).map(|(_, value)| value.clone()))
             }
-            Storage::Lazy(fields) => meter.wait_for(|| fields.field(name)),
+            Storage::Lazy(fields) => meter.suspend_for(|| fields.field(name)),
         }
     }
 
@@ -212,6 +213,7 @@ impl<'a> Map<'a> {
 
         let built = Rc::make_mut(built);
         built.depth = value.enclosing_depth()?.max(built.depth);
-        Ok(built.entries.insert(normalized, (key, value)).is_none())
+        let previous = built.entries.insert(normalized, (key, value));
+        Ok(previous.is_none())
     }
 }

@@ -182,7 +182,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The allocation of a new value, apart from its text or items, for which functions account themselves.
+    /// The bytes that a new value allocates, excluding its text or items. Functions account for those themselves.
     pub(crate) fn header_bytes(&self) -> usize {
         // Two reference counts, and the rounding of the allocator.
         const OVERHEAD: usize = 32;
