@@ -75,7 +75,7 @@ impl Address {
     }
 }
 
-fn is_lasting(message: &AddressMessage) -> bool {
+fn is_stable(message: &AddressMessage) -> bool {
     let flags = message.header.flags;
     let is_expiring =
         flags.contains(AddressHeaderFlags::Deprecated) && !flags.contains(AddressHeaderFlags::Permanent);
@@ -105,7 +105,7 @@ impl<S: Socket> Rtnl<S> {
         message.header.index = link.unwrap_or(0);
         let what = link.map_or("all links".to_string(), |link| format!("dev #{link}"));
         let message = RouteNetlinkMessage::GetAddress(message);
-        self.dump(("list addresses of", what), message, |answer| match answer {
+        self.dump(("list addresses of", what), message, |response| match response {
             RouteNetlinkMessage::NewAddress(m) => Address::from_message(&m),
             _ => None,
         })
@@ -118,8 +118,8 @@ impl<S: Socket> Rtnl<S> {
         self.dump(
             ("list addresses of", "all links"),
             message,
-            |answer| match answer {
-                RouteNetlinkMessage::NewAddress(m) if is_lasting(&m) => Address::from_message(&m),
+            |response| match response {
+                RouteNetlinkMessage::NewAddress(m) if is_stable(&m) => Address::from_message(&m),
                 _ => None,
             },
         )
@@ -150,9 +150,9 @@ impl<S: Socket> Rtnl<S> {
         let message = RouteNetlinkMessage::GetAddress(message);
 
         self.run(|mut rt| async move {
-            let about = ("list addresses of", "all links");
+            let context = ("list addresses of", "all links");
             let links = rt
-                .dump(about, message, |answer| match answer {
+                .dump(context, message, |response| match response {
                     RouteNetlinkMessage::NewAddress(m) if is_autoconfigured(&m) => Some(m.header.index),
                     _ => None,
                 })

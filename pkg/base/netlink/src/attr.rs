@@ -93,7 +93,7 @@ impl<'a> Reader<'a> {
 
     /// The value of the first attribute of a type.
     pub(crate) fn find(&self, kind: u16) -> Option<&'a [u8]> {
-        // The inherent method shadows that of `Iterator`.
+        // The inherent `find` shadows `Iterator::find`.
         let (_, value) = Iterator::find(&mut self.clone(), |(found, _)| *found == kind)?;
         Some(value)
     }
@@ -126,14 +126,12 @@ impl<'a> Iterator for Reader<'a> {
     type Item = (u16, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let &[a, b, c, d, ..] = self.bytes else {
-            return None;
-        };
-
-        let length = usize::from(u16::from_ne_bytes([a, b]));
+        let length = usize::from(u16_at(self.bytes, 0)?);
+        let kind = u16_at(self.bytes, 2)? & TYPE_MASK;
         let value = self.bytes.get(HEADER..length)?;
+
         self.bytes = self.bytes.get(length.next_multiple_of(4)..).unwrap_or(&[]);
-        Some((u16::from_ne_bytes([c, d]) & TYPE_MASK, value))
+        Some((kind, value))
     }
 }
 

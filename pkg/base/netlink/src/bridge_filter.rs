@@ -58,7 +58,7 @@ impl BridgeFilter {
 impl<S: Socket> Rtnl<S> {
     pub fn bridge_filters(&mut self) -> Answer<'_, S, Vec<BridgeFilter>> {
         let message = RouteNetlinkMessage::GetLink(LinkMessage::default());
-        self.dump(("list", "bridges"), message, |answer| match answer {
+        self.dump(("list", "bridges"), message, |response| match response {
             RouteNetlinkMessage::NewLink(m) => BridgeFilter::from_message(&m),
             _ => None,
         })

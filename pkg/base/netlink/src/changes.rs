@@ -1,7 +1,7 @@
 //! Notifications that [`crate::monitor`] does not report: routes of all tables and types, routing rules,
 //! bridge FDB entries, and deletions inside other network namespaces.
 //!
-//! Like those, they only trigger reconciliation.
+//! These notifications only trigger reconciliation, because the kernel may drop some.
 
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -87,9 +87,9 @@ impl AnyRoute {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notification {
-    /// What a [`Monitor`](crate::monitor::Monitor) would report.
+    /// An event that a [`Monitor`](crate::monitor::Monitor) would also report.
     Event(Event),
-    /// Any route. Those of the main table are also reported as an [`Event`].
+    /// A route of any table. Routes of the main table are also reported as an [`Event`].
     Route(ChangeKind, AnyRoute),
     /// A routing rule, with the table that it selects.
     Rule(ChangeKind, u32),

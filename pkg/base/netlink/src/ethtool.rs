@@ -1,5 +1,4 @@
-//! Checksum offload of links. Constants as in
-//! `include/uapi/linux/ethtool.h`.
+//! Checksum offload of links. Constants are from `include/uapi/linux/ethtool.h`.
 
 use std::io;
 use std::mem;

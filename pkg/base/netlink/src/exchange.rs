@@ -84,13 +84,13 @@ impl Exchange {
     }
 
     /// Assigns sequence numbers to the messages in `bytes` and sends them in one call. Passes each response
-    /// to `until`, with the index of its request, until `until` breaks.
+    /// to `on_response`, with the index of its request, until that breaks.
     pub(crate) fn transact<T>(
         &mut self,
         bytes: &mut [u8],
-        mut until: impl FnMut(usize, &RawMessage<'_>) -> ControlFlow<T>,
+        mut on_response: impl FnMut(usize, &RawMessage<'_>) -> ControlFlow<T>,
     ) -> Result<T, Failure> {
-        let (first, count) = self.number(bytes);
+        let (first, count) = self.assign_sequence_numbers(bytes);
         self.send(bytes)?;
 
         loop {
@@ -99,7 +99,7 @@ impl Exchange {
                 // Late responses to an earlier request have other sequence numbers.
                 let index = message.sequence.wrapping_sub(first) as usize;
                 if index < count
-                    && let ControlFlow::Break(outcome) = until(index, &message)
+                    && let ControlFlow::Break(outcome) = on_response(index, &message)
                 {
                     return Ok(outcome);
                 }
@@ -107,21 +107,24 @@ impl Exchange {
         }
     }
 
-    /// Sends a dump request and passes each response message to `each`. Returns false if a concurrent change
-    /// interrupted the dump.
+    /// Sends a dump request and passes each response message to `on_message`. Returns false if a concurrent
+    /// change interrupted the dump.
     pub(crate) fn dump_once(
         &mut self,
         request: &mut [u8],
-        mut each: impl FnMut(&RawMessage<'_>),
+        mut on_message: impl FnMut(&RawMessage<'_>),
     ) -> Result<bool, Failure> {
         let mut consistent = true;
         self.transact(request, |index, message| {
-            consistent &= message.flags & NLM_F_DUMP_INTR == 0;
-            match (message.kind, message.refusal(index)) {
-                (NLMSG_ERROR | NLMSG_DONE, Some(refusal)) => ControlFlow::Break(Err(refusal)),
+            if message.flags & NLM_F_DUMP_INTR != 0 {
+                consistent = false;
+            }
+
+            match (message.kind, message.rejection(index)) {
+                (NLMSG_ERROR | NLMSG_DONE, Some(rejection)) => ControlFlow::Break(Err(rejection)),
                 (NLMSG_ERROR | NLMSG_DONE, None) => ControlFlow::Break(Ok(())),
                 _ => {
-                    each(message);
+                    on_message(message);
                     ControlFlow::Continue(())
                 }
             }
@@ -136,7 +139,7 @@ impl Exchange {
     }
 
     /// Assigns sequence numbers to the messages, and returns the first one and the count.
-    fn number(&mut self, bytes: &mut [u8]) -> (u32, usize) {
+    fn assign_sequence_numbers(&mut self, bytes: &mut [u8]) -> (u32, usize) {
         let first = self.sequence.wrapping_add(1);
         let mut at = 0;
         let mut count = 0;
@@ -227,7 +230,7 @@ pub(crate) struct RawMessage<'a> {
 
 impl RawMessage<'_> {
     /// The error in this response to the message at `index`. `None` for acknowledgements and other messages.
-    pub(crate) fn refusal(&self, index: usize) -> Option<Failure> {
+    pub(crate) fn rejection(&self, index: usize) -> Option<Failure> {
         if !matches!(self.kind, NLMSG_ERROR | NLMSG_DONE) {
             return None;
         }
@@ -316,8 +319,8 @@ mod tests {
         let acknowledged = message(NLMSG_ERROR, 1, &0i32.to_ne_bytes());
         let other = message(20, 1, &(-libc::EPERM).to_ne_bytes());
         let refusals = [refused, acknowledged, other].map(|bytes| {
-            let refusal = Messages(&bytes).next().and_then(|message| message.refusal(7));
-            refusal.map(|refusal| match refusal {
+            let rejection = Messages(&bytes).next().and_then(|message| message.rejection(7));
+            rejection.map(|rejection| match rejection {
                 Failure::Refused { index, errno, .. } => (index, errno),
                 other => panic!("{other:?}"),
             })

@@ -194,8 +194,8 @@ impl Rtnl {
     /// address.
     pub fn fib_lookup(&mut self, flow: &Flow) -> Result<Lookup, Error> {
         let message = RouteNetlinkMessage::GetRoute(lookup_message(flow));
-        let about = ("look up the route to", flow.destination);
-        let found = self.get(about, message, |answer| match answer {
+        let context = ("look up the route to", flow.destination);
+        let found = self.get(context, message, |response| match response {
             RouteNetlinkMessage::NewRoute(route) => next_hop(&route),
             _ => None,
         });
@@ -243,7 +243,7 @@ impl Rtnl {
             message.header.address_family = family;
             let message = RouteNetlinkMessage::GetRoute(message);
 
-            let routes = self.dump(("list", "routes"), message, |answer| match answer {
+            let routes = self.dump(("list", "routes"), message, |response| match response {
                 // A kernel without IPv6 responds with the routes of all families.
                 RouteNetlinkMessage::NewRoute(route) if route.header.address_family == family => {
                     AnyRoute::read(&route, &links).filter(&is_wanted)
@@ -522,22 +522,28 @@ impl AnyRule {
         let in_link = link_name(links, flow.in_link).unwrap_or("lo");
         let out_link = link_name(links, flow.out_link);
 
-        let is_selected = self
+        let addresses_match = self
             .from
             .is_none_or(|net| flow.source.is_some_and(|source| net.contains(&source)))
-            && self.to.is_none_or(|net| net.contains(&flow.destination))
-            && self.in_link.as_deref().is_none_or(|link| link == in_link)
-            && self.out_link.as_deref().is_none_or(|link| Some(link) == out_link)
-            && self
-                .mark
-                .is_none_or(|(mark, mask)| (mark ^ flow.mark) & mask == 0)
-            && self.ip_protocol.is_none_or(|wanted| wanted == protocol)
+            && self.to.is_none_or(|net| net.contains(&flow.destination));
+        let links_match = self.in_link.as_deref().is_none_or(|link| link == in_link)
+            && self.out_link.as_deref().is_none_or(|link| Some(link) == out_link);
+        let mark_matches = self
+            .mark
+            .is_none_or(|(mark, mask)| (mark ^ flow.mark) & mask == 0);
+        let transport_matches = self.ip_protocol.is_none_or(|wanted| wanted == protocol)
             && self
                 .source_ports
                 .as_ref()
                 .is_none_or(|range| range.contains(&source_port))
-            && self.ports.as_ref().is_none_or(|range| range.contains(&port))
-            && self.users.as_ref().is_none_or(|range| range.contains(&0))
+            && self.ports.as_ref().is_none_or(|range| range.contains(&port));
+        let includes_root = self.users.as_ref().is_none_or(|range| range.contains(&0));
+
+        let is_selected = addresses_match
+            && links_match
+            && mark_matches
+            && transport_matches
+            && includes_root
             && !self.has_other_selectors;
 
         is_selected != self.inverted

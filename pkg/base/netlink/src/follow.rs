@@ -10,12 +10,12 @@ use crate::underlay::{self, Choice};
 
 /// The debounce interval. An address change takes several steps: the old address is deleted first or last,
 /// with route changes in between.
-const SETTLE: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
 pub struct Follow {
     choice: Choice,
     /// svcnet's own links, which are never the underlay.
-    ours: &'static [&'static str],
+    own_links: &'static [&'static str],
     rt: Rtnl<Shared>,
     monitor: Option<Monitor>,
     /// Whether a change is pending evaluation. It survives a cancelled [`Self::next`].
@@ -23,13 +23,14 @@ pub struct Follow {
 }
 
 impl Follow {
-    pub fn new(choice: Choice, ours: &'static [&'static str]) -> Result<Self, rt::Error> {
+    pub fn new(choice: Choice, own_links: &'static [&'static str]) -> Result<Self, rt::Error> {
         Ok(Self {
             choice,
-            ours,
+            own_links,
             rt: Rtnl::shared()?,
             monitor: None,
-            changed: true, // before the subscription, perhaps
+            // The address may change before the subscription is opened.
+            changed: true,
         })
     }
 
@@ -42,7 +43,7 @@ impl Follow {
                 return std::future::pending().await;
             }
 
-            let found = underlay::find(&mut self.rt, &self.choice, self.ours).await;
+            let found = underlay::find(&mut self.rt, &self.choice, self.own_links).await;
             self.changed = false;
             match found {
                 Ok(Ok(underlay)) => return underlay.address,
@@ -62,18 +63,18 @@ impl Follow {
 
         while !self.changed {
             let events = monitor.next().await?;
-            self.changed = events.iter().any(|event| concerns(event, self.ours));
+            self.changed = events.iter().any(|event| is_relevant(event, self.own_links));
         }
 
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(DEBOUNCE).await;
         Ok(())
     }
 }
 
-fn concerns(event: &Event, ours: &[&str]) -> bool {
+fn is_relevant(event: &Event, own_links: &[&str]) -> bool {
     match event {
         Event::Lost | Event::Address(..) => true,
-        Event::Link(_, link) => !ours.contains(&link.name.as_str()) && link.master.is_none(),
+        Event::Link(_, link) => !own_links.contains(&link.name.as_str()) && link.master.is_none(),
         Event::Route(_, route) => route.protocol != PROTOCOL_SVCNET,
         Event::LocalDeleted(_) | Event::Neighbour(..) | Event::Fdb(..) => false,
     }

@@ -45,7 +45,7 @@ impl Error {
     }
 
     /// `what` describes the request at an index.
-    fn of(failure: Failure, what: impl FnOnce(usize) -> String) -> Self {
+    fn from_failure(failure: Failure, what: impl FnOnce(usize) -> String) -> Self {
         match failure {
             Failure::Send { source, .. } => Self::Send(source),
             Failure::Receive(error) => Self::Receive(error),
@@ -60,7 +60,8 @@ impl Error {
 /// A command to a family, with attributes.
 pub(crate) fn message(
     family: u16,
-    (command, version): (u8, u8),
+    command: u8,
+    version: u8,
     flags: u16,
     attributes: impl FnOnce(&mut Writer<'_>),
 ) -> Vec<u8> {
@@ -95,7 +96,7 @@ impl Socket {
         const CTRL_ATTR_FAMILY_ID: u16 = 1;
         const CTRL_ATTR_FAMILY_NAME: u16 = 2;
 
-        let request = message(CONTROL, (CTRL_CMD_GETFAMILY, 1), NLM_F_ACK, |w| {
+        let request = message(CONTROL, CTRL_CMD_GETFAMILY, 1, NLM_F_ACK, |w| {
             w.text(CTRL_ATTR_FAMILY_NAME, name);
         });
 
@@ -120,8 +121,8 @@ impl Socket {
     ) -> Result<Option<T>, Error> {
         let mut found = None;
         let outcome = self.exchange.transact(&mut request, |index, message| {
-            match (message.kind, message.refusal(index)) {
-                (_, Some(refusal)) => return ControlFlow::Break(Err(refusal)),
+            match (message.kind, message.rejection(index)) {
+                (_, Some(rejection)) => return ControlFlow::Break(Err(rejection)),
                 (NLMSG_ERROR | NLMSG_DONE, None) => return ControlFlow::Break(Ok(())),
                 _ => found = read(attributes(message.body)),
             }
@@ -130,7 +131,7 @@ impl Socket {
 
         outcome
             .flatten()
-            .map_err(|failure| Error::of(failure, |_| what.to_string()))?;
+            .map_err(|failure| Error::from_failure(failure, |_| what.to_string()))?;
 
         Ok(found)
     }
@@ -149,8 +150,8 @@ impl Socket {
         let mut bytes = requests.concat();
         let mut failure = None;
         let outcome = self.exchange.transact(&mut bytes, |index, message| {
-            if let Some(refusal) = message.refusal(index) {
-                failure.get_or_insert(refusal);
+            if let Some(rejection) = message.rejection(index) {
+                failure.get_or_insert(rejection);
             }
             // The kernel responds only to rejected requests and to the last one.
             if index == last {
@@ -161,7 +162,7 @@ impl Socket {
         });
 
         match outcome.err().or(failure) {
-            Some(failure) => Err(Error::of(failure, what)),
+            Some(failure) => Err(Error::from_failure(failure, what)),
             None => Ok(bytes.len()),
         }
     }
@@ -182,7 +183,9 @@ impl Socket {
                     found.push(item);
                 }
             });
-            if outcome.map_err(|failure| Error::of(failure, |_| what.to_string()))? {
+            let is_consistent =
+                outcome.map_err(|failure| Error::from_failure(failure, |_| what.to_string()))?;
+            if is_consistent {
                 break;
             }
         }
@@ -218,15 +221,15 @@ mod tests {
     #[test]
     fn lists_are_complete_and_refusals_name_the_request() {
         let mut socket = Socket::open().unwrap();
-        let request = message(16, (3, 1), NLM_F_DUMP, |_| {});
+        let request = message(16, 3, 1, NLM_F_DUMP, |_| {});
         let name = |body: &[u8]| Reader::new(body).text(2).map(str::to_string);
         let names = socket.dump(request, "list families", name).unwrap();
         assert!(names.iter().any(|name| name == "nlctrl"), "{names:?}");
 
-        let good = message(16, (3, 1), NLM_F_ACK, |w| {
+        let good = message(16, 3, 1, NLM_F_ACK, |w| {
             w.text(2, "nlctrl");
         });
-        let requests = [message(16, (200, 1), 0, |_| {}), good.clone()];
+        let requests = [message(16, 200, 1, 0, |_| {}), good.clone()];
         let error = socket
             .request_all(&requests, |index| format!("do number {index}"))
             .unwrap_err();

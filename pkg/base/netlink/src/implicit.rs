@@ -137,13 +137,14 @@ impl<S: Socket> Rtnl<S> {
 
             let mut observed = rt.all_routes(Some(link.index)).await?;
             for (net, message) in &addresses {
-                // Its local route follows when duplicate address detection has finished.
+                // The kernel adds the local route when duplicate address detection has finished.
                 let is_tentative = message.header.flags.contains(AddressHeaderFlags::Tentative);
                 for route in routes_of(*net, link) {
-                    let is_local = route.kind == RouteType::Local;
-                    if is_local && is_tentative || observed.iter().any(|other| is_same(other, &route)) {
+                    let is_pending = route.kind == RouteType::Local && is_tentative;
+                    if is_pending || observed.iter().any(|other| is_same(other, &route)) {
                         continue;
                     }
+
                     restore_route(&mut rt, &route, *net, message.header.scope).await?;
                     observed.push(route);
                     restored += 1;
@@ -167,7 +168,7 @@ impl<S: Socket> Rtnl<S> {
                 let message = RouteNetlinkMessage::GetRoute(message);
 
                 let routes = rt
-                    .dump(("list", "routes"), message, |answer| match answer {
+                    .dump(("list", "routes"), message, |response| match response {
                         RouteNetlinkMessage::NewRoute(m) => AnyRoute::from_message(&m),
                         _ => None,
                     })
@@ -190,12 +191,12 @@ impl<S: Socket> Rtnl<S> {
         message.header.flags = NeighbourFlags::Own;
         message.attributes = vec![NeighbourAttribute::LinkLayerAddress(mac.to_vec())];
 
-        let about = ("set the FDB entry of bridge", format_args!("#{bridge}"));
-        self.request(about, RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
+        let context = ("set the FDB entry of bridge", format_args!("#{bridge}"));
+        self.request(context, RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
     }
 }
 
-/// Before Linux 5.11 the multicast route has the type unicast, so only local routes are told apart by type.
+/// Before Linux 5.11 the multicast route has the type unicast, so the type only distinguishes local routes.
 fn is_same(a: &AnyRoute, b: &AnyRoute) -> bool {
     a.table == b.table
         && a.destination == b.destination
@@ -208,7 +209,8 @@ async fn restore_route(
     net: IpNet,
     scope: AddressScope,
 ) -> Result<(), Error> {
-    // The kernel would not delete an IPv6 local route of ours together with its address.
+    // If svcnet added an IPv6 local route itself, the kernel would not delete it together with its address.
+    // Re-adding the address makes the kernel create the route.
     if route.kind == RouteType::Local && net.addr().is_ipv6() && scope != AddressScope::Host {
         let address = Address {
             link: route.link,
@@ -219,11 +221,11 @@ async fn restore_route(
     }
 
     let message = RouteNetlinkMessage::NewRoute(route_message(route, net.addr()));
-    let about = (
+    let context = (
         "restore route",
         format!("{} dev #{}", route.destination, route.link),
     );
-    match rt.request(about, message, NLM_F_CREATE | NLM_F_APPEND).await {
+    match rt.request(context, message, NLM_F_CREATE | NLM_F_APPEND).await {
         Err(error) if error.is_exists() => Ok(()),
         other => other,
     }
@@ -234,8 +236,8 @@ async fn address_messages(rt: &mut Rtnl<Shared>, link: u32) -> Result<Vec<(IpNet
     message.header.index = link;
     let message = RouteNetlinkMessage::GetAddress(message);
 
-    let about = ("list addresses of", format!("dev #{link}"));
-    rt.dump(about, message, |answer| match answer {
+    let context = ("list addresses of", format!("dev #{link}"));
+    rt.dump(context, message, |response| match response {
         RouteNetlinkMessage::NewAddress(m) => Some((Address::from_message(&m)?.net, m)),
         _ => None,
     })

@@ -110,11 +110,11 @@ pub struct Vxlan {
 #[derive(Debug, Clone, Copy)]
 pub struct VethEnd<'a> {
     pub name: &'a str,
-    /// None for a random one.
+    /// `None` selects a random address.
     pub mac: Option<Mac>,
     /// Index of its bridge.
     pub master: Option<u32>,
-    /// None for this namespace.
+    /// `None` keeps this end in the current namespace.
     pub netns: Option<&'a NetNs>,
 }
 
@@ -130,7 +130,7 @@ pub struct Change {
     pub name: Option<String>,
 }
 
-/// As in ` up mtu 1450`.
+/// Formats the changed settings, as in ` up mtu 1450`.
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(up) = self.up {
@@ -208,7 +208,8 @@ impl Link {
             match info {
                 LinkInfo::Kind(InfoKind::Bridge) => self.kind = Kind::Bridge,
                 LinkInfo::Kind(InfoKind::Veth) => self.kind = Kind::Veth,
-                LinkInfo::Kind(InfoKind::Vxlan) => {} // its data follows
+                // The kind is set from the `Data` attribute, which follows.
+                LinkInfo::Kind(InfoKind::Vxlan) => {}
                 LinkInfo::Kind(other) => self.kind = Kind::Other(other.to_string()),
                 LinkInfo::Data(InfoData::Vxlan(data)) => self.kind = Kind::Vxlan(vxlan(data)),
                 LinkInfo::PortData(InfoPortData::BridgePort(data)) => {
@@ -274,8 +275,8 @@ fn port_up(name: &str, port: Port) -> LinkMessageBuilder<LinkBridgePort> {
     with_port(LinkBridgePort::new(0).name(name), port).up()
 }
 
-pub(crate) fn read_link(answer: RouteNetlinkMessage) -> Option<Link> {
-    match answer {
+pub(crate) fn read_link(response: RouteNetlinkMessage) -> Option<Link> {
+    match response {
         RouteNetlinkMessage::NewLink(message) => Some(Link::from_message(&message)),
         _ => None,
     }
@@ -319,11 +320,11 @@ impl<S: Socket> Rtnl<S> {
 
     pub(crate) fn add_link<T>(
         &mut self,
-        about: (&'static str, impl fmt::Display),
+        context: (&'static str, impl fmt::Display),
         link: LinkMessageBuilder<T>,
     ) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewLink(link.build());
-        self.request(about, message, NLM_F_CREATE | NLM_F_EXCL)
+        self.request(context, message, NLM_F_CREATE | NLM_F_EXCL)
     }
 
     /// Adds a bridge without spanning tree and multicast snooping, and sets it up. A fixed Ethernet address
@@ -364,7 +365,7 @@ impl<S: Socket> Rtnl<S> {
     /// caller sets it up: the kernel cannot bring an end up before both are paired. The far end's name may be
     /// in use in this namespace.
     pub fn add_veth(&mut self, near: VethEnd<'_>, far: VethEnd<'_>, mtu: Option<u32>) -> Answer<'_, S, ()> {
-        self.add_veth_pair(near, far, mtu, true)
+        self.add_veth_pair(near, far, mtu, LinkMessageBuilder::up)
     }
 
     /// Adds a veth pair with both ends down, for a bridge port that [`Self::open_port`] sets up.
@@ -374,7 +375,7 @@ impl<S: Socket> Rtnl<S> {
         far: VethEnd<'_>,
         mtu: Option<u32>,
     ) -> Answer<'_, S, ()> {
-        self.add_veth_pair(near, far, mtu, false)
+        self.add_veth_pair(near, far, mtu, std::convert::identity)
     }
 
     fn add_veth_pair(
@@ -382,7 +383,7 @@ impl<S: Socket> Rtnl<S> {
         near: VethEnd<'_>,
         far: VethEnd<'_>,
         mtu: Option<u32>,
-        up: bool,
+        configure_near: fn(LinkMessageBuilder<LinkVeth>) -> LinkMessageBuilder<LinkVeth>,
     ) -> Answer<'_, S, ()> {
         fn end<T>(link: LinkMessageBuilder<T>, end: VethEnd<'_>, mtu: Option<u32>) -> LinkMessageBuilder<T> {
             link.name(end.name)
@@ -397,7 +398,7 @@ impl<S: Socket> Rtnl<S> {
         let pair = end(kind, near, mtu).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
 
         let names = format_args!("{} with peer {}", near.name, far.name);
-        self.add_link(("add veth", names), if up { pair.up() } else { pair })
+        self.add_link(("add veth", names), configure_near(pair))
     }
 
     /// Moves a link into another namespace, where it keeps its name.
@@ -423,16 +424,16 @@ impl<S: Socket> Rtnl<S> {
     pub fn open_port<'a>(&'a mut self, name: &'a str, port: Port) -> Answer<'a, S, ()> {
         let no_address = vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)];
         let no_address = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(no_address)]);
-        let about = ("open bridge port", format!("{name}: {port}"));
+        let context = ("open bridge port", format!("{name}: {port}"));
 
         self.run(move |mut rt| async move {
             let link = port_up(name, port).append_extra_attribute(no_address);
             let message = RouteNetlinkMessage::NewLink(link.build());
-            match rt.request(about.clone(), message, 0).await {
+            match rt.request(context.clone(), message, 0).await {
                 // There is no IPv6, or the link's MTU is too small for it.
                 Err(error) if error.is_unsupported() => {
                     let message = RouteNetlinkMessage::NewLink(port_up(name, port).build());
-                    rt.request(about, message, 0).await
+                    rt.request(context, message, 0).await
                 }
                 other => other,
             }

@@ -45,10 +45,11 @@ pub fn list() -> Result<BTreeSet<Listener>, Error> {
     let mut socket = Exchange::open(NETLINK_SOCK_DIAG).map_err(|error| Error(error.to_string()))?;
     let mut found = BTreeSet::new();
     for family in [libc::AF_INET, libc::AF_INET6] {
-        for (protocol, number, state) in [
-            (Protocol::Tcp, libc::IPPROTO_TCP, TCP_LISTEN),
-            (Protocol::Udp, libc::IPPROTO_UDP, TCP_CLOSE),
-        ] {
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            let (number, state) = match protocol {
+                Protocol::Tcp => (libc::IPPROTO_TCP, TCP_LISTEN),
+                Protocol::Udp => (libc::IPPROTO_UDP, TCP_CLOSE),
+            };
             let mut request = request(family, number, 1 << state);
             // An inconsistent list is good enough: callers poll.
             socket
@@ -81,7 +82,10 @@ pub fn clients_of(local: SocketAddr) -> Result<BTreeSet<SocketAddr>, Error> {
                     found.insert(peer);
                 }
             })
-            .map_err(|failure| Error(failure.into_parts().0.to_string()))?;
+            .map_err(|failure| {
+                let (error, _) = failure.into_parts();
+                Error(error.to_string())
+            })?;
     }
 
     Ok(found)

@@ -1,4 +1,4 @@
-//! Addresses that are local to the host without being on a link, by local routes.
+//! Makes addresses local to the host through routes of type `local`, without assigning them to a link.
 //!
 //! A socket can bind to such an address, for IPv6 only with IPV6_FREEBIND. Unlike an address of a link, a
 //! route records its owner, so that svcnet recognises its own even after a crash.
@@ -100,7 +100,7 @@ impl Rtnl {
             found.extend(self.dump(
                 ("list routes of", "the local table"),
                 message,
-                |answer| match answer {
+                |response| match response {
                     RouteNetlinkMessage::NewRoute(m) => address_of(purpose, &m),
                     _ => None,
                 },

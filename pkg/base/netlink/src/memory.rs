@@ -64,6 +64,7 @@ pub fn drop_code_pages() {
     let Ok(smaps) = std::fs::read_to_string("/proc/self/smaps") else {
         return;
     };
+    // The addresses of a function and of a constant identify the mappings of this executable.
     let own = [drop_code_pages as fn() as usize, "a constant".as_ptr() as usize];
     for range in unmodified_ranges(&smaps) {
         if own.iter().any(|address| range.contains(address)) {
@@ -76,8 +77,8 @@ pub fn drop_code_pages() {
     }
 }
 
-/// The read-only mappings of files in proc_pid_smaps(5) that have no modified pages. Relocations, for one,
-/// modify pages.
+/// The read-only mappings of files in proc_pid_smaps(5) that have no modified pages. Relocations, for
+/// example, modify pages.
 fn unmodified_ranges(smaps: &str) -> Vec<Range<usize>> {
     let mut ranges = Vec::new();
     let mut current = None;

@@ -20,8 +20,9 @@ impl DetachedMount {
         let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | libc::AT_RECURSIVE.cast_unsigned();
         // SAFETY: the kernel reads a NUL-terminated string.
         let opened = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) };
-        let Some(raw) = RawFd::try_from(opened).ok().filter(|raw| *raw >= 0) else {
-            return Err(io::Error::last_os_error());
+        let raw = match RawFd::try_from(opened) {
+            Ok(raw) if raw >= 0 => raw,
+            _ => return Err(io::Error::last_os_error()),
         };
 
         // SAFETY: the kernel has just opened this descriptor for us.

@@ -162,12 +162,12 @@ fn mac(message: &NeighbourMessage) -> Option<Mac> {
 impl<S: Socket> Rtnl<S> {
     fn list_neighbours<'a, T: Send + 'a>(
         &'a mut self,
-        about: (&'static str, impl fmt::Display),
+        context: (&'static str, impl fmt::Display),
         message: NeighbourMessage,
         read: impl Fn(&NeighbourMessage) -> Option<T> + Send + 'a,
     ) -> Answer<'a, S, Vec<T>> {
         let message = RouteNetlinkMessage::GetNeighbour(message);
-        self.dump(about, message, move |answer| match answer {
+        self.dump(context, message, move |response| match response {
             RouteNetlinkMessage::NewNeighbour(m) => read(&m),
             _ => None,
         })
@@ -177,8 +177,8 @@ impl<S: Socket> Rtnl<S> {
     pub fn neighbours(&mut self, link: u32) -> Answer<'_, S, Vec<Neighbour>> {
         let mut message = NeighbourMessage::default();
         message.attributes.push(NeighbourAttribute::IfIndex(link));
-        let about = ("list neighbours of", format_args!("dev #{link}"));
-        self.list_neighbours(about, message, move |m| {
+        let context = ("list neighbours of", format_args!("dev #{link}"));
+        self.list_neighbours(context, message, move |m| {
             Neighbour::from_message(m).filter(|n| n.link == link)
         })
     }
@@ -189,11 +189,11 @@ impl<S: Socket> Rtnl<S> {
         let mut message = NeighbourMessage::default();
         message.header.family = family(address);
         message.attributes.push(NeighbourAttribute::IfIndex(link));
-        let about = ("find neighbour", format!("{address} dev #{link}"));
+        let context = ("find neighbour", format!("{address} dev #{link}"));
 
         self.run(move |mut rt| async move {
             let found = rt
-                .list_neighbours(about, message, move |m| {
+                .list_neighbours(context, message, move |m| {
                     if m.header.ifindex != link || destination(m) != Some(address) {
                         return None;
                     }
@@ -214,8 +214,8 @@ impl<S: Socket> Rtnl<S> {
             .attributes
             .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
 
-        let about = ("resolve neighbour", format_args!("{address} dev #{link}"));
-        self.request(about, RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
+        let context = ("resolve neighbour", format_args!("{address} dev #{link}"));
+        self.request(context, RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
     }
 
     pub fn replace_neighbour(&mut self, neighbour: Neighbour) -> Answer<'_, S, ()> {
@@ -238,8 +238,8 @@ impl<S: Socket> Rtnl<S> {
         let mut message = NeighbourMessage::default();
         message.header.family = AddressFamily::Bridge;
         message.header.ifindex = link;
-        let about = ("list forwarding entries of", format_args!("dev #{link}"));
-        self.list_neighbours(about, message, move |m| {
+        let context = ("list forwarding entries of", format_args!("dev #{link}"));
+        self.list_neighbours(context, message, move |m| {
             FdbEntry::from_message(m).filter(|e| e.link == link)
         })
     }
@@ -266,7 +266,9 @@ impl Rtnl {
     /// The Ethernet address of a neighbour, if it is resolved.
     pub fn neighbour_mac(&mut self, link: u32, address: IpAddr) -> Result<Option<Mac>, Error> {
         let mut message = permanent(family(address), link, address, [0; 6]);
-        message.attributes.truncate(1);
+        message
+            .attributes
+            .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
         self.find_neighbour(message, |found| match Resolution::of(found)? {
             Resolution::Permanent(mac) | Resolution::Found(mac) => Some(mac),
             _ => None,
@@ -295,10 +297,14 @@ impl Rtnl {
     ) -> Result<Option<T>, Error> {
         key.header.state = NeighbourState::None;
         let request = RouteNetlinkMessage::GetNeighbour(key);
-        let found = self.get(("look up", "a neighbour"), request, move |answer| match answer {
-            RouteNetlinkMessage::NewNeighbour(found) => read(&found),
-            _ => None,
-        });
+        let found = self.get(
+            ("look up", "a neighbour"),
+            request,
+            move |response| match response {
+                RouteNetlinkMessage::NewNeighbour(found) => read(&found),
+                _ => None,
+            },
+        );
 
         Blocking::output(found.map(|found| found.or_else(Error::unless_gone)).boxed())
     }

@@ -53,7 +53,7 @@ impl Error {
     }
 }
 
-fn failed<E: Into<io::Error>>(operation: &'static str, name: impl AsRef<Path>) -> impl FnOnce(E) -> Error {
+fn io_error<E: Into<io::Error>>(operation: &'static str, name: impl AsRef<Path>) -> impl FnOnce(E) -> Error {
     move |error| Error::Io {
         operation,
         name: name.as_ref().display().to_string(),
@@ -79,7 +79,7 @@ impl NetNs {
     /// Creates a namespace with its loopback link down, as `ip netns add` does.
     pub fn create(name: &str) -> Result<Self, Error> {
         let path = path_of(name)?;
-        prepare_directory().map_err(failed("share /run/netns for", name))?;
+        prepare_directory().map_err(io_error("share /run/netns for", name))?;
 
         let created = OpenOptions::new()
             .read(true)
@@ -89,11 +89,11 @@ impl NetNs {
             .open(&path);
         created.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => Error::Exists(name.to_string()),
-            _ => failed("create the file of", name)(error),
+            _ => io_error("create the file of", name)(error),
         })?;
 
-        let bound = on_own_thread(|| {
-            unshare(CloneFlags::CLONE_NEWNET).map_err(failed("create", name))?;
+        let bound = on_dedicated_thread(|| {
+            unshare(CloneFlags::CLONE_NEWNET).map_err(io_error("create", name))?;
             mount(
                 Some(THIS_THREAD),
                 &path,
@@ -101,7 +101,7 @@ impl NetNs {
                 MsFlags::MS_BIND,
                 None::<&str>,
             )
-            .map_err(failed("bind the file of", name))
+            .map_err(io_error("bind the file of", name))
         });
         if let Err(error) = bound {
             let _ = fs::remove_file(&path);
@@ -114,8 +114,8 @@ impl NetNs {
     /// Creates an anonymous namespace with its loopback link down. It is destroyed when its last handle and
     /// socket are closed, at the latest when the process exits.
     pub fn unnamed() -> Result<Self, Error> {
-        on_own_thread(|| {
-            unshare(CloneFlags::CLONE_NEWNET).map_err(failed("create", "without a name"))?;
+        on_dedicated_thread(|| {
+            unshare(CloneFlags::CLONE_NEWNET).map_err(io_error("create", "without a name"))?;
             Self::current()
         })
     }
@@ -128,7 +128,7 @@ impl NetNs {
     /// creation the file may be an ordinary one, which is an error.
     pub fn open_path(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref().to_path_buf();
-        let file = File::open(&path).map_err(failed("open", &path))?;
+        let file = File::open(&path).map_err(io_error("open", &path))?;
         if fstatfs(&file).map(|fs| fs.filesystem_type()) != Ok(NSFS_MAGIC) {
             return Err(Error::NotANamespace(path));
         }
@@ -147,7 +147,7 @@ impl NetNs {
     }
 
     pub fn id(&self) -> Result<Id, Error> {
-        let meta = self.file.metadata().map_err(failed("identify", &self.path))?;
+        let meta = self.file.metadata().map_err(io_error("identify", &self.path))?;
         Ok(Id {
             device: meta.dev(),
             inode: meta.ino(),
@@ -157,7 +157,7 @@ impl NetNs {
     /// Runs a closure in the namespace, on a dedicated thread. Sockets and child processes that it creates
     /// stay in the namespace. A panic propagates to the caller. On an error, the closure has not run.
     pub fn run<T: Send>(&self, body: impl FnOnce() -> T + Send) -> Result<T, Error> {
-        on_own_thread(|| {
+        on_dedicated_thread(|| {
             self.enter_this_thread()?;
             Ok(body())
         })
@@ -166,7 +166,7 @@ impl NetNs {
     /// Moves the calling thread into the namespace permanently, such as a thread of a runtime in
     /// `on_thread_start`. For anything else use [`NetNs::run`].
     pub fn enter_this_thread(&self) -> Result<(), Error> {
-        setns(&self.file, CloneFlags::CLONE_NEWNET).map_err(failed("enter", &self.path))
+        setns(&self.file, CloneFlags::CLONE_NEWNET).map_err(io_error("enter", &self.path))
     }
 }
 
@@ -233,10 +233,10 @@ pub fn delete(name: &str) -> Result<(), Error> {
     match umount2(&path, MntFlags::MNT_DETACH) {
         // EINVAL: not mounted, after a crash during creation.
         Ok(()) | Err(Errno::EINVAL) => {}
-        Err(error) => return Err(failed("unmount", name)(error)),
+        Err(error) => return Err(io_error("unmount", name)(error)),
     }
 
-    fs::remove_file(&path).map_err(failed("delete", name))
+    fs::remove_file(&path).map_err(io_error("delete", name))
 }
 
 /// The names of all namespaces, sorted.
@@ -244,12 +244,12 @@ pub fn list() -> Result<Vec<String>, Error> {
     let entries = match fs::read_dir(DIRECTORY) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(failed("list", DIRECTORY)(error)),
+        Err(error) => return Err(io_error("list", DIRECTORY)(error)),
     };
 
     let mut names = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(failed("list", DIRECTORY))?;
+        let entry = entry.map_err(io_error("list", DIRECTORY))?;
         if let Ok(name) = entry.file_name().into_string() {
             names.push(name);
         }
@@ -293,7 +293,7 @@ fn mount_directory(source: Option<&str>, flags: MsFlags) -> nix::Result<()> {
 }
 
 /// Runs the closure on a new thread and joins it.
-fn on_own_thread<T: Send>(body: impl FnOnce() -> T + Send) -> T {
+fn on_dedicated_thread<T: Send>(body: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| match scope.spawn(body).join() {
         Ok(value) => value,
         Err(payload) => panic::resume_unwind(payload),

@@ -78,7 +78,7 @@ impl<S: Socket> Rtnl<S> {
                 message.header.family = family;
                 let message = RouteNetlinkMessage::GetRule(message);
 
-                let listed = rt.dump(("list", "routing rules"), message, |answer| match answer {
+                let listed = rt.dump(("list", "routing rules"), message, |response| match response {
                     RouteNetlinkMessage::NewRule(rule) => read(&rule),
                     _ => None,
                 });

@@ -24,13 +24,13 @@ impl Rtnl {
             return Ok(None);
         };
 
-        let about = ("read the peer of", link.name.as_str());
+        let context = ("read the peer of", link.name.as_str());
         self.run(|mut rt| async move {
             let mut message = LinkMessage::default();
             message.header.index = index;
             message.attributes.push(LinkAttribute::IfNetnsId(netns));
             let peer = rt
-                .get(about, RouteNetlinkMessage::GetLink(message), read_link)
+                .get(context, RouteNetlinkMessage::GetLink(message), read_link)
                 .await;
             let Some(peer) = peer.or_else(Error::unless_gone)? else {
                 return Ok(None);
@@ -40,7 +40,7 @@ impl Rtnl {
             message.header.index = index;
             message.attributes.push(AddressAttribute::TargetNetNsId(netns));
             let addresses = rt
-                .dump(about, RouteNetlinkMessage::GetAddress(message), read_net)
+                .dump(context, RouteNetlinkMessage::GetAddress(message), read_net)
                 .await?;
             Ok(Some((peer, addresses)))
         })
@@ -52,24 +52,24 @@ impl Rtnl {
         message
             .attributes
             .push(NsidAttribute::Fd(netns.as_raw_fd().unsigned_abs()));
-        let about = ("look up the ID of", netns.path().display().to_string());
+        let context = ("look up the ID of", netns.path().display().to_string());
 
         self.run(|mut rt| async move {
-            rt.get(about, RouteNetlinkMessage::GetNsId(message), read_id)
+            rt.get(context, RouteNetlinkMessage::GetNsId(message), read_id)
                 .await
         })
     }
 }
 
-fn read_net(answer: RouteNetlinkMessage) -> Option<IpNet> {
-    match answer {
+fn read_net(response: RouteNetlinkMessage) -> Option<IpNet> {
+    match response {
         RouteNetlinkMessage::NewAddress(message) => Some(Address::from_message(&message)?.net),
         _ => None,
     }
 }
 
-fn read_id(answer: RouteNetlinkMessage) -> Option<i32> {
-    let RouteNetlinkMessage::NewNsId(message) = answer else {
+fn read_id(response: RouteNetlinkMessage) -> Option<i32> {
+    let RouteNetlinkMessage::NewNsId(message) = response else {
         return None;
     };
     message.attributes.iter().find_map(|attribute| match attribute {

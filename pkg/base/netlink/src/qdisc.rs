@@ -102,7 +102,7 @@ impl Rtnl {
 
     /// Redirects a link's incoming traffic through another link.
     pub fn redirect_ingress(&mut self, link: u32, over: u32) -> Result<(), Error> {
-        let about = format!("#{link} over #{over}");
+        let context = format!("#{link} over #{over}");
         let handle = TcHandle {
             major: 0xffff,
             minor: 0,
@@ -110,7 +110,7 @@ impl Rtnl {
         let ingress = discipline(link, TcHandle::INGRESS, handle, "ingress", Vec::new());
         let ingress = RouteNetlinkMessage::NewQueueDiscipline(ingress);
         self.request(
-            ("set ingress discipline", &about),
+            ("set ingress discipline", &context),
             ingress,
             NLM_F_CREATE | NLM_F_REPLACE,
         )?;
@@ -121,7 +121,9 @@ impl Rtnl {
         parms.extend_from_slice(&[0; 8]);
         parms.extend_from_slice(&EGRESS_REDIRECT.to_ne_bytes());
         parms.extend_from_slice(&over.to_ne_bytes());
-        let action_options = attributes(|w| _ = w.raw(TCA_MIRRED_PARMS, &parms));
+        let action_options = attributes(|w| {
+            w.raw(TCA_MIRRED_PARMS, &parms);
+        });
         let action = attributes(|w| {
             w.text(TCA_ACT_KIND, "mirred")
                 .raw(TCA_ACT_OPTIONS, &action_options);
@@ -131,14 +133,19 @@ impl Rtnl {
         // flags, shift, number of keys, and offsets; struct tc_u32_key: mask, value, offsets.
         let mut selector = vec![U32_TERMINAL, 0, 1];
         selector.resize(16 + 16, 0);
-        let actions = attributes(|w| _ = w.raw(1, &action));
-        let options = attributes(|w| _ = w.raw(TCA_U32_SEL, &selector).raw(TCA_U32_ACT, &actions));
+        let actions = attributes(|w| {
+            // The attribute type is the position in the list of actions.
+            w.raw(1, &action);
+        });
+        let options = attributes(|w| {
+            w.raw(TCA_U32_SEL, &selector).raw(TCA_U32_ACT, &actions);
+        });
 
         let mut filter = discipline(link, handle, TcHandle::UNSPEC, "u32", options);
         filter.header.info = 1 << 16 | ALL_PROTOCOLS;
         let filter = RouteNetlinkMessage::NewTrafficFilter(filter);
         self.request(
-            ("redirect incoming traffic of", &about),
+            ("redirect incoming traffic of", &context),
             filter,
             NLM_F_CREATE | NLM_F_EXCL,
         )
@@ -151,15 +158,15 @@ impl Rtnl {
         }
 
         let ingress = discipline(link, TcHandle::INGRESS, TcHandle::UNSPEC, "ingress", Vec::new());
-        let about = ("delete ingress discipline", format_args!("#{link}"));
-        self.delete(about, RouteNetlinkMessage::DelQueueDiscipline(ingress))
+        let context = ("delete ingress discipline", format_args!("#{link}"));
+        self.delete(context, RouteNetlinkMessage::DelQueueDiscipline(ingress))
     }
 
     pub fn qdiscs(&mut self, link: u32) -> Result<Vec<Qdisc>, Error> {
         let index = i32::try_from(link).unwrap_or(i32::MAX);
         let message = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::with_index(index));
-        let about = ("list queueing disciplines of", format_args!("#{link}"));
-        self.dump(about, message, |answer| match answer {
+        let context = ("list queueing disciplines of", format_args!("#{link}"));
+        self.dump(context, message, |response| match response {
             RouteNetlinkMessage::NewQueueDiscipline(m) if m.header.index == index => Some(read(&m)),
             _ => None,
         })
@@ -184,7 +191,7 @@ fn read(message: &TcMessage) -> Qdisc {
     qdisc
 }
 
-/// The crate does not know `tbf` and returns its options as one attribute.
+/// Parses the rate. `netlink-packet-route` does not decode `tbf`, and returns its options as one attribute.
 fn rate_of(options: &[TcOption]) -> Option<u64> {
     let [TcOption::Other(all)] = options else {
         return None;

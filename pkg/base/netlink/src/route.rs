@@ -132,10 +132,10 @@ impl Route {
         if table_of(message) != MAIN {
             return None;
         }
-        Self::of_any_table(message)
+        Self::from_any_table(message)
     }
 
-    fn of_any_table(message: &RouteMessage) -> Option<Self> {
+    fn from_any_table(message: &RouteMessage) -> Option<Self> {
         let header = &message.header;
         if header.kind != RouteType::Unicast || header.flags.contains(RouteFlags::Cloned) {
             return None;
@@ -187,7 +187,7 @@ impl Route {
     /// Parses the response to a lookup: a cached copy of a route of any table.
     fn from_lookup(mut message: RouteMessage) -> Option<Self> {
         message.header.flags.remove(RouteFlags::Cloned);
-        Self::of_any_table(&message)
+        Self::from_any_table(&message)
     }
 }
 
@@ -341,7 +341,7 @@ impl<S: Socket> Rtnl<S> {
                 let routes = rt.dump(
                     ("list routes of", "the main table"),
                     message,
-                    |answer| match answer {
+                    |response| match response {
                         RouteNetlinkMessage::NewRoute(m) => Route::from_message(&m),
                         _ => None,
                     },
@@ -399,7 +399,7 @@ impl<S: Socket> Rtnl<S> {
         self.get(
             ("look up the route to", packet),
             message,
-            move |answer| match answer {
+            move |response| match response {
                 RouteNetlinkMessage::NewRoute(m) => read(m),
                 _ => None,
             },
@@ -437,10 +437,16 @@ impl<S: Socket> Rtnl<S> {
                 message.header.address_family = family;
                 message.attributes.push(RouteAttribute::Table(table));
                 let message = RouteNetlinkMessage::GetRoute(message);
-                let routes = rt.dump(("list routes of table", table), message, |answer| match answer {
-                    RouteNetlinkMessage::NewRoute(m) if table_of(&m) == table => Route::of_any_table(&m),
-                    _ => None,
-                });
+                let routes = rt.dump(
+                    ("list routes of table", table),
+                    message,
+                    |response| match response {
+                        RouteNetlinkMessage::NewRoute(m) if table_of(&m) == table => {
+                            Route::from_any_table(&m)
+                        }
+                        _ => None,
+                    },
+                );
                 match routes.await {
                     Ok(routes) => found.extend(routes),
                     // The kernel creates a table with its first route.
@@ -472,11 +478,11 @@ impl<S: Socket> Rtnl<S> {
                 let message = RouteNetlinkMessage::GetRoute(message);
 
                 let routes = rt
-                    .dump(("list", "routes"), message, |answer| match answer {
+                    .dump(("list", "routes"), message, |response| match response {
                         // A kernel without IPv6 responds with the routes of all families.
                         RouteNetlinkMessage::NewRoute(m) if m.header.address_family == family => {
                             let table = table_of(&m);
-                            Route::of_any_table(&m)
+                            Route::from_any_table(&m)
                                 .filter(|route| is_wanted(table, route))
                                 .map(|route| (table, route))
                         }

@@ -26,7 +26,7 @@ pub struct RoutingRule {
 }
 
 impl RoutingRule {
-    fn of_network(&self) -> NetworkRule {
+    fn to_network_rule(self) -> NetworkRule {
         NetworkRule {
             priority: self.priority,
             source: self.source.into(),
@@ -35,7 +35,7 @@ impl RoutingRule {
     }
 
     fn message(&self) -> RuleMessage {
-        let mut message = self.of_network().message();
+        let mut message = self.to_network_rule().message();
         message.attributes.push(protocol());
         if self.without_default {
             message.attributes.push(WITHOUT_DEFAULT);

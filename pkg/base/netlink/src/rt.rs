@@ -159,9 +159,9 @@ enum Transport {
 }
 
 /// The kernel's error and its extended ACK message.
-type Refusal = (io::Error, Option<String>);
+type Rejection = (io::Error, Option<String>);
 type Request = NetlinkMessage<RouteNetlinkMessage>;
-type Each<'e> = &'e mut (dyn FnMut(RouteNetlinkMessage) + Send);
+type OnMessage<'e> = &'e mut (dyn FnMut(RouteNetlinkMessage) + Send);
 
 impl Transport {
     fn socket() -> io::Result<Self> {
@@ -184,11 +184,11 @@ impl Transport {
         Ok(Self::Connection(handle))
     }
 
-    /// Passes the objects in the response to `each`. Returns false if a concurrent change interrupted the
-    /// dump.
-    async fn exchange(&mut self, mut request: Request, each: Each<'_>) -> Result<bool, Refusal> {
+    /// Passes the objects in the response to `on_message`. Returns false if a concurrent change interrupted
+    /// the dump.
+    async fn exchange(&mut self, mut request: Request, on_message: OnMessage<'_>) -> Result<bool, Rejection> {
         match self {
-            Self::Connection(handle) => exchange_over(handle, request, each).await,
+            Self::Connection(handle) => exchange_async(handle, request, on_message).await,
             Self::Socket(socket) => {
                 request.finalize();
                 let mut bytes = vec![0; request.buffer_len()];
@@ -198,7 +198,7 @@ impl Transport {
                 socket
                     .dump_once(&mut bytes, |message| {
                         if let Some(message) = parse(message) {
-                            each(message);
+                            on_message(message);
                         }
                     })
                     .map_err(Failure::into_parts)
@@ -208,24 +208,31 @@ impl Transport {
 }
 
 /// The request methods of `rtnetlink` hide interrupted dumps and extended ACK messages.
-async fn exchange_over(handle: &mut Handle, request: Request, each: Each<'_>) -> Result<bool, Refusal> {
-    let mut answers = handle
+async fn exchange_async(
+    handle: &mut Handle,
+    request: Request,
+    on_message: OnMessage<'_>,
+) -> Result<bool, Rejection> {
+    let mut responses = handle
         .request(request)
         .map_err(|error| (io::Error::other(error), None))?;
 
     let mut is_consistent = true;
-    while let Some(answer) = answers.next().await {
-        is_consistent &= answer.header.flags & NLM_F_DUMP_INTR == 0;
-        match answer.payload {
-            NetlinkPayload::InnerMessage(message) => each(message),
+    while let Some(response) = responses.next().await {
+        if response.header.flags & NLM_F_DUMP_INTR != 0 {
+            is_consistent = false;
+        }
+
+        match response.payload {
+            NetlinkPayload::InnerMessage(message) => on_message(message),
             NetlinkPayload::Error(error) if error.code.is_none() => return Ok(is_consistent),
             // The attributes follow the header of the request, which the kernel echoes.
             NetlinkPayload::Error(error) => {
                 let attributes = error.header.get(NLMSG_HEADER..).unwrap_or_default();
-                return Err(refusal(error.raw_code(), attributes));
+                return Err(rejection(error.raw_code(), attributes));
             }
             NetlinkPayload::Done(done) if done.code == 0 => return Ok(is_consistent),
-            NetlinkPayload::Done(done) => return Err(refusal(done.code, &done.extended_ack)),
+            NetlinkPayload::Done(done) => return Err(rejection(done.code, &done.extended_ack)),
             _ => {}
         }
     }
@@ -233,13 +240,13 @@ async fn exchange_over(handle: &mut Handle, request: Request, each: Each<'_>) ->
     Err((io::ErrorKind::ConnectionAborted.into(), None))
 }
 
-fn refusal(code: i32, attributes: &[u8]) -> Refusal {
+fn rejection(code: i32, attributes: &[u8]) -> Rejection {
     let error = io::Error::from_raw_os_error(code.saturating_neg());
     let hint = Reader::new(attributes).text(NLMSGERR_ATTR_MSG);
     (error, hint.map(str::to_string))
 }
 
-/// The object in a message; none if the crate does not know it.
+/// Parses the object in a message. Returns `None` if `netlink-packet-route` cannot decode it.
 pub(crate) fn parse(message: &RawMessage<'_>) -> Option<RouteNetlinkMessage> {
     let mut header = NetlinkHeader::default();
     header.message_type = message.kind;
@@ -250,7 +257,7 @@ impl Rtnl {
     /// Opens a socket in the namespace of the calling thread.
     pub fn open() -> Result<Self, Error> {
         Transport::socket()
-            .map(Self::over)
+            .map(Self::from_transport)
             .map_err(|error| Error::new("open", "the rtnetlink socket", error))
     }
 
@@ -270,13 +277,13 @@ impl Rtnl<Shared> {
     /// Outside a tokio runtime with I/O.
     pub fn shared() -> Result<Self, Error> {
         Transport::connection()
-            .map(Self::over)
+            .map(Self::from_transport)
             .map_err(|error| Error::new("open", "the rtnetlink connection", error))
     }
 }
 
 impl<S: Socket> Rtnl<S> {
-    fn over(transport: Transport) -> Self {
+    fn from_transport(transport: Transport) -> Self {
         Self {
             transport,
             requests: Arc::default(),
@@ -297,23 +304,23 @@ impl<S: Socket> Rtnl<S> {
         &'a mut self,
         work: impl FnOnce(Rtnl<Shared>) -> F,
     ) -> S::Output<'a, T> {
-        let same = Rtnl {
+        let shared = Rtnl {
             transport: self.transport.clone(),
             requests: Arc::clone(&self.requests),
             kind: PhantomData,
         };
-        S::output(work(same).boxed())
+        S::output(work(shared).boxed())
     }
 
     /// Sends a request and waits for its acknowledgement.
     pub(crate) fn request(
         &mut self,
-        about: (&'static str, impl Display),
+        context: (&'static str, impl Display),
         message: RouteNetlinkMessage,
         flags: u16,
     ) -> Answer<'_, S, ()> {
         let done = self
-            .list(about, message, NLM_F_ACK | flags, nothing)
+            .list(context, message, NLM_F_ACK | flags, ignore_response)
             .inspect(|_| forwarding::notify())
             .map(|found| found.map(drop));
         S::output(done.boxed())
@@ -322,24 +329,24 @@ impl<S: Socket> Rtnl<S> {
     /// Sends a delete request. Succeeds if the object does not exist.
     pub(crate) fn delete(
         &mut self,
-        about: (&'static str, impl Display),
+        context: (&'static str, impl Display),
         message: RouteNetlinkMessage,
     ) -> Answer<'_, S, ()> {
         let deleted = self
-            .list(about, message, NLM_F_ACK, nothing)
+            .list(context, message, NLM_F_ACK, ignore_response)
             .inspect(|_| forwarding::notify())
             .map(|found| found.map(drop).or_else(Error::unless_gone));
         S::output(deleted.boxed())
     }
 
-    /// Sends a request and returns the responses that precede its acknowledgement.
+    /// Sends a request and returns the first response that `read` accepts.
     pub(crate) fn get<'a, T: Send + 'a>(
         &'a mut self,
-        about: (&'static str, impl Display),
+        context: (&'static str, impl Display),
         message: RouteNetlinkMessage,
         read: impl FnMut(RouteNetlinkMessage) -> Option<T> + Send + 'a,
     ) -> Answer<'a, Shared, Option<T>> {
-        self.list(about, message, NLM_F_ACK, read)
+        self.list(context, message, NLM_F_ACK, read)
             .map(|found| Ok(found?.into_iter().next()))
             .boxed()
     }
@@ -347,11 +354,11 @@ impl<S: Socket> Rtnl<S> {
     /// Lists the objects that `read` accepts.
     pub(crate) fn dump<'a, T: Send + 'a>(
         &'a mut self,
-        about: (&'static str, impl Display),
+        context: (&'static str, impl Display),
         message: RouteNetlinkMessage,
         read: impl FnMut(RouteNetlinkMessage) -> Option<T> + Send + 'a,
     ) -> Answer<'a, S, Vec<T>> {
-        S::output(self.list(about, message, NLM_F_DUMP, read))
+        S::output(self.list(context, message, NLM_F_DUMP, read))
     }
 
     /// Sends a request and reads the response. An interrupted dump is retried.
@@ -375,8 +382,8 @@ impl<S: Socket> Rtnl<S> {
                 let mut found = Vec::new();
                 let outcome = self
                     .transport
-                    .exchange(request.clone(), &mut |answer| {
-                        if let Some(object) = read(answer) {
+                    .exchange(request.clone(), &mut |response| {
+                        if let Some(object) = read(response) {
                             found.push(object);
                         }
                     })
@@ -400,6 +407,6 @@ impl<S: Socket> Rtnl<S> {
     }
 }
 
-fn nothing(_: RouteNetlinkMessage) -> Option<()> {
+fn ignore_response(_: RouteNetlinkMessage) -> Option<()> {
     None
 }

@@ -18,13 +18,17 @@ pub fn end_on_broken_pipe() {
 /// SIGURG is ignored by default, so it does no harm when it arrives early or late.
 const INTERRUPTION: Signal = Signal::SIGURG;
 
-extern "C" fn nothing(_: libc::c_int) {}
+extern "C" fn noop_handler(_: libc::c_int) {}
 
 /// Makes a blocking system call of a thread fail with EINTR. It has no effect just before the call: repeat it
 /// until the thread reacts.
 pub fn interrupt(thread: &JoinHandle<()>) {
     // Without SA_RESTART the call returns instead of continuing.
-    let action = SigAction::new(SigHandler::Handler(nothing), SaFlags::empty(), SigSet::empty());
+    let action = SigAction::new(
+        SigHandler::Handler(noop_handler),
+        SaFlags::empty(),
+        SigSet::empty(),
+    );
     // SAFETY: the handler does nothing, which is safe in signal context.
     let result = unsafe { sigaction(INTERRUPTION, &action) };
 

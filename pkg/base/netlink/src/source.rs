@@ -14,12 +14,12 @@ use crate::rt::{Error, Rtnl, Shared};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SourceRank {
     /// Duplicate address detection is in progress or has failed.
-    unconfirmed: bool,
+    is_unconfirmed: bool,
     deprecated: bool,
     /// For IPv6 a privacy address that is replaced every day (RFC 8981), for IPv4 a secondary one.
     temporary: bool,
     /// A /128 with an infinite lifetime, which is typical of a virtual address. One from DHCP expires.
-    lone: bool,
+    is_static_host_address: bool,
 }
 
 impl SourceRank {
@@ -27,40 +27,41 @@ impl SourceRank {
         let is_tentative =
             flags.contains(AddressHeaderFlags::Tentative) && !flags.contains(AddressHeaderFlags::Optimistic);
         Self {
-            unconfirmed: flags.contains(AddressHeaderFlags::Dadfailed) || is_tentative,
+            is_unconfirmed: flags.contains(AddressHeaderFlags::Dadfailed) || is_tentative,
             deprecated: flags.contains(AddressHeaderFlags::Deprecated),
             temporary: flags.contains(AddressHeaderFlags::Secondary),
-            lone: address.net.prefix_len() == 128 && flags.contains(AddressHeaderFlags::Permanent),
+            is_static_host_address: address.net.prefix_len() == 128
+                && flags.contains(AddressHeaderFlags::Permanent),
         }
     }
 }
 
 impl Rtnl<Shared> {
     /// The addresses of all links. On each link, the preferred source address comes first in its family.
-    pub(crate) async fn addresses_by_use(&mut self, routes: &[Route]) -> Result<Vec<Address>, Error> {
+    pub(crate) async fn addresses_by_preference(&mut self, routes: &[Route]) -> Result<Vec<Address>, Error> {
         let message = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         let found = self
             .dump(("list addresses of", "all links"), message, read_ranked)
             .await?;
-        Ok(by_use(found, routes))
+        Ok(sort_by_preference(found, routes))
     }
 }
 
-fn read_ranked(answer: RouteNetlinkMessage) -> Option<(Address, SourceRank)> {
-    let RouteNetlinkMessage::NewAddress(message) = answer else {
+fn read_ranked(response: RouteNetlinkMessage) -> Option<(Address, SourceRank)> {
+    let RouteNetlinkMessage::NewAddress(message) = response else {
         return None;
     };
     let address = Address::from_message(&message)?;
     Some((address, SourceRank::of(message.header.flags, address)))
 }
 
-fn by_use(mut addresses: Vec<(Address, SourceRank)>, routes: &[Route]) -> Vec<Address> {
+fn sort_by_preference(mut addresses: Vec<(Address, SourceRank)>, routes: &[Route]) -> Vec<Address> {
     let all: Vec<Address> = addresses.iter().map(|(address, _)| *address).collect();
     addresses.sort_by_cached_key(|(address, rank)| match address.net.addr() {
-        ip @ IpAddr::V4(_) => (
-            source_on(address.link, &all, routes) != Some(ip),
-            SourceRank::default(),
-        ),
+        ip @ IpAddr::V4(_) => {
+            let is_kernel_source = kernel_source(address.link, &all, routes) == Some(ip);
+            (!is_kernel_source, SourceRank::default())
+        }
         IpAddr::V6(_) => (false, *rank),
     });
     addresses.into_iter().map(|(address, _)| address).collect()
@@ -68,7 +69,7 @@ fn by_use(mut addresses: Vec<(Address, SourceRank)>, routes: &[Route]) -> Vec<Ad
 
 /// The IPv4 address that the kernel chooses on a link (`inet_select_addr`): the first one of the gateway's
 /// network, or without a gateway the first one of any network with other hosts.
-fn source_on(link: u32, addresses: &[Address], routes: &[Route]) -> Option<IpAddr> {
+fn kernel_source(link: u32, addresses: &[Address], routes: &[Route]) -> Option<IpAddr> {
     let routes = routes
         .iter()
         .filter(|r| r.link == link && r.destination.addr().is_ipv4() && r.protocol != PROTOCOL_SVCNET);
@@ -163,7 +164,7 @@ mod tests {
             let address = address(text);
             (address, SourceRank::of(flags, address))
         };
-        let found = by_use(
+        let found = sort_by_preference(
             vec![
                 of("2001:db8::1/64", AddressHeaderFlags::Tentative),
                 of("2001:db8::2/64", AddressHeaderFlags::Secondary),

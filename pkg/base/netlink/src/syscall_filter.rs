@@ -22,10 +22,11 @@ const ARCHITECTURE: u32 = 0xC000_003E;
 #[cfg(target_arch = "aarch64")]
 const ARCHITECTURE: u32 = 0xC000_00B7;
 
-/// Offsets in `struct seccomp_data`. The first half of an argument is the lower one on these architectures.
-const NUMBER: u32 = 0;
+// Offsets in `struct seccomp_data`. These architectures are little-endian, so the low half of an argument
+// comes first.
+const NUMBER_AT: u32 = 0;
 const ARCHITECTURE_AT: u32 = 4;
-const FIRST_ARGUMENT: u32 = 16;
+const FIRST_ARGUMENT_AT: u32 = 16;
 /// The bit that marks calls of the x32 ABI (x86-64 with 32-bit pointers), which numbers them differently.
 const X32: u32 = 0x4000_0000;
 
@@ -60,7 +61,7 @@ fn program(calls: &[Refused]) -> Vec<sock_filter> {
         // Other architectures use different system call numbers.
         instruction(BPF_JMP | BPF_JEQ | BPF_K, ARCHITECTURE, 1, 0),
         error(libc::ENOSYS),
-        load(NUMBER),
+        load(NUMBER_AT),
         only_if(BPF_JSET, X32, 1),
         error(libc::ENOSYS),
     ];
@@ -77,7 +78,7 @@ fn program(calls: &[Refused]) -> Vec<sock_filter> {
                 };
                 program.extend([
                     only_if(BPF_JEQ, call_number(number), 4),
-                    load(FIRST_ARGUMENT),
+                    load(FIRST_ARGUMENT_AT),
                     only_if(operator, value, 1),
                     error(reason),
                     returns(libc::SECCOMP_RET_ALLOW),

@@ -46,8 +46,8 @@ pub fn is_read_only(name: &str) -> bool {
 
 /// Sets a parameter, and returns its previous value if it changed.
 pub fn set(name: &str, value: &str) -> Result<Option<String>, Error> {
-    let former = read(name)?;
-    if former == value {
+    let previous = read(name)?;
+    if previous == value {
         return Ok(None);
     }
 
@@ -56,5 +56,5 @@ pub fn set(name: &str, value: &str) -> Result<Option<String>, Error> {
         value: value.to_string(),
         source,
     })?;
-    Ok(Some(former))
+    Ok(Some(previous))
 }

@@ -40,7 +40,10 @@ impl Lock {
         let dir = path.parent().and_then(|dir| File::open(dir).ok());
         Self {
             _threads: threads,
-            _processes: dir.filter(|dir| dir.lock().is_ok()),
+            _processes: match dir {
+                Some(dir) if dir.lock().is_ok() => Some(dir),
+                _ => None,
+            },
         }
     }
 }

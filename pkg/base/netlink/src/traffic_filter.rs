@@ -32,20 +32,24 @@ impl Rtnl {
     pub fn links_with_clsact(&mut self) -> Result<Vec<u32>, Error> {
         let request = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
         let clsact = TcAttribute::Kind("clsact".to_string());
-        self.dump(("list", "queueing disciplines"), request, |answer| match answer {
-            RouteNetlinkMessage::NewQueueDiscipline(qdisc) if qdisc.attributes.contains(&clsact) => {
-                qdisc.header.index.try_into().ok()
-            }
-            _ => None,
-        })
+        self.dump(
+            ("list", "queueing disciplines"),
+            request,
+            |response| match response {
+                RouteNetlinkMessage::NewQueueDiscipline(qdisc) if qdisc.attributes.contains(&clsact) => {
+                    qdisc.header.index.try_into().ok()
+                }
+                _ => None,
+            },
+        )
     }
 
     pub fn traffic_filters(&mut self, link: u32) -> Result<Vec<TrafficFilter>, Error> {
         let mut filters = Vec::new();
         for is_ingress in [true, false] {
             let request = RouteNetlinkMessage::GetTrafficFilter(message(link, hook(is_ingress)));
-            let about = ("list filters of", format_args!("#{link}"));
-            filters.extend(self.dump(about, request, |answer| match answer {
+            let context = ("list filters of", format_args!("#{link}"));
+            filters.extend(self.dump(context, request, |response| match response {
                 RouteNetlinkMessage::NewTrafficFilter(filter) => Some(TrafficFilter {
                     is_ingress,
                     priority: (filter.header.info >> 16) as u16,
@@ -61,8 +65,8 @@ impl Rtnl {
     pub fn delete_traffic_filter(&mut self, link: u32, filter: TrafficFilter) -> Result<(), Error> {
         let mut message = message(link, hook(filter.is_ingress));
         message.header.info = u32::from(filter.priority) << 16;
-        let about = ("delete a filter of", format_args!("#{link}"));
-        self.delete(about, RouteNetlinkMessage::DelTrafficFilter(message))
+        let context = ("delete a filter of", format_args!("#{link}"));
+        self.delete(context, RouteNetlinkMessage::DelTrafficFilter(message))
     }
 
     /// Deletes the qdisc `clsact` with its filters.

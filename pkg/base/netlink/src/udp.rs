@@ -48,7 +48,7 @@ impl Peer {
 struct DatagramBuffer {
     input: Box<[u8]>,
     length: usize,
-    cut: bool,
+    is_truncated: bool,
     peer: Peer,
     peer_length: libc::socklen_t,
     reply: Vec<u8>,
@@ -59,7 +59,7 @@ impl DatagramBuffer {
         Self {
             input: vec![0; size].into(),
             length: 0,
-            cut: false,
+            is_truncated: false,
             peer: Peer::zeroed(),
             peer_length: Peer::LENGTH,
             reply: Vec::with_capacity(size),
@@ -131,7 +131,7 @@ impl Batch {
         // SAFETY: each header points at a vector and a peer that outlive the call and that nothing else uses
         // meanwhile; each vector points at a buffer of the length that it names. The kernel writes within
         // those bounds.
-        let got = unsafe {
+        let result = unsafe {
             libc::recvmmsg(
                 socket.as_raw_fd(),
                 headers.as_mut_ptr(),
@@ -141,7 +141,7 @@ impl Batch {
             )
         };
 
-        let Ok(count) = usize::try_from(got) else {
+        let Ok(count) = usize::try_from(result) else {
             let error = io::Error::last_os_error();
             self.filled = 0;
             return match error.kind() {
@@ -152,7 +152,7 @@ impl Batch {
 
         for (slot, header) in self.slots.iter_mut().zip(&headers).take(count) {
             slot.length = header.msg_len as usize;
-            slot.cut = header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
+            slot.is_truncated = header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
             slot.peer_length = header.msg_hdr.msg_namelen;
             slot.reply.clear();
         }
@@ -165,7 +165,7 @@ impl Batch {
     pub fn iter_mut(&mut self) -> impl Iterator<Item = Datagram<'_>> {
         self.slots[..self.filled].iter_mut().map(|slot| Datagram {
             bytes: &slot.input[..slot.length.min(slot.input.len())],
-            cut: slot.cut,
+            cut: slot.is_truncated,
             reply: &mut slot.reply,
             peer: &slot.peer,
         })

@@ -33,8 +33,8 @@ impl Underlay {
     /// The pod MTU: this link's MTU less the VXLAN overhead, or the configured value if that is smaller. The
     /// kernel rejects a larger one.
     pub fn pod_mtu(&self, wanted: Option<u32>) -> u32 {
-        let fitting = self.mtu.saturating_sub(vxlan_overhead(self.address));
-        wanted.map_or(fitting, |wanted| wanted.min(fitting))
+        let mtu_max = self.mtu.saturating_sub(vxlan_overhead(self.address));
+        wanted.map_or(mtu_max, |wanted| wanted.min(mtu_max))
     }
 
     /// Why pods with this MTU get no IPv6 addresses, if so. `encapsulates` is false if their packets need no
@@ -50,8 +50,8 @@ impl Underlay {
 
     /// [`Self::pod_mtu`] and [`Self::lacks_ipv6`] with WireGuard instead of VXLAN.
     pub fn with_wireguard(&self, wanted: Option<u32>) -> (u32, Option<TooSmallForIpv6>) {
-        let fitting = self.mtu.saturating_sub(WIREGUARD_OVERHEAD);
-        let mtu = wanted.map_or(fitting, |wanted| wanted.min(fitting));
+        let mtu_max = self.mtu.saturating_sub(WIREGUARD_OVERHEAD);
+        let mtu = wanted.map_or(mtu_max, |wanted| wanted.min(mtu_max));
         (mtu, self.too_small(mtu, WIREGUARD_OVERHEAD))
     }
 
@@ -206,13 +206,13 @@ pub fn find<'a, S: Socket>(
         let mut links = rt.links().await?;
         links.retain(|l| !ours.contains(&l.name.as_str()));
         let mut routes = rt.routes(RouteFilter::default()).await?;
-        let mut addresses = rt.addresses_by_use(&routes).await?;
+        let mut addresses = rt.addresses_by_preference(&routes).await?;
 
-        let reaching = match choice.reach {
+        let reach_route = match choice.reach {
             Some(to) => rt.route_to(to).await?,
             None => None,
         };
-        if let Some(source) = reaching.and_then(|route| route.source) {
+        if let Some(source) = reach_route.and_then(|route| route.source) {
             addresses.compact_sort_by_key(|address| address.net.addr() != source);
         }
 
@@ -222,15 +222,16 @@ pub fn find<'a, S: Socket>(
         };
         let routed = if choice.is_open() {
             routes.retain(|r| r.destination.prefix_len() == 0);
-            candidates.best_of(&routes)
+            candidates.default_route_link(&routes)
         } else {
-            reaching.map(|route| route.link)
+            reach_route.map(|route| route.link)
         };
 
         Ok(candidates.choose(choice, routed))
     })
 }
 
+/// The links and addresses from which the underlay is chosen.
 struct Candidates<'a> {
     links: &'a [Link],
     /// On each link, the preferred source address comes first.
@@ -240,12 +241,12 @@ struct Candidates<'a> {
 impl Candidates<'_> {
     /// The link of the best usable default route. A router may advertise one on a link that never gets an
     /// address.
-    fn best_of(&self, default_routes: &[Route]) -> Option<u32> {
+    fn default_route_link(&self, default_routes: &[Route]) -> Option<u32> {
         default_routes
             .iter()
             .filter_map(|route| {
                 let link = self.links.iter().find(|l| l.index == route.link)?;
-                let has_address = self.first_of(link).is_ok();
+                let has_address = self.underlay_on(link).is_ok();
                 let rank = (!has_address, route.destination.addr().is_ipv6(), route.metric);
                 Some((rank, link.index))
             })
@@ -256,7 +257,7 @@ impl Candidates<'_> {
     /// `routed` is the link of the default route or of the route to [`Choice::reach`].
     fn choose(&self, choice: &Choice, routed: Option<u32>) -> Result<Underlay, NoUnderlay> {
         if let Some(address) = choice.address {
-            return match self.holder(address) {
+            return match self.link_with_address(address) {
                 Some(link) => Ok(underlay(link, address)),
                 None => Err(NoUnderlay::AddressNotHere {
                     address,
@@ -268,13 +269,13 @@ impl Candidates<'_> {
         for selector in &choice.interfaces {
             match selector {
                 LinkSelector::Address(address) => {
-                    if let Some(link) = self.holder(*address) {
+                    if let Some(link) = self.link_with_address(*address) {
                         return Ok(underlay(link, *address));
                     }
                 }
                 LinkSelector::Name(name) => {
                     if let Some(link) = self.links.iter().find(|l| l.name == *name) {
-                        return self.first_of(link);
+                        return self.underlay_on(link);
                     }
                 }
             }
@@ -323,14 +324,14 @@ impl Candidates<'_> {
         let addresses = self.addresses_of(link);
         match addresses.iter().find(|a| a.is_ipv4() == to.is_ipv4()) {
             Some(address) => Ok(underlay(link, *address)),
-            None => self.first_of(link),
+            None => self.underlay_on(link),
         }
     }
 
     /// The link of the default route, or the only link.
     fn choose_default(&self, routed: Option<u32>) -> Result<Underlay, NoUnderlay> {
         if let Some(link) = self.links.iter().find(|l| Some(l.index) == routed) {
-            return self.first_of(link);
+            return self.underlay_on(link);
         }
 
         let (mut outer, inner): (Vec<&Link>, Vec<&Link>) = self
@@ -347,7 +348,10 @@ impl Candidates<'_> {
             outer.extend(inner);
         }
 
-        let mut candidates: Vec<_> = outer.into_iter().filter_map(|l| self.first_of(l).ok()).collect();
+        let mut candidates: Vec<_> = outer
+            .into_iter()
+            .filter_map(|l| self.underlay_on(l).ok())
+            .collect();
         match candidates.len() {
             0 => Err(NoUnderlay::NoLink),
             1 => Ok(candidates.remove(0)),
@@ -358,9 +362,9 @@ impl Candidates<'_> {
         }
     }
 
-    fn holder(&self, address: IpAddr) -> Option<&Link> {
-        let holder = self.addresses.iter().find(|a| a.net.addr() == address)?;
-        self.links.iter().find(|l| l.index == holder.link)
+    fn link_with_address(&self, address: IpAddr) -> Option<&Link> {
+        let link_with_address = self.addresses.iter().find(|a| a.net.addr() == address)?;
+        self.links.iter().find(|l| l.index == link_with_address.link)
     }
 
     /// Addresses of the link that other nodes can reach, IPv4 first.
@@ -376,7 +380,7 @@ impl Candidates<'_> {
         usable
     }
 
-    fn first_of(&self, link: &Link) -> Result<Underlay, NoUnderlay> {
+    fn underlay_on(&self, link: &Link) -> Result<Underlay, NoUnderlay> {
         let addresses = self.addresses_of(link);
         let first = addresses
             .first()
@@ -563,9 +567,9 @@ mod tests {
             metric,
             ..Route::on_link("::/0".parse().unwrap(), link)
         };
-        assert_eq!(all.best_of(&[route(3, 1), route(2, 1024)]), Some(2));
-        assert_eq!(all.best_of(&[route(3, 1)]), Some(3));
-        assert_eq!(all.best_of(&[route(9, 1)]), None);
+        assert_eq!(all.default_route_link(&[route(3, 1), route(2, 1024)]), Some(2));
+        assert_eq!(all.default_route_link(&[route(3, 1)]), Some(3));
+        assert_eq!(all.default_route_link(&[route(9, 1)]), None);
     }
 
     #[test]

@@ -19,8 +19,9 @@ use crate::rt::{self, Answer, Rtnl};
 /// The name of the kind of link, and of the family of generic netlink.
 pub const KIND: &str = "wireguard";
 
-const GET_DEVICE: (u8, u8) = (0, 1);
-const SET_DEVICE: (u8, u8) = (1, 1);
+const VERSION: u8 = 1;
+const GET_DEVICE: u8 = 0;
+const SET_DEVICE: u8 = 1;
 const DEVICE_NAME: u16 = 2;
 const DEVICE_PRIVATE_KEY: u16 = 3;
 const DEVICE_PUBLIC_KEY: u16 = 4;
@@ -111,7 +112,7 @@ impl Wireguard {
     }
 
     pub fn device(&mut self, name: &str) -> Result<Device, genl::Error> {
-        let request = genl::message(self.family, GET_DEVICE, NLM_F_DUMP, |w| {
+        let request = genl::message(self.family, GET_DEVICE, VERSION, NLM_F_DUMP, |w| {
             w.text(DEVICE_NAME, name);
         });
         let what = format!("read WireGuard device {name}");
@@ -122,7 +123,7 @@ impl Wireguard {
     pub fn change(&mut self, name: &str, changes: &[Change]) -> Result<(), genl::Error> {
         let what = format!("configure WireGuard device {name}");
         for change in changes.iter().flat_map(split) {
-            let request = genl::message(self.family, SET_DEVICE, NLM_F_ACK, |w| {
+            let request = genl::message(self.family, SET_DEVICE, VERSION, NLM_F_ACK, |w| {
                 write_change(w.text(DEVICE_NAME, name), &change);
             });
             self.socket.transact(request, &what, |_| Some(()))?;
@@ -132,7 +133,7 @@ impl Wireguard {
     }
 }
 
-/// Changes that each fit a message.
+/// Splits a change into changes that each fit into one message.
 fn split(change: &Change) -> Vec<Change> {
     match change {
         Change::Peer(peer) if peer.allowed.len() > ALLOWED_MAX => peer
@@ -153,7 +154,9 @@ fn write_change(w: &mut Writer<'_>, change: &Change) {
     match change {
         Change::PrivateKey(key) => w.raw(DEVICE_PRIVATE_KEY, key),
         Change::Port(port) => w.raw(DEVICE_PORT, &port.to_ne_bytes()),
-        Change::Peer(peer) => w.nest(DEVICE_PEERS, |w| _ = w.nest(0, |w| write_peer(w, peer))),
+        Change::Peer(peer) => w.nest(DEVICE_PEERS, |w| {
+            w.nest(0, |w| write_peer(w, peer));
+        }),
         Change::RemovePeer(key) => w.nest(DEVICE_PEERS, |w| {
             w.nest(0, |w| {
                 w.raw(PEER_KEY, key).raw(PEER_FLAGS, &FLAG_REMOVE.to_ne_bytes());

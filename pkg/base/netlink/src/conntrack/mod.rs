@@ -30,6 +30,15 @@ const CTA_TIMEOUT: u16 = 7;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
 const CTA_STATUS_MASK: u16 = 26;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V4_DST: u16 = 2;
+const CTA_IP_V6_SRC: u16 = 3;
+const CTA_IP_V6_DST: u16 = 4;
+const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_DST_PORT: u16 = 3;
 /// `IPS_SEEN_REPLY`
 const SEEN_REPLY: u32 = 1 << 1;
 
@@ -81,18 +90,18 @@ impl EndTimeouts {
     /// Reads the timeouts of the calling thread's network namespace. Falls back to the kernel's defaults.
     pub fn read() -> Self {
         Self {
-            time_wait: seconds("tcp_timeout_time_wait", 120),
-            close: close_seconds(),
+            time_wait: read_timeout("tcp_timeout_time_wait", 120),
+            close: read_close_timeout(),
         }
     }
 }
 
-fn close_seconds() -> u32 {
-    seconds("tcp_timeout_close", 10)
+fn read_close_timeout() -> u32 {
+    read_timeout("tcp_timeout_close", 10)
 }
 
 /// Reads a timeout of the calling thread's network namespace.
-fn seconds(name: &str, default: u32) -> u32 {
+fn read_timeout(name: &str, default: u32) -> u32 {
     match crate::sysctl::read(&format!("net/netfilter/nf_conntrack_{name}")) {
         Ok(text) => text.parse().unwrap_or(default),
         Err(_) => default,
@@ -230,21 +239,25 @@ pub fn delete(socket: &mut Socket, entry: &Entry) -> Result<bool, Error> {
 }
 
 fn write_tuple(w: &mut Writer<'_>, tuple: &Tuple) {
-    w.nest(1, |w| match (tuple.source.ip(), tuple.destination.ip()) {
-        (IpAddr::V4(source), IpAddr::V4(destination)) => {
-            w.raw(1, &source.octets()).raw(2, &destination.octets());
+    w.nest(CTA_TUPLE_IP, |w| {
+        match (tuple.source.ip(), tuple.destination.ip()) {
+            (IpAddr::V4(source), IpAddr::V4(destination)) => {
+                w.raw(CTA_IP_V4_SRC, &source.octets())
+                    .raw(CTA_IP_V4_DST, &destination.octets());
+            }
+            (IpAddr::V6(source), IpAddr::V6(destination)) => {
+                w.raw(CTA_IP_V6_SRC, &source.octets())
+                    .raw(CTA_IP_V6_DST, &destination.octets());
+            }
+            // The kernel's tuples have one family.
+            _ => {}
         }
-        (IpAddr::V6(source), IpAddr::V6(destination)) => {
-            w.raw(3, &source.octets()).raw(4, &destination.octets());
-        }
-        // The kernel's tuples have one family.
-        _ => {}
     });
 
-    w.nest(2, |w| {
-        w.raw(1, &[tuple.protocol]);
-        w.raw(2, &tuple.source.port().to_be_bytes())
-            .raw(3, &tuple.destination.port().to_be_bytes());
+    w.nest(CTA_TUPLE_PROTO, |w| {
+        w.raw(CTA_PROTO_NUM, &[tuple.protocol])
+            .raw(CTA_PROTO_SRC_PORT, &tuple.source.port().to_be_bytes())
+            .raw(CTA_PROTO_DST_PORT, &tuple.destination.port().to_be_bytes());
     });
 }
 
@@ -268,12 +281,15 @@ pub(crate) fn read(body: &[u8]) -> Option<Entry> {
 }
 
 fn read_tuple(tuple: &Reader<'_>) -> Option<Tuple> {
-    let ip = tuple.nested(1)?;
-    let proto = tuple.nested(2)?;
+    let ip = tuple.nested(CTA_TUPLE_IP)?;
+    let proto = tuple.nested(CTA_TUPLE_PROTO)?;
+    let source = read_address(&ip, CTA_IP_V4_SRC, CTA_IP_V6_SRC)?;
+    let destination = read_address(&ip, CTA_IP_V4_DST, CTA_IP_V6_DST)?;
+
     Some(Tuple {
-        source: SocketAddr::new(read_address(&ip, 1, 3)?, read_port(&proto, 2)),
-        destination: SocketAddr::new(read_address(&ip, 2, 4)?, read_port(&proto, 3)),
-        protocol: *proto.find(1)?.first()?,
+        source: SocketAddr::new(source, read_port(&proto, CTA_PROTO_SRC_PORT)),
+        destination: SocketAddr::new(destination, read_port(&proto, CTA_PROTO_DST_PORT)),
+        protocol: *proto.find(CTA_PROTO_NUM)?.first()?,
     })
 }
 

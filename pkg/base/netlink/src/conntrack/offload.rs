@@ -5,14 +5,15 @@ use nix::errno::Errno;
 
 use super::{
     CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_STATUS, CTA_TIMEOUT, CTA_TUPLE_ORIG, Entry, IPCTNL_MSG_CT_GET,
-    SEEN_REPLY, SUBSYSTEM, TCP_CLOSE, TCP_ESTABLISHED, Tuple, UDP, close_seconds, read, seconds, write_tuple,
+    SEEN_REPLY, SUBSYSTEM, TCP_CLOSE, TCP_ESTABLISHED, Tuple, UDP, read, read_close_timeout, read_timeout,
+    write_tuple,
 };
 use crate::nft::batch::request;
 use crate::nft::{Error, Family, Socket};
 
 const IPCTNL_MSG_CT_NEW: u16 = 0;
-/// `CTA_PROTOINFO_TCP_FLAGS_ORIGINAL` and `CTA_PROTOINFO_TCP_FLAGS_REPLY`
-const TCP_FLAGS: [u16; 2] = [4, 5];
+const CTA_PROTOINFO_TCP_FLAGS_ORIGINAL: u16 = 4;
+const CTA_PROTOINFO_TCP_FLAGS_REPLY: u16 = 5;
 /// `IP_CT_TCP_FLAG_BE_LIBERAL`: accepts packets outside the window that conntrack knows.
 const BE_LIBERAL: u8 = 0x08;
 /// `IP_CT_TCP_FLAG_DATA_UNACKNOWLEDGED`: shortens the timeout until conntrack sees the acknowledgement.
@@ -41,7 +42,7 @@ const OTHERWISE_PROCESSED: u32 = 1 << 6 | 1 << 14;
 pub struct Timeouts {
     established: u32,
     /// For TCP connections with retransmissions or a closed window.
-    troubled: u32,
+    retransmission: u32,
     /// After a TCP reset.
     close: u32,
     udp: u32,
@@ -52,11 +53,12 @@ impl Timeouts {
     /// Falls back to the kernel's defaults.
     pub fn read() -> Self {
         Self {
-            established: seconds("tcp_timeout_established", 432_000),
-            troubled: seconds("tcp_timeout_max_retrans", 300).max(seconds("tcp_timeout_unacknowledged", 300)),
-            close: close_seconds(),
-            udp: seconds("udp_timeout", 30),
-            udp_stream: seconds("udp_timeout_stream", 120),
+            established: read_timeout("tcp_timeout_established", 432_000),
+            retransmission: read_timeout("tcp_timeout_max_retrans", 300)
+                .max(read_timeout("tcp_timeout_unacknowledged", 300)),
+            close: read_close_timeout(),
+            udp: read_timeout("udp_timeout", 30),
+            udp_stream: read_timeout("udp_timeout_stream", 120),
         }
     }
 
@@ -71,7 +73,7 @@ impl Timeouts {
 
     /// Whether an established TCP connection may have a timeout that is shorter than the usual one.
     pub fn is_shortened(&self, entry: &Entry) -> bool {
-        self.troubled < self.established && entry.seconds_left <= self.troubled
+        self.retransmission < self.established && entry.seconds_left <= self.retransmission
     }
 
     /// Whether an established TCP connection may have had a reset. If its sequence number is not exactly the
@@ -145,7 +147,8 @@ pub fn update(socket: &mut Socket, entry: &Entry, seconds: Option<u32>) -> Resul
             let flags = [BE_LIBERAL, BE_LIBERAL | DATA_UNACKNOWLEDGED | MAXACK_SET];
             w.nest(CTA_PROTOINFO, |w| {
                 w.nest(CTA_PROTOINFO_TCP, |w| {
-                    w.raw(TCP_FLAGS[0], &flags).raw(TCP_FLAGS[1], &flags);
+                    w.raw(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, &flags)
+                        .raw(CTA_PROTOINFO_TCP_FLAGS_REPLY, &flags);
                 });
             });
         }
@@ -159,7 +162,8 @@ pub fn update(socket: &mut Socket, entry: &Entry, seconds: Option<u32>) -> Resul
     }
 }
 
-/// Prepares a TCP connection for passing conntrack again. Returns its entry if it is still established.
+/// Prepares a TCP connection for its packets to pass through conntrack again. Returns its entry if it is
+/// still established.
 pub fn release(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Error> {
     let Some(entry) = find(socket, tuple)? else {
         return Ok(None);
@@ -172,9 +176,9 @@ pub fn release(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Erro
         }
         // The acknowledgement of the first FIN may have bypassed conntrack. It would have set the timeout for
         // half-closed connections, which is an hour on a node.
-        Some(TCP_FIN_WAIT | TCP_CLOSE_WAIT) => seconds("tcp_timeout_close_wait", 60),
+        Some(TCP_FIN_WAIT | TCP_CLOSE_WAIT) => read_timeout("tcp_timeout_close_wait", 60),
         // The last update raced with the end of the connection.
-        Some(TCP_CLOSE) => close_seconds().min(entry.seconds_left),
+        Some(TCP_CLOSE) => read_close_timeout().min(entry.seconds_left),
         _ if entry.seconds_left > TIME_WAIT_SECONDS => TIME_WAIT_SECONDS,
         _ => return Ok(None),
     };

@@ -15,15 +15,18 @@ pub fn forwarding_disabled_by(link: &str, is_ipv6: bool) -> Option<String> {
     if is_ipv6 {
         // Linux 6.17 added force_forwarding, which overrides the global setting for a link.
         let is_forced = read(&format!("net/ipv6/conf/{link}/force_forwarding")) == Some(1);
-        return (is_globally_off && !is_forced).then(|| dotted(global));
+        if is_globally_off && !is_forced {
+            return Some(dotted(global));
+        }
+        return None;
     }
 
     // Writing the global parameter sets it for all links, but only the per-link values take effect.
-    let of_link = format!("net/ipv4/conf/{link}/forwarding");
-    if read(&of_link) != Some(0) {
+    let per_link = format!("net/ipv4/conf/{link}/forwarding");
+    if read(&per_link) != Some(0) {
         return None;
     }
-    Some(dotted(if is_globally_off { global } else { &of_link }))
+    Some(dotted(if is_globally_off { global } else { &per_link }))
 }
 
 /// The reverse path filter for IPv4 packets that arrive on a link.
@@ -41,17 +44,17 @@ pub struct ReversePathFilter {
 impl ReversePathFilter {
     /// Returns `None` if the link has no filter.
     pub fn of(link: &str) -> Option<Self> {
-        let of_all = "net/ipv4/conf/all/rp_filter";
-        let of_link = format!("net/ipv4/conf/{link}/rp_filter");
+        let global = "net/ipv4/conf/all/rp_filter";
+        let per_link = format!("net/ipv4/conf/{link}/rp_filter");
 
         // The kernel uses the larger value: 1 is strict, 2 is loose.
-        let name = std::cmp::max_by_key(of_all, &of_link, |name| read(name));
+        let name = std::cmp::max_by_key(global, &per_link, |name| read(name));
         match read(name)? {
             0 => None,
             value => Some(Self {
                 is_strict: value == 1,
                 sysctl: dotted(name),
-                link_sysctl: dotted(&of_link),
+                link_sysctl: dotted(&per_link),
             }),
         }
     }

@@ -8,7 +8,10 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-use super::{Layout, Table, offset_at, socket_level};
+use super::{
+    INFO_HOOK_ENTRY_AT, INFO_NUM_ENTRIES_AT, INFO_VALID_HOOKS_AT, Layout, TARGET_HEADER, Table, offset_at,
+    socket_level,
+};
 use crate::attr::u32_at;
 use crate::nft::Family;
 
@@ -36,7 +39,11 @@ pub fn legacy_chains(family: Family, table: &str) -> io::Result<Vec<String>> {
 }
 
 /// Removes the chains with these names, and the rules that jump to them. Returns whether any existed.
-pub fn remove_legacy_chains(family: Family, table: &str, which: impl Fn(&str) -> bool) -> io::Result<bool> {
+pub fn remove_legacy_chains(
+    family: Family,
+    table: &str,
+    should_remove: impl Fn(&str) -> bool,
+) -> io::Result<bool> {
     // Without the lock, a concurrent change by another program would be lost.
     let lock = File::options()
         .create(true)
@@ -45,17 +52,17 @@ pub fn remove_legacy_chains(family: Family, table: &str, which: impl Fn(&str) ->
         .open(LOCK)?;
     lock.lock()?;
 
-    let Some(read) = Table::read(family, table)? else {
+    let Some(current) = Table::read(family, table)? else {
         return Ok(false);
     };
 
     let layout = Layout::of(family);
-    let before = parse(&layout, read.entries());
-    let Some(after) = without(&layout, read.entries(), &before, which) else {
+    let before = parse(&layout, current.entries());
+    let Some(after) = without(&layout, current.entries(), &before, should_remove) else {
         return Ok(false);
     };
 
-    replace(family, table, &read, before.len(), &after)?;
+    replace(family, table, &current, before.len(), &after)?;
     Ok(true)
 }
 
@@ -109,7 +116,7 @@ fn c_string(bytes: &[u8]) -> Option<&str> {
 /// The new contents of a table.
 struct Contents {
     entries: Vec<u8>,
-    /// Offsets of entries before and after.
+    /// The old and the new offset of each remaining entry.
     moved: Vec<(usize, usize)>,
     counters: Vec<u8>,
 }
@@ -124,18 +131,18 @@ impl Contents {
     }
 }
 
-/// `None` if the table has no such chain.
+/// Returns the table without the selected chains and the jumps to them, or `None` if no chain is selected.
 fn without(
     layout: &Layout,
     table: &[u8],
     entries: &[Entry],
-    which: impl Fn(&str) -> bool,
+    should_remove: impl Fn(&str) -> bool,
 ) -> Option<Contents> {
     let mut removed = BTreeSet::new();
     let mut in_removed_chain = false;
     for (index, entry) in entries.iter().enumerate() {
         match &entry.chain_name {
-            Some(name) => in_removed_chain = which(name),
+            Some(name) => in_removed_chain = should_remove(name),
             // The end of the table.
             None if index + 1 == entries.len() => in_removed_chain = false,
             None => {}
@@ -168,7 +175,7 @@ fn without(
             .extend(bytes.get(layout.counters..layout.counters + COUNTERS)?);
 
         // The verdict follows the header of the target.
-        let verdict = at + offset_at(bytes, layout.offsets)? + 32;
+        let verdict = at + offset_at(bytes, layout.offsets)? + TARGET_HEADER;
         if let Some(target) = entry.target {
             jumps.push((verdict, target));
         }
@@ -183,37 +190,43 @@ fn without(
     Some(contents)
 }
 
-/// Writes a table that had `former` entries, and restores the counters of its rules.
-fn replace(family: Family, name: &str, read: &Table, former: usize, after: &Contents) -> io::Result<()> {
+/// Writes a table that had `old_count` entries, and restores the counters of its rules.
+fn replace(
+    family: Family,
+    name: &str,
+    current: &Table,
+    old_count: usize,
+    after: &Contents,
+) -> io::Result<()> {
     let count = to_u32(after.moved.len())?;
 
     // The kernel returns the old counters here.
-    let mut counters = vec![0u64; former * 2];
+    let mut counters = vec![0u64; old_count * 2];
     let mut request = vec![0; NAME];
     request[..name.len()].copy_from_slice(name.as_bytes());
-    let hooks = u32_at(&read.info, 32).unwrap_or_default();
+    let hooks = u32_at(&current.info, INFO_VALID_HOOKS_AT).unwrap_or_default();
     request.extend(hooks.to_ne_bytes());
     request.extend(count.to_ne_bytes());
     request.extend(to_u32(after.entries.len())?.to_ne_bytes());
 
     // First and last entry of each built-in chain.
-    for at in (36..76).step_by(4) {
-        let offset = u32_at(&read.info, at).unwrap_or_default() as usize;
+    for at in (INFO_HOOK_ENTRY_AT..INFO_NUM_ENTRIES_AT).step_by(4) {
+        let offset = u32_at(&current.info, at).unwrap_or_default() as usize;
         request.extend(to_u32(after.find(offset))?.to_ne_bytes());
     }
 
-    request.extend(to_u32(former)?.to_ne_bytes());
+    request.extend(to_u32(old_count)?.to_ne_bytes());
     debug_assert_eq!(request.len(), REPLACE_HEADER);
     request.extend((counters.as_mut_ptr() as usize).to_ne_bytes());
     request.extend(&after.entries);
-    write(read, family, REPLACE, &request)?;
+    write(current, family, REPLACE, &request)?;
 
     let mut request = vec![0; NAME];
     request[..name.len()].copy_from_slice(name.as_bytes());
     request.extend(count.to_ne_bytes());
     request.extend([0; 4]);
     request.extend(&after.counters);
-    write(read, family, ADD_COUNTERS, &request)
+    write(current, family, ADD_COUNTERS, &request)
 }
 
 fn to_u32(value: usize) -> io::Result<u32> {

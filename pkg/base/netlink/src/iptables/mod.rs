@@ -21,6 +21,14 @@ const GET_INFO: libc::c_int = 64;
 const GET_ENTRIES: libc::c_int = 65;
 /// `struct ipt_getinfo`
 const INFO_LENGTH: usize = 84;
+// Offsets of the fields of `struct ipt_getinfo`.
+const INFO_VALID_HOOKS_AT: usize = 32;
+const INFO_HOOK_ENTRY_AT: usize = 36;
+const INFO_UNDERFLOW_AT: usize = 56;
+const INFO_NUM_ENTRIES_AT: usize = 76;
+const INFO_SIZE_AT: usize = 80;
+/// `struct xt_entry_target` before its data
+const TARGET_HEADER: usize = 32;
 /// `struct ipt_get_entries` before the entries
 const ENTRIES_HEADER: usize = 40;
 /// The chains of the table `filter` by hook.
@@ -73,7 +81,7 @@ impl Table {
         info[..name.len()].copy_from_slice(name.as_bytes());
         read(&socket, family, GET_INFO, &mut info)?;
 
-        let size = u32_at(&info, 80).unwrap_or_default();
+        let size = u32_at(&info, INFO_SIZE_AT).unwrap_or_default();
         let mut listing = vec![0; ENTRIES_HEADER + size as usize];
         listing[..name.len()].copy_from_slice(name.as_bytes());
         listing[32..36].copy_from_slice(&size.to_ne_bytes());
@@ -102,14 +110,17 @@ struct Layout {
 
 impl Layout {
     fn of(family: Family) -> Self {
-        let (address, offsets, counters) = match family {
-            Family::Ip => (4, 88, 96),
-            Family::Ip6 => (16, 140, 152),
-        };
-        Self {
-            address,
-            offsets,
-            counters,
+        match family {
+            Family::Ip => Self {
+                address: 4,
+                offsets: 88,
+                counters: 96,
+            },
+            Family::Ip6 => Self {
+                address: 16,
+                offsets: 140,
+                counters: 152,
+            },
         }
     }
 
@@ -120,7 +131,7 @@ impl Layout {
         if *target.get(2)? != 0 {
             return None;
         }
-        u32_at(target, 32).map(u32::cast_signed)
+        u32_at(target, TARGET_HEADER).map(u32::cast_signed)
     }
 
     fn source(&self, entry: &[u8]) -> Option<IpNet> {
@@ -136,7 +147,7 @@ impl Layout {
 
 fn policies(family: Family, info: &[u8], entries: &[u8]) -> Vec<DropPolicy> {
     let layout = Layout::of(family);
-    let valid_hooks = u32_at(info, 32).unwrap_or_default();
+    let valid_hooks = u32_at(info, INFO_VALID_HOOKS_AT).unwrap_or_default();
 
     (0..CHAINS.len())
         .filter(|hook| valid_hooks & 1 << hook != 0)
@@ -152,7 +163,7 @@ fn drop_policy(layout: &Layout, info: &[u8], entries: &[u8], hook: usize) -> Opt
     const ACCEPT: i32 = -2;
 
     let chain = CHAINS[hook]?;
-    let last = u32_at(info, 56 + 4 * hook)? as usize;
+    let last = u32_at(info, INFO_UNDERFLOW_AT + 4 * hook)? as usize;
     let policy = entries.get(last..)?;
     if layout.verdict(policy)? != DROP {
         return None;
@@ -160,7 +171,7 @@ fn drop_policy(layout: &Layout, info: &[u8], entries: &[u8], hook: usize) -> Opt
     let packets = policy.get(layout.counters..layout.counters + 8)?;
 
     let mut accepted = Vec::new();
-    let mut at = u32_at(info, 36 + 4 * hook)? as usize;
+    let mut at = u32_at(info, INFO_HOOK_ENTRY_AT + 4 * hook)? as usize;
     while at < last {
         let entry = entries.get(at..)?;
         if layout.verdict(entry) == Some(ACCEPT)

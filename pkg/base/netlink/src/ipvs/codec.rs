@@ -75,17 +75,17 @@ mod dest {
 const PERSISTENT: u32 = 0x1;
 
 pub(super) fn get(family: u16, command: u8, flags: u16) -> Vec<u8> {
-    genl::message(family, (command, VERSION), flags, |_| {})
+    genl::message(family, command, VERSION, flags, |_| {})
 }
 
-pub(super) fn get_destinations(family: u16, of: Identity) -> Vec<u8> {
-    genl::message(family, (GET_DEST, VERSION), NLM_F_DUMP, |w| {
-        w.nest(command::SERVICE, |w| identity(w, of));
+pub(super) fn get_destinations(family: u16, identity: Identity) -> Vec<u8> {
+    genl::message(family, GET_DEST, VERSION, NLM_F_DUMP, |w| {
+        w.nest(command::SERVICE, |w| write_identity(w, identity));
     })
 }
 
 pub(super) fn set_timeouts(family: u16, timeouts: Timeouts) -> Vec<u8> {
-    genl::message(family, (SET_CONFIG, VERSION), NLM_F_ACK, |w| {
+    genl::message(family, SET_CONFIG, VERSION, NLM_F_ACK, |w| {
         host32(w, command::TIMEOUT_TCP, timeouts.tcp);
         host32(w, command::TIMEOUT_TCP_FIN, timeouts.tcp_fin);
         host32(w, command::TIMEOUT_UDP, timeouts.udp);
@@ -102,20 +102,21 @@ pub(super) fn op(family: u16, op: &Operation, flags: u16) -> Vec<u8> {
         Operation::DeleteDestination(..) => DEL_DEST,
     };
 
-    genl::message(family, (command, VERSION), flags, |w| match op {
+    genl::message(family, command, VERSION, flags, |w| match op {
         Operation::AddService(service) | Operation::SetService(service) => {
             w.nest(command::SERVICE, |w| write_service(w, service));
         }
-        Operation::DeleteService(of) => {
-            w.nest(command::SERVICE, |w| identity(w, *of));
+        Operation::DeleteService(identity) => {
+            w.nest(command::SERVICE, |w| write_identity(w, *identity));
         }
-        Operation::AddDestination(of, to) | Operation::SetDestination(of, to) => {
-            w.nest(command::SERVICE, |w| identity(w, *of));
-            w.nest(command::DEST, |w| write_destination(w, to));
+        Operation::AddDestination(identity, destination)
+        | Operation::SetDestination(identity, destination) => {
+            w.nest(command::SERVICE, |w| write_identity(w, *identity));
+            w.nest(command::DEST, |w| write_destination(w, destination));
         }
-        Operation::DeleteDestination(of, at) => {
-            w.nest(command::SERVICE, |w| identity(w, *of));
-            w.nest(command::DEST, |w| destination_at(w, *at));
+        Operation::DeleteDestination(identity, address) => {
+            w.nest(command::SERVICE, |w| write_identity(w, *identity));
+            w.nest(command::DEST, |w| write_destination_address(w, *address));
         }
     })
 }
@@ -129,7 +130,7 @@ fn host32(w: &mut Writer<'_>, kind: u16, value: u32) {
 }
 
 /// `union nf_inet_addr`: 16 bytes, of which IPv4 uses the first four.
-fn address(w: &mut Writer<'_>, kind: u16, ip: IpAddr) {
+fn write_address(w: &mut Writer<'_>, kind: u16, ip: IpAddr) {
     let mut bytes = [0; 16];
     match ip {
         IpAddr::V4(ip) => bytes[..4].copy_from_slice(&ip.octets()),
@@ -145,12 +146,12 @@ pub(super) fn family_of(identity: Identity) -> Family {
     }
 }
 
-fn identity(w: &mut Writer<'_>, identity: Identity) {
+fn write_identity(w: &mut Writer<'_>, identity: Identity) {
     host16(w, service::AF, u16::from(family_of(identity).number()));
     match identity {
         Identity::Address(Virtual { ip, protocol, port }) => {
             host16(w, service::PROTOCOL, u16::from(protocol));
-            address(w, service::ADDR, ip);
+            write_address(w, service::ADDR, ip);
             w.raw(service::PORT, &port.to_be_bytes());
         }
         Identity::Mark { mark, .. } => host32(w, service::FWMARK, mark),
@@ -158,7 +159,7 @@ fn identity(w: &mut Writer<'_>, identity: Identity) {
 }
 
 fn write_service(w: &mut Writer<'_>, service: &Service) {
-    identity(w, service.identity);
+    write_identity(w, service.identity);
     w.text(service::SCHED_NAME, &service.scheduler);
 
     let persistent = if service.persistence.is_some() {
@@ -185,18 +186,18 @@ fn write_service(w: &mut Writer<'_>, service: &Service) {
     }
 }
 
-fn destination_at(w: &mut Writer<'_>, at: SocketAddr) {
-    address(w, dest::ADDR, at.ip());
-    w.raw(dest::PORT, &at.port().to_be_bytes());
-    host16(w, dest::ADDR_FAMILY, u16::from(Family::of(at.ip()).number()));
+fn write_destination_address(w: &mut Writer<'_>, address: SocketAddr) {
+    write_address(w, dest::ADDR, address.ip());
+    w.raw(dest::PORT, &address.port().to_be_bytes());
+    host16(w, dest::ADDR_FAMILY, u16::from(Family::of(address.ip()).number()));
 }
 
-fn write_destination(w: &mut Writer<'_>, to: &Destination) {
-    destination_at(w, to.at);
-    host32(w, dest::FWD_METHOD, to.forward as u32);
-    host32(w, dest::WEIGHT, to.weight);
-    host32(w, dest::U_THRESH, to.upper);
-    host32(w, dest::L_THRESH, to.lower);
+fn write_destination(w: &mut Writer<'_>, destination: &Destination) {
+    write_destination_address(w, destination.at);
+    host32(w, dest::FWD_METHOD, destination.forward as u32);
+    host32(w, dest::WEIGHT, destination.weight);
+    host32(w, dest::U_THRESH, destination.upper);
+    host32(w, dest::L_THRESH, destination.lower);
 }
 
 /// The attributes of a message, by the width of their values.
@@ -284,10 +285,10 @@ pub(super) fn read_service(body: &[u8]) -> Option<Service> {
     })
 }
 
-pub(super) fn read_destination(body: &[u8], of: Family) -> Option<(Destination, Connections)> {
+pub(super) fn read_destination(body: &[u8], service_family: Family) -> Option<(Destination, Connections)> {
     let values = Attributes(Reader::new(Reader::new(body).find(command::DEST)?));
     // Kernels before 3.18 omit the family, which then equals that of the service.
-    let family = values.family(dest::ADDR_FAMILY).unwrap_or(of);
+    let family = values.family(dest::ADDR_FAMILY).unwrap_or(service_family);
     let at = SocketAddr::new(values.address(dest::ADDR, family)?, values.port(dest::PORT)?);
 
     let forward = match values.host32(dest::FWD_METHOD)? & 0x7 {

@@ -93,7 +93,7 @@ impl Flags {
     pub const SCHED_1: Self = Self(0x8);
     /// For `sh` and `mh`: includes the client's port in the hash.
     pub const SCHED_2: Self = Self(0x10);
-    /// Without the kernel's internal flags and [`Service::persistence`].
+    /// The mask of these flags. It excludes the kernel's internal flags and [`Service::persistence`].
     const SETTABLE: u32 = 0x4 | 0x8 | 0x10 | 0x20;
 
     pub fn contains(self, other: Self) -> bool {

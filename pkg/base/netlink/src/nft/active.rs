@@ -11,9 +11,6 @@ use crate::attr::{self, Reader};
 
 const NFPROTO_UNSPEC: u8 = 0;
 const NFT_TABLE_F_DORMANT: u32 = 1;
-const NFTA_HOOK_DEV: u16 = 3;
-const NFTA_HOOK_DEVS: u16 = 4;
-const NFTA_SET_KEY_LEN: u16 = 5;
 
 /// A table that is not dormant.
 #[derive(Debug, Clone, PartialEq, Eq)]

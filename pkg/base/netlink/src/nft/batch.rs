@@ -206,7 +206,9 @@ impl Batch {
 
     /// Deletes all rules of a chain.
     pub fn flush_chain(&mut self, table: &Table, chain: &str) {
-        self.message(Message::DelRule, 0, table, |w| _ = w.text(NFTA_RULE_CHAIN, chain));
+        self.message(Message::DelRule, 0, table, |w| {
+            w.text(NFTA_RULE_CHAIN, chain);
+        });
     }
 
     /// Appends a rule to its chain.
@@ -247,7 +249,9 @@ impl Batch {
 
     /// Deletes a set that no rule refers to.
     pub fn delete_set(&mut self, table: &Table, set: &str) {
-        self.message(Message::DelSet, 0, table, |w| _ = w.text(NFTA_SET_NAME, set));
+        self.message(Message::DelSet, 0, table, |w| {
+            w.text(NFTA_SET_NAME, set);
+        });
     }
 
     /// Adds an element. The kernel rejects the batch if the key exists with another value.
@@ -268,14 +272,9 @@ impl Batch {
 
             // Such a set stores the start of each range and of the gap that follows it. Nothing follows the
             // highest key.
-            let mut next = last.to_vec();
-            let overflow = next.iter_mut().rev().all(|byte| {
-                *byte = byte.wrapping_add(1);
-                *byte == 0
-            });
-            if !overflow {
+            if let Some(next) = next_key(last) {
                 self.element_with(Message::NewSetElem, table, set, |w| {
-                    w.nest(NFTA_SET_ELEM_KEY, |w| _ = w.raw(NFTA_DATA_VALUE, &next))
+                    w.data_value(NFTA_SET_ELEM_KEY, &next)
                         .be32(NFTA_SET_ELEM_FLAGS, NFT_SET_ELEM_INTERVAL_END);
                 });
             }
@@ -293,11 +292,15 @@ impl Batch {
 
     fn element(&mut self, message: Message, table: &Table, set: &str, element: &Element<'_>) {
         self.element_with(message, table, set, |w| {
-            w.nest(NFTA_SET_ELEM_KEY, |w| _ = w.raw(NFTA_DATA_VALUE, element.key));
+            w.data_value(NFTA_SET_ELEM_KEY, element.key);
             match element.data {
                 Data::None => {}
-                Data::Value(value) => _ = w.nest(NFTA_SET_ELEM_DATA, |w| _ = w.raw(NFTA_DATA_VALUE, value)),
-                Data::Verdict(verdict) => _ = w.nest(NFTA_SET_ELEM_DATA, |w| verdict.encode(w)),
+                Data::Value(value) => {
+                    w.data_value(NFTA_SET_ELEM_DATA, value);
+                }
+                Data::Verdict(verdict) => {
+                    w.nest(NFTA_SET_ELEM_DATA, |w| verdict.encode(w));
+                }
             }
 
             if let Some(comment) = element.comment {
@@ -307,7 +310,7 @@ impl Batch {
                 w.be64(NFTA_SET_ELEM_TIMEOUT, timeout);
             }
             if let Some(end) = element.key_end {
-                w.nest(NFTA_SET_ELEM_KEY_END, |w| _ = w.raw(NFTA_DATA_VALUE, end));
+                w.data_value(NFTA_SET_ELEM_KEY_END, end);
             }
         });
     }
@@ -403,6 +406,28 @@ impl fmt::Debug for Batch {
     }
 }
 
+impl Writer<'_> {
+    /// Appends an attribute that contains a constant as `NFTA_DATA_VALUE`.
+    pub(super) fn data_value(&mut self, kind: u16, value: &[u8]) -> &mut Self {
+        self.nest(kind, |w| {
+            w.raw(NFTA_DATA_VALUE, value);
+        })
+    }
+}
+
+/// Increments a big-endian key. Returns `None` for the highest key.
+fn next_key(key: &[u8]) -> Option<Vec<u8>> {
+    let mut next = key.to_vec();
+    for byte in next.iter_mut().rev() {
+        *byte = byte.wrapping_add(1);
+        if *byte != 0 {
+            return Some(next);
+        }
+    }
+
+    None
+}
+
 /// Netlink header and `struct nfgenmsg`, without length and sequence number.
 pub(crate) fn put_header(bytes: &mut Vec<u8>, kind: u16, flags: u16, family: u8, resource: u16) {
     bytes.extend_from_slice(&[0; 4]);
@@ -435,7 +460,7 @@ pub(crate) fn describe(message: &[u8]) -> String {
         return "commit".to_string();
     }
 
-    // The attribute with the object's name.
+    // `name` is the attribute that contains the object's name.
     let (verb, name) = match i32::from(kind & 0xff) {
         libc::NFT_MSG_NEWTABLE => ("add table", None),
         libc::NFT_MSG_DELTABLE => ("delete table", None),

@@ -1,4 +1,4 @@
-//! The elements of a table as the kernel holds them: desired and observed elements are compared as bytes, and
+//! The elements of a table in the kernel's encoding. Desired and observed elements are compared as bytes, so
 //! nothing has to be parsed back into types.
 
 use std::borrow::Cow;
@@ -49,18 +49,18 @@ impl Contents {
         matches!(self.0.get(&element_key(map, key)), Some(Value::Data(data)) if data == value.as_bytes())
     }
 
-    /// The changes that turn `held` into this. Deletions come first: the kernel replaces a value by deleting
-    /// and adding.
-    pub fn changes_from(&self, held: &Self) -> Vec<Change> {
+    /// Returns the changes from `observed` to these contents. Deletions come first, because replacing a value
+    /// takes a deletion and an addition.
+    pub fn changes_from(&self, observed: &Self) -> Vec<Change> {
         let mut changes = Vec::new();
-        for (key, value) in &held.0 {
+        for (key, value) in &observed.0 {
             if self.0.get(key) != Some(value) {
                 changes.push(Change::Delete(key.clone()));
             }
         }
 
         for (key, value) in &self.0 {
-            if held.0.get(key) != Some(value) {
+            if observed.0.get(key) != Some(value) {
                 changes.push(Change::Add(key.clone(), value.clone()));
             }
         }

@@ -221,12 +221,12 @@ impl Socket {
                 .text(NFTA_SET_ELEM_LIST_SET, set);
             w.nest(NFTA_SET_ELEM_LIST_ELEMENTS, |w| {
                 w.nest(NFTA_LIST_ELEM, |w| {
-                    w.nest(NFTA_SET_ELEM_KEY, |w| _ = w.raw(NFTA_DATA_VALUE, key));
+                    w.data_value(NFTA_SET_ELEM_KEY, key);
                 });
             });
         });
 
-        let answer = self.transact(
+        let response = self.transact(
             &mut request,
             &format!("read an element of {table} {set}"),
             |message| {
@@ -236,8 +236,8 @@ impl Socket {
             },
         );
 
-        match answer {
-            // Neither the element, the set nor the table need exist.
+        match response {
+            // The element, the set or the table does not exist.
             Err(error) if error.errno() == Some(Errno::ENOENT) => Ok(None),
             other => other,
         }

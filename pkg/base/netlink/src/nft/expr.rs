@@ -1,11 +1,12 @@
-//! Expressions, encoded as they are appended to a rule. Attributes and constants as in
-//! include/uapi/linux/netfilter/nf_tables.h.
+//! Expressions, encoded as they are appended to a rule. Constants are from
+//! `include/uapi/linux/netfilter/nf_tables.h`.
 
 use std::net::IpAddr;
 
 use super::concat::Concat;
 use super::object::{Family, Verdict};
 use super::rule::Rule;
+use super::uapi::*;
 use crate::attr::Writer;
 
 /// Number of a register of four bytes. Wider values fill adjacent registers, and so do the fields of a
@@ -72,11 +73,35 @@ pub(super) enum Numgen {
     Random = 1,
 }
 
+/// Selects one of the two addresses in an IP header.
+#[derive(Clone, Copy)]
+pub(super) enum Side {
+    Source,
+    Destination,
+}
+
+impl Side {
+    pub(super) fn address_offset(self, family: Family) -> u32 {
+        match (family, self) {
+            (Family::Ip, Self::Source) => 12,
+            (Family::Ip, Self::Destination) => 16,
+            (Family::Ip6, Self::Source) => 8,
+            (Family::Ip6, Self::Destination) => 24,
+        }
+    }
+}
+
+pub(super) fn address_len(family: Family) -> u32 {
+    match family {
+        Family::Ip => 4,
+        Family::Ip6 => 16,
+    }
+}
+
 impl Rule {
     pub(super) fn expr(mut self, name: &str, body: impl FnOnce(&mut Writer<'_>)) -> Self {
-        // NFTA_LIST_ELEM, NFTA_EXPR_NAME, NFTA_EXPR_DATA
-        Writer::new(&mut self.exprs).nest(1, |w| {
-            w.text(1, name).nest(2, body);
+        Writer::new(&mut self.exprs).nest(NFTA_LIST_ELEM, |w| {
+            w.text(NFTA_EXPR_NAME, name).nest(NFTA_EXPR_DATA, body);
         });
         self
     }
@@ -91,33 +116,51 @@ impl Rule {
     }
 
     pub(super) fn payload(self, header: u32, offset: u32, len: u32, reg: Reg) -> Self {
-        self.numbers("payload", &[(1, reg), (2, header), (3, offset), (4, len)])
+        self.numbers(
+            "payload",
+            &[
+                (NFTA_PAYLOAD_DREG, reg),
+                (NFTA_PAYLOAD_BASE, header),
+                (NFTA_PAYLOAD_OFFSET, offset),
+                (NFTA_PAYLOAD_LEN, len),
+            ],
+        )
     }
 
     pub(super) fn meta(self, key: u32, reg: Reg) -> Self {
-        self.numbers("meta", &[(1, reg), (2, key)])
+        self.numbers("meta", &[(NFTA_META_DREG, reg), (NFTA_META_KEY, key)])
     }
 
     pub(super) fn set_meta(self, key: u32) -> Self {
-        self.numbers("meta", &[(2, key), (3, REG)])
+        self.numbers("meta", &[(NFTA_META_KEY, key), (NFTA_META_SREG, REG)])
     }
 
     pub(super) fn ct(self, key: u32, direction: Option<Direction>, reg: Reg) -> Self {
         self.expr("ct", |w| {
-            w.be32(1, reg).be32(2, key);
+            w.be32(NFTA_CT_DREG, reg).be32(NFTA_CT_KEY, key);
             if let Some(direction) = direction {
-                w.raw(3, &[direction as u8]);
+                w.raw(NFTA_CT_DIRECTION, &[direction as u8]);
             }
         })
     }
 
     pub(super) fn numgen(self, kind: Numgen, modulus: u32, offset: u32, reg: Reg) -> Self {
-        self.numbers("numgen", &[(1, reg), (2, modulus), (3, kind as u32), (4, offset)])
+        self.numbers(
+            "numgen",
+            &[
+                (NFTA_NG_DREG, reg),
+                (NFTA_NG_MODULUS, modulus),
+                (NFTA_NG_TYPE, kind as u32),
+                (NFTA_NG_OFFSET, offset),
+            ],
+        )
     }
 
     pub(super) fn cmp(self, op: CmpOp, data: &[u8]) -> Self {
         self.expr("cmp", |w| {
-            w.be32(1, REG).be32(2, op as u32).nest(3, |w| value(w, data));
+            w.be32(NFTA_CMP_SREG, REG)
+                .be32(NFTA_CMP_OP, op as u32)
+                .data_value(NFTA_CMP_DATA, data);
         })
     }
 
@@ -125,60 +168,67 @@ impl Rule {
     pub(super) fn mask(self, mask: &[u8]) -> Self {
         let len = u32::try_from(mask.len()).unwrap_or(u32::MAX);
         self.expr("bitwise", |w| {
-            w.be32(1, REG).be32(2, REG).be32(3, len);
-            w.nest(4, |w| value(w, mask))
-                .nest(5, |w| value(w, &vec![0; mask.len()]));
+            w.be32(NFTA_BITWISE_SREG, REG)
+                .be32(NFTA_BITWISE_DREG, REG)
+                .be32(NFTA_BITWISE_LEN, len)
+                .data_value(NFTA_BITWISE_MASK, mask)
+                .data_value(NFTA_BITWISE_XOR, &vec![0; mask.len()]);
         })
     }
 
-    /// Looks up the key in the registers from [`REG`] on: in a set, or in a map that loads its value into
-    /// `into`.
-    pub(super) fn lookup(self, set: &str, into: Option<Reg>, invert: bool) -> Self {
+    /// Looks up the key that starts at [`REG`] in a set or map. A map's value is loaded into `into`.
+    pub(super) fn lookup(self, set: &str, into: Option<Reg>, flags: u32) -> Self {
         self.expr("lookup", |w| {
-            w.text(1, set).be32(2, REG);
+            w.text(NFTA_LOOKUP_SET, set).be32(NFTA_LOOKUP_SREG, REG);
             if let Some(reg) = into {
-                w.be32(3, reg);
+                w.be32(NFTA_LOOKUP_DREG, reg);
             }
-            w.be32(5, u32::from(invert));
+            w.be32(NFTA_LOOKUP_FLAGS, flags);
         })
     }
 
     pub(super) fn immediate(self, data: &[u8]) -> Self {
         self.expr("immediate", |w| {
-            w.be32(1, REG).nest(2, |w| value(w, data));
+            w.be32(NFTA_IMMEDIATE_DREG, REG)
+                .data_value(NFTA_IMMEDIATE_DATA, data);
         })
     }
 
     /// Ends the rule with a verdict.
     pub fn verdict(self, verdict: Verdict) -> Self {
         self.expr("immediate", |w| {
-            w.be32(1, REG_VERDICT).nest(2, |w| verdict.encode(w));
+            w.be32(NFTA_IMMEDIATE_DREG, REG_VERDICT)
+                .nest(NFTA_IMMEDIATE_DATA, |w| verdict.encode(w));
         })
     }
 
-    /// Writes an address into the IP header, at the offset of its family. The kernel updates the IPv4
-    /// header checksum and the transport checksum.
-    pub(super) fn set_address(self, address: IpAddr, ipv4_offset: u32, ipv6_offset: u32) -> Self {
+    /// Writes an address into the IP header. The kernel updates the IPv4 header checksum and the transport
+    /// checksum.
+    pub(super) fn set_address(self, address: IpAddr, side: Side) -> Self {
         self.immediate(Concat::new().ip(address).as_bytes())
-            .store_address(Family::of(address), ipv4_offset, ipv6_offset)
+            .store_address(Family::of(address), side)
     }
 
     /// Like [`Self::set_address`], for the address in the register.
-    pub(super) fn store_address(self, family: Family, ipv4_offset: u32, ipv6_offset: u32) -> Self {
-        // NFT_PAYLOAD_CSUM_INET and where it is, or NFT_PAYLOAD_CSUM_NONE
-        let (offset, len, checksum, checksum_offset) = match family {
-            Family::Ip => (ipv4_offset, 4, 1, 10),
-            Family::Ip6 => (ipv6_offset, 16, 0, 0),
+    pub(super) fn store_address(self, family: Family, side: Side) -> Self {
+        const IPV4_CHECKSUM_OFFSET: u32 = 10;
+
+        let (checksum, checksum_offset) = match family {
+            Family::Ip => (NFT_PAYLOAD_CSUM_INET, IPV4_CHECKSUM_OFFSET),
+            Family::Ip6 => (NFT_PAYLOAD_CSUM_NONE, 0),
         };
 
-        let target = [(2, header::NETWORK), (3, offset), (4, len), (5, REG)];
-        // NFT_PAYLOAD_L4CSUM_PSEUDOHDR
-        let checksums = [(6, checksum), (7, checksum_offset), (8, 1)];
-        self.numbers("payload", &[&target[..], &checksums].concat())
+        self.numbers(
+            "payload",
+            &[
+                (NFTA_PAYLOAD_BASE, header::NETWORK),
+                (NFTA_PAYLOAD_OFFSET, side.address_offset(family)),
+                (NFTA_PAYLOAD_LEN, address_len(family)),
+                (NFTA_PAYLOAD_SREG, REG),
+                (NFTA_PAYLOAD_CSUM_TYPE, checksum),
+                (NFTA_PAYLOAD_CSUM_OFFSET, checksum_offset),
+                (NFTA_PAYLOAD_CSUM_FLAGS, NFT_PAYLOAD_L4CSUM_PSEUDOHDR),
+            ],
+        )
     }
-}
-
-/// `NFTA_DATA_VALUE`
-fn value(w: &mut Writer<'_>, data: &[u8]) {
-    w.raw(1, data);
 }

@@ -1,9 +1,10 @@
 //! Fields of packets, connections and links that rules look up.
 
 use super::concat::Concat;
-use super::expr::{Direction, Numgen, Reg, ct, header, meta};
+use super::expr::{Direction, Numgen, Reg, Side, address_len, ct, header, meta};
 use super::object::Family;
 use super::rule::Rule;
+use super::uapi::*;
 
 /// One field of a concatenation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -44,7 +45,7 @@ pub enum Field {
     Priority,
     /// `numgen random mod N`
     RandomBelow(u32),
-    /// One of `modulus` numbers from `offset` on.
+    /// A number in the range `offset..offset + modulus`.
     Choice { by: ChosenBy, modulus: u32, offset: u32 },
     /// `jhash ip saddr . ip daddr . meta l4proto . th dport mod 2147483647 seed S`; [`client_hash`] computes
     /// the same.
@@ -130,9 +131,12 @@ impl Rule {
     fn load_field(self, family: Family, field: Field, reg: Reg) -> (Self, u32) {
         use Direction::{Original, Reply};
 
-        let (address, saddr, daddr, ct_saddr, ct_daddr) = match family {
-            Family::Ip => (4, 12, 16, ct::SRC_IP, ct::DST_IP),
-            Family::Ip6 => (16, 8, 24, ct::SRC_IP6, ct::DST_IP6),
+        let address = address_len(family);
+        let saddr = Side::Source.address_offset(family);
+        let daddr = Side::Destination.address_offset(family);
+        let (ct_saddr, ct_daddr) = match family {
+            Family::Ip => (ct::SRC_IP, ct::DST_IP),
+            Family::Ip6 => (ct::SRC_IP6, ct::DST_IP6),
         };
 
         match field {
@@ -157,35 +161,32 @@ impl Rule {
                 let rule = match by {
                     ChosenBy::Random => self.numgen(Numgen::Random, modulus, offset, reg),
                     ChosenBy::Turn => self.numgen(Numgen::Incremental, modulus, offset, reg),
-                    ChosenBy::Source => {
-                        self.hash(family, &[Field::Saddr], [modulus, SOURCE_SEED, offset], reg)
-                    }
+                    ChosenBy::Source => self.hash(family, &[Field::Saddr], modulus, SOURCE_SEED, offset, reg),
                 };
                 (rule, 4)
             }
             Field::ClientHash { seed } => {
-                let numbers = [CLIENT_HASH_MODULUS, seed, 0];
-                (self.hash(family, &HASHED_CLIENT, numbers, reg), 4)
+                let rule = self.hash(family, &HASHED_CLIENT, CLIENT_HASH_MODULUS, seed, 0, reg);
+                (rule, 4)
             }
         }
     }
 
     /// `jhash FIELDS mod M seed S offset O`
-    fn hash(self, family: Family, fields: &[Field], [modulus, seed, offset]: [u32; 3], reg: Reg) -> Self {
+    fn hash(self, family: Family, fields: &[Field], modulus: u32, seed: u32, offset: u32, reg: Reg) -> Self {
         // Load the hash input after the result register, where the next field may overwrite it.
         let from = reg + 1;
         let (rule, end) = self.load_at(family, fields, from);
         let length = (end - from) * 4;
 
-        // NFT_HASH_JENKINS
         let numbers = [
-            (1, from),
-            (2, reg),
-            (3, length),
-            (4, modulus),
-            (5, seed),
-            (6, offset),
-            (7, 0),
+            (NFTA_HASH_SREG, from),
+            (NFTA_HASH_DREG, reg),
+            (NFTA_HASH_LEN, length),
+            (NFTA_HASH_MODULUS, modulus),
+            (NFTA_HASH_SEED, seed),
+            (NFTA_HASH_OFFSET, offset),
+            (NFTA_HASH_TYPE, NFT_HASH_JENKINS),
         ];
         rule.numbers("hash", &numbers)
     }

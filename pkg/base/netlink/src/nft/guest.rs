@@ -88,12 +88,16 @@ impl Socket {
 
     /// Removes the chains with these names, and all rules that jump to them, in one transaction. Returns
     /// whether any existed.
-    pub fn remove_chains(&mut self, table: &Table, which: impl Fn(&str) -> bool) -> Result<bool, Error> {
+    pub fn remove_chains(
+        &mut self,
+        table: &Table,
+        should_remove: impl Fn(&str) -> bool,
+    ) -> Result<bool, Error> {
         let chains: HashSet<String> = self
             .chains(table)?
             .into_iter()
             .map(|chain| chain.name)
-            .filter(|name| which(name))
+            .filter(|name| should_remove(name))
             .collect();
         if chains.is_empty() {
             return Ok(false);

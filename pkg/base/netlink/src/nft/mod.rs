@@ -11,7 +11,7 @@
 //! - [`Socket::listing`] reads a whole table, for users and programs that have no `nft`.
 //! - [`Ruleset`] with [`Socket::ensure`] is the shortest way to a table that never changes.
 //!
-//! Callers must know four surprises of the kernel and of `nft`:
+//! Callers must account for four pitfalls in the kernel and in `nft`:
 //! - To replace the value of a map's element, delete and add it in one batch.
 //! - When a jump or goto is added to a verdict map, the kernel walks *every* verdict map of the table: keep
 //!   them small.

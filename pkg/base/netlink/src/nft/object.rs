@@ -7,7 +7,7 @@ use std::net::IpAddr;
 pub use nftables::types::NfFamily;
 
 use super::uapi::*;
-use super::userdata::{self, ByteOrder, TypeOf};
+use super::userdata::{self, ByteOrder, Format, TypeOf};
 use crate::attr::{Reader, Writer};
 
 /// `NFT_DATA_VERDICT`
@@ -43,15 +43,31 @@ impl fmt::Display for Family {
     }
 }
 
-/// `NFPROTO_…` of the families of tables.
-const TABLE_FAMILIES: [(NfFamily, u8, &str); 6] = [
-    (NfFamily::INet, 1, "inet"),
-    (NfFamily::IP, 2, "ip"),
-    (NfFamily::ARP, 3, "arp"),
-    (NfFamily::NetDev, 5, "netdev"),
-    (NfFamily::Bridge, 7, "bridge"),
-    (NfFamily::IP6, 10, "ip6"),
-];
+struct TableFamily {
+    family: NfFamily,
+    /// `NFPROTO_…`
+    protocol: u8,
+    name: &'static str,
+}
+
+impl TableFamily {
+    const ALL: [Self; 6] = [
+        Self::new(NfFamily::INet, 1, "inet"),
+        Self::new(NfFamily::IP, 2, "ip"),
+        Self::new(NfFamily::ARP, 3, "arp"),
+        Self::new(NfFamily::NetDev, 5, "netdev"),
+        Self::new(NfFamily::Bridge, 7, "bridge"),
+        Self::new(NfFamily::IP6, 10, "ip6"),
+    ];
+
+    const fn new(family: NfFamily, protocol: u8, name: &'static str) -> Self {
+        Self {
+            family,
+            protocol,
+            name,
+        }
+    }
+}
 
 /// A table, the unit of ownership. It outlives the process that created it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -78,30 +94,27 @@ impl Table {
         }
     }
 
-    /// A table in a message of the kernel.
+    /// Builds a table from the `NFPROTO_…` number and the name in a kernel message.
     pub(super) fn read(protocol: u8, name: &str) -> Option<Self> {
-        let (family, ..) = TABLE_FAMILIES.iter().find(|(_, number, _)| *number == protocol)?;
+        let entry = TableFamily::ALL.iter().find(|entry| entry.protocol == protocol)?;
         Some(Self {
-            family: *family,
+            family: entry.family,
             name: name.to_string().into(),
         })
     }
 
-    fn family_entry(&self) -> (u8, &'static str) {
-        TABLE_FAMILIES
-            .iter()
-            .find(|(family, ..)| *family == self.family)
-            .map_or((0, ""), |(_, number, name)| (*number, *name))
+    fn family_entry(&self) -> Option<&'static TableFamily> {
+        TableFamily::ALL.iter().find(|entry| entry.family == self.family)
     }
 
     /// `NFPROTO_…`
     pub(crate) fn protocol(&self) -> u8 {
-        self.family_entry().0
+        self.family_entry().map_or(0, |entry| entry.protocol)
     }
 
-    /// As in `inet`.
+    /// The family as `nft` spells it, such as `inet`.
     pub fn family_name(&self) -> &'static str {
-        self.family_entry().1
+        self.family_entry().map_or("", |entry| entry.name)
     }
 }
 
@@ -125,11 +138,11 @@ impl Verdict {
     /// `NFTA_DATA_VERDICT` with code and chain.
     pub(crate) fn encode(&self, w: &mut Writer<'_>) {
         let (code, chain) = match self {
-            Self::Drop => (0i32, None),
-            Self::Accept => (1, None),
-            Self::Jump(chain) => (-3, Some(chain)),
-            Self::Goto(chain) => (-4, Some(chain)),
-            Self::Return => (-5, None),
+            Self::Drop => (libc::NF_DROP, None),
+            Self::Accept => (libc::NF_ACCEPT, None),
+            Self::Jump(chain) => (libc::NFT_JUMP, Some(chain)),
+            Self::Goto(chain) => (libc::NFT_GOTO, Some(chain)),
+            Self::Return => (libc::NFT_RETURN, None),
         };
 
         w.nest(NFTA_DATA_VERDICT, |w| {
@@ -145,11 +158,11 @@ impl Verdict {
         let attributes = Reader::new(bytes);
         let code = attributes.be32(NFTA_VERDICT_CODE)?.cast_signed();
         Some(match (code, attributes.text(NFTA_VERDICT_CHAIN)) {
-            (0, _) => Self::Drop,
-            (1, _) => Self::Accept,
-            (-3, Some(chain)) => Self::Jump(chain.to_string()),
-            (-4, Some(chain)) => Self::Goto(chain.to_string()),
-            (-5, _) => Self::Return,
+            (libc::NF_DROP, _) => Self::Drop,
+            (libc::NF_ACCEPT, _) => Self::Accept,
+            (libc::NFT_JUMP, Some(chain)) => Self::Jump(chain.to_string()),
+            (libc::NFT_GOTO, Some(chain)) => Self::Goto(chain.to_string()),
+            (libc::NFT_RETURN, _) => Self::Return,
             _ => return None,
         })
     }
@@ -383,48 +396,58 @@ impl Set {
         flags
     }
 
-    /// `NFTA_SET_…`
     pub(crate) fn encode(&self, id: u32, w: &mut Writer<'_>) {
         let (key_type, key_len) = layout(self.key);
-        w.text(2, &self.name).be32(3, self.flags());
-        w.be32(4, key_type).be32(5, key_len);
+        w.text(NFTA_SET_NAME, &self.name)
+            .be32(NFTA_SET_FLAGS, self.flags());
+        w.be32(NFTA_SET_KEY_TYPE, key_type)
+            .be32(NFTA_SET_KEY_LEN, key_len);
 
-        match self.map {
-            Some(MapOf::Data(fields)) => {
-                let (data_type, data_len) = layout(fields);
-                w.be32(6, data_type).be32(7, data_len);
-            }
-            Some(MapOf::Verdict) => _ = w.be32(6, DATA_VERDICT).be32(7, 16),
-            None => {}
+        if let Some(map) = self.map {
+            let (data_type, data_len) = match map {
+                MapOf::Data(fields) => layout(fields),
+                MapOf::Verdict => (DATA_VERDICT, 16),
+            };
+            w.be32(NFTA_SET_DATA_TYPE, data_type)
+                .be32(NFTA_SET_DATA_LEN, data_len);
         }
 
-        w.be32(10, id);
+        w.be32(NFTA_SET_ID, id);
         if self.dynamic.is_some() || self.interval {
-            w.nest(9, |w| self.describe(w));
+            w.nest(NFTA_SET_DESC, |w| self.encode_description(w));
         }
-        w.raw(13, &self.userdata());
+        w.raw(NFTA_SET_USERDATA, &self.userdata());
     }
 
-    /// `NFTA_SET_DESC`
-    fn describe(&self, w: &mut Writer<'_>) {
+    fn encode_description(&self, w: &mut Writer<'_>) {
         if let Some(size) = self.dynamic {
-            w.be32(1, size);
+            w.be32(NFTA_SET_DESC_SIZE, size);
         }
         if self.interval && self.key.len() > 1 {
-            w.nest(2, |w| {
+            w.nest(NFTA_SET_DESC_CONCAT, |w| {
                 for field in self.key {
-                    w.nest(1, |w| _ = w.be32(1, field.len() as u32));
+                    w.nest(NFTA_LIST_ELEM, |w| {
+                        w.be32(NFTA_SET_FIELD_LEN, field.len() as u32);
+                    });
                 }
             });
         }
     }
 
     fn userdata(&self) -> Vec<u8> {
-        let data = self.map.map(|map| match map {
-            MapOf::Data(fields) => (byte_order(fields), self.data_typeof),
-            MapOf::Verdict => (ByteOrder::Unspecified, self.data_typeof),
+        let key = Format {
+            byte_order: byte_order(self.key),
+            type_of: self.key_typeof,
+        };
+        let data = self.map.map(|map| Format {
+            byte_order: match map {
+                MapOf::Data(fields) => byte_order(fields),
+                MapOf::Verdict => ByteOrder::Unspecified,
+            },
+            type_of: self.data_typeof,
         });
-        userdata::set((byte_order(self.key), self.key_typeof), data, self.comment)
+
+        userdata::set(key, data, self.comment)
     }
 }
 

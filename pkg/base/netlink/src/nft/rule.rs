@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::concat::Concat;
-use super::expr::{CmpOp, REG, REG_VERDICT, ct, header, meta};
+use super::expr::{CmpOp, Direction, REG, REG_VERDICT, Side, ct, header, meta};
 use super::field::Field;
 use super::listing;
 use super::object::{Family, NfFamily, Verdict};
+use super::uapi::*;
 use crate::ip_protocol::{ICMP, ICMPV6, TCP};
 
 /// `NF_CT_STATE_BIT(IP_CT_NEW)`
@@ -21,6 +22,9 @@ const CT_STATE_NONE: u32 = 1 | 64;
 const CT_STATUS_DNAT: u32 = 1 << 5;
 const NFT_DYNSET_OP_UPDATE: u32 = 1;
 const NFT_DYNSET_OP_DELETE: u32 = 2;
+const TCP_FLAGS_OFFSET: u32 = 13;
+const TCP_SYN: u8 = 0x02;
+const TCP_RST: u8 = 0x04;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EtherType {
@@ -61,34 +65,36 @@ impl Rule {
 
     /// Loads a concatenation, as the key of a lookup.
     pub fn load(self, family: Family, fields: &[Field]) -> Self {
-        self.load_at(family, fields, REG).0
+        let (rule, _) = self.load_at(family, fields, REG);
+        rule
     }
 
     /// `update @MAP { KEY timeout T : DATA }`: adds an element, or restarts the timeout of an existing one,
     /// whose data stays.
     ///
-    /// nft 1.0.6 cannot load a rule again whose key has more than 16 bytes: it aborts
-    /// (`netlink_gen_map_stmt`). Keys of [`Self::update_set`] may be longer.
+    /// nft 1.0.6 aborts (`netlink_gen_map_stmt`) when it reloads such a rule with a key of more than 16
+    /// bytes. Keys of [`Self::update_set`] may be longer.
     pub fn update(self, family: Family, map: &str, key: &[Field], timeout_ms: u64, data: &[Field]) -> Self {
-        self.change_element(family, map, (NFT_DYNSET_OP_UPDATE, Some(timeout_ms)), key, data)
+        self.change_element(family, map, NFT_DYNSET_OP_UPDATE, Some(timeout_ms), key, data)
     }
 
     /// `update @SET { KEY timeout T }`
     pub fn update_set(self, family: Family, set: &str, key: &[Field], timeout_ms: u64) -> Self {
-        self.change_element(family, set, (NFT_DYNSET_OP_UPDATE, Some(timeout_ms)), key, &[])
+        self.change_element(family, set, NFT_DYNSET_OP_UPDATE, Some(timeout_ms), key, &[])
     }
 
     /// `delete @MAP { KEY : DATA }`: deletes the element of that key, if there is one. Its data does not
     /// matter.
     pub fn delete(self, family: Family, map: &str, key: &[Field], data: &[Field]) -> Self {
-        self.change_element(family, map, (NFT_DYNSET_OP_DELETE, None), key, data)
+        self.change_element(family, map, NFT_DYNSET_OP_DELETE, None, key, data)
     }
 
     fn change_element(
         self,
         family: Family,
         set: &str,
-        (operation, timeout_ms): (u32, Option<u64>),
+        operation: u32,
+        timeout_ms: Option<u64>,
         key: &[Field],
         data: &[Field],
     ) -> Self {
@@ -96,34 +102,36 @@ impl Rule {
         let (rule, _) = rule.load_at(family, data, data_reg);
 
         rule.expr("dynset", |w| {
-            w.text(1, set).be32(3, operation).be32(4, REG);
+            w.text(NFTA_DYNSET_SET_NAME, set)
+                .be32(NFTA_DYNSET_OP, operation)
+                .be32(NFTA_DYNSET_SREG_KEY, REG);
             if !data.is_empty() {
-                w.be32(5, data_reg);
+                w.be32(NFTA_DYNSET_SREG_DATA, data_reg);
             }
             if let Some(timeout_ms) = timeout_ms {
-                w.be64(6, timeout_ms);
+                w.be64(NFTA_DYNSET_TIMEOUT, timeout_ms);
             }
         })
     }
 
     /// `KEY @SET`
     pub fn in_set(self, family: Family, key: &[Field], set: &str) -> Self {
-        self.load(family, key).lookup(set, None, false)
+        self.load(family, key).lookup(set, None, 0)
     }
 
     /// `KEY != @SET`
     pub fn not_in_set(self, family: Family, key: &[Field], set: &str) -> Self {
-        self.load(family, key).lookup(set, None, true)
+        self.load(family, key).lookup(set, None, NFT_LOOKUP_F_INV)
     }
 
     /// `KEY map @MAP`: loads the value; a miss ends the rule.
     pub fn map(self, family: Family, key: &[Field], map: &str) -> Self {
-        self.load(family, key).lookup(map, Some(REG), false)
+        self.load(family, key).lookup(map, Some(REG), 0)
     }
 
     /// `KEY vmap @MAP`: follows the verdict; a miss ends the rule.
     pub fn vmap(self, family: Family, key: &[Field], map: &str) -> Self {
-        self.load(family, key).lookup(map, Some(REG_VERDICT), false)
+        self.load(family, key).lookup(map, Some(REG_VERDICT), 0)
     }
 
     /// `dnat ip to KEY map @MAP`, where the map holds address and port.
@@ -133,8 +141,12 @@ impl Rule {
             Family::Ip6 => REG + 4,
         };
 
-        // NFT_NAT_DNAT
-        let attributes = [(1, 1), (2, family.number().into()), (3, REG), (5, port)];
+        let attributes = [
+            (NFTA_NAT_TYPE, NFT_NAT_DNAT),
+            (NFTA_NAT_FAMILY, family.number().into()),
+            (NFTA_NAT_REG_ADDR_MIN, REG),
+            (NFTA_NAT_REG_PROTO_MIN, port),
+        ];
         self.map(family, key, map).numbers("nat", &attributes)
     }
 
@@ -168,17 +180,17 @@ impl Rule {
 
     /// `ip saddr set ADDRESS`, or `ip6`
     pub fn set_saddr(self, address: impl Into<IpAddr>) -> Self {
-        self.set_address(address.into(), 12, 8)
+        self.set_address(address.into(), Side::Source)
     }
 
     /// `ip saddr set FIELD`, or `ip6`
     pub fn set_saddr_from(self, family: Family, field: Field) -> Self {
-        self.load(family, &[field]).store_address(family, 12, 8)
+        self.load(family, &[field]).store_address(family, Side::Source)
     }
 
     /// `ip daddr set ADDRESS`, or `ip6`
     pub fn set_daddr(self, address: impl Into<IpAddr>) -> Self {
-        self.set_address(address.into(), 16, 24)
+        self.set_address(address.into(), Side::Destination)
     }
 
     /// `iifname NAME`
@@ -225,11 +237,9 @@ impl Rule {
 
     /// `tcp flags ! syn`: a segment that does not open a connection.
     pub fn tcp_without_syn(self) -> Self {
-        const FLAGS_OFFSET: u32 = 13;
-        const SYN: u8 = 0x02;
         self.l4proto(TCP)
-            .payload(header::TRANSPORT, FLAGS_OFFSET, 1, REG)
-            .mask(&[SYN])
+            .payload(header::TRANSPORT, TCP_FLAGS_OFFSET, 1, REG)
+            .mask(&[TCP_SYN])
             .cmp(CmpOp::Eq, &[0])
     }
 
@@ -279,13 +289,14 @@ impl Rule {
 
     /// `ct direction reply`
     pub fn ct_reply(self) -> Self {
-        // IP_CT_DIR_REPLY
-        self.ct(ct::DIRECTION, None, REG).cmp(CmpOp::Eq, &[1])
+        self.ct(ct::DIRECTION, None, REG)
+            .cmp(CmpOp::Eq, &[Direction::Reply as u8])
     }
 
     /// `ct direction original`
     pub fn ct_original(self) -> Self {
-        self.ct(ct::DIRECTION, None, REG).cmp(CmpOp::Eq, &[0])
+        self.ct(ct::DIRECTION, None, REG)
+            .cmp(CmpOp::Eq, &[Direction::Original as u8])
     }
 
     /// `ct state invalid,untracked`: the packet belongs to no connection.
@@ -310,25 +321,28 @@ impl Rule {
 
     /// `fib saddr type local`: sent by this host.
     pub fn from_this_host(self) -> Self {
-        self.fib_local(1, CmpOp::Eq)
+        self.fib_local(NFTA_FIB_F_SADDR, CmpOp::Eq)
     }
 
     /// `fib daddr type local`: to this host.
     pub fn to_this_host(self) -> Self {
-        self.fib_local(2, CmpOp::Eq)
+        self.fib_local(NFTA_FIB_F_DADDR, CmpOp::Eq)
     }
 
     /// `fib daddr type != local`
     pub fn not_to_this_host(self) -> Self {
-        self.fib_local(2, CmpOp::Ne)
+        self.fib_local(NFTA_FIB_F_DADDR, CmpOp::Ne)
     }
 
-    /// `flags` is `NFTA_FIB_F_SADDR` or `NFTA_FIB_F_DADDR`.
     fn fib_local(self, flags: u32, op: CmpOp) -> Self {
         const RTN_LOCAL: u32 = 2;
-        // NFT_FIB_RESULT_ADDRTYPE
-        self.numbers("fib", &[(1, REG), (2, 3), (3, flags)])
-            .cmp(op, &RTN_LOCAL.to_ne_bytes())
+
+        let attributes = [
+            (NFTA_FIB_DREG, REG),
+            (NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE),
+            (NFTA_FIB_FLAGS, flags),
+        ];
+        self.numbers("fib", &attributes).cmp(op, &RTN_LOCAL.to_ne_bytes())
     }
 
     pub fn accept(self) -> Self {
@@ -349,8 +363,7 @@ impl Rule {
 
     /// `masquerade fully-random`: random ports avoid collisions between nodes behind the same NAT address.
     pub fn masquerade(self) -> Self {
-        // NF_NAT_RANGE_PROTO_RANDOM_FULLY
-        self.numbers("masq", &[(1, 1 << 4)])
+        self.numbers("masq", &[(NFTA_MASQ_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY)])
     }
 
     /// `masquerade`: a connection keeps its source port if that is free.
@@ -361,12 +374,11 @@ impl Rule {
     /// `snat to ADDRESS fully-random`. Unlike `masquerade`, it keeps a connection whose route moves to
     /// another link.
     pub fn snat(self, address: IpAddr) -> Self {
-        // NFT_NAT_SNAT, NF_NAT_RANGE_PROTO_RANDOM_FULLY
         let attributes = [
-            (1, 0),
-            (2, Family::of(address).number().into()),
-            (3, REG),
-            (7, 1 << 4),
+            (NFTA_NAT_TYPE, NFT_NAT_SNAT),
+            (NFTA_NAT_FAMILY, Family::of(address).number().into()),
+            (NFTA_NAT_REG_ADDR_MIN, REG),
+            (NFTA_NAT_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY),
         ];
         self.immediate(super::Concat::new().ip(address).as_bytes())
             .numbers("nat", &attributes)
@@ -379,22 +391,23 @@ impl Rule {
 
     /// `reject with tcp reset`; needs a match on TCP before it.
     pub fn reject_tcp(self) -> Self {
-        // NFT_REJECT_TCP_RST
-        self.reject_with(1, 0)
+        self.reject_with(NFT_REJECT_TCP_RST, 0)
     }
 
     /// `reject`: port unreachable.
     pub fn reject(self, family: Family) -> Self {
-        // NFT_REJECT_ICMP_UNREACH with ICMP_PORT_UNREACH or ICMPV6_PORT_UNREACH
+        const ICMP_PORT_UNREACH: u8 = 3;
+        const ICMPV6_PORT_UNREACH: u8 = 4;
+
         match family {
-            Family::Ip => self.reject_with(0, 3),
-            Family::Ip6 => self.reject_with(0, 4),
+            Family::Ip => self.reject_with(NFT_REJECT_ICMP_UNREACH, ICMP_PORT_UNREACH),
+            Family::Ip6 => self.reject_with(NFT_REJECT_ICMP_UNREACH, ICMPV6_PORT_UNREACH),
         }
     }
 
     fn reject_with(self, kind: u32, code: u8) -> Self {
         self.expr("reject", |w| {
-            w.be32(1, kind).raw(2, &[code]);
+            w.be32(NFTA_REJECT_TYPE, kind).raw(NFTA_REJECT_ICMP_CODE, &[code]);
         })
     }
 
@@ -405,7 +418,7 @@ impl Rule {
 
     pub fn counter(self) -> Self {
         self.expr("counter", |w| {
-            w.be64(1, 0).be64(2, 0);
+            w.be64(NFTA_COUNTER_BYTES, 0).be64(NFTA_COUNTER_PACKETS, 0);
         })
     }
 
@@ -444,20 +457,32 @@ impl Rule {
     /// `tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu`: clamps the MSS of both ends to the
     /// MTU of the routes in both directions. The kernel only ever lowers the option.
     pub fn clamp_mss(self) -> Self {
-        const SYN: u8 = 2;
-        const RST: u8 = 4;
+        const TCPOPT_MAXSEG: u8 = 2;
+        /// The value follows the option's kind and length.
+        const MSS_OFFSET: u32 = 2;
+        const MSS_LEN: u32 = 2;
+
+        // The route's MSS is loaded in host byte order.
+        let to_network_order = [
+            (NFTA_BYTEORDER_SREG, REG),
+            (NFTA_BYTEORDER_DREG, REG),
+            (NFTA_BYTEORDER_OP, NFT_BYTEORDER_HTON),
+            (NFTA_BYTEORDER_LEN, MSS_LEN),
+            (NFTA_BYTEORDER_SIZE, MSS_LEN),
+        ];
 
         self.l4proto(TCP)
-            .payload(header::TRANSPORT, 13, 1, REG)
-            .mask(&[SYN | RST])
-            .cmp(CmpOp::Eq, &[SYN])
-            // NFT_RT_TCPMSS, in host byte order
-            .numbers("rt", &[(1, REG), (2, 3)])
-            // NFT_BYTEORDER_HTON of one 16-bit number
-            .numbers("byteorder", &[(1, REG), (2, REG), (3, 1), (4, 2), (5, 2)])
+            .payload(header::TRANSPORT, TCP_FLAGS_OFFSET, 1, REG)
+            .mask(&[TCP_SYN | TCP_RST])
+            .cmp(CmpOp::Eq, &[TCP_SYN])
+            .numbers("rt", &[(NFTA_RT_DREG, REG), (NFTA_RT_KEY, NFT_RT_TCPMSS)])
+            .numbers("byteorder", &to_network_order)
             .expr("exthdr", |w| {
-                // TCPOPT_MAXSEG, its two bytes after kind and length, NFT_EXTHDR_OP_TCPOPT
-                w.raw(2, &[2]).be32(3, 2).be32(4, 2).be32(6, 1).be32(7, REG);
+                w.raw(NFTA_EXTHDR_TYPE, &[TCPOPT_MAXSEG])
+                    .be32(NFTA_EXTHDR_OFFSET, MSS_OFFSET)
+                    .be32(NFTA_EXTHDR_LEN, MSS_LEN)
+                    .be32(NFTA_EXTHDR_OP, NFT_EXTHDR_OP_TCPOPT)
+                    .be32(NFTA_EXTHDR_SREG, REG);
             })
     }
 }

@@ -93,7 +93,7 @@ impl Ruleset {
     }
 
     /// Like [`Self::create`], without the rules that [`Self::add_rules`] adds later.
-    pub fn create_without(&self, batch: &mut Batch, later: impl Fn(&Rule) -> bool) {
+    pub fn create_without(&self, batch: &mut Batch, is_deferred: impl Fn(&Rule) -> bool) {
         batch.add_table(&self.table, Some(&self.signature()));
         for set in &self.sets {
             batch.add_set(&self.table, set);
@@ -101,12 +101,12 @@ impl Ruleset {
         for chain in self.declared_chains() {
             batch.add_chain(&self.table, chain);
         }
-        self.add_rules(batch, |rule| !later(rule));
+        self.add_rules(batch, |rule| !is_deferred(rule));
     }
 
     /// Appends some of the rules to their chains.
-    pub fn add_rules(&self, batch: &mut Batch, which: impl Fn(&Rule) -> bool) {
-        for rule in self.rules.iter().filter(|rule| which(rule)) {
+    pub fn add_rules(&self, batch: &mut Batch, should_add: impl Fn(&Rule) -> bool) {
+        for rule in self.rules.iter().filter(|rule| should_add(rule)) {
             batch.add_rule(&self.table, rule);
         }
     }
@@ -116,9 +116,13 @@ impl Ruleset {
     }
 
     /// Whether the kernel matches the declaration: the table with its signature, each set, each chain on its
-    /// hook, and in each chain exactly these rules, identified by their comments. `extra` decides whether an
-    /// undeclared chain is allowed.
-    pub fn holds(&self, socket: &mut Socket, extra: impl Fn(&str) -> bool) -> Result<bool, Error> {
+    /// hook, and in each chain exactly these rules, identified by their comments. `allows_extra_chain`
+    /// decides whether an undeclared chain is allowed.
+    pub fn holds(
+        &self,
+        socket: &mut Socket,
+        allows_extra_chain: impl Fn(&str) -> bool,
+    ) -> Result<bool, Error> {
         let signature = self.signature();
         let table = socket.table(&self.table)?;
         if table.and_then(|table| table.comment) != Some(signature) {
@@ -131,7 +135,7 @@ impl Ruleset {
             .sets
             .iter()
             .all(|set| sets.iter().any(|name| set.name == *name));
-        if !self.chains_match(&chains, extra) || !has_sets {
+        if !self.chains_match(&chains, allows_extra_chain) || !has_sets {
             return Ok(false);
         }
 
@@ -139,7 +143,7 @@ impl Ruleset {
         Ok(self.rules_match(&rules))
     }
 
-    fn chains_match(&self, observed: &[ObservedChain], extra: impl Fn(&str) -> bool) -> bool {
+    fn chains_match(&self, observed: &[ObservedChain], allows_extra_chain: impl Fn(&str) -> bool) -> bool {
         for chain in self.declared_chains() {
             let hook = chain.base.map(|base| (base.hook as u32, base.priority));
             if !observed
@@ -150,9 +154,9 @@ impl Ruleset {
             }
         }
 
-        observed
-            .iter()
-            .all(|found| self.declared_chains().any(|chain| chain.name == found.name) || extra(&found.name))
+        observed.iter().all(|found| {
+            self.declared_chains().any(|chain| chain.name == found.name) || allows_extra_chain(&found.name)
+        })
     }
 
     /// Compares the comments of the rules in each chain, except in open chains.

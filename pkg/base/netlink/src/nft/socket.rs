@@ -61,7 +61,7 @@ impl Error {
     }
 
     /// `what` describes the message at an index.
-    fn of(failure: Failure, what: impl FnOnce(usize) -> String) -> Self {
+    fn from_failure(failure: Failure, what: impl FnOnce(usize) -> String) -> Self {
         match failure {
             Failure::Send { bytes, source } => Self::Send { bytes, source },
             Failure::Receive(error) => Self::Receive(error),
@@ -131,15 +131,15 @@ impl Socket {
         // After an error the kernel does not acknowledge the last message.
         let outcome = self
             .exchange
-            .transact(bytes, |index, message| match message.refusal(index) {
-                Some(refusal) => ControlFlow::Break(Err(refusal)),
+            .transact(bytes, |index, message| match message.rejection(index) {
+                Some(rejection) => ControlFlow::Break(Err(rejection)),
                 None if message.kind == NLMSG_ERROR && index == last => ControlFlow::Break(Ok(())),
                 None => ControlFlow::Continue(()),
             });
         self.exchange.drain();
 
         outcome.flatten().map_err(|failure| {
-            Error::of(failure, |index| match messages(bytes).nth(index) {
+            Error::from_failure(failure, |index| match messages(bytes).nth(index) {
                 Some(message) => batch::describe(message),
                 None => "commit".to_string(),
             })
@@ -161,18 +161,18 @@ impl Socket {
         })
     }
 
-    /// Sends a request, and reads until an error or until `answer` returns something.
+    /// Sends a request, and reads until an error or until `response` returns something.
     pub(crate) fn transact<T>(
         &mut self,
         request: &mut [u8],
         what: &str,
-        answer: impl Fn(&RawMessage<'_>) -> Option<T>,
+        response: impl Fn(&RawMessage<'_>) -> Option<T>,
     ) -> Result<T, Error> {
         let outcome = self.exchange.transact(request, |index, message| {
-            if let Some(refusal) = message.refusal(index) {
-                return ControlFlow::Break(Err(refusal));
+            if let Some(rejection) = message.rejection(index) {
+                return ControlFlow::Break(Err(rejection));
             }
-            match answer(message) {
+            match response(message) {
                 Some(value) => ControlFlow::Break(Ok(value)),
                 None => ControlFlow::Continue(()),
             }
@@ -180,7 +180,7 @@ impl Socket {
 
         outcome
             .flatten()
-            .map_err(|failure| Error::of(failure, |_| what.to_string()))
+            .map_err(|failure| Error::from_failure(failure, |_| what.to_string()))
     }
 
     /// Lists the objects that `read` accepts. `names` are those of the table and the chain to list, if any.
@@ -192,6 +192,8 @@ impl Socket {
         mut read: impl FnMut(u8, &Reader<'_>) -> Option<T>,
     ) -> Result<Vec<T>, Error> {
         let mut request = request(SUBSYSTEM | message as u16, NLM_F_DUMP, family, |w| {
+            // In every kind of message, attribute 1 is the table. In those for rules, attribute 2 is the
+            // chain.
             for (kind, name) in (1..).zip(names) {
                 w.text(kind, name);
             }
@@ -247,7 +249,7 @@ impl Socket {
                     errno: Errno::EINTR,
                     detail: None,
                 }),
-                Err(failure) => Err(Error::of(failure, |_| format!("list {what}"))),
+                Err(failure) => Err(Error::from_failure(failure, |_| format!("list {what}"))),
             };
 
             match outcome.as_ref().err().and_then(Error::errno) {

@@ -14,7 +14,7 @@ use super::socket::Error;
 use super::watch::{Event, Watch};
 
 /// The debounce interval. Firewalls reload in several transactions.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// The monitors of this process. Any listener slows down a large batch, so [`Watch::pause`] pauses them too.
 static MONITORS: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
@@ -30,8 +30,8 @@ pub struct TableMonitor {
     name: &'static str,
     shared: Arc<Shared>,
     readable: AsyncFd<OwnedFd>,
-    /// Survives a cancelled [`Self::changed`].
-    settled_at: Option<tokio::time::Instant>,
+    /// The end of the current debounce interval. It survives a cancelled [`Self::changed`].
+    debounce_deadline: Option<tokio::time::Instant>,
 }
 
 impl TableMonitor {
@@ -58,13 +58,13 @@ impl TableMonitor {
             name,
             shared,
             readable,
-            settled_at: None,
+            debounce_deadline: None,
         })
     }
 
     /// Waits until a table may have changed. Cancel safe.
     pub async fn changed(&mut self) {
-        while self.settled_at.is_none() {
+        while self.debounce_deadline.is_none() {
             let has_changed = tokio::select! {
                 () = self.shared.resumed.notified() => true,
                 ready = self.readable.readable() => {
@@ -76,14 +76,14 @@ impl TableMonitor {
                 }
             };
             if has_changed {
-                self.settled_at = Some(tokio::time::Instant::now() + SETTLE);
+                self.debounce_deadline = Some(tokio::time::Instant::now() + DEBOUNCE);
             }
         }
 
-        if let Some(deadline) = self.settled_at {
+        if let Some(deadline) = self.debounce_deadline {
             tokio::time::sleep_until(deadline).await;
         }
-        self.settled_at = None;
+        self.debounce_deadline = None;
         self.drain();
     }
 

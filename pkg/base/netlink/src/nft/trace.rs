@@ -123,11 +123,12 @@ fn packet(network: &[u8], transport: &[u8]) -> Option<Packet> {
         _ => return None,
     };
 
+    let has_ports = matches!(
+        i32::from(protocol),
+        libc::IPPROTO_TCP | libc::IPPROTO_UDP | libc::IPPROTO_SCTP
+    );
     let ports = match transport {
-        // TCP, UDP, SCTP
-        [a, b, c, d, ..] if matches!(protocol, 6 | 17 | 132) => {
-            Some((u16::from_be_bytes([*a, *b]), u16::from_be_bytes([*c, *d])))
-        }
+        [a, b, c, d, ..] if has_ports => Some((u16::from_be_bytes([*a, *b]), u16::from_be_bytes([*c, *d]))),
         _ => None,
     };
 

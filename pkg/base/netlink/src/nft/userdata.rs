@@ -1,8 +1,6 @@
 //! User data that `nft` stores with objects in order to print them. The kernel does not interpret it. Layout
 //! as in libnftnl's `udata.h`: type and length of one byte each, then the value.
 
-use std::borrow::Cow;
-
 /// The type of a comment on tables, rules and elements alike.
 const COMMENT: u8 = 0;
 const SET_KEY_BYTE_ORDER: u8 = 0;
@@ -42,7 +40,7 @@ pub enum TypeOf {
 }
 
 impl TypeOf {
-    /// All but the numbers.
+    /// The variants that have no parameter.
     const FIXED: [Self; 9] = [
         Self::IpSaddr,
         Self::IpDaddr,
@@ -55,38 +53,48 @@ impl TypeOf {
         Self::NdTarget,
     ];
 
-    /// What `nft` prints, the expression, and its numbers: those of a header field are `enum proto_desc_id`
-    /// of nft and the index in that description.
-    fn parts(self) -> (Cow<'static, str>, u32, Vec<u32>) {
+    /// The expression type in nft's `enum expr_types`.
+    fn expr_type(self) -> u32 {
         match self {
-            Self::IpSaddr => ("ip saddr".into(), EXPR_PAYLOAD, vec![12, 11]),
-            Self::IpDaddr => ("ip daddr".into(), EXPR_PAYLOAD, vec![12, 12]),
-            Self::Ip6Saddr => ("ip6 saddr".into(), EXPR_PAYLOAD, vec![13, 8]),
-            Self::Ip6Daddr => ("ip6 daddr".into(), EXPR_PAYLOAD, vec![13, 9]),
-            Self::ThDport => ("th dport".into(), EXPR_PAYLOAD, vec![11, 2]),
-            Self::L4Proto => ("meta l4proto".into(), EXPR_META, vec![16]),
-            Self::Priority => ("meta priority".into(), EXPR_META, vec![2]),
-            Self::InLink => ("iifname".into(), EXPR_META, vec![6]),
-            // No description, no type, PROTO_BASE_TRANSPORT_HDR, and the bits of the target.
-            Self::NdTarget => ("@th,64,128".into(), EXPR_PAYLOAD, vec![0, 0, 3, 64, 128]),
-            Self::NumgenRandom(modulus) => {
-                let text = format!("numgen random mod {modulus}");
-                (text.into(), EXPR_NUMGEN, vec![1, modulus, 0])
-            }
+            Self::IpSaddr
+            | Self::IpDaddr
+            | Self::Ip6Saddr
+            | Self::Ip6Daddr
+            | Self::ThDport
+            | Self::NdTarget => EXPR_PAYLOAD,
+            Self::L4Proto | Self::Priority | Self::InLink => EXPR_META,
+            Self::NumgenRandom(_) => EXPR_NUMGEN,
+        }
+    }
+
+    /// The parameters of the expression. For a header field, they are the protocol (nft's `enum
+    /// proto_desc_id`) and the index of the field in that protocol's description.
+    fn parameters(self) -> Vec<u32> {
+        match self {
+            Self::IpSaddr => vec![12, 11],
+            Self::IpDaddr => vec![12, 12],
+            Self::Ip6Saddr => vec![13, 8],
+            Self::Ip6Daddr => vec![13, 9],
+            Self::ThDport => vec![11, 2],
+            Self::L4Proto => vec![16],
+            Self::Priority => vec![2],
+            Self::InLink => vec![6],
+            // No description, no type, PROTO_BASE_TRANSPORT_HDR, and the target's offset and length in bits.
+            Self::NdTarget => vec![0, 0, 3, 64, 128],
+            Self::NumgenRandom(modulus) => vec![1, modulus, 0],
         }
     }
 
     fn encode(self) -> Vec<u8> {
-        let (_, expr, numbers) = self.parts();
         let mut data = Vec::new();
-        for (index, number) in (0u8..).zip(numbers) {
+        for (index, number) in (0u8..).zip(self.parameters()) {
             put(&mut data, index, &number.to_ne_bytes());
         }
-        described(expr, &data)
+        encode_expr(self.expr_type(), &data)
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (expr, data) = read_described(bytes)?;
+        let (expr, data) = decode_expr(bytes)?;
         if expr == EXPR_NUMGEN {
             let modulus = find(data, 1)?.try_into().ok()?;
             return Some(Self::NumgenRandom(u32::from_ne_bytes(modulus)));
@@ -98,7 +106,18 @@ impl TypeOf {
 
 impl std::fmt::Display for TypeOf {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.parts().0)
+        f.write_str(match self {
+            Self::IpSaddr => "ip saddr",
+            Self::IpDaddr => "ip daddr",
+            Self::Ip6Saddr => "ip6 saddr",
+            Self::Ip6Daddr => "ip6 daddr",
+            Self::ThDport => "th dport",
+            Self::L4Proto => "meta l4proto",
+            Self::Priority => "meta priority",
+            Self::InLink => "iifname",
+            Self::NdTarget => "@th,64,128",
+            Self::NumgenRandom(modulus) => return write!(f, "numgen random mod {modulus}"),
+        })
     }
 }
 
@@ -112,10 +131,10 @@ fn type_of(fields: &[TypeOf]) -> Vec<u8> {
     for (index, field) in (0u8..).zip(fields) {
         put(&mut list, index, &field.encode());
     }
-    described(EXPR_CONCAT, &list)
+    encode_expr(EXPR_CONCAT, &list)
 }
 
-fn described(expr: u32, data: &[u8]) -> Vec<u8> {
+fn encode_expr(expr: u32, data: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     put(&mut bytes, TYPEOF_EXPR, &expr.to_ne_bytes());
     put(&mut bytes, TYPEOF_DATA, data);
@@ -137,25 +156,36 @@ pub(crate) enum ByteOrder {
     Big = 2,
 }
 
+/// How `nft` prints the key or the data of a set.
+#[derive(Clone, Copy)]
+pub(crate) struct Format<'a> {
+    pub(crate) byte_order: ByteOrder,
+    pub(crate) type_of: &'a [TypeOf],
+}
+
 /// The user data of a set.
-pub(crate) fn set(
-    key: (ByteOrder, &[TypeOf]),
-    data: Option<(ByteOrder, &[TypeOf])>,
-    comment: Option<&str>,
-) -> Vec<u8> {
+pub(crate) fn set(key: Format<'_>, data: Option<Format<'_>>, comment: Option<&str>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    put(&mut bytes, SET_KEY_BYTE_ORDER, &(key.0 as u32).to_ne_bytes());
-    if let Some((order, _)) = data {
-        put(&mut bytes, SET_DATA_BYTE_ORDER, &(order as u32).to_ne_bytes());
+    put(
+        &mut bytes,
+        SET_KEY_BYTE_ORDER,
+        &(key.byte_order as u32).to_ne_bytes(),
+    );
+    if let Some(data) = data {
+        put(
+            &mut bytes,
+            SET_DATA_BYTE_ORDER,
+            &(data.byte_order as u32).to_ne_bytes(),
+        );
     }
 
-    if !key.1.is_empty() {
-        put(&mut bytes, SET_KEY_TYPEOF, &type_of(key.1));
+    if !key.type_of.is_empty() {
+        put(&mut bytes, SET_KEY_TYPEOF, &type_of(key.type_of));
     }
-    if let Some((_, fields)) = data
-        && !fields.is_empty()
+    if let Some(data) = data
+        && !data.type_of.is_empty()
     {
-        put(&mut bytes, SET_DATA_TYPEOF, &type_of(fields));
+        put(&mut bytes, SET_DATA_TYPEOF, &type_of(data.type_of));
     }
     if let Some(comment) = comment {
         put_comment(&mut bytes, SET_COMMENT, comment);
@@ -204,13 +234,13 @@ pub(crate) fn read_typeof(bytes: &[u8]) -> Option<(Vec<TypeOf>, Option<Vec<TypeO
 }
 
 fn read_fields(bytes: &[u8]) -> Option<Vec<TypeOf>> {
-    match read_described(bytes)? {
+    match decode_expr(bytes)? {
         (EXPR_CONCAT, data) => entries(data).map(|(_, field)| TypeOf::decode(field)).collect(),
         _ => Some(vec![TypeOf::decode(bytes)?]),
     }
 }
 
-fn read_described(bytes: &[u8]) -> Option<(u32, &[u8])> {
+fn decode_expr(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let expr = find(bytes, TYPEOF_EXPR)?
         .try_into()
         .map(u32::from_ne_bytes)
@@ -255,8 +285,14 @@ mod tests {
         ];
         let data = [TypeOf::IpDaddr, TypeOf::ThDport];
         let bytes = set(
-            (ByteOrder::Unspecified, &key),
-            Some((ByteOrder::Unspecified, &data)),
+            Format {
+                byte_order: ByteOrder::Unspecified,
+                type_of: &key,
+            },
+            Some(Format {
+                byte_order: ByteOrder::Unspecified,
+                type_of: &data,
+            }),
             None,
         );
         let wanted = "000400000000010400000000036000040d00000001580014000407000000010c00040c00000001040c000000\

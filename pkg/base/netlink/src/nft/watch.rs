@@ -82,7 +82,7 @@ fn read(message: &RawMessage<'_>) -> Option<Event> {
         return None;
     }
 
-    // The same attribute in every kind of message.
+    // The table's name has the same attribute number in every kind of message.
     let attributes = Reader::new(message.body.get(MESSAGE_HEADER - NLMSG_HEADER..)?);
     Some(Event::Changed {
         table: Table::read(*message.body.first()?, attributes.text(NFTA_TABLE_NAME)?)?,

@@ -17,18 +17,28 @@ pub const ICMP_LENGTH: usize = 8;
 pub const TOKEN_LENGTH: usize = 8;
 /// An IPv4 header with options, the ICMP header and the token.
 const REPLY_LENGTH: usize = 60 + ICMP_LENGTH + TOKEN_LENGTH;
-/// `IP_PMTUDISC_PROBE`, for both families.
-const PROBE: libc::c_int = 3;
+/// `IPV6_PMTUDISC_PROBE` has the same value.
+const IP_PMTUDISC_PROBE: libc::c_int = 3;
+const ICMP_ECHO_REQUEST: u8 = 8;
+const ICMP_ECHO_REPLY: u32 = 0;
+const ICMPV6_ECHO_REQUEST: u8 = 128;
+const ICMPV6_ECHO_REPLY: u32 = 129;
 
 /// An ICMP echo request of `length` bytes whose data begin with the token. The checksum of IPv6 includes the
 /// addresses.
 pub fn request(id: u16, token: [u8; TOKEN_LENGTH], length: usize, ends: (IpAddr, IpAddr)) -> Vec<u8> {
+    let (source, destination) = ends;
+
     let mut message = vec![0; length.max(ICMP_LENGTH + TOKEN_LENGTH)];
-    message[0] = if ends.1.is_ipv4() { 8 } else { 128 };
+    message[0] = if destination.is_ipv4() {
+        ICMP_ECHO_REQUEST
+    } else {
+        ICMPV6_ECHO_REQUEST
+    };
     message[4..6].copy_from_slice(&id.to_be_bytes());
     message[ICMP_LENGTH..ICMP_LENGTH + TOKEN_LENGTH].copy_from_slice(&token);
 
-    let sum = match ends {
+    let sum = match (source, destination) {
         (IpAddr::V6(from), IpAddr::V6(to)) => icmpv6_checksum(from, to, &message),
         _ => checksum(&[&message]),
     };
@@ -69,7 +79,7 @@ fn v4(address: IpAddr) -> Ipv4Addr {
     }
 }
 
-/// Sends echo requests, and receives the replies with its ID, also to requests that were sent in another way.
+/// Sends echo requests, and receives all replies with its ID, even if another socket sent the request.
 #[derive(Debug)]
 pub struct EchoSocket {
     socket: AsyncFd<Socket>,
@@ -146,7 +156,7 @@ fn never_fragment(socket: &Socket, v6: bool) -> io::Result<()> {
         (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER)
     };
 
-    let value = PROBE;
+    let value = IP_PMTUDISC_PROBE;
     let length = size_of_val(&value) as libc::socklen_t;
     // SAFETY: the pointer and length are those of a local number, which the kernel only reads.
     let done =
@@ -168,7 +178,7 @@ fn replies_to(v6: bool, id: u16) -> Vec<SockFilter> {
     const JUMP_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
 
-    let reply = if v6 { 129 } else { 0 };
+    let reply = if v6 { ICMPV6_ECHO_REPLY } else { ICMP_ECHO_REPLY };
     vec![
         SockFilter::new(if v6 { ZERO_TO_X } else { HEADER_LENGTH_TO_X }, 0, 0, 0),
         SockFilter::new(BYTE_AFTER_X, 0, 0, 0),

@@ -13,6 +13,8 @@ const MESSAGE_LENGTH: usize = 24;
 const OPTION_LENGTH: usize = 8;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
+const SOURCE_LINK_ADDRESS: u8 = 1;
+const TARGET_LINK_ADDRESS: u8 = 2;
 /// Proves to the receiver that no router has forwarded the message (RFC 4861, 7.1.1).
 const HOP_LIMIT: u8 = 255;
 const ICMP_AT: usize = ETHERNET_LENGTH + IPV6_LENGTH;
@@ -103,10 +105,10 @@ impl Ndp {
         }
 
         let (message, option) = match icmp[0] {
-            SOLICITATION => (Message::Solicitation, 1),
+            SOLICITATION => (Message::Solicitation, SOURCE_LINK_ADDRESS),
             ADVERTISEMENT => {
                 let solicited = icmp[4] & FLAG_SOLICITED != 0;
-                (Message::Advertisement { solicited }, 2)
+                (Message::Advertisement { solicited }, TARGET_LINK_ADDRESS)
             }
             _ => return None,
         };
@@ -123,10 +125,14 @@ impl Ndp {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let (kind, flags, option) = match self.message {
-            Message::Solicitation => (SOLICITATION, 0, 1),
-            Message::Advertisement { solicited: true } => (ADVERTISEMENT, FLAG_SOLICITED | FLAG_OVERRIDE, 2),
-            Message::Advertisement { solicited: false } => (ADVERTISEMENT, FLAG_OVERRIDE, 2),
+        let (kind, option) = match self.message {
+            Message::Solicitation => (SOLICITATION, SOURCE_LINK_ADDRESS),
+            Message::Advertisement { .. } => (ADVERTISEMENT, TARGET_LINK_ADDRESS),
+        };
+        let flags = match self.message {
+            Message::Solicitation => 0,
+            Message::Advertisement { solicited: true } => FLAG_SOLICITED | FLAG_OVERRIDE,
+            Message::Advertisement { solicited: false } => FLAG_OVERRIDE,
         };
 
         let mut icmp = vec![kind, 0, 0, 0, flags, 0, 0, 0];

@@ -108,15 +108,21 @@ impl Protocol {
             Self::Arp => filter(
                 PACKET_BROADCAST,
                 &[
-                    (HALF, 12, &[0x0806]),
-                    (HALF, 14, &[1]),
-                    (HALF, 16, &[0x0800]),
-                    (HALF, 18, &[0x0604]),
+                    // The EtherType, hardware type, protocol type, and the lengths of both addresses.
+                    FieldMatch::half(12, &[0x0806]),
+                    FieldMatch::half(14, &[1]),
+                    FieldMatch::half(16, &[0x0800]),
+                    FieldMatch::half(18, &[0x0604]),
                 ],
             ),
             Self::Ndp => filter(
                 PACKET_MULTICAST,
-                &[(HALF, 12, &[0x86dd]), (BYTE, 20, &[58]), (BYTE, 54, &[135, 136])],
+                &[
+                    // The EtherType, next header (ICMPv6), and type (solicitation or advertisement).
+                    FieldMatch::half(12, &[0x86dd]),
+                    FieldMatch::byte(20, &[58]),
+                    FieldMatch::byte(54, &[135, 136]),
+                ],
             ),
         }
     }
@@ -131,14 +137,39 @@ const PACKET_TYPE_AT: u32 = 0xffff_f000 + 4;
 const HALF: u16 = 0x28;
 const BYTE: u16 = 0x30;
 
-/// A classic BPF program that accepts a frame if its packet type is at most `type_max` and the field at each
-/// offset has one of the values.
-fn filter(type_max: u32, fields: &[(u16, u32, &[u32])]) -> Vec<SockFilter> {
+/// Requires the field at an offset in the frame to have one of the values.
+struct FieldMatch {
+    /// The BPF instruction that loads the field.
+    load: u16,
+    offset: u32,
+    values: &'static [u32],
+}
+
+impl FieldMatch {
+    fn byte(offset: u32, values: &'static [u32]) -> Self {
+        Self {
+            load: BYTE,
+            offset,
+            values,
+        }
+    }
+
+    fn half(offset: u32, values: &'static [u32]) -> Self {
+        Self {
+            load: HALF,
+            offset,
+            values,
+        }
+    }
+}
+
+/// A classic BPF program that accepts a frame if its packet type is at most `type_max` and all fields match.
+fn filter(type_max: u32, fields: &[FieldMatch]) -> Vec<SockFilter> {
     const JUMP_GREATER: u16 = 0x25;
     const JUMP_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
 
-    let tests: usize = fields.iter().map(|(_, _, values)| 1 + values.len()).sum();
+    let tests: usize = fields.iter().map(|field| 1 + field.values.len()).sum();
     // Both returns are at the end. Jumps are relative to the next instruction.
     let length = 2 + tests;
     let mut program = vec![
@@ -146,7 +177,7 @@ fn filter(type_max: u32, fields: &[(u16, u32, &[u32])]) -> Vec<SockFilter> {
         SockFilter::new(JUMP_GREATER, jump_offset(length - 1), 0, type_max),
     ];
 
-    for &(load, offset, values) in fields {
+    for &FieldMatch { load, offset, values } in fields {
         program.push(SockFilter::new(load, 0, 0, offset));
         for (i, &value) in values.iter().enumerate() {
             let left = values.len() - 1 - i;

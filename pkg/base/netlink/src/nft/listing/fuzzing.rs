@@ -13,7 +13,7 @@ pub(crate) fn read_any(body: &[u8]) {
         let mut sets: Vec<Set> = Set::read(&table, &attributes).into_iter().collect();
         for set in &mut sets {
             let elements = Reader::new(body).filter_map(|(_, element)| ObservedElement::read(element));
-            set.fill(elements.map(|element| set.element(&element)).collect());
+            set.set_elements(elements.map(|element| set.element(&element)).collect());
         }
         let rule = ObservedRule {
             family: table.family,
@@ -31,7 +31,7 @@ pub(crate) fn read_any(body: &[u8]) {
             },
             sets,
             chains: vec![read_chain(&table, &attributes)],
-            rules: vec![Rule::of(&table, rule)],
+            rules: vec![Rule::from_observed(&table, rule)],
         };
         drop((listing.to_string(), listing.objects().count()));
     }

@@ -94,7 +94,7 @@ impl Socket {
                 || elements.borrow_mut().clear(),
                 |element| elements.borrow_mut().push(set.element(&element)),
             )?;
-            set.fill(elements.into_inner());
+            set.set_elements(elements.into_inner());
         }
 
         let rules = self.rules(table)?;
@@ -111,12 +111,15 @@ impl Socket {
             },
             sets,
             chains,
-            rules: rules.into_iter().map(|rule| Rule::of(table, rule)).collect(),
+            rules: rules
+                .into_iter()
+                .map(|rule| Rule::from_observed(table, rule))
+                .collect(),
         }))
     }
 }
 
-/// What a rule does, as `nft` prints it, without counters.
+/// Formats a rule's statements as `nft` prints them, without counters.
 pub(super) fn rule_text(family: NfFamily, expressions: &[u8]) -> String {
     rule::statements(family, expressions)
         .iter()

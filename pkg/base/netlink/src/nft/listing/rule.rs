@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::super::dump::ObservedRule;
-use super::super::expr::{REG_VERDICT, meta};
+use super::super::expr::{REG_VERDICT, header, meta};
 use super::super::object::{DataType, Family, Table, Verdict};
 use super::super::uapi::*;
 use super::set::{Element, value};
@@ -69,7 +69,7 @@ pub(super) enum OtherStatement {
 }
 
 impl Rule {
-    pub(super) fn of(table: &Table, rule: ObservedRule) -> Self {
+    pub(super) fn from_observed(table: &Table, rule: ObservedRule) -> Self {
         Self {
             family: table.family,
             table: table.name.to_string(),
@@ -89,17 +89,17 @@ impl Statement {
 
 #[derive(Debug, Clone)]
 struct RegisterContent {
-    what: Expr,
+    expr: Expr,
     mask: Option<Vec<u8>>,
 }
 
-/// What the registers hold, by the number of the first four-byte register.
+/// The contents of the registers, by the number of the first four-byte register.
 #[derive(Debug, Default)]
 struct Registers(BTreeMap<u32, RegisterContent>);
 
 impl Registers {
-    fn put(&mut self, register: u32, what: Expr) {
-        self.0.insert(register, RegisterContent { what, mask: None });
+    fn put(&mut self, register: u32, expr: Expr) {
+        self.0.insert(register, RegisterContent { expr, mask: None });
     }
 
     fn get(&self, register: u32) -> Option<&RegisterContent> {
@@ -108,19 +108,19 @@ impl Registers {
 
     /// The expression in the register that an attribute refers to.
     fn operand(&self, body: &Reader<'_>, kind: u16) -> Option<Expr> {
-        Some(self.get(register(body, kind)?)?.what.clone())
+        Some(self.get(register(body, kind)?)?.expr.clone())
     }
 
     /// The concatenation from one register up to another.
     fn concat(&self, from: u32, to: Option<u32>) -> Expr {
         let registers = self.0.range(from..to.unwrap_or(u32::MAX).max(from));
-        concat(registers.map(|(_, loaded)| loaded.what.clone()).collect())
+        concat(registers.map(|(_, loaded)| loaded.expr.clone()).collect())
     }
 
-    /// Replaces everything from a register on.
-    fn replace(&mut self, register: u32, what: Expr) {
+    /// Sets a register, and clears all later ones.
+    fn replace(&mut self, register: u32, expr: Expr) {
         self.0.split_off(&register);
-        self.put(register, what);
+        self.put(register, expr);
     }
 }
 
@@ -141,8 +141,8 @@ pub(super) fn statements(table_family: NfFamily, expressions: &[u8]) -> Vec<Stat
         let expression = Reader::new(expression);
         let name = expression.text(NFTA_EXPR_NAME).unwrap_or_default();
         let body = Reader::new(expression.find(NFTA_EXPR_DATA).unwrap_or_default());
-        if let Some((register, what)) = load(family, name, &body) {
-            registers.put(register, what);
+        if let Some((register, expr)) = load(family, name, &body) {
+            registers.put(register, expr);
         } else if let Some(statement) = statement(family, name, &body, &mut registers) {
             statements.push(statement);
         }
@@ -183,11 +183,11 @@ fn matches_ipv6(expressions: &[u8]) -> bool {
     false
 }
 
-/// Expressions that only load a register.
+/// Decodes an expression that only loads a register. Returns the register and its contents.
 fn load(family: Family, name: &str, body: &Reader<'_>) -> Option<(u32, Expr)> {
     // NFTA_META_DREG, NFTA_CT_DREG and the others all have the same number.
     let register = register(body, NFTA_PAYLOAD_DREG)?;
-    let what = match name {
+    let expr = match name {
         "payload" => payload(family, body)?,
         "meta" => meta_key(body.be32(NFTA_META_KEY)?),
         "ct" => ct(body.be32(NFTA_CT_KEY)?, body.find(NFTA_CT_DIRECTION)),
@@ -196,16 +196,16 @@ fn load(family: Family, name: &str, body: &Reader<'_>) -> Option<(u32, Expr)> {
         _ => return None,
     };
 
-    Some((register, what))
+    Some((register, expr))
 }
 
 fn fib(body: &Reader<'_>) -> Option<Expr> {
     let result = match body.be32(NFTA_FIB_RESULT)? {
-        // NFT_FIB_RESULT_ADDRTYPE; svcnet uses no other.
-        3 => FibResult::Type,
+        // svcnet uses no other result type.
+        NFT_FIB_RESULT_ADDRTYPE => FibResult::Type,
         _ => FibResult::Oif,
     };
-    let flag = match body.be32(NFTA_FIB_FLAGS)? & 1 {
+    let flag = match body.be32(NFTA_FIB_FLAGS)? & NFTA_FIB_F_SADDR {
         0 => FibFlag::Daddr,
         _ => FibFlag::Saddr,
     };
@@ -244,11 +244,15 @@ fn field(family: Family, base: u32, offset: u32, length: u32) -> Expr {
 
     let (protocol, field) = match (base, family, offset, length) {
         // `nft` loads only the bytes that a prefix covers.
-        (1, Family::Ip, 12, 1..=4) | (1, Family::Ip6, 8, 1..=16) => (network, "saddr"),
-        (1, Family::Ip, 16, 1..=4) | (1, Family::Ip6, 24, 1..=16) => (network, "daddr"),
-        (2, _, 0, 2) => ("th", "sport"),
-        (2, _, 2, 2) => ("th", "dport"),
-        (2, _, 0, 1) => (icmp, "type"),
+        (header::NETWORK, Family::Ip, 12, 1..=4) | (header::NETWORK, Family::Ip6, 8, 1..=16) => {
+            (network, "saddr")
+        }
+        (header::NETWORK, Family::Ip, 16, 1..=4) | (header::NETWORK, Family::Ip6, 24, 1..=16) => {
+            (network, "daddr")
+        }
+        (header::TRANSPORT, _, 0, 2) => ("th", "sport"),
+        (header::TRANSPORT, _, 2, 2) => ("th", "dport"),
+        (header::TRANSPORT, _, 0, 1) => (icmp, "type"),
         _ => {
             let bases = [PayloadBase::LL, PayloadBase::NH, PayloadBase::TH];
             let raw = PayloadRaw {
@@ -329,14 +333,16 @@ fn ct(number: u32, direction: Option<&[u8]>) -> Expr {
     }))
 }
 
-/// Expressions that act, or compute with registers.
+/// Decodes an expression into a statement. Returns `None` for one that only updates `registers`.
 fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> {
     use stmt::Statement as S;
 
     let known = match name {
         "bitwise" => {
             let mask = body.within(NFTA_BITWISE_MASK, NFTA_DATA_VALUE);
-            registers.0.get_mut(&register(body, NFTA_BITWISE_SREG)?)?.mask = mask.map(<[u8]>::to_vec);
+            let source = register(body, NFTA_BITWISE_SREG)?;
+            let loaded = registers.0.get_mut(&source)?;
+            loaded.mask = mask.map(<[u8]>::to_vec);
             return None;
         }
         "cmp" => {
@@ -386,14 +392,12 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
                 flags: None,
             };
             match body.be32(NFTA_NAT_TYPE) {
-                // NFT_NAT_SNAT
-                Some(0) => S::SNAT(Some(nat)),
+                Some(NFT_NAT_SNAT) => S::SNAT(Some(nat)),
                 _ => S::DNAT(Some(nat)),
             }
         }
         "masq" => match body.be32(NFTA_MASQ_FLAGS) {
-            // NF_NAT_RANGE_PROTO_RANDOM_FULLY
-            Some(flags) if flags & 1 << 4 != 0 => {
+            Some(flags) if flags & NF_NAT_RANGE_PROTO_RANDOM_FULLY != 0 => {
                 return Some(Statement::Other(OtherStatement::Masquerade {
                     flags: "fully-random",
                 }));
@@ -402,8 +406,7 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
         },
         "redir" => S::Redirect(None),
         "reject" => S::Reject(Some(match (body.be32(NFTA_REJECT_TYPE), family) {
-            // NFT_REJECT_TCP_RST
-            (Some(1), _) => Reject::new(Some(RejectType::TCPReset), None),
+            (Some(NFT_REJECT_TCP_RST), _) => Reject::new(Some(RejectType::TCPReset), None),
             (_, Family::Ip) => Reject::new(Some(RejectType::ICMP), Some(RejectCode::PortUnreach)),
             (_, Family::Ip6) => Reject::new(Some(RejectType::ICMPv6), Some(RejectCode::PortUnreach)),
         })),
@@ -425,8 +428,8 @@ fn counter_value(body: &Reader<'_>, kind: u16) -> Option<usize> {
 }
 
 fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> Statement {
-    let left = loaded.what.clone();
-    // NFT_CMP_…; the crate calls `<` GT and `>` LT.
+    let left = loaded.expr.clone();
+    // The numbers are `NFT_CMP_…`. The `nftables` crate serializes `GT` as `<`, and `LT` as `>`.
     let op = match op {
         0 => Operator::EQ,
         1 => Operator::NEQ,
@@ -441,6 +444,7 @@ fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> St
         (Some(mask), Expr::Named(NamedExpression::CT(CT { key, .. })))
             if key == "state" || key == "status" =>
         {
+            // Flags are tested by comparing the masked bits with zero, so equality means "not set".
             let right = number(mask, |bits| ct_bits(key, bits));
             if op == Operator::EQ {
                 return Statement::Other(OtherStatement::Match { op: "!", left, right });
@@ -486,13 +490,13 @@ fn ct_bits(key: &str, bits: u32) -> Expr {
     }
 }
 
-/// A constant, whose type follows from what it is compared with.
+/// Decodes a constant. Its type is inferred from `left`, the other operand of the comparison.
 fn constant(family: Family, left: &Expr, bytes: &[u8]) -> Expr {
     let Expr::Named(left) = left else {
         return hex(bytes);
     };
 
-    let of = match left {
+    let data_type = match left {
         NamedExpression::Meta(Meta { key }) => match key {
             MetaKey::L4proto => Some(DataType::Proto),
             MetaKey::Iifname | MetaKey::Oifname => Some(DataType::IfName),
@@ -519,10 +523,10 @@ fn constant(family: Family, left: &Expr, bytes: &[u8]) -> Expr {
         _ => None,
     };
 
-    value(of, bytes)
+    value(data_type, bytes)
 }
 
-/// An address, or a network by those of its bytes that the prefix covers.
+/// Decodes an address. A shorter value is a network, whose prefix covers exactly these bytes.
 fn network(family: Family, bytes: &[u8]) -> Expr {
     let length = match family {
         Family::Ip => 4,
@@ -544,7 +548,7 @@ fn set_name(body: &Reader<'_>, kind: u16) -> String {
 fn lookup(body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> {
     let key = registers.concat(register(body, NFTA_LOOKUP_SREG)?, None);
     let data = text(set_name(body, NFTA_LOOKUP_SET));
-    let inverted = body.be32(NFTA_LOOKUP_FLAGS).unwrap_or_default() & 1 != 0;
+    let inverted = body.be32(NFTA_LOOKUP_FLAGS).unwrap_or_default() & NFT_LOOKUP_F_INV != 0;
 
     Some(Statement::Known(match body.be32(NFTA_LOOKUP_DREG) {
         None => stmt::Statement::Match(Match {

@@ -24,7 +24,7 @@ const FLAGS: [(u32, &str); 5] = [
     (0x20, "dynamic"),
 ];
 
-/// A set or map. The crate's sets have no `typeof`, no verdicts, and not all types.
+/// A set or map. The `nftables` crate's type lacks `typeof`, verdicts and some data types.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Set {
     family: NfFamily,
@@ -53,7 +53,7 @@ pub(super) struct Set {
     data_types: Vec<Option<DataType>>,
 }
 
-/// An element of a set, or of a map with its value. The crate's elements print absent fields as null.
+/// An element of a set, or of a map with its value. The `nftables` crate's type prints absent fields as null.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(untagged)]
 pub(super) enum Element {
@@ -143,8 +143,8 @@ impl Set {
         })
     }
 
-    /// Sorts the elements, which the kernel lists by hash.
-    pub(super) fn fill(&mut self, mut elements: Vec<Element>) {
+    /// Sets the elements in sorted order. The kernel lists them by hash.
+    pub(super) fn set_elements(&mut self, mut elements: Vec<Element>) {
         elements.sort_by_cached_key(|element| serde_json::to_string(element).unwrap_or_default());
         self.elements = elements;
     }
@@ -173,7 +173,7 @@ impl Set {
 fn type_names(types: &[Option<DataType>]) -> Vec<&'static str> {
     types
         .iter()
-        .map(|of| of.map_or("unknown", DataType::name))
+        .map(|data_type| data_type.map_or("unknown", DataType::name))
         .collect()
 }
 
@@ -206,41 +206,45 @@ fn split<'a>(
     types: &'a [Option<DataType>],
     mut bytes: &'a [u8],
 ) -> impl Iterator<Item = (Option<DataType>, &'a [u8])> {
-    types.iter().map(move |of| {
-        let len = of.map_or(4, DataType::len);
+    types.iter().map(move |data_type| {
+        let len = data_type.map_or(4, DataType::len);
         let value = bytes.get(..len).unwrap_or_default();
         bytes = bytes.get(len.next_multiple_of(4)..).unwrap_or_default();
-        (*of, value)
+        (*data_type, value)
     })
 }
 
 fn values(types: &[Option<DataType>], bytes: &[u8]) -> Expr {
-    concat(split(types, bytes).map(|(of, bytes)| value(of, bytes)).collect())
+    concat(
+        split(types, bytes)
+            .map(|(data_type, bytes)| value(data_type, bytes))
+            .collect(),
+    )
 }
 
 fn ranges(types: &[Option<DataType>], first: &[u8], last: &[u8]) -> Expr {
     let fields = split(types, first)
         .zip(split(types, last))
-        .map(|((of, first), (_, last))| range(of, first, last))
+        .map(|((data_type, first), (_, last))| range(data_type, first, last))
         .collect();
     concat(fields)
 }
 
-fn range(of: Option<DataType>, first: &[u8], last: &[u8]) -> Expr {
+fn range(data_type: Option<DataType>, first: &[u8], last: &[u8]) -> Expr {
     if first == last {
-        return value(of, first);
+        return value(data_type, first);
     }
-    if let Some(network) = network(of, first, last) {
+    if let Some(network) = network(data_type, first, last) {
         return network;
     }
 
-    let range = [value(of, first), value(of, last)];
+    let range = [value(data_type, first), value(data_type, last)];
     Expression::Range(Box::new(Range { range }))
 }
 
 /// The network that a range covers exactly.
-fn network(of: Option<DataType>, first: &[u8], last: &[u8]) -> Option<Expr> {
-    let is_ipv6 = match of? {
+fn network(data_type: Option<DataType>, first: &[u8], last: &[u8]) -> Option<Expr> {
+    let is_ipv6 = match data_type? {
         DataType::Ipv4 => false,
         DataType::Ipv6 => true,
         _ => return None,
@@ -254,8 +258,8 @@ fn network(of: Option<DataType>, first: &[u8], last: &[u8]) -> Option<Expr> {
     Some(prefix(text(first.to_string()), network.prefix_len().into()))
 }
 
-pub(super) fn value(of: Option<DataType>, bytes: &[u8]) -> Expr {
-    match (of, bytes) {
+pub(super) fn value(data_type: Option<DataType>, bytes: &[u8]) -> Expr {
+    match (data_type, bytes) {
         (Some(DataType::Ipv4), _) => address(Family::Ip, bytes),
         (Some(DataType::Ipv6), _) => address(Family::Ip6, bytes),
         (Some(DataType::Proto), [number]) => protocol(*number),

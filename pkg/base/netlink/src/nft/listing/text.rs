@@ -154,22 +154,22 @@ fn statement(statement: &stmt::Statement<'_>) -> String {
         S::Jump(to) => format!("jump {}", to.target),
         S::Goto(to) => format!("goto {}", to.target),
         S::Match(Match { left, right, op }) => {
-            let before = expression(left);
-            let mut after = expression(right);
+            let left_text = expression(left);
+            let mut right_text = expression(right);
             if let Expression::Named(NamedExpression::Meta(Meta {
                 key: MetaKey::Iifname | MetaKey::Oifname,
             })) = left
             {
-                after = format!("\"{after}\"");
+                right_text = format!("\"{right_text}\"");
             }
 
             match op {
-                // Between a masked number and another one `nft` prints the operator.
+                // `nft` omits `==`, unless the left operand is masked.
                 Operator::EQ if !matches!(left, Expression::BinaryOperation(_)) => {
-                    format!("{before} {after}")
+                    format!("{left_text} {right_text}")
                 }
-                Operator::IN => format!("{before} {after}"),
-                op => format!("{before} {} {after}", word(op)),
+                Operator::IN => format!("{left_text} {right_text}"),
+                op => format!("{left_text} {} {right_text}", word(op)),
             }
         }
         S::Mangle(Mangle { key, value }) => format!("{} set {}", expression(key), expression(value)),
