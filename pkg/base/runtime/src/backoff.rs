@@ -78,7 +78,8 @@ impl Backoff {
     /// Starts over after a success. Returns whether a failure was logged, so that the recovery is logged too.
     pub fn reset(&mut self) -> bool {
         self.next = self.first;
-        !std::mem::take(&mut self.reported).is_empty()
+        let reported = std::mem::take(&mut self.reported);
+        !reported.is_empty()
     }
 
     #[deprecated(note = "renamed to `is_at_max`")]

@@ -13,9 +13,9 @@ use svcnet_sync::Mutex;
 use super::{Cache, block_in_place, sync_directory};
 use crate::task::{spawn, spawn_blocking};
 
-/// How often a disk that has failed is tried again.
+/// The interval between retries after a disk error.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// More than file systems store in an inode, so that a probe needs a free block.
+/// The size of a probe. It exceeds what file systems store inline in an inode, so it needs a free block.
 const PROBE_BYTES: usize = 8192;
 
 /// A file that counts as in use while this handle or a clone exists.
@@ -32,7 +32,11 @@ struct Handle {
 
 impl CacheFile {
     pub(super) fn new(cache: Cache, path: PathBuf) -> Self {
-        *cache.0.state.lock().in_use.entry(path.clone()).or_default() += 1;
+        {
+            let mut state = cache.0.state.lock();
+            *state.in_use.entry(path.clone()).or_default() += 1;
+        }
+
         Self(Arc::new(Handle {
             cache,
             path,
@@ -59,13 +63,18 @@ impl CacheFile {
             let mut unwritten = self.0.unwritten.lock();
             if self.write(&content) {
                 *unwritten = None;
-            } else if unwritten.replace(content).is_none() {
+                return;
+            }
+
+            let is_retrying = unwritten.is_some();
+            *unwritten = Some(content);
+            if !is_retrying {
                 spawn(retry(Arc::downgrade(&self.0)));
             }
         });
     }
 
-    /// Blocks like [`Self::store`].
+    /// Deletes the file. Blocks like [`Self::store`].
     pub fn remove(&self) {
         block_in_place(|| {
             let mut unwritten = self.0.unwritten.lock();
@@ -75,7 +84,7 @@ impl CacheFile {
         });
     }
 
-    /// Returns whether it succeeded.
+    /// Writes the file, or discards it on failure. Returns whether the write succeeded.
     fn write(&self, content: &[u8]) -> bool {
         let written = self.replace_with(|out| out.write_all(content));
         if let Err(error) = &written {
@@ -84,13 +93,18 @@ impl CacheFile {
         written.is_ok()
     }
 
-    /// Returns whether nothing is left to write.
-    fn write_again(&self) -> bool {
+    /// Retries the failed write, if any. Returns whether nothing is left to write.
+    fn retry_write(&self) -> bool {
         let mut unwritten = self.0.unwritten.lock();
-        if unwritten.as_ref().is_some_and(|content| self.write(content)) {
+        let Some(content) = unwritten.as_ref() else {
+            return true;
+        };
+
+        let is_written = self.write(content);
+        if is_written {
             *unwritten = None;
         }
-        unwritten.is_none()
+        is_written
     }
 
     fn is_outdated(&self) -> bool {
@@ -188,7 +202,8 @@ async fn retry(handle: Weak<Handle>) {
         let Some(file) = handle.upgrade().map(CacheFile) else {
             return;
         };
-        if spawn_blocking(move || file.write_again()).await.unwrap_or(true) {
+        let is_done = spawn_blocking(move || file.retry_write()).await.unwrap_or(true);
+        if is_done {
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! Where the files of a cache are, and whose they are.
+//! The directory layout of a cache, and the record of the cluster and node that own it.
 
 use std::fs;
 use std::io;
@@ -10,7 +10,7 @@ use crate::client::kubeconfig;
 use crate::digest::sha256_hex;
 
 const OWNER_FILE: &str = "owner.json";
-/// File systems allow 255 bytes, and the names of drafts and markers are longer than that of their file.
+/// File systems allow 255 bytes. The rest is reserved for the suffixes of temporary files and markers.
 const NAME_BYTES_MAX: usize = 240;
 
 /// The directory of markers, and of the Secrets of roles that run alone.
@@ -18,7 +18,7 @@ pub fn state_directory(run_dir: &Path) -> PathBuf {
     run_dir.join("cache-state")
 }
 
-/// The objects that roles cache apart from the others, because they may be confidential.
+/// The kinds of objects that roles cache separately, because they may be confidential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SecretKind {
@@ -53,12 +53,12 @@ impl SecretKind {
 #[derive(Debug, Clone)]
 pub struct Layout {
     objects: PathBuf,
-    /// May hold unrelated files too.
+    /// The directory of Secrets. It may contain unrelated files too.
     secrets: PathBuf,
     markers: Option<PathBuf>,
     persists_secrets: bool,
     /// Where earlier releases kept the files of a role that runs alone.
-    former: Option<Box<Layout>>,
+    legacy: Option<Box<Layout>>,
 }
 
 impl Layout {
@@ -75,7 +75,7 @@ impl Layout {
         let volatile = state_directory(run_dir).join(role);
         Self {
             markers: Some(volatile.join("markers")),
-            former: Some(Box::new(Self::new(cache_dir, run_dir))),
+            legacy: Some(Box::new(Self::new(cache_dir, run_dir))),
             ..Self::unmanaged(cache_dir.join(role), volatile)
         }
     }
@@ -86,7 +86,7 @@ impl Layout {
             secrets,
             markers: None,
             persists_secrets: false,
-            former: None,
+            legacy: None,
         }
     }
 
@@ -110,13 +110,13 @@ impl Layout {
     }
 
     pub(super) fn object_file(&self, name: &str) -> PathBuf {
-        self.objects.join(shortened(name))
+        self.objects.join(shorten(name))
     }
 
     /// Neither a namespace nor a name can contain an underscore.
     pub(super) fn secret_file(&self, kind: SecretKind, namespace: &str, name: &str) -> PathBuf {
         let name = format!("{}{namespace}_{name}.json", kind.prefix());
-        let name = shortened(&name.replace('/', "%"));
+        let name = shorten(&name.replace('/', "%"));
         if self.persists_secrets {
             self.objects.join(name)
         } else {
@@ -124,7 +124,7 @@ impl Layout {
         }
     }
 
-    /// The file whose existence says that `path` is outdated.
+    /// The marker file, whose existence means that `path` is outdated.
     pub(super) fn marker(&self, path: &Path) -> Option<PathBuf> {
         let mut name = path.file_name()?.to_os_string();
         name.push(".outdated");
@@ -146,14 +146,15 @@ impl Layout {
         files_in(&self.secrets, SecretKind::is_file_name)
     }
 
-    /// The former layout, unless an agent or server uses it. Only earlier releases record no owner.
-    pub(super) fn former(&self) -> Option<&Self> {
-        self.former
+    /// Returns the legacy layout, unless an agent or server uses it. Those record an owner, whereas earlier
+    /// releases did not.
+    pub(super) fn legacy(&self) -> Option<&Self> {
+        self.legacy
             .as_deref()
-            .filter(|former| !former.owner_file().exists())
+            .filter(|legacy| !legacy.owner_file().exists())
     }
 
-    /// Failures show when a file is written.
+    /// Errors are ignored here, because they recur when a file is written.
     pub(super) fn create_directories(&self) {
         let is_new = !self.objects.exists();
         _ = svcnet_files::private_directory(&self.objects);
@@ -161,11 +162,11 @@ impl Layout {
             _ = fs::create_dir_all(markers);
         }
 
-        if let Some(former) = self.former()
+        if let Some(legacy) = self.legacy()
             && is_new
         {
-            copy_into(&self.objects, former.object_files());
-            copy_into(&self.secrets, former.volatile_files());
+            copy_into(&self.objects, legacy.object_files());
+            copy_into(&self.secrets, legacy.volatile_files());
         }
     }
 }
@@ -195,7 +196,8 @@ impl Owner {
         }
     }
 
-    /// `None` for a new cache, and for that of an earlier release. An unreadable record matches no owner.
+    /// Reads the recorded owner. Returns `None` if the cache is new or was written by an earlier release. An
+    /// unreadable record matches no owner.
     pub(super) fn read(layout: &Layout) -> Option<Self> {
         match fs::read(layout.owner_file()) {
             Ok(json) => Some(serde_json::from_slice(&json).unwrap_or_default()),
@@ -238,7 +240,7 @@ fn copy_into(directory: &Path, files: Vec<PathBuf>) {
 }
 
 /// Replaces the end of a long name with a hash.
-fn shortened(name: &str) -> String {
+fn shorten(name: &str) -> String {
     if name.len() <= NAME_BYTES_MAX {
         return name.to_string();
     }

@@ -70,21 +70,21 @@ struct State {
 }
 
 impl Cache {
-    /// Opens the cache of a process, and discards what cannot be trusted. Problems are reported in `health`.
+    /// Opens the cache of a process, and discards untrustworthy files. Problems are reported in `health`.
     pub fn open(layout: Layout, owner: Owner, health: &Health) -> Self {
         let has_kept_markers = layout.markers().is_some_and(is_writable);
         layout.create_directories();
         let recorded = Owner::read(&layout);
         let problems = Problems::new(Some(health.clone()), owner.node());
-        let cache = Self::with(layout, problems);
+        let cache = Self::from_parts(layout, problems);
         let layout = &cache.0.layout;
 
-        let objection = match &recorded {
+        let rejection = match &recorded {
             Some(recorded) if *recorded != owner => {
                 Some("it is damaged, or belongs to another cluster or node")
             }
-            // The sweep has removed the files that were there at the first upgrade.
-            Some(_) if layout.former().is_some_and(has_earlier_journal) => {
+            // The first sweep after the upgrade removed the legacy files, so these were written later.
+            Some(_) if layout.legacy().is_some_and(has_earlier_journal) => {
                 Some("an earlier release has run since it was written")
             }
             _ if !has_kept_markers && is_read_only(layout.objects()) => {
@@ -92,7 +92,7 @@ impl Cache {
             }
             _ => None,
         };
-        if let Some(reason) = objection {
+        if let Some(reason) = rejection {
             let path = layout.objects().display();
             tracing::warn!(%path, reason, "discarding the cached state of the cluster");
         }
@@ -101,7 +101,7 @@ impl Cache {
         let was_rolled_back = recorded.is_some() && has_earlier_journal(layout);
         *cache.0.state.lock() = State {
             needs_sweep: true,
-            was_rejected: objection.is_some(),
+            was_rejected: rejection.is_some(),
             is_exhaustive: !was_rolled_back && (recorded.is_some() || files.is_empty()),
             ..State::default()
         };
@@ -122,10 +122,10 @@ impl Cache {
     /// A cache in directories that it may share with anything else. It has no owner, and leaves unknown files
     /// alone.
     pub fn unmanaged(objects: PathBuf, secrets: PathBuf) -> Self {
-        Self::with(Layout::unmanaged(objects, secrets), Problems::new(None, ""))
+        Self::from_parts(Layout::unmanaged(objects, secrets), Problems::new(None, ""))
     }
 
-    fn with(layout: Layout, problems: Problems) -> Self {
+    fn from_parts(layout: Layout, problems: Problems) -> Self {
         Self(Arc::new(Shared {
             layout,
             state: Mutex::default(),
@@ -149,7 +149,7 @@ impl Cache {
         self.0.state.lock().kept_secrets.push(kind);
     }
 
-    /// Ends [`Self::keep_secrets`], when the role has the handles that it needs. The other files of the kind
+    /// Undoes [`Self::keep_secrets`] once the role has the handles that it needs. The other files of the kind
     /// are discarded once the server has responded. Further calls do nothing.
     pub fn sweep_secrets(&self, kind: SecretKind) {
         let mut state = self.0.state.lock();
@@ -181,24 +181,26 @@ impl Cache {
     /// Discards the files that no role uses, once. Call it when the server has responded. Blocks.
     pub(crate) fn sweep(&self) {
         let mut state = self.0.state.lock();
-        if !std::mem::take(&mut state.needs_sweep) {
+        if !state.needs_sweep {
             return;
         }
 
+        state.needs_sweep = false;
         state.is_swept = true;
         drop(state);
 
         self.discard_unused(|_| true);
-        self.remove_former_files();
+        self.remove_legacy_files();
     }
 
-    /// Nothing updates them, so a role that is added later, or a rollback, would start from a frozen state.
-    fn remove_former_files(&self) {
-        let Some(former) = self.0.layout.former() else {
+    /// Removes the files of the legacy layout. They are no longer updated, so a role that is added later, or
+    /// a rollback, would start from stale state.
+    fn remove_legacy_files(&self) {
+        let Some(legacy) = self.0.layout.legacy() else {
             return;
         };
 
-        let files = former.files();
+        let files = legacy.files();
         for path in &files {
             if let Err(error) = svcnet_files::remove(path) {
                 tracing::warn!(path = %path.display(), %error, "cannot remove a cache file of an earlier release");
@@ -206,7 +208,7 @@ impl Cache {
         }
 
         if !files.is_empty() {
-            _ = sync_directory(former.objects());
+            _ = sync_directory(legacy.objects());
         }
     }
 
@@ -263,14 +265,17 @@ impl Cache {
             return;
         }
 
-        // An empty file needs no free block.
+        // The marker is empty, so it can be created even on a full disk.
         let is_new = state.outdated.insert(path.to_path_buf());
-        if is_new && let Some(Err(error)) = marker.map(File::create) {
+        if is_new
+            && let Some(marker) = marker
+            && let Err(error) = File::create(marker)
+        {
             tracing::warn!(path = %path.display(), %error, "cannot remove or mark an outdated cache file");
         }
     }
 
-    /// Completes what earlier failures have left undone, so that `path` can be written.
+    /// Retries the cleanup that failed earlier and records the owner, so that `path` can be written.
     fn prepare(&self, path: &Path) -> io::Result<()> {
         let outdated = self.0.state.lock().outdated.clone();
         for other in &outdated {
@@ -289,7 +294,7 @@ impl Cache {
 
         let mut unrecorded_owner = self.unrecorded_owner();
         let outdated = self.0.state.lock().outdated.clone();
-        // The files of the former owner would pass for those of the new one.
+        // Once the new owner is recorded, leftover files of the previous owner would be attributed to it.
         let is_blocked = unrecorded_owner.is_some() && !outdated.is_empty();
         if is_blocked || outdated.contains(path) {
             return Err(io::Error::other("cannot remove an outdated file"));

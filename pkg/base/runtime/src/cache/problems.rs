@@ -86,7 +86,8 @@ impl Problems {
     pub(super) fn forget(&self, path: &Path) {
         let mut files = self.files.lock();
         let was_failing = files.failing.remove(path).is_some();
-        if files.awaited.remove(path) || was_failing {
+        let was_awaited = files.awaited.remove(path);
+        if was_failing || was_awaited {
             self.publish(&files);
         }
     }

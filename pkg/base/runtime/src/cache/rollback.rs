@@ -1,4 +1,5 @@
-//! Detects that an earlier release has run since this one. It updates only the files that it knows.
+//! Detects a rollback: an earlier release has run since this one, and has updated only the files that it
+//! knows.
 
 use std::fs::File;
 use std::io::Read as _;

@@ -42,7 +42,7 @@ pub(crate) fn behind() -> String {
 
 /// Verifies at the current time, or if the clock is behind, at the beginning of the certificate's validity. A
 /// certificate that `is_extended` is verified at the end of its validity once that has passed.
-fn leniently<T>(
+fn verify_with_clock_skew<T>(
     now: UnixTime,
     is_extended: impl Fn() -> bool,
     verify: impl Fn(UnixTime) -> Result<T, rustls::Error>,
@@ -139,7 +139,7 @@ impl Trust for ServerVerifier {
             return Err(CertificateError::InvalidPurpose.into());
         }
 
-        leniently(
+        verify_with_clock_skew(
             now,
             || subject == SERVER_NAME,
             |now| roots.verify(end_entity, intermediates, server_name, now),
@@ -202,7 +202,7 @@ impl ClientCertVerifier for Lenient {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        leniently(
+        verify_with_clock_skew(
             now,
             || self.is_extended(end_entity),
             |now| self.verifier.verify_client_cert(end_entity, intermediates, now),

@@ -19,7 +19,7 @@ pub async fn create<K: Resource<DynamicType = ()>>(
     post(client, path, &object).await
 }
 
-/// Not generic, to keep the binary small.
+/// This function is not generic, to keep the binary small.
 async fn post(client: &kube::Client, path: String, object: &Value) -> Result<ObjectMeta, kube::Error> {
     #[derive(Deserialize)]
     struct Created {

@@ -11,7 +11,7 @@ use crate::{Component, reason};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Requests the server's version. The error says why there was no response.
+/// Requests the server's version. The error describes why there was no response.
 pub async fn is_foreign(client: &kube::Client) -> Result<bool, String> {
     match timeout(TIMEOUT, client.apiserver_version()).await {
         Ok(Ok(version)) => Ok(!version.git_version.ends_with(VERSION_SUFFIX)),

@@ -1,7 +1,7 @@
 //! Decodes everything that an API server can store.
 //!
 //! Go's decoder accepts more than the Rust types do: null for any value, a condition without a time, and the
-//! last day of the year 9999. An object that fails to decode is normalized to what Go would make of it, and
+//! last day of the year 9999. An object that fails to decode is normalized as Go would decode it, and then
 //! decoded again. Valid objects cost nothing extra.
 
 use std::future::Future;

@@ -24,7 +24,8 @@ impl NestingLimit {
     pub(crate) fn filter(&mut self, chunk: &[u8]) -> Option<Vec<u8>> {
         let mut filtered: Option<Vec<u8>> = None;
         for (position, byte) in chunk.iter().enumerate() {
-            match (self.keeps(*byte), &mut filtered) {
+            let is_kept = self.advance(*byte);
+            match (is_kept, &mut filtered) {
                 (true, Some(filtered)) => filtered.push(*byte),
                 (false, None) => filtered = Some(chunk[..position].to_vec()),
                 _ => {}
@@ -33,7 +34,8 @@ impl NestingLimit {
         filtered
     }
 
-    fn keeps(&mut self, byte: u8) -> bool {
+    /// Consumes one byte, and returns whether it belongs in the output.
+    fn advance(&mut self, byte: u8) -> bool {
         let before = self.depth;
         match byte {
             _ if self.is_escaped => self.is_escaped = false,

@@ -40,11 +40,11 @@ pub fn reason(error: &(dyn Error + 'static)) -> String {
     text
 }
 
-/// Removes what kube and rustls add for developers: the API's whole response after its message, and links to
-/// documentation.
+/// Removes the details that kube and rustls add for developers: the API's whole response after its message,
+/// and links to documentation.
 pub fn short(mut text: String) -> String {
-    if let Some((before, answer)) = text.split_once("ApiError: ") {
-        let message = answer.split(" (Status {").next().unwrap_or_default();
+    if let Some((before, response)) = text.split_once("ApiError: ") {
+        let message = response.split(" (Status {").next().unwrap_or_default();
         text = format!("{before}{message}");
     }
     if let Some(link) = text.find(": https://docs.rs/") {

@@ -87,7 +87,10 @@ impl ResolvConf {
 /// queries, and `.`.
 fn domain(word: &str) -> Option<String> {
     let name = word.trim_end_matches('.');
-    name.split('.').all(is_label).then(|| name.to_string())
+    if !name.split('.').all(is_label) {
+        return None;
+    }
+    Some(name.to_string())
 }
 
 fn is_label(label: &str) -> bool {

@@ -1,5 +1,5 @@
-//! Resolves the host names of API servers and webhooks without the C library, because a static binary cannot use the
-//! host's NSS modules.
+//! Resolves the host names of API servers and webhooks without the C library, because a static binary cannot
+//! use the host's NSS modules.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -162,12 +162,12 @@ pub struct Scoped {
 }
 
 impl Scoped {
-    fn on_link(&self, address: SocketAddr) -> SocketAddr {
-        on_link(&self.scopes, address)
+    fn with_scope(&self, address: SocketAddr) -> SocketAddr {
+        with_scope(&self.scopes, address)
     }
 }
 
-fn on_link(scopes: &HashMap<Ipv6Addr, u32>, address: SocketAddr) -> SocketAddr {
+fn with_scope(scopes: &HashMap<Ipv6Addr, u32>, address: SocketAddr) -> SocketAddr {
     match address {
         SocketAddr::V6(v6) => match scopes.get(v6.ip()) {
             Some(scope) => SocketAddrV6::new(*v6.ip(), v6.port(), 0, *scope).into(),
@@ -177,7 +177,7 @@ fn on_link(scopes: &HashMap<Ipv6Addr, u32>, address: SocketAddr) -> SocketAddr {
     }
 }
 
-type Opening<S> = Pin<Box<dyn Send + Future<Output = io::Result<S>>>>;
+type SocketFuture<S> = Pin<Box<dyn Send + Future<Output = io::Result<S>>>>;
 
 impl RuntimeProvider for Scoped {
     type Handle = <TokioRuntimeProvider as RuntimeProvider>::Handle;
@@ -194,11 +194,11 @@ impl RuntimeProvider for Scoped {
         server: SocketAddr,
         from: Option<SocketAddr>,
         timeout: Option<Duration>,
-    ) -> Opening<Self::Tcp> {
-        self.tokio.connect_tcp(self.on_link(server), from, timeout)
+    ) -> SocketFuture<Self::Tcp> {
+        self.tokio.connect_tcp(self.with_scope(server), from, timeout)
     }
 
-    fn bind_udp(&self, from: SocketAddr, server: SocketAddr) -> Opening<Self::Udp> {
+    fn bind_udp(&self, from: SocketAddr, server: SocketAddr) -> SocketFuture<Self::Udp> {
         let binding = self.tokio.bind_udp(from, server);
         let scopes = self.scopes.clone();
         Box::pin(async move {
@@ -232,7 +232,7 @@ impl DnsUdpSocket for ScopedSocket {
         buffer: &[u8],
         target: SocketAddr,
     ) -> Poll<io::Result<usize>> {
-        let target = on_link(&self.scopes, target);
+        let target = with_scope(&self.scopes, target);
         DnsUdpSocket::poll_send_to(&self.socket, context, buffer, target)
     }
 }
@@ -267,6 +267,6 @@ mod tests {
         assert_eq!(config.name_servers().len(), 2);
         assert_eq!(config.search().len(), 1);
         let asked = "[fe80::1]:53".parse().unwrap();
-        assert_eq!(on_link(&scopes, asked).to_string(), "[fe80::1%7]:53");
+        assert_eq!(with_scope(&scopes, asked).to_string(), "[fe80::1%7]:53");
     }
 }

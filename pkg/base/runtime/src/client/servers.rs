@@ -95,12 +95,19 @@ pub(crate) fn moved(servers: &str, nodes: &MovedNodes) -> Option<String> {
     let mut urls = Vec::new();
     let mut has_moved = false;
     for server in split(servers) {
-        let moved = moved_url(server, nodes);
-        has_moved |= moved.is_some();
-        urls.push(moved.unwrap_or_else(|| server.to_string()));
+        match moved_url(server, nodes) {
+            Some(url) => {
+                has_moved = true;
+                urls.push(url);
+            }
+            None => urls.push(server.to_string()),
+        }
     }
 
-    has_moved.then(|| urls.join(","))
+    if !has_moved {
+        return None;
+    }
+    Some(urls.join(","))
 }
 
 /// The new URL of a server, if it is on one of these nodes.

@@ -13,8 +13,12 @@ const REREAD_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) struct TokenFile {
     path: PathBuf,
-    /// The last header, and when the file was read.
-    last: Mutex<(HeaderValue, Instant)>,
+    cached: Mutex<CachedToken>,
+}
+
+struct CachedToken {
+    header: HeaderValue,
+    read_at: Instant,
 }
 
 impl TokenFile {
@@ -22,23 +26,27 @@ impl TokenFile {
         let header = read(&path)?;
         Ok(Self {
             path,
-            last: Mutex::new((header, Instant::now())),
+            cached: Mutex::new(CachedToken {
+                header,
+                read_at: Instant::now(),
+            }),
         })
     }
 
-    /// The value of `Authorization`. If the file cannot be read, the last token stays.
+    /// Returns the value of `Authorization`. If the file cannot be read, the last token is used.
     pub(crate) fn header(&self) -> HeaderValue {
-        let mut last = self.last.lock();
-        if last.1.elapsed() >= REREAD_AFTER {
-            last.1 = Instant::now();
+        let mut cached = self.cached.lock();
+        if cached.read_at.elapsed() >= REREAD_AFTER {
+            cached.read_at = Instant::now();
             match read(&self.path) {
-                Ok(header) => last.0 = header,
+                Ok(header) => cached.header = header,
                 Err(error) => {
                     tracing::warn!(path = %self.path.display(), reason = crate::reason(&error), "cannot read the renewed token")
                 }
             }
         }
-        last.0.clone()
+
+        cached.header.clone()
     }
 }
 

@@ -71,7 +71,7 @@ fn changed_servers(change: &Change<EndpointSlice>) -> Option<BTreeSet<SocketAddr
     found.filter(|found| found.len() > 1)
 }
 
-/// Returns the URLs of the API servers, or `None` for any other slice.
+/// Returns the addresses of the API servers, or `None` for any other slice.
 fn api_servers(slice: &EndpointSlice) -> Option<BTreeSet<SocketAddr>> {
     if slice.metadata.namespace.as_deref()? != "default" || slice.metadata.name.as_deref()? != "kubernetes" {
         return None;

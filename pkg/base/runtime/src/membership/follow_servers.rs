@@ -22,13 +22,14 @@ pub async fn follow_servers(
     mut nodes: watch::Receiver<MovedNodes>,
 ) {
     loop {
-        let Ok(moved) = nodes
+        let moved = nodes
             .wait_for(|nodes| !nodes.is_empty())
             .await
-            .map(|nodes| nodes.clone())
-        else {
+            .map(|nodes| nodes.clone());
+        let Ok(moved) = moved else {
             return std::future::pending().await;
         };
+
         if follow(client, kubeconfig, &moved).await.is_some() {
             return;
         }
@@ -36,6 +37,7 @@ pub async fn follow_servers(
     }
 }
 
+/// Updates the kubeconfig if a server has moved. Returns `None` if the file is unchanged.
 async fn follow(client: &kube::Client, kubeconfig: &Path, nodes: &MovedNodes) -> Option<()> {
     let known = NodeKubeconfig::read(kubeconfig)?;
     let server = servers::moved(&known.server, nodes)?;
@@ -43,25 +45,25 @@ async fn follow(client: &kube::Client, kubeconfig: &Path, nodes: &MovedNodes) ->
         return None;
     }
 
-    let followed = NodeKubeconfig {
+    let updated = NodeKubeconfig {
         server: server.clone(),
         ..known.clone()
     };
     // The client verifies that the server there belongs to the cluster.
-    let trial = kubeconfig.with_extension("moved");
-    followed.write(&trial).ok()?;
+    let candidate_path = kubeconfig.with_extension("moved");
+    updated.write(&candidate_path).ok()?;
 
-    let is_there = match connect::client(&trial).await {
+    let is_reachable_there = match connect::client(&candidate_path).await {
         Ok(client) => is_reachable(&client).await,
         Err(_) => false,
     };
-    _ = std::fs::remove_file(&trial);
+    _ = std::fs::remove_file(&candidate_path);
 
-    if !is_there {
+    if !is_reachable_there {
         return None;
     }
 
-    followed.write(kubeconfig).ok()?;
+    updated.write(kubeconfig).ok()?;
     tracing::warn!("the API server has moved from {} to {server}", known.server);
     Some(())
 }

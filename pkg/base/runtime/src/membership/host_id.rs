@@ -43,7 +43,8 @@ impl HostId {
     }
 
     pub fn is_same_host(&self, other: &Self) -> bool {
-        self.boot == other.boot || self.mac.is_some() && self.mac == other.mac
+        let is_same_mac = self.mac.is_some() && self.mac == other.mac;
+        self.boot == other.boot || is_same_mac
     }
 
     pub fn address(&self) -> Option<IpAddr> {
@@ -90,13 +91,13 @@ impl FromStr for HostId {
 /// Another host uses this node's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "another host{place} runs as node {node:?}: stop svcnet there, or give this one a name of its own (--node-name). An agent also \
+    "another host{address_suffix} runs as node {node:?}: stop svcnet there, or give this one a name of its own (--node-name). An agent also \
      needs a new token for that name: `svcnet token create --role join --node NAME` on the server creates it"
 )]
 pub struct NameTaken {
     node: String,
     /// The other host's address, formatted as in ` (192.0.2.11)`.
-    place: String,
+    address_suffix: String,
 }
 
 impl NameTaken {
@@ -104,7 +105,7 @@ impl NameTaken {
         let address = host.and_then(HostId::address);
         Self {
             node: node.to_string(),
-            place: address.map_or(String::new(), |address| format!(" ({address})")),
+            address_suffix: address.map_or(String::new(), |address| format!(" ({address})")),
         }
     }
 }

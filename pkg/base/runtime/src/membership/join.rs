@@ -113,7 +113,7 @@ pub struct TokenReach {
 }
 
 #[derive(Debug, Deserialize)]
-struct JoinAnswer {
+struct JoinResponse {
     ca: String,
     certificate: String,
     /// The token's remaining permissions. Earlier releases do not send them.
@@ -195,23 +195,23 @@ pub async fn join_as(
     let body = serde_json::json!({"node": node, "csr": csr, "host": host.to_string()}).to_string();
 
     let mut servers = servers::split(server).peekable();
-    let answer = loop {
+    let response = loop {
         let server = servers.next().ok_or_else(|| JoinError::Url(server.to_string()))?;
-        let answer = tokio::time::timeout(TIMEOUT, post(server, token, body.clone())).await;
-        match answer.unwrap_or_else(|elapsed| Err(unreachable(server, elapsed))) {
+        let response = tokio::time::timeout(TIMEOUT, post(server, token, body.clone())).await;
+        match response.unwrap_or_else(|elapsed| Err(unreachable(server, elapsed))) {
             Err(error) if error.is_passing() && servers.peek().is_some() => {}
-            answer => break answer?,
+            response => break response?,
         }
     };
 
-    let answer: JoinAnswer =
-        serde_json::from_slice(&answer).map_err(|_| JoinError::Answer(server.to_string()))?;
+    let response: JoinResponse =
+        serde_json::from_slice(&response).map_err(|_| JoinError::Answer(server.to_string()))?;
     Ok(Joined {
-        ca: answer.ca,
-        certificate: answer.certificate,
+        ca: response.ca,
+        certificate: response.certificate,
         key: key.serialize_pem(),
-        facts: answer.facts,
-        token: answer.token,
+        facts: response.facts,
+        token: response.token,
     })
 }
 
@@ -284,7 +284,7 @@ async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, Jo
 
     let message = serde_json::from_slice::<serde_json::Value>(&body)
         .ok()
-        .and_then(|answer| Some(answer.get("message")?.as_str()?.to_string()))
+        .and_then(|response| Some(response.get("message")?.as_str()?.to_string()))
         .unwrap_or_else(|| String::from_utf8_lossy(&body).into_owned());
     Err(JoinError::Refused {
         server: server.to_string(),

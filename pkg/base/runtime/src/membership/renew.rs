@@ -32,7 +32,7 @@ const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Deserialize)]
-struct Answer {
+struct RenewResponse {
     certificate: String,
 }
 
@@ -120,19 +120,19 @@ pub async fn keep(
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-    let mut pause = Duration::ZERO;
+    let mut delay = Duration::ZERO;
     while shutdown
-        .run_until_cancelled(tokio::time::sleep(pause))
+        .run_until_cancelled(tokio::time::sleep(delay))
         .await
         .is_some()
     {
         match renew_if_due(&client, &kubeconfig, &node, &shutdown).await {
             Ok(next_check) => {
-                pause = next_check;
+                delay = next_check;
                 backoff.reset();
             }
             Err(error) => {
-                pause = backoff.failed("cannot renew the node's certificate, retrying", &reason(&*error));
+                delay = backoff.failed("cannot renew the node's certificate, retrying", &reason(&*error));
             }
         }
     }
@@ -187,7 +187,7 @@ pub async fn renew(client: &kube::Client, kubeconfig: &Path, node: &str) -> anyh
     let request = http::Request::post("/svcnet/v1/renew")
         .header(http::header::CONTENT_TYPE, "application/json")
         .body(serde_json::json!({"csr": csr}).to_string().into_bytes())?;
-    let Answer { certificate } = client
+    let RenewResponse { certificate } = client
         .request(request)
         .await
         .context("the server refuses to renew the certificate")?;

@@ -50,14 +50,24 @@ impl fmt::Display for SharedAddress {
     }
 }
 
-/// A node's priority for a shared address: whether it is an agent-only node, and when it registered. The
-/// lowest rank keeps the address.
-type Rank = (bool, Timestamp);
+/// A node's priority for a shared address. The lowest rank keeps the address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_agent_only: bool,
+    registered_at: Timestamp,
+}
+
+#[derive(Debug, Clone)]
+struct NodeEntry {
+    rank: Rank,
+    addresses: Vec<IpAddr>,
+}
 
 /// The nodes with each address.
 #[derive(Debug, Clone, Default)]
 pub struct AddressHolders {
-    nodes: BTreeMap<String, (Rank, Vec<IpAddr>)>,
+    nodes: BTreeMap<String, NodeEntry>,
+    /// The names of the nodes with each address, ordered by rank.
     holders: BTreeMap<IpAddr, BTreeSet<(Rank, String)>>,
 }
 
@@ -81,7 +91,10 @@ impl AddressHolders {
         }
 
         let created = node.metadata.creation_timestamp.as_ref();
-        let rank = (!runs_server(node), created.map_or(Timestamp::MAX, |time| time.0));
+        let rank = Rank {
+            is_agent_only: !runs_server(node),
+            registered_at: created.map_or(Timestamp::MAX, |time| time.0),
+        };
         let addresses: Vec<IpAddr> = node::internal_ips(node).collect();
 
         for address in &addresses {
@@ -89,11 +102,11 @@ impl AddressHolders {
             holders.insert((rank, name.clone()));
         }
 
-        self.nodes.insert(name, (rank, addresses));
+        self.nodes.insert(name, NodeEntry { rank, addresses });
     }
 
     fn remove(&mut self, name: &str) {
-        let Some((rank, addresses)) = self.nodes.remove(name) else {
+        let Some(NodeEntry { rank, addresses }) = self.nodes.remove(name) else {
             return;
         };
 
@@ -109,8 +122,8 @@ impl AddressHolders {
 
     /// The first address of a node that another node has too.
     pub fn shared_by(&self, node: &str) -> Option<SharedAddress> {
-        let (_, addresses) = self.nodes.get(node)?;
-        addresses.iter().find_map(|address| self.shared(*address, node))
+        let entry = self.nodes.get(node)?;
+        self.shared_with(node, &entry.addresses)
     }
 
     /// Like [`shared_by`](Self::shared_by), for a node with these addresses. The node ranks last if it has
@@ -125,16 +138,20 @@ impl AddressHolders {
         if !nodes.iter().any(|name| name == node) {
             nodes.push(node.to_string());
         }
-        (nodes.len() > 1).then_some(SharedAddress { address, nodes })
+
+        if nodes.len() < 2 {
+            return None;
+        }
+        Some(SharedAddress { address, nodes })
     }
 }
 
-/// Whether an agent or a kubelet runs there. Otherwise, another host may have taken over the address.
+/// Whether an agent or a kubelet runs on the node. Otherwise, another host may have taken over its address.
 fn is_alive(node: &Node) -> bool {
     node::ready(node).is_some_and(|ready| ready.status != "Unknown")
 }
 
-/// Virtual nodes of other programs have the address of the host on which they run.
+/// Excludes the virtual nodes of other programs, which have the address of the host on which they run.
 fn runs_svcnet(node: &Node) -> bool {
     roles(node).is_some()
         || node::system_info(node).is_some_and(|info| info.kubelet_version.ends_with(VERSION_SUFFIX))

@@ -100,7 +100,8 @@ impl Connections {
             });
         };
 
-        if !std::mem::replace(&mut open.reported, true) {
+        if !open.reported {
+            open.reported = true;
             tracing::warn!(src.addr = %from, reason = %refused, "refusing connections");
         }
         Err(refused)

@@ -14,7 +14,7 @@ const KEY: &str = "feature";
 #[serde(default)]
 #[non_exhaustive]
 pub struct Feature {
-    /// What works, as complete statements that include the node's name where it matters.
+    /// Descriptions of what works, as complete sentences that include the node's name where it matters.
     pub states: Vec<String>,
     pub problems: Vec<Problem>,
 }
@@ -32,7 +32,7 @@ pub struct Problem {
     pub remedy: String,
 }
 
-/// Each one corresponds to the finding of the same name.
+/// Identifies a problem. Each variant corresponds to the finding of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ProblemId {
@@ -85,7 +85,11 @@ impl Feature {
 
     /// Replaces the feature's state. An empty one removes its component.
     pub fn report(&self, health: &Health, name: &'static str) {
-        let facts = (*self != Self::default()).then(|| serde_json::json!({ KEY: self }));
+        let facts = if *self == Self::default() {
+            None
+        } else {
+            Some(serde_json::json!({ KEY: self }))
+        };
         health.set_optional(name, facts);
     }
 }

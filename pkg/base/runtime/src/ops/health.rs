@@ -77,10 +77,10 @@ impl Health {
         let components = self.components.lock();
         let mut text = String::new();
         for (name, component) in components.iter() {
-            match &component.reason {
-                None => _ = writeln!(text, "[+]{name} ok"),
-                Some(reason) => _ = writeln!(text, "[-]{name} failed: {reason}"),
-            }
+            _ = match &component.reason {
+                None => writeln!(text, "[+]{name} ok"),
+                Some(reason) => writeln!(text, "[-]{name} failed: {reason}"),
+            };
         }
 
         let ready = components.values().all(|component| component.ready);
@@ -108,7 +108,7 @@ impl Health {
             .is_some_and(|component| component.ready)
     }
 
-    /// What `/status` reports.
+    /// Returns the components as `/status` reports them.
     pub fn components(&self) -> Status {
         let components = self.components.lock();
         components

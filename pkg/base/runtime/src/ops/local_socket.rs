@@ -24,10 +24,7 @@ impl LocalSocket {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
         }
-        match fs::remove_file(path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-            _ => {}
-        }
+        svcnet_files::remove(path)?;
 
         let listener = UnixListener::bind(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;

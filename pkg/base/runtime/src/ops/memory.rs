@@ -4,7 +4,7 @@
 //! checks its size regularly, and returns free memory when the size has grown and become stable.
 //!
 //! Deleting objects frees memory without changing that size. So a process that is larger than after its start
-//! also asks the allocator how much is in use, and returns free memory when that has fallen.
+//! also queries the allocator for the memory in use, and returns free memory when that amount has fallen.
 
 use std::time::Duration;
 
@@ -22,8 +22,9 @@ const SLACK_KIB: u64 = 1 << 10;
 /// The minimum of freed memory that is worth returning: this much, and at least 1/128 of the allocated memory.
 /// It is small because a few scattered blocks keep many pages resident.
 const FREED_KIB: u64 = 128;
-/// The number of further inspections that return memory once some was freed: two minutes. Short-lived blocks,
-/// such as the history of Leases, keep sparse pages resident until their successors are in fuller ones.
+/// The number of further inspections (two minutes) that trim the heap after memory was freed. Short-lived
+/// blocks, such as the history of Leases, keep sparse pages resident until they are replaced by blocks in
+/// fuller pages.
 const FOLLOW_UP_TRIMS: u32 = 20;
 
 /// Periodically returns free memory to the kernel, until shutdown.
@@ -37,25 +38,25 @@ pub async fn give_back(shutdown: CancellationToken) {
             () = shutdown.cancelled() => return,
             _ = checks.tick() => {}
         }
-        let Some(held) = memory::held_kib() else { continue };
+        let Some(rss) = memory::held_kib() else { continue };
 
-        if memory_use.should_trim(held) {
-            let given = crate::task::spawn_blocking(|| {
+        if memory_use.should_trim(rss) {
+            let trimmed = crate::task::spawn_blocking(|| {
                 memory::trim_heap();
                 memory::drop_code_pages();
             });
-            if given.await.is_ok() {
-                memory_use.settle(memory::held_kib());
-                heap.started(memory::held_kib());
+            if trimmed.await.is_ok() {
+                memory_use.reset_baseline(memory::held_kib());
+                heap.record_initial(memory::held_kib());
             }
-        } else if heap.should_inspect(held) {
-            let inspected = crate::task::spawn_blocking(move || heap.inspect(held));
+        } else if heap.should_inspect(rss) {
+            let inspected = crate::task::spawn_blocking(move || heap.inspect(rss));
             heap = inspected.await.unwrap_or(heap);
         }
     }
 }
 
-/// What is known about the heap, in KiB.
+/// Decides when to trim the heap after memory was freed. Sizes are in KiB.
 #[derive(Debug, Clone, Copy, Default)]
 struct Heap {
     /// The size of the process after its start. `None` until then.
@@ -66,34 +67,34 @@ struct Heap {
     trimmed: u64,
     /// The most memory that was allocated at an inspection since then.
     allocated_max: u64,
-    /// What remains of `FOLLOW_UP_TRIMS`.
+    /// How many of the [`FOLLOW_UP_TRIMS`] remain.
     follow_ups: u32,
 }
 
 impl Heap {
-    fn started(&mut self, held: Option<u64>) {
-        self.initial = self.initial.or(held);
+    fn record_initial(&mut self, rss: Option<u64>) {
+        self.initial = self.initial.or(rss);
     }
 
-    fn should_inspect(&mut self, held: u64) -> bool {
+    fn should_inspect(&mut self, rss: u64) -> bool {
         self.checks = (self.checks + 1) % CHECKS_PER_INSPECTION;
-        self.checks == 0 && self.initial.is_some_and(|initial| held > initial + SLACK_KIB)
+        self.checks == 0 && self.initial.is_some_and(|initial| rss > initial + SLACK_KIB)
     }
 
     /// Returns free memory to the kernel if there is enough of it. Blocks.
-    fn inspect(mut self, held: u64) -> Self {
+    fn inspect(mut self, rss: u64) -> Self {
         if let Some(allocated) = memory::allocated_kib()
-            && self.should_trim(held, allocated)
+            && self.should_trim(rss, allocated)
         {
             memory::trim_heap();
-            self.trimmed = memory::held_kib().unwrap_or(held);
+            self.trimmed = memory::held_kib().unwrap_or(rss);
             self.allocated_max = allocated;
         }
         self
     }
 
-    fn should_trim(&mut self, held: u64, allocated: u64) -> bool {
-        if self.has_free_memory(held, allocated) {
+    fn should_trim(&mut self, rss: u64, allocated: u64) -> bool {
+        if self.has_free_memory(rss, allocated) {
             self.follow_ups = FOLLOW_UP_TRIMS;
             return true;
         }
@@ -105,40 +106,40 @@ impl Heap {
 
     /// Whether memory was freed since the last trim: the allocations have fallen, or the process has grown,
     /// which includes what was allocated and freed between two inspections.
-    fn has_free_memory(&mut self, held: u64, allocated: u64) -> bool {
+    fn has_free_memory(&mut self, rss: u64, allocated: u64) -> bool {
         self.allocated_max = self.allocated_max.max(allocated);
         let has_fallen = self.allocated_max - allocated > FREED_KIB.max(allocated / 128);
-        let has_grown = held > self.trimmed + SLACK_KIB.max(self.trimmed / 64);
+        let has_grown = rss > self.trimmed + SLACK_KIB.max(self.trimmed / 64);
         has_fallen || has_grown
     }
 }
 
-/// The sizes of the process in KiB.
+/// Decides when to trim the heap after the process has grown. Sizes are in KiB.
 #[derive(Debug, Default)]
 struct MemoryUse {
     /// The smallest size since memory was last returned.
-    settled: Option<u64>,
+    baseline: Option<u64>,
     /// The size at the last check.
     last: Option<u64>,
 }
 
 impl MemoryUse {
     /// Whether the process has grown and its size is now stable.
-    fn should_trim(&mut self, held: u64) -> bool {
-        let is_stable = self
-            .last
-            .replace(held)
-            .is_some_and(|last| held <= last + last / 50);
-        self.settled = self.settled.map(|settled| settled.min(held));
-        is_stable
-            && self
-                .settled
-                .is_none_or(|settled| held > settled + GROWTH_KIB.max(settled / 4))
+    fn should_trim(&mut self, rss: u64) -> bool {
+        let is_stable = self.last.is_some_and(|last| rss <= last + last / 50);
+        self.last = Some(rss);
+
+        self.baseline = self.baseline.map(|baseline| baseline.min(rss));
+        let has_grown = self
+            .baseline
+            .is_none_or(|baseline| rss > baseline + GROWTH_KIB.max(baseline / 4));
+
+        is_stable && has_grown
     }
 
-    fn settle(&mut self, held: Option<u64>) {
-        self.settled = held;
-        self.last = held;
+    fn reset_baseline(&mut self, rss: Option<u64>) {
+        self.baseline = rss;
+        self.last = rss;
     }
 }
 
@@ -149,9 +150,9 @@ mod tests {
     #[test]
     fn a_start_is_over_when_the_size_is_stable() {
         let mut memory_use = MemoryUse::default();
-        let over = [1000, 5000, 9000, 9050].map(|held| memory_use.should_trim(held));
+        let over = [1000, 5000, 9000, 9050].map(|rss| memory_use.should_trim(rss));
         assert_eq!(over, [false, false, false, true]);
-        memory_use.settle(Some(4000));
+        memory_use.reset_baseline(Some(4000));
         assert!(!memory_use.should_trim(4000), "once");
         assert!(!memory_use.should_trim(4100), "little more is no growth");
     }
@@ -159,11 +160,11 @@ mod tests {
     #[test]
     fn only_a_process_that_has_grown_is_inspected() {
         let mut heap = Heap::default();
-        let inspections = |heap: &mut Heap, held| (0..30).filter(|_| heap.should_inspect(held)).count();
+        let inspections = |heap: &mut Heap, rss| (0..30).filter(|_| heap.should_inspect(rss)).count();
         assert_eq!(inspections(&mut heap, 50_000), 0, "still starting");
 
-        heap.started(Some(10_000));
-        heap.started(Some(90_000));
+        heap.record_initial(Some(10_000));
+        heap.record_initial(Some(90_000));
         assert_eq!(inspections(&mut heap, 11_000), 0);
         assert_eq!(inspections(&mut heap, 50_000), 10);
     }
@@ -201,14 +202,14 @@ mod tests {
     #[test]
     fn growth_counts_from_the_smallest_size() {
         let mut memory_use = MemoryUse::default();
-        memory_use.settle(Some(100_000));
-        let over = [110_000, 120_000, 120_000].map(|held| memory_use.should_trim(held));
+        memory_use.reset_baseline(Some(100_000));
+        let over = [110_000, 120_000, 120_000].map(|rss| memory_use.should_trim(rss));
         assert_eq!(over, [false; 3], "not a quarter");
-        let over = [180_000, 250_000, 251_000].map(|held| memory_use.should_trim(held));
+        let over = [180_000, 250_000, 251_000].map(|rss| memory_use.should_trim(rss));
         assert_eq!(over, [false, false, true]);
-        memory_use.settle(Some(240_000));
+        memory_use.reset_baseline(Some(240_000));
         assert!(!memory_use.should_trim(240_000), "it is all used");
-        let over = [50_000, 70_000, 70_000].map(|held| memory_use.should_trim(held));
+        let over = [50_000, 70_000, 70_000].map(|rss| memory_use.should_trim(rss));
         assert_eq!(over, [false, false, true], "since it shrank");
     }
 }

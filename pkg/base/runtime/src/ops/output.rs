@@ -26,7 +26,7 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_micros(200);
 
 enum Message {
     Log(Vec<u8>),
-    Say(String),
+    Stdout(String),
     Flush(SyncSender<()>),
 }
 
@@ -50,11 +50,10 @@ static WRITER: Mutex<Option<Writer>> = Mutex::new(None);
 static WRITING_SINCE: AtomicU64 = AtomicU64::new(0);
 
 fn send(message: Message) {
-    _ = WRITER
-        .lock()
-        .get_or_insert_with(Writer::start)
-        .queue
-        .try_send(message);
+    let mut writer = WRITER.lock();
+    let writer = writer.get_or_insert_with(Writer::start);
+    // Drops the message if the queue is full.
+    _ = writer.queue.try_send(message);
 }
 
 impl Writer {
@@ -73,7 +72,7 @@ impl Writer {
         }
     }
 
-    /// Writes the queued lines if the reader accepts them, and ends the thread.
+    /// Writes the queued lines if the reader accepts them, and stops the thread.
     fn stop(self) {
         if blocked_for() <= FLUSH_TIMEOUT {
             flush_queue(&self.queue);
@@ -119,7 +118,7 @@ fn write(messages: &Receiver<Message>, is_stopping: &AtomicBool) {
         // Fails if the pipe is closed.
         _ = match message {
             Message::Log(line) => stderr.write_all(&line),
-            Message::Say(text) => stdout.write_all((text + "\n").as_bytes()),
+            Message::Stdout(text) => stdout.write_all((text + "\n").as_bytes()),
             Message::Flush(done) => done.try_send(()).map_err(io::Error::other),
         };
         WRITING_SINCE.store(0, Ordering::Relaxed);
@@ -140,7 +139,7 @@ pub fn blocked_for() -> Duration {
 
 /// Prints a line to standard output.
 pub fn say(text: impl Into<String>) {
-    send(Message::Say(text.into()));
+    send(Message::Stdout(text.into()));
 }
 
 /// Waits until all queued lines are written, for a second at most.
@@ -151,7 +150,7 @@ pub fn flush() {
     }
 }
 
-/// Ends the thread, even if a full pipe blocks it, and then runs `fork`. The next line starts another thread.
+/// Stops the thread, even if a full pipe blocks it, and then runs `fork`. The next line starts a new thread.
 pub fn suspend<T>(fork: impl FnOnce() -> T) -> T {
     let writer = WRITER.lock().take();
     if let Some(writer) = writer {

@@ -2,7 +2,7 @@
 //!
 //! The recorder of the `metrics` crate never removes a series, so its macros suit only a fixed set of label
 //! values. If a label names an object, a peer or an address, open the series here and store the handle with
-//! the role's state for that object. The series then goes with the object, however long it was idle.
+//! the role's state for that object. The series is then removed with the object, however long it was idle.
 //!
 //! Handles with the same name and labels share one series. To keep a value while state is rebuilt, open the
 //! new handle before dropping the old one.
@@ -169,8 +169,12 @@ impl Series {
         let labels = &self.key.labels.0;
         let value = self.value.load(Ordering::Relaxed);
         match self.kind {
-            Kind::Counter => _ = writeln!(out, "{name}{{{labels}}} {value}"),
-            Kind::Gauge => _ = writeln!(out, "{name}{{{labels}}} {}", f64::from_bits(value)),
+            Kind::Counter => {
+                _ = writeln!(out, "{name}{{{labels}}} {value}");
+            }
+            Kind::Gauge => {
+                _ = writeln!(out, "{name}{{{labels}}} {}", f64::from_bits(value));
+            }
             Kind::Histogram(bounds) => {
                 let comma = if labels.is_empty() { "" } else { "," };
                 let mut total = 0;

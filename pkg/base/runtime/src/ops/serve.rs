@@ -13,7 +13,7 @@ use tower::ServiceExt as _;
 use crate::ops::connections::Connections;
 
 /// The pause after a failure to accept, for example without free file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The timeout for a request's headers, which also applies to idle connections.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ pub async fn serve(listener: TcpListener, router: Router) {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "cannot accept an HTTP connection");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };

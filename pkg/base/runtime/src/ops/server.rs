@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use http::{StatusCode, header};
 use metrics_exporter_prometheus::PrometheusHandle;
-use svcnet_netlink::listening_process::listening_processes;
+use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -56,14 +56,23 @@ impl ListenError {
         let tcp = listening_processes(address)
             .into_iter()
             .find(|process| process.protocol == "tcp");
-        match tcp.and_then(|process| Some((process.pid?, process.name))) {
-            Some((pid, program)) if program == "svcnet" => Self::Running { pid },
-            Some((pid, program)) => Self::Taken {
+        let Some(ListeningProcess {
+            pid: Some(pid),
+            name: program,
+            ..
+        }) = tcp
+        else {
+            return Self::Failed { address, source };
+        };
+
+        if program == "svcnet" {
+            Self::Running { pid }
+        } else {
+            Self::Taken {
                 address,
                 program,
                 pid,
-            },
-            None => Self::Failed { address, source },
+            }
         }
     }
 }
@@ -71,7 +80,7 @@ impl ListenError {
 #[derive(Debug)]
 pub struct OpsServer {
     listener: TcpListener,
-    more: Router,
+    extra_routes: Router,
 }
 
 impl OpsServer {
@@ -81,20 +90,20 @@ impl OpsServer {
             svcnet_netlink::tcp::listen(address).map_err(|source| ListenError::of(address, source))?;
         Ok(Self {
             listener,
-            more: Router::new(),
+            extra_routes: Router::new(),
         })
     }
 
     /// Adds routes to the server.
     #[must_use]
-    pub fn with_routes(self, more: Router) -> Self {
-        Self { more, ..self }
+    pub fn with_routes(self, extra_routes: Router) -> Self {
+        Self { extra_routes, ..self }
     }
 
     pub async fn run(self, health: Health, metrics: PrometheusHandle, shutdown: CancellationToken) {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = serve(self.listener, router(health, metrics).merge(self.more)) => {}
+            () = serve(self.listener, router(health, metrics).merge(self.extra_routes)) => {}
         }
     }
 }
@@ -117,9 +126,9 @@ fn get(address: SocketAddr, path: &str) -> io::Result<String> {
     // An HTTP/1.0 response is not chunked and ends with the connection.
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())?;
 
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (_, body) = answer.split_once("\r\n\r\n").unwrap_or(("", ""));
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (_, body) = response.split_once("\r\n\r\n").unwrap_or(("", ""));
     Ok(body.to_string())
 }
 

@@ -1,5 +1,5 @@
-//! Hash tables keep their largest capacity. State that follows objects or clients either lives in B-trees, or
-//! calls [`Shrink::shrink_if_sparse`] after removals.
+//! Shrinks hash tables, which otherwise keep their largest capacity. State that grows with the number of
+//! objects or clients either uses B-trees, or calls [`Shrink::shrink_if_sparse`] after removals.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hash};

@@ -7,8 +7,8 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 const GRID: Duration = Duration::from_secs(1);
 
-/// Ticks at once, and then on a grid of seconds that the whole process shares. The first interval may be up to a
-/// second shorter than `period`. Missed ticks are skipped.
+/// Ticks immediately, and then on a grid of seconds that the whole process shares. The first interval may be
+/// up to a second shorter than `period`. Missed ticks are skipped.
 pub fn every(period: Duration) -> Interval {
     static ORIGIN: OnceLock<Instant> = OnceLock::new();
     let origin = *ORIGIN.get_or_init(Instant::now);

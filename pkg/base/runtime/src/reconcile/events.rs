@@ -30,8 +30,15 @@ const QUEUE_LENGTH: usize = 4096;
 const CACHED_MAX: usize = 1024;
 const ATTEMPTS: u32 = 5;
 /// The delay before the first retry. It doubles with each further one.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_FIRST: Duration = Duration::from_millis(200);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EventType {
+    Normal,
+    Warning,
+}
+
+/// An Event that has not been written yet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Notice {
     pub about: ObjectReference,
@@ -86,17 +93,17 @@ impl Recorder {
     }
 
     pub fn normal(&self, about: ObjectReference, reason: &'static str, message: impl Into<String>) {
-        self.record(about, false, reason, message.into());
+        self.record(about, EventType::Normal, reason, message.into());
     }
 
     pub fn warning(&self, about: ObjectReference, reason: &'static str, message: impl Into<String>) {
-        self.record(about, true, reason, message.into());
+        self.record(about, EventType::Warning, reason, message.into());
     }
 
-    fn record(&self, about: ObjectReference, is_warning: bool, reason: &'static str, message: String) {
+    fn record(&self, about: ObjectReference, event_type: EventType, reason: &'static str, message: String) {
         let notice = Notice {
             about,
-            is_warning,
+            is_warning: event_type == EventType::Warning,
             reason,
             message: printable(&message).into_owned(),
         };
@@ -152,7 +159,7 @@ impl Writer {
                 }
                 Err(error) => {
                     tracing::debug!(reason = notice.reason, %error, attempt, "cannot write an Event");
-                    tokio::time::sleep(PAUSE * (1 << attempt)).await;
+                    tokio::time::sleep(RETRY_FIRST * (1 << attempt)).await;
                 }
             }
         }
@@ -169,8 +176,8 @@ impl Writer {
         let hash = self.counts.hasher().hash_one(&name);
 
         if let Some(count) = self.counts.get(&hash) {
-            let again = json!({"count": count.saturating_add(1), "lastTimestamp": now});
-            match self.patch(&path, &name, again).await {
+            let increment = json!({"count": count.saturating_add(1), "lastTimestamp": now});
+            match self.patch(&path, &name, increment).await {
                 // The server deletes Events after a while.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 count => {
@@ -185,7 +192,8 @@ impl Writer {
             Err(kube::Error::Api(status)) if status.code == 409 => {
                 self.patch(&path, &name, json!({"lastTimestamp": now})).await?
             }
-            created => created.map(|_| 1)?,
+            Err(error) => return Err(error),
+            Ok(_) => 1,
         };
 
         if self.counts.len() >= CACHED_MAX {
@@ -195,7 +203,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the count of the Event.
+    /// Patches an Event, and returns its new count.
     async fn patch(&self, path: &str, name: &str, change: Value) -> Result<i32, kube::Error> {
         #[derive(Deserialize)]
         struct Counted {
@@ -213,14 +221,11 @@ impl Writer {
     fn event_name(&self, notice: &Notice) -> String {
         let about = &notice.about;
         let mut hasher = DefaultHasher::new();
-        (
-            &about.kind,
-            &about.uid,
-            &self.node,
-            notice.reason,
-            &notice.message,
-        )
-            .hash(&mut hasher);
+        about.kind.hash(&mut hasher);
+        about.uid.hash(&mut hasher);
+        self.node.hash(&mut hasher);
+        notice.reason.hash(&mut hasher);
+        notice.message.hash(&mut hasher);
 
         let object = about.name.as_deref().unwrap_or_default();
         format!("{object}.{:016x}", hasher.finish())

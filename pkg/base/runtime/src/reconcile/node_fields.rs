@@ -25,7 +25,7 @@ pub struct NodePart<D, O> {
 
 impl<D: Clone, O: Clone> NodePart<D, O> {
     /// Writes the strategic merge patches that `plan` returns, until a sender is dropped. Stops if the
-    /// permission is missing, as it is for kube-proxy. What a policy denies is retried.
+    /// permission is missing, as it is for kube-proxy. A write that an admission policy denies is retried.
     pub async fn keep(mut self, client: kube::Client, node: &str, plan: impl Fn(&D, &O) -> Option<Value>) {
         let nodes = Api::<Node>::all(client);
         let mut backoff = Backoff::default();
@@ -41,7 +41,9 @@ impl<D: Clone, O: Clone> NodePart<D, O> {
                 // This request also changes annotations, and needs only the permission to write the Node's
                 // status.
                 match nodes.patch_status(node, &PatchParams::default(), &patch).await {
-                    Ok(_) => _ = backoff.reset(),
+                    Ok(_) => {
+                        backoff.reset();
+                    }
                     Err(kube::Error::Api(status)) if status.is_forbidden() && !is_policy_denial(&status) => {
                         let reason = status.message;
                         return tracing::info!(reason, "not allowed to write the Node's {}", self.name);

@@ -58,7 +58,7 @@ pub trait Reconciler {
     /// Dropping the future must not lose an event: await only the event itself.
     fn next(&mut self) -> impl Future<Output = Option<Trigger>> + Send;
 
-    /// Applies what a batch of events has changed, for a role that can do so without a sync.
+    /// Applies the changes of a batch of events, for a role that can do so without a sync.
     fn apply_pending(&mut self) -> impl Future<Output = Trigger> + Send {
         std::future::ready(Trigger::Nothing)
     }
@@ -93,24 +93,24 @@ async fn run<R: Reconciler>(role: &mut R, component: &Component) {
         let is_listed = role.is_listed();
         if is_listed && schedule.next <= Instant::now() {
             let result = role.sync().await;
-            schedule.synced(result, component);
+            schedule.record_result(result, component);
         }
 
         tokio::select! {
             trigger = role.next() => {
                 let Some(trigger) = trigger else { return };
-                schedule.take(trigger);
+                schedule.trigger(trigger);
                 for _ in 1..BATCH_MAX {
                     // Tokio's cooperative budget would end the batch early.
                     match unconstrained(role.next()).now_or_never() {
-                        Some(Some(trigger)) => schedule.take(trigger),
+                        Some(Some(trigger)) => schedule.trigger(trigger),
                         Some(None) => return,
                         None => break,
                     }
                 }
-                schedule.take(role.apply_pending().await);
+                schedule.trigger(role.apply_pending().await);
             }
-            _ = checks.tick(), if is_listed => schedule.take(role.check()),
+            _ = checks.tick(), if is_listed => schedule.trigger(role.check()),
             () = sleep_until(schedule.next), if is_listed => {}
         }
     }
@@ -125,7 +125,7 @@ struct Schedule {
 }
 
 impl Schedule {
-    fn take(&mut self, trigger: Trigger) {
+    fn trigger(&mut self, trigger: Trigger) {
         let within = match trigger {
             Trigger::Nothing => return,
             Trigger::Sync if self.has_failed => return,
@@ -135,10 +135,10 @@ impl Schedule {
         self.next = self.next.min(Instant::now() + within);
     }
 
-    fn synced(&mut self, result: Result<(), SyncError>, component: &Component) {
+    fn record_result(&mut self, result: Result<(), SyncError>, component: &Component) {
         let role = component.name();
         self.has_failed = false;
-        let mut pause = RESYNC_INTERVAL;
+        let mut delay = RESYNC_INTERVAL;
         match result {
             Ok(()) => {
                 if self.backoff.reset() {
@@ -162,12 +162,12 @@ impl Schedule {
 
                 component.not_ready(reason);
                 if self.has_failed {
-                    pause = self.backoff.next_jittered_delay();
+                    delay = self.backoff.next_jittered_delay();
                 }
             }
         }
 
-        self.next = Instant::now() + pause;
+        self.next = Instant::now() + delay;
     }
 }
 

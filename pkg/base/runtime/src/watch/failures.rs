@@ -28,8 +28,8 @@ const REFUSED_FIRST: Duration = Duration::from_secs(1);
 const REFUSED_MAX: Duration = Duration::from_secs(60);
 /// A stopping server breaks each watch with a different error: only the first one is logged.
 const LOG_COALESCE_WINDOW: Duration = Duration::from_secs(5);
-/// A broken watch fails again within this time.
-const QUIET: Duration = Duration::from_secs(10);
+/// A watch that is still broken fails again within this time.
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A restarting server responds again within this time. A server whose address has changed does not.
 const RESTART_MAX: Duration = Duration::from_secs(60);
@@ -125,8 +125,8 @@ pub(crate) struct Shared(Mutex<Outage>);
 #[derive(Debug, Default)]
 struct Outage {
     reported: Backoff,
-    /// The first and the last failure, while the API is down.
-    span: Option<(Instant, Instant)>,
+    /// `Some` while the API is down.
+    span: Option<FailureSpan>,
     /// Whether [`until_recovered`] runs.
     is_polling: bool,
     /// Watches that have not recovered.
@@ -136,8 +136,15 @@ struct Outage {
     watches: u64,
 }
 
+/// The times of the first and the latest failure of an outage.
+#[derive(Debug, Clone, Copy)]
+struct FailureSpan {
+    first: Instant,
+    last: Instant,
+}
+
 impl Outage {
-    /// Returns whether the outage was reported.
+    /// Marks the outage as over, and returns whether it was reported.
     fn end(&mut self) -> bool {
         self.span = None;
         self.failing.clear();
@@ -156,20 +163,21 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
         sleep(RECOVERY_POLL_INTERVAL).await;
         let last = {
             let mut outage = shared.0.lock();
-            let Some((_, last)) = outage.span else {
+            let Some(span) = outage.span else {
                 outage.is_polling = false;
                 return None;
             };
-            last
+            span.last
         };
 
-        if remedy_at.take_if(|at| *at <= Instant::now()).is_some() {
+        if remedy_at.is_some_and(|at| at <= Instant::now()) {
+            remedy_at = None;
             tracing::warn!(
                 "the API server has not responded for a minute. If its address has changed, restart \
                  svcnet here with the new one: --server, or the kubeconfig's server"
             );
         }
-        if last.elapsed() < QUIET {
+        if last.elapsed() < QUIET_PERIOD {
             continue;
         }
 
@@ -184,10 +192,11 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
         };
 
         let mut outage = shared.0.lock();
-        let has_failed_since = outage.span.is_some_and(|(_, latest)| latest != last);
+        let has_failed_since = outage.span.is_some_and(|span| span.last != last);
         if is_served && !has_failed_since {
             outage.is_polling = false;
-            return outage.end().then_some(Report::Recovered);
+            let was_reported = outage.end();
+            return was_reported.then_some(Report::Recovered);
         }
     }
 }
@@ -205,8 +214,8 @@ pub(crate) struct WatchFailures {
 pub(crate) struct RetryDecision {
     pub(crate) reports: Vec<Report>,
     pub(crate) delay: Duration,
-    /// The API has refused this kind for about a minute.
-    pub(crate) lasting: bool,
+    /// Whether the API has refused this kind for about a minute.
+    pub(crate) is_persistent: bool,
 }
 
 impl WatchFailures {
@@ -260,7 +269,7 @@ impl WatchFailures {
         RetryDecision {
             reports,
             delay,
-            lasting: self.refused.is_at_max(),
+            is_persistent: self.refused.is_at_max(),
         }
     }
 
@@ -287,9 +296,12 @@ impl Shared {
         let now = Instant::now();
         outage.failing.insert(watch);
         let previous = outage.span;
-        outage.span = Some((previous.map_or(now, |(first, _)| first), now));
+        outage.span = Some(FailureSpan {
+            first: previous.map_or(now, |span| span.first),
+            last: now,
+        });
 
-        if previous.is_some_and(|(first, _)| now.duration_since(first) < LOG_COALESCE_WINDOW) {
+        if previous.is_some_and(|span| now.duration_since(span.first) < LOG_COALESCE_WINDOW) {
             return false;
         }
         outage.reported.should_log(reason)
@@ -298,13 +310,23 @@ impl Shared {
     /// Whether the API has just become unavailable, so that the caller must run [`until_recovered`].
     pub(crate) fn should_poll_recovery(&self) -> bool {
         let mut outage = self.0.lock();
-        outage.span.is_some() && !std::mem::replace(&mut outage.is_polling, true)
+        if outage.span.is_none() || outage.is_polling {
+            return false;
+        }
+
+        outage.is_polling = true;
+        true
     }
 
     /// Whether this was the last watch to recover from a reported failure.
     fn record_recovery(&self, watch: u64) -> bool {
         let mut outage = self.0.lock();
-        outage.failing.remove(&watch) && outage.failing.is_empty() && outage.end()
+        let was_failing = outage.failing.remove(&watch);
+        if !was_failing || !outage.failing.is_empty() {
+            return false;
+        }
+
+        outage.end()
     }
 
     fn mark_not_served(&self, report: &Report) -> bool {
@@ -385,7 +407,7 @@ mod tests {
         let mut pools = WatchFailures::new(address_pools(), shared.clone());
         let mut advertisements = WatchFailures::new(address_pools(), shared.clone());
         let first = pools.failed(Failure::NotServed);
-        assert!(!first.lasting);
+        assert!(!first.is_persistent);
         assert_eq!(
             first.reports[0].to_string(),
             "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1"
@@ -393,7 +415,7 @@ mod tests {
         let (attempts, log) = an_hour(&mut pools, |_| Failure::NotServed);
         assert!((60..90).contains(&attempts), "{attempts}");
         assert_eq!(log, Vec::<String>::new());
-        assert!(pools.failed(Failure::NotServed).lasting);
+        assert!(pools.failed(Failure::NotServed).is_persistent);
         // The other kind of that API has the same consequence.
         assert!(advertisements.failed(Failure::NotServed).reports.is_empty());
         assert_eq!(pools.succeeded(), [Report::Watched(address_pools())]);

@@ -95,9 +95,9 @@ impl<V: PartialEq> Index<V> {
     where
         K: Resource,
     {
-        self.synced |= matches!(change, Change::Reset(_));
         let mut undecodable = HashSet::new();
         if let Change::Reset(objects) = &change {
+            self.synced = true;
             for object in objects {
                 if is_placeholder(object.meta()) {
                     undecodable.insert(ObjectKey::of(object.meta()));
@@ -155,7 +155,7 @@ impl<V> Index<V> {
         self.synced
     }
 
-    /// Whether the object exists, but has never been decoded. What depends on it must not be deleted.
+    /// Whether the object exists, but has never been decoded. Its dependents must not be deleted.
     pub fn is_unknown(&self, key: &ObjectKey) -> bool {
         self.undecodable.contains(key) && !self.entries.contains_key(key)
     }

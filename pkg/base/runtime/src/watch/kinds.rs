@@ -107,7 +107,7 @@ impl Watched for DynamicObject {
     }
 }
 
-/// Workloads and their companions, for the controllers of the server.
+/// Workloads and related kinds, for the controllers of the server.
 impl Watched for WholeObject {
     const ABSENCE: Option<&'static str> =
         Some("some workloads do not run: the API does not serve all of their kinds");

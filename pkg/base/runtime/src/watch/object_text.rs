@@ -24,7 +24,7 @@ struct Output {
 
 /// The position of a value in the object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Position {
     Root,
     Metadata,
     ResourceVersion,
@@ -34,7 +34,7 @@ enum Place {
 /// Copies one value.
 struct Copier<'a> {
     output: &'a mut Output,
-    place: Place,
+    position: Position,
 }
 
 impl ObjectText {
@@ -44,7 +44,7 @@ impl ObjectText {
             json: Vec::with_capacity(INITIAL_CAPACITY),
             resource_version: None,
         };
-        output.copier(Place::Root).deserialize(deserializer)?;
+        output.copier(Position::Root).deserialize(deserializer)?;
 
         let json = std::str::from_utf8(&output.json).map_err(de::Error::custom)?;
         Ok(Self {
@@ -55,8 +55,11 @@ impl ObjectText {
 }
 
 impl Output {
-    fn copier(&mut self, place: Place) -> Copier<'_> {
-        Copier { output: self, place }
+    fn copier(&mut self, position: Position) -> Copier<'_> {
+        Copier {
+            output: self,
+            position,
+        }
     }
 
     fn write_scalar<E: de::Error>(&mut self, value: impl Serialize) -> Result<(), E> {
@@ -106,7 +109,7 @@ impl<'de> Visitor<'de> for Copier<'_> {
     }
 
     fn visit_str<E: de::Error>(self, value: &str) -> Result<(), E> {
-        if self.place == Place::ResourceVersion {
+        if self.position == Position::ResourceVersion {
             self.output.resource_version = Some(value.to_string());
         }
         self.output.write_scalar(value)
@@ -114,7 +117,7 @@ impl<'de> Visitor<'de> for Copier<'_> {
 
     /// A parser can only lend a string that has no escapes in the text, so it needs none in the copy.
     fn visit_borrowed_str<E: de::Error>(self, value: &'de str) -> Result<(), E> {
-        if self.place == Place::ResourceVersion {
+        if self.position == Position::ResourceVersion {
             return self.visit_str(value);
         }
 
@@ -129,7 +132,7 @@ impl<'de> Visitor<'de> for Copier<'_> {
         let output = self.output;
 
         output.json.push(b'[');
-        while items.next_element_seed(output.copier(Place::Other))?.is_some() {
+        while items.next_element_seed(output.copier(Position::Other))?.is_some() {
             output.json.push(b',');
         }
         output.close(b']');
@@ -142,22 +145,22 @@ impl<'de> Visitor<'de> for Copier<'_> {
         output.json.push(b'{');
         loop {
             let start = output.json.len();
-            if entries.next_key_seed(output.copier(Place::Other))?.is_none() {
+            if entries.next_key_seed(output.copier(Position::Other))?.is_none() {
                 break;
             }
 
-            let place = match (self.place, &output.json[start..]) {
-                (Place::Root, b"\"metadata\"") => Place::Metadata,
-                (Place::Metadata, b"\"resourceVersion\"") => Place::ResourceVersion,
-                (Place::Metadata, b"\"managedFields\"") => {
+            let position = match (self.position, &output.json[start..]) {
+                (Position::Root, b"\"metadata\"") => Position::Metadata,
+                (Position::Metadata, b"\"resourceVersion\"") => Position::ResourceVersion,
+                (Position::Metadata, b"\"managedFields\"") => {
                     output.json.truncate(start);
                     entries.next_value::<IgnoredAny>()?;
                     continue;
                 }
-                _ => Place::Other,
+                _ => Position::Other,
             };
             output.json.push(b':');
-            entries.next_value_seed(output.copier(place))?;
+            entries.next_value_seed(output.copier(position))?;
             output.json.push(b',');
         }
         output.close(b'}');

@@ -30,11 +30,18 @@ impl ForbiddenWatches {
         }
     }
 
-    pub(crate) fn take(&self, report: &Report) {
+    pub(crate) fn record(&self, report: &Report) {
         let mut refused = self.refused.lock();
         match report {
-            Report::Forbidden(subject, _) => _ = refused.0.insert(subject.plural.clone(), report.to_string()),
-            Report::Watched(subject) if refused.0.remove(&subject.plural).is_some() => {}
+            Report::Forbidden(subject, _) => {
+                refused.0.insert(subject.plural.clone(), report.to_string());
+            }
+            Report::Watched(subject) => {
+                let was_refused = refused.0.remove(&subject.plural).is_some();
+                if !was_refused {
+                    return;
+                }
+            }
             _ => return,
         }
 
@@ -59,16 +66,16 @@ mod tests {
             plural: "endpointslices".to_string(),
             absence: None,
         };
-        refusals.take(&Report::Recovered);
+        refusals.record(&Report::Recovered);
         assert_eq!(health.status(), "{}");
-        refusals.take(&Report::Forbidden(subject.clone(), "no rights".to_string()));
+        refusals.record(&Report::Forbidden(subject.clone(), "no rights".to_string()));
         assert!(
             health
                 .status()
                 .contains("this user may not watch endpointslices: no rights")
         );
         assert!(health.report().0);
-        refusals.take(&Report::Watched(subject));
+        refusals.record(&Report::Watched(subject));
         assert!(!health.status().contains("no rights"));
     }
 }

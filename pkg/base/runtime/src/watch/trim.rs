@@ -19,7 +19,8 @@ const ANNOTATION_DOMAINS: [&str; 6] = [
 ];
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// For all kinds. Other annotations stay, because controllers write whole Endpoints and EndpointSlices.
+/// Trims the metadata of any kind. Other annotations are kept, because controllers write whole Endpoints and
+/// EndpointSlices.
 pub(crate) fn metadata(meta: &mut ObjectMeta) {
     meta.managed_fields = None;
     if let Some(annotations) = &mut meta.annotations {
@@ -27,7 +28,7 @@ pub(crate) fn metadata(meta: &mut ObjectMeta) {
     }
 }
 
-/// For kinds that svcnet never writes as a whole.
+/// Also removes the annotations that no role reads. Only for kinds that svcnet never writes as a whole.
 pub(crate) fn annotated(object: &mut impl Metadata<Ty = ObjectMeta>) {
     annotations(object.metadata_mut());
 }
@@ -60,7 +61,7 @@ pub(crate) fn node(node: &mut Node) {
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
-/// Once a pod is scheduled, the scheduler reads only which other pods it keeps away.
+/// Once a pod is scheduled, the scheduler reads only its required anti-affinity.
 pub(crate) fn pod(pod: &mut Pod) {
     annotated(pod);
 
@@ -94,7 +95,7 @@ pub(crate) fn pod(pod: &mut Pod) {
     }
 }
 
-/// Controllers of workloads read how a container ended, but not why.
+/// Workload controllers read how a container terminated, but not the reason or message.
 fn container(container: &mut ContainerStatus) {
     container.image = None;
     container.last_state = None;

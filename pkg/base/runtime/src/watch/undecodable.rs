@@ -44,8 +44,14 @@ pub fn is_placeholder(meta: &ObjectMeta) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     health: Option<Health>,
-    /// The error, and the number of watches that report it.
-    objects: Mutex<BTreeMap<String, (String, usize)>>,
+    objects: Mutex<BTreeMap<String, Entry>>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    error: String,
+    /// The number of watches that report the object.
+    watches: usize,
 }
 
 impl Registry {
@@ -58,33 +64,38 @@ impl Registry {
 
     fn add(&self, object: String, error: &str) {
         let mut objects = self.objects.lock();
-        let (_, watches) = objects.entry(object).or_insert_with_key(|object| {
+        let entry = objects.entry(object).or_insert_with_key(|object| {
             tracing::warn!(
                 object,
                 reason = error,
                 "cannot decode an object, keeping its last good state"
             );
-            (error.to_string(), 0)
+            Entry {
+                error: error.to_string(),
+                watches: 0,
+            }
         });
-        *watches += 1;
+        entry.watches += 1;
         self.publish(&objects);
     }
 
     fn remove(&self, object: &str) {
         let mut objects = self.objects.lock();
         match objects.get_mut(object) {
-            Some((_, watches)) if *watches > 1 => *watches -= 1,
-            _ => _ = objects.remove(object),
+            Some(entry) if entry.watches > 1 => entry.watches -= 1,
+            _ => {
+                objects.remove(object);
+            }
         }
         self.publish(&objects);
     }
 
-    fn publish(&self, objects: &BTreeMap<String, (String, usize)>) {
+    fn publish(&self, objects: &BTreeMap<String, Entry>) {
         let Some(health) = &self.health else { return };
         let reported = objects
             .iter()
             .take(REPORTED_MAX)
-            .map(|(object, (error, _))| (object.clone(), error.clone()))
+            .map(|(object, entry)| (object.clone(), entry.error.clone()))
             .collect();
 
         let component = health.component(COMPONENT);

@@ -33,7 +33,7 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) type Stream = MaybeHttpsStream<AbortableStream>;
 
-/// Connects with TCP, and with TLS if the URL asks for it.
+/// Connects with TCP, and with TLS for https URLs.
 #[derive(Clone)]
 pub(crate) struct Connector {
     https: HttpsConnector<TcpConnector>,

@@ -1,8 +1,8 @@
 //! Chooses the server of a client, and replaces it when it fails.
 //!
-//! Requests report a [`Suspicion`]. One task then compares `/readyz` of the current server with that of the
-//! others, and switches only to a better one. A client never returns to a server merely because that has
-//! recovered.
+//! Failed or slow requests report a [`Suspicion`]. One task then compares `/readyz` of the current server
+//! with that of the others, and switches only to a healthier one. A client never fails back merely because a
+//! server has recovered.
 //!
 //! A node's Lease lasts 6 s and is renewed every 2 s. If the server hangs right after a renewal, the next one
 //! is reported as slow at 2.5 s, the client switches at about 3.5 s, and the renewal at 4 s succeeds.
@@ -30,7 +30,7 @@ use super::session::{Session, Target};
 use crate::client::servers::{self, SERVER_NAME};
 
 /// How long the current server may take to answer its check before the others are checked too.
-const HEAD_START: Duration = Duration::from_secs(1);
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// The timeout of a check. It is longer than a server takes to report a hung datastore.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// Minimum pause between two rounds of checks.
@@ -38,7 +38,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(200);
 /// For this time, an abandoned server is used again only if the current one is not ready.
 const QUARANTINE: Duration = Duration::from_secs(60);
 /// Delay of the check of a quarantined server, so that any other ready one wins, including the current one.
-const QUARANTINE_HANDICAP: Duration = Duration::from_millis(300);
+const QUARANTINE_CHECK_DELAY: Duration = Duration::from_millis(300);
 /// Interval of checks without heartbeats. A server without its datastore keeps watches open, but sends no
 /// changes.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -142,7 +142,7 @@ impl Failover {
         };
 
         let checked = session.abandoned.run_until_cancelled(checked);
-        _ = timeout(HEAD_START + CHECK_TIMEOUT, checked).await;
+        _ = timeout(HEDGE_DELAY + CHECK_TIMEOUT, checked).await;
         session.abandoned.is_cancelled()
     }
 
@@ -206,10 +206,10 @@ impl Failover {
             return None;
         }
 
-        let mut own_check = pin!(check(&current));
-        let mut own = None;
+        let mut current_check = pin!(check(&current));
+        let mut current_readiness = None;
         if suspicion == Suspicion::Request {
-            own = timeout(HEAD_START, &mut own_check).await.ok();
+            current_readiness = timeout(HEDGE_DELAY, &mut current_check).await.ok();
         }
 
         // The current server can still win: on a slow link, its check takes long too.
@@ -218,12 +218,12 @@ impl Failover {
             .map(|target| self.check_alternative(target))
             .collect();
         let mut not_ready = None;
-        while own != Some(Readiness::Ready) || suspicion == Suspicion::Heartbeat {
+        while current_readiness != Some(Readiness::Ready) || suspicion == Suspicion::Heartbeat {
             tokio::select! {
                 biased;
-                readiness = &mut own_check, if own.is_none() => own = Some(readiness),
+                readiness = &mut current_check, if current_readiness.is_none() => current_readiness = Some(readiness),
                 Some((readiness, session)) = checks.next() => match readiness {
-                    Readiness::Ready if own == Some(Readiness::Ready) && self.is_quarantined(&session.url) => {}
+                    Readiness::Ready if current_readiness == Some(Readiness::Ready) && self.is_quarantined(&session.url) => {}
                     Readiness::Ready => return Some(session),
                     Readiness::NotReady => not_ready = Some(session),
                     Readiness::Unreachable => {}
@@ -232,7 +232,7 @@ impl Failover {
             }
         }
 
-        if own == Some(Readiness::Unreachable) {
+        if current_readiness == Some(Readiness::Unreachable) {
             not_ready
         } else {
             None
@@ -241,7 +241,7 @@ impl Failover {
 
     async fn check_alternative(&self, target: &Target) -> (Readiness, Session) {
         if self.is_quarantined(&target.url) {
-            sleep(QUARANTINE_HANDICAP).await;
+            sleep(QUARANTINE_CHECK_DELAY).await;
         }
 
         let session = Session::new(target, &self.tls);

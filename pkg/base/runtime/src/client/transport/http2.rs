@@ -24,7 +24,7 @@ use super::connector::{Connector, HANDSHAKE_TIMEOUT, Stream};
 
 /// How long a connection accepts new watches. A later watch opens a new connection, which presents the
 /// current client certificate.
-const SHARED_FOR: Duration = Duration::from_secs(60);
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 /// The flow-control window of one watch, in bytes.
 pub(super) const STREAM_WINDOW: u32 = 1 << 20;
 /// The flow-control window of a connection. It exceeds the sum of all stream windows, so that an unread watch
@@ -51,7 +51,13 @@ struct State {
     /// When the server last chose HTTP/1.1.
     declined_at: Option<Instant>,
     /// The last attempt that yielded no connection. Requests that waited for it share its result.
-    failed: Option<(Instant, Option<ConnectFailed>)>,
+    last_failure: Option<FailedAttempt>,
+}
+
+struct FailedAttempt {
+    at: Instant,
+    /// `None` if the server closed the connection, so that requests fall back to HTTP/1.1.
+    error: Option<ConnectFailed>,
 }
 
 struct Connection {
@@ -59,7 +65,7 @@ struct Connection {
     /// The connection's driver, which is owned by the task that polls it.
     driver: Weak<Driver>,
     streams: StreamPermit,
-    since: Instant,
+    opened_at: Instant,
 }
 
 /// Counts as one stream of its connection until it is dropped.
@@ -99,19 +105,22 @@ impl Pool {
         let mut state = self.state.lock().await;
 
         // A connection that leaves the pool closes with its last stream.
-        state
-            .connections
-            .retain(|connection| connection.since.elapsed() < SHARED_FOR && !connection.sender.is_closed());
+        state.connections.retain(|connection| {
+            connection.opened_at.elapsed() < CONNECTION_AGE_MAX && !connection.sender.is_closed()
+        });
         if let Some(reserved) = state.connections.iter().find_map(Connection::reserve) {
             return Ok(Some(reserved));
         }
-        if state.declined_at.is_some_and(|at| at.elapsed() < SHARED_FOR) {
+        if state
+            .declined_at
+            .is_some_and(|at| at.elapsed() < CONNECTION_AGE_MAX)
+        {
             return Ok(None);
         }
-        if let Some((failed_at, error)) = &state.failed
-            && *failed_at > requested_at
+        if let Some(failure) = &state.last_failure
+            && failure.at > requested_at
         {
-            return error.clone().map_or(Ok(None), Err);
+            return failure.error.clone().map_or(Ok(None), Err);
         }
 
         let opened = match self.connector.clone().oneshot(url.clone()).await {
@@ -133,7 +142,10 @@ impl Pool {
             Err(error) => Some(ConnectFailed(error.into())),
         };
 
-        state.failed = Some((Instant::now(), error.clone()));
+        state.last_failure = Some(FailedAttempt {
+            at: Instant::now(),
+            error: error.clone(),
+        });
         error.map_or(Ok(None), Err)
     }
 }
@@ -162,7 +174,7 @@ impl Connection {
             sender,
             driver: Arc::downgrade(&driver),
             streams: StreamPermit::default(),
-            since: Instant::now(),
+            opened_at: Instant::now(),
         };
         crate::task::spawn(poll_fn(move |context| {
             let mut driver = driver.lock();
@@ -173,7 +185,7 @@ impl Connection {
             match connection.stream_limit() {
                 None => return Ok(None),
                 Some(1..) => return Ok(Some(connection)),
-                Some(0) if connection.since.elapsed() > HANDSHAKE_TIMEOUT => {
+                Some(0) if connection.opened_at.elapsed() > HANDSHAKE_TIMEOUT => {
                     return Err("the server allows no HTTP/2 streams".into());
                 }
                 Some(0) => sleep(SETTINGS_POLL_INTERVAL).await,

@@ -7,8 +7,8 @@
 //! | `http2` | the connections that lists and watches share |
 //! | `connector` | TCP and TLS |
 //!
-//! After a switch of servers, a failed request is repeated only if it is a read, or if the former server
-//! cannot have processed it.
+//! After a failover, a failed request is retried only if it is a read, or if the previous server cannot have
+//! processed it.
 
 mod connector;
 mod failover;
@@ -99,7 +99,8 @@ impl Transport {
         let mut limit = is_list_or_watch(&request).then(NestingLimit::default);
         Ok(response.map(|body| {
             body.map_frame(move |frame| {
-                let _held_by_the_body = &permit;
+                // The closure captures the permit, so the stream counts as open until the body is dropped.
+                let _permit = &permit;
                 frame.map_data(|chunk| {
                     let filtered = limit.as_mut().and_then(|limit| limit.filter(&chunk));
                     filtered.map_or(chunk, Bytes::from)
@@ -161,7 +162,7 @@ impl Transport {
 }
 
 fn is_list_or_watch<B>(request: &Request<B>) -> bool {
-    // kube names the verb of each request.
+    // kube stores the verb of each request in its extensions.
     matches!(request.extensions().get::<&str>(), Some(&("list" | "watch")))
 }
 

@@ -165,13 +165,13 @@ pub async fn run<C: Controller>(
 
 fn observe_result<C: Controller>(
     controller: &mut C,
-    (key, stored, result): Applied<C>,
+    Applied { key, stored, result }: Applied<C>,
     queue: &mut Queue<C::Key>,
     warned: &mut BTreeSet<C::Key>,
 ) {
     for event in stored {
         controller.observe(event, &mut |marked| {
-            // What a failed plan reports about itself must not bypass its back-off.
+            // Events that a failed plan causes for its own key must not bypass the key's back-off.
             if result.is_ok() || marked != key {
                 queue.add(marked);
             }
@@ -216,7 +216,8 @@ fn finish<C: Controller>(
 
     // The watches log an unreachable server, once for all objects.
     let has_response = matches!(error, kube::Error::Api(_) | kube::Error::SerdeError(_));
-    if has_response && failures >= FAILURES_BEFORE_WARNING && warned.insert(key.clone()) {
+    if has_response && failures >= FAILURES_BEFORE_WARNING && !warned.contains(&key) {
+        warned.insert(key.clone());
         let reason = reason(error);
         tracing::warn!(controller = C::NAME, object = %key, reason, "cannot reconcile the object, retrying with back-off");
     } else {
@@ -224,11 +225,13 @@ fn finish<C: Controller>(
     }
 }
 
-type Applied<C> = (
-    <C as Controller>::Key,
-    Vec<<C as Controller>::Event>,
-    Result<(), kube::Error>,
-);
+/// The outcome of applying a plan.
+struct Applied<C: Controller> {
+    key: C::Key,
+    /// The objects that were written, even if the plan failed afterwards.
+    stored: Vec<C::Event>,
+    result: Result<(), kube::Error>,
+}
 
 fn apply<C: Controller>(
     key: C::Key,
@@ -237,7 +240,11 @@ fn apply<C: Controller>(
 ) -> BoxFuture<'static, Applied<C>> {
     Box::pin(async move {
         let result = C::apply(plan, &mut writer).await;
-        (key, writer.stored, result)
+        Applied {
+            key,
+            stored: writer.stored,
+            result,
+        }
     })
 }
 

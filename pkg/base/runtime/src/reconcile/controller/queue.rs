@@ -66,8 +66,8 @@ impl<K> Default for Queue<K> {
 impl<K: Clone + Ord> Queue<K> {
     /// Queues a key after a change, which may have removed the cause of a failure.
     pub(crate) fn add(&mut self, key: K) {
-        if let Some(again) = self.active.get_mut(&key) {
-            *again = true;
+        if let Some(is_dirty) = self.active.get_mut(&key) {
+            *is_dirty = true;
         } else if self.queued.insert(key.clone()) {
             self.ready.push_back(key);
         }
@@ -112,7 +112,7 @@ impl<K: Clone + Ord> Queue<K> {
 
     /// Returns the number of consecutive failures.
     pub(crate) fn done(&mut self, key: K, attempt: Attempt) -> u32 {
-        let again = self.active.remove(&key).unwrap_or_default();
+        let is_dirty = self.active.remove(&key).unwrap_or_default();
         let failures = match attempt {
             Attempt::Succeeded => {
                 if let Some(failing) = self.failing.remove(&key) {
@@ -128,7 +128,7 @@ impl<K: Clone + Ord> Queue<K> {
             Attempt::Refused => self.schedule_retry(&key, RETRY_REFUSED_MAX),
         };
 
-        if again {
+        if is_dirty {
             self.add(key);
         }
         failures

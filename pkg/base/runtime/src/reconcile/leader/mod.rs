@@ -58,7 +58,7 @@ struct Observed {
 }
 
 impl Observed {
-    fn see(&mut self, lease: Lease, now: Instant) {
+    fn update(&mut self, lease: Lease, now: Instant) {
         if self.at.is_none() || self.spec() != lease.spec.as_ref() {
             self.at = Some(now);
         }
@@ -88,10 +88,13 @@ impl Observed {
 
     fn desired(&self, key: &ObjectKey, identity: &str, timing: Timing, now: Timestamp) -> Lease {
         let before = self.spec().cloned().unwrap_or_default();
-        let renews = self.holder() == identity;
-        let transitions = before.lease_transitions.unwrap_or_default();
+        let is_renewal = self.holder() == identity;
+        let mut transitions = before.lease_transitions.unwrap_or_default();
+        if self.lease.is_some() && !is_renewal {
+            transitions += 1;
+        }
         let acquire_time = match before.acquire_time {
-            Some(time) if renews => time,
+            Some(time) if is_renewal => time,
             _ => MicroTime(now),
         };
 
@@ -109,7 +112,7 @@ impl Observed {
             lease_duration_seconds: i32::try_from(timing.lease.as_secs()).ok(),
             acquire_time: Some(acquire_time),
             renew_time: Some(MicroTime(now)),
-            lease_transitions: Some(transitions + i32::from(self.lease.is_some() && !renews)),
+            lease_transitions: Some(transitions),
             ..LeaseSpec::default()
         });
         lease
@@ -119,7 +122,7 @@ impl Observed {
 pub struct Candidate {
     leases: Api<Lease>,
     key: ObjectKey,
-    /// What the holder does, as in `the controllers`.
+    /// The leader's work, for log messages, as in `the controllers`.
     work: &'static str,
     identity: String,
     timing: Timing,
@@ -158,7 +161,7 @@ impl Candidate {
         let work = self.work;
         let mut logged = String::new();
         loop {
-            match self.try_to_hold().await {
+            match self.try_acquire_or_renew().await {
                 Ok(true) => {
                     tracing::info!(holder = self.identity, "this process runs {work}");
                     self.report("became leader");
@@ -185,7 +188,7 @@ impl Candidate {
             let deadline = Instant::now() + self.timing.renew;
             loop {
                 sleep(self.timing.retry).await;
-                match timeout_at(deadline, self.try_to_hold()).await {
+                match timeout_at(deadline, self.try_acquire_or_renew()).await {
                     Ok(Ok(true)) => break,
                     Ok(Ok(false)) | Err(_) => return,
                     Ok(Err(_)) if Instant::now() >= deadline => return,
@@ -209,7 +212,8 @@ impl Candidate {
             let reason = match attempt {
                 Ok(Ok(false)) => return,
                 Ok(Ok(true)) => {
-                    if std::mem::take(&mut is_reported) {
+                    if is_reported {
+                        is_reported = false;
                         tracing::info!("renewed the Lease of {work} again");
                     }
                     continue;
@@ -218,7 +222,8 @@ impl Candidate {
                 Err(_) => "the server did not respond in time".to_string(),
             };
 
-            if !is_fresh(*self.renewed.borrow(), self.timing) && !std::mem::replace(&mut is_reported, true) {
+            if !is_reported && !is_fresh(*self.renewed.borrow(), self.timing) {
+                is_reported = true;
                 tracing::warn!(reason, "cannot renew the Lease of {work}: writes are suspended");
             }
         }
@@ -253,11 +258,11 @@ impl Candidate {
 
     /// Tries once to renew the Lease. False if another process may have held it since the last renewal.
     async fn try_to_renew(&mut self) -> Result<bool, kube::Error> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         self.read().await?;
         let is_ours = match self.observed.lease {
             Some(_) => self.observed.holder() == self.identity,
-            // A server with the embedded store forgets this Lease when it restarts.
+            // A server with the embedded store loses this Lease when it restarts.
             None => is_fresh(*self.renewed.borrow(), self.timing),
         };
 
@@ -265,30 +270,30 @@ impl Candidate {
             return Ok(false);
         }
 
-        self.write(began).await
+        self.write(started_at).await
     }
 
     /// Tries once to acquire or renew the Lease. True if this process holds it now.
-    async fn try_to_hold(&mut self) -> Result<bool, kube::Error> {
-        let began = Instant::now();
+    async fn try_acquire_or_renew(&mut self) -> Result<bool, kube::Error> {
+        let started_at = Instant::now();
         self.read().await?;
         if self.observed.is_held_by_another(&self.identity, Instant::now()) {
             return Ok(false);
         }
-        self.write(began).await
+        self.write(started_at).await
     }
 
     async fn read(&mut self) -> Result<(), kube::Error> {
         match self.leases.get_opt(&self.key.name).await? {
-            Some(lease) => self.observed.see(lease, Instant::now()),
+            Some(lease) => self.observed.update(lease, Instant::now()),
             None => self.observed = Observed::default(),
         }
         Ok(())
     }
 
-    /// Writes this process as the holder, in an attempt that began at `began`. False if another candidate was
-    /// first.
-    async fn write(&mut self, began: Instant) -> Result<bool, kube::Error> {
+    /// Writes this process as the holder, in an attempt that began at `started_at`. False if another
+    /// candidate was first.
+    async fn write(&mut self, started_at: Instant) -> Result<bool, kube::Error> {
         let desired = self
             .observed
             .desired(&self.key, &self.identity, self.timing, Timestamp::now());
@@ -302,8 +307,8 @@ impl Candidate {
 
         match written {
             Ok(lease) => {
-                self.observed.see(lease, Instant::now());
-                self.renewed.send_replace(Some(began));
+                self.observed.update(lease, Instant::now());
+                self.renewed.send_replace(Some(started_at));
                 Ok(true)
             }
             // Another candidate was first.
@@ -319,7 +324,7 @@ impl Candidate {
     /// Queries whether this process is forbidden to write the Lease. Waits until the server responds.
     async fn is_forbidden(&mut self) -> bool {
         loop {
-            match self.try_to_hold().await {
+            match self.try_acquire_or_renew().await {
                 Err(kube::Error::Api(status)) if status.code == 403 => return true,
                 Err(_) => sleep(jittered(self.timing.retry)).await,
                 Ok(_) => return false,
@@ -372,13 +377,13 @@ pub fn elect(
     key: ObjectKey,
     named: (&'static str, &'static str),
 ) -> watch::Receiver<bool> {
-    let (leads, receiver) = watch::channel(false);
+    let (is_leader, receiver) = watch::channel(false);
     let mut candidate = Candidate::new(context, key, named, Timing::RELAXED);
     let shutdown = context.shutdown.clone();
 
     crate::task::spawn(async move {
         if candidate.is_forbidden().await {
-            leads.send_replace(true);
+            is_leader.send_replace(true);
             return shutdown.cancelled().await;
         }
 
@@ -387,11 +392,11 @@ pub fn elect(
             .await
             .is_some()
         {
-            leads.send_replace(true);
+            is_leader.send_replace(true);
             if shutdown.run_until_cancelled(candidate.renew()).await.is_none() {
                 return candidate.release().await;
             }
-            leads.send_replace(false);
+            is_leader.send_replace(false);
         }
     });
     receiver
@@ -428,15 +433,15 @@ mod tests {
     fn a_lease_expires_by_the_local_clock() {
         let (now, long_ago) = (Instant::now(), Timestamp::from_second(1).unwrap());
         let mut observed = Observed::default();
-        observed.see(held_by("a", long_ago), now);
+        observed.update(held_by("a", long_ago), now);
         assert!(observed.is_held_by_another("b", now));
         assert!(!observed.is_held_by_another("a", now));
         let later = now + Duration::from_secs(14);
         // An unchanged Lease does not extend it.
-        observed.see(held_by("a", long_ago), later);
+        observed.update(held_by("a", long_ago), later);
         assert!(observed.is_held_by_another("b", later));
         assert!(!observed.is_held_by_another("b", later + Duration::from_secs(1)));
-        observed.see(held_by("a", Timestamp::from_second(2).unwrap()), later);
+        observed.update(held_by("a", Timestamp::from_second(2).unwrap()), later);
         assert!(observed.is_held_by_another("b", later + Duration::from_secs(14)));
     }
 
@@ -448,7 +453,7 @@ mod tests {
             Timestamp::from_second(2).unwrap(),
         );
         let mut observed = Observed::default();
-        observed.see(held_by("a", one), now);
+        observed.update(held_by("a", one), now);
         let key = ObjectKey::new("kube-system", "work");
         let spec = observed.desired(&key, "a", TIMING, two).spec.unwrap();
         assert_eq!(spec.lease_transitions, Some(0));
@@ -465,7 +470,7 @@ mod tests {
         // Released.
         let mut given = held_by("", two);
         given.spec.as_mut().unwrap().holder_identity = Some(String::new());
-        observed.see(given, now);
+        observed.update(given, now);
         assert!(!observed.is_held_by_another("b", now));
     }
 }

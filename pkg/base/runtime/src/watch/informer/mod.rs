@@ -106,8 +106,13 @@ pub trait Watched: Resource + Clone + Debug + DeserializeOwned + Serialize + Sen
     fn replay(journal: &Path) -> std::io::Result<Option<Vec<Self>>>;
 }
 
-/// The senders of a watch that has not started, and the function that starts it.
-type Subscription = (Box<dyn Any + Send>, fn(Box<dyn Any + Send>, Scope, &Informers));
+/// The subscribers of a watch that has not started yet.
+struct Subscription {
+    /// A `Vec<mpsc::Sender<Change<K>>>`.
+    senders: Box<dyn Any + Send>,
+    /// [`Watched::watch`] of that kind.
+    start: fn(Box<dyn Any + Send>, Scope, &Informers),
+}
 
 /// The shared watches of a process. Cheap to clone.
 #[derive(Clone)]
@@ -189,10 +194,16 @@ impl Informers {
     pub fn subscribe<K: Watched>(&self, scope: Scope) -> mpsc::Receiver<Change<K>> {
         let (sender, receiver) = mpsc::channel::<Change<K>>(QUEUE_LENGTH);
         let mut subscriptions = self.subscriptions();
-        let (senders, _) = subscriptions
+        let subscription = subscriptions
             .entry((TypeId::of::<K>(), scope))
-            .or_insert_with(|| (Box::new(Vec::<mpsc::Sender<Change<K>>>::new()), K::watch));
-        if let Some(senders) = senders.downcast_mut::<Vec<mpsc::Sender<Change<K>>>>() {
+            .or_insert_with(|| Subscription {
+                senders: Box::new(Vec::<mpsc::Sender<Change<K>>>::new()),
+                start: K::watch,
+            });
+        if let Some(senders) = subscription
+            .senders
+            .downcast_mut::<Vec<mpsc::Sender<Change<K>>>>()
+        {
             senders.push(sender);
         }
         receiver
@@ -206,8 +217,8 @@ impl Informers {
         }
 
         let subscriptions = std::mem::take(&mut *self.subscriptions());
-        for ((_, scope), (senders, watch)) in subscriptions {
-            watch(senders, scope, self);
+        for ((_, scope), Subscription { senders, start }) in subscriptions {
+            start(senders, scope, self);
         }
     }
 
@@ -220,14 +231,14 @@ impl Informers {
         K: Watched + Resource<DynamicType = ()>,
     {
         let journal = journal_path::<K>(scope);
-        self.follow(ApiResource::erase::<K>(&()), &journal, senders, scope);
+        self.spawn_watch(ApiResource::erase::<K>(&()), &journal, senders, scope);
     }
 
     /// Starts the watch of a kind without a Rust type, which the scope identifies.
     pub(crate) fn watch_dynamic<K: Watched>(&self, senders: Vec<mpsc::Sender<Change<K>>>, scope: &Scope) {
         if let Some(name) = scope.resource {
             let journal = format!("{}.{}.journal", name.plural, name.group);
-            self.follow(name.into(), &journal, senders, scope);
+            self.spawn_watch(name.into(), &journal, senders, scope);
         }
     }
 }

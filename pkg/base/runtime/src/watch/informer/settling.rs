@@ -69,12 +69,12 @@ impl Renewals {
 }
 
 /// The changes of one kind that are held back.
-pub(super) struct Settling<K> {
+pub(super) struct HeldChanges<K> {
     renewals: LeaseRenewals,
-    period: Option<Period<K>>,
+    period: Option<HoldPeriod<K>>,
 }
 
-struct Period<K> {
+struct HoldPeriod<K> {
     deadline: Instant,
     has_held: bool,
     /// The objects that the subscribers have.
@@ -82,7 +82,7 @@ struct Period<K> {
     held: BTreeMap<String, Arc<K>>,
 }
 
-impl<K: Watched> Settling<K> {
+impl<K: Watched> HeldChanges<K> {
     pub(super) fn new(renewals: LeaseRenewals) -> Self {
         Self {
             renewals,
@@ -100,7 +100,7 @@ impl<K: Watched> Settling<K> {
     pub(super) fn hold(&mut self, object: &Arc<K>, journal: Option<&Journal>) -> Option<Arc<K>> {
         if self.period.is_none() && is_degraded(&**object) && self.renewals.was_partitioned() {
             let known = journal?.replay::<K>().ok().flatten().unwrap_or_default();
-            self.period = Some(Period {
+            self.period = Some(HoldPeriod {
                 deadline: Instant::now() + HOLD_MAX,
                 has_held: false,
                 delivered: known
@@ -114,17 +114,17 @@ impl<K: Watched> Settling<K> {
         let period = self.period.as_mut()?;
 
         let key = key(&**object);
-        let before = period.delivered.get(&key);
-        let Some(before) = before
-            .filter(|before| has_degraded(&***before, &**object))
-            .cloned()
-        else {
-            period.held.remove(&key);
-            period.delivered.insert(key, object.clone());
-            return None;
+        let before = match period.delivered.get(&key) {
+            Some(before) if has_degraded(&**before, &**object) => before.clone(),
+            _ => {
+                period.held.remove(&key);
+                period.delivered.insert(key, object.clone());
+                return None;
+            }
         };
 
-        if !std::mem::replace(&mut period.has_held, true) {
+        if !period.has_held {
+            period.has_held = true;
             period.deadline = Instant::now() + HOLD_MAX;
         }
         period.held.insert(key, object.clone());

@@ -28,17 +28,17 @@ impl Informers {
             return None;
         }
 
-        let (senders, _) = subscriptions.remove(&(TypeId::of::<Pod>(), Scope::default()))?;
-        senders.downcast().ok().map(|senders| *senders)
+        let subscription = subscriptions.remove(&(TypeId::of::<Pod>(), Scope::default()))?;
+        subscription.senders.downcast().ok().map(|senders| *senders)
     }
 }
 
 async fn forward(mut changes: mpsc::Receiver<Change<PodWithRequests>>, senders: Senders) {
     while let Some(change) = changes.recv().await {
         let change = match change {
-            Change::Reset(pods) => Change::Reset(pods.into_iter().map(plain).collect()),
-            Change::Apply(pod) => Change::Apply(plain(pod)),
-            Change::Delete(pod) => Change::Delete(plain(pod)),
+            Change::Reset(pods) => Change::Reset(pods.into_iter().map(into_pod).collect()),
+            Change::Apply(pod) => Change::Apply(into_pod(pod)),
+            Change::Delete(pod) => Change::Delete(into_pod(pod)),
         };
         for sender in &senders {
             // Fails if the role has stopped.
@@ -47,7 +47,7 @@ async fn forward(mut changes: mpsc::Receiver<Change<PodWithRequests>>, senders: 
     }
 }
 
-fn plain(watched: Arc<PodWithRequests>) -> Arc<Pod> {
+fn into_pod(watched: Arc<PodWithRequests>) -> Arc<Pod> {
     match Arc::try_unwrap(watched) {
         Ok(watched) => Arc::new(watched.pod),
         Err(shared) => Arc::new(shared.pod.clone()),

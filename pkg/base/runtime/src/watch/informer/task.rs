@@ -10,7 +10,7 @@ use kube::runtime::watcher::{self, Event};
 use kube::{Api, ResourceExt};
 use tokio::sync::mpsc;
 
-use super::settling::Settling;
+use super::settling::HeldChanges;
 use super::{Change, Informers, Scope, Watched};
 use crate::if_any;
 use crate::watch::encoded::{self, Encoded};
@@ -29,17 +29,17 @@ struct Task<K> {
     senders: Vec<mpsc::Sender<Change<K>>>,
     journal: Option<Journal>,
     skipped: Skipped,
-    watching: WatchFailures,
-    settling: Settling<K>,
-    known: Delivered,
+    retries: WatchFailures,
+    held_changes: HeldChanges<K>,
+    delivered: Delivered,
     failures: Arc<Shared>,
     api: Api<Encoded>,
-    /// Lists one of the watched objects.
-    one: ListParams,
+    /// Lists at most one of the watched objects, to probe whether the API has recovered.
+    probe_params: ListParams,
     refusals: Option<Arc<ForbiddenWatches>>,
 }
 
-/// What the subscribers have received.
+/// The kind of list that the subscribers have received so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Delivered {
     Nothing,
@@ -63,7 +63,7 @@ struct Rejected<K> {
 
 impl Informers {
     /// Spawns the task that watches one kind.
-    pub(super) fn follow<K: Watched>(
+    pub(super) fn spawn_watch<K: Watched>(
         &self,
         resource: ApiResource,
         journal: &str,
@@ -87,12 +87,12 @@ impl Informers {
             skipped: Skipped::new(subject.plural.clone(), self.undecodable.clone()),
             senders,
             journal: self.cache.as_ref().map(|cache| Journal::new(cache.file(journal))),
-            watching: WatchFailures::new(subject, self.failures.clone()),
-            settling: Settling::new(self.renewals.clone()),
-            known: Delivered::Nothing,
+            retries: WatchFailures::new(subject, self.failures.clone()),
+            held_changes: HeldChanges::new(self.renewals.clone()),
+            delivered: Delivered::Nothing,
             failures: self.failures.clone(),
             api: Api::all_with(self.client.clone(), &resource),
-            one: ListParams {
+            probe_params: ListParams {
                 label_selector: config.label_selector.clone(),
                 field_selector: config.field_selector.clone(),
                 ..ListParams::default().limit(1)
@@ -117,8 +117,8 @@ impl<K: Watched> Task<K> {
             let Next::Event(event) = next else {
                 events = encoded::watch(self.api.clone(), config.clone());
                 // The next refusal stores the empty list again.
-                if self.known == Delivered::NoKind {
-                    self.known = Delivered::Nothing;
+                if self.delivered == Delivered::NoKind {
+                    self.delivered = Delivered::Nothing;
                 }
                 continue;
             };
@@ -155,7 +155,7 @@ impl<K: Watched> Task<K> {
                 }
             }
 
-            for report in self.watching.succeeded() {
+            for report in self.retries.succeeded() {
                 self.report(&report);
             }
         }
@@ -167,18 +167,18 @@ impl<K: Watched> Task<K> {
         loop {
             tokio::select! {
                 biased;
-                () = if_any(self.settling.deadline().map(tokio::time::sleep_until)) => {}
+                () = if_any(self.held_changes.deadline().map(tokio::time::sleep_until)) => {}
                 () = if_any(self.journal.as_mut().map(Journal::maintain)) => return Some(Next::Relist),
                 event = events.next() => return event.map(Next::Event),
             }
-            for object in self.settling.release() {
+            for object in self.held_changes.release() {
                 self.apply(object).await;
             }
         }
     }
 
     async fn changed(&mut self, object: Arc<K>) {
-        if self.settling.hold(&object, self.journal.as_ref()).is_none() {
+        if self.held_changes.hold(&object, self.journal.as_ref()).is_none() {
             self.apply(object).await;
         }
     }
@@ -209,12 +209,12 @@ impl<K: Watched> Task<K> {
             .journal
             .as_ref()
             .is_some_and(|journal| !journal.is_discarded());
-        self.settling.relisted();
+        self.held_changes.relisted();
 
         for item in items {
             match item {
                 Ok(object) => {
-                    let kept = self.settling.hold(&object, self.journal.as_ref());
+                    let kept = self.held_changes.hold(&object, self.journal.as_ref());
                     objects.push(kept.unwrap_or(object));
                 }
                 Err(Rejected { placeholder, error }) => {
@@ -248,13 +248,13 @@ impl<K: Watched> Task<K> {
         let refused = not_served || forbidden;
 
         if let Some(journal) = &self.journal
-            && self.known == Delivered::Nothing
+            && self.delivered == Delivered::Nothing
             && matches!(failure, Failure::Unreachable(_))
         {
             journal.file().set_awaited(true);
         }
 
-        let next = self.watching.failed(if forbidden && K::MAY_BE_REFUSED {
+        let next = self.retries.failed(if forbidden && K::MAY_BE_REFUSED {
             Failure::NotServed
         } else {
             failure
@@ -265,10 +265,10 @@ impl<K: Watched> Task<K> {
 
         if self.failures.should_poll_recovery() {
             let api = self.api.clone();
-            let one = self.one.clone();
+            let params = self.probe_params.clone();
             let failures = self.failures.clone();
             crate::task::spawn(async move {
-                if let Some(report) = until_recovered(api, &one, &failures).await {
+                if let Some(report) = until_recovered(api, &params, &failures).await {
                     log(&report);
                 }
             });
@@ -276,14 +276,14 @@ impl<K: Watched> Task<K> {
 
         // Roles that wait for the list can continue without this kind. Known objects stay for a while,
         // because a starting API server serves custom kinds last.
-        let is_missing = match self.known {
+        let is_missing = match self.delivered {
             Delivered::Nothing => refused,
-            Delivered::Objects => not_served && next.lasting,
+            Delivered::Objects => not_served && next.is_persistent,
             Delivered::NoKind => false,
         };
         if is_missing && K::ABSENCE.is_some() {
             self.reset(Vec::new()).await;
-            self.known = Delivered::NoKind;
+            self.delivered = Delivered::NoKind;
         }
 
         tokio::time::sleep(next.delay).await;
@@ -292,7 +292,7 @@ impl<K: Watched> Task<K> {
     fn report(&self, report: &Report) {
         log(report);
         if let Some(refusals) = &self.refusals {
-            refusals.take(report);
+            refusals.record(report);
         }
     }
 
@@ -306,7 +306,7 @@ impl<K: Watched> Task<K> {
                     objects = known.len(),
                     "starting with the last known objects"
                 );
-                self.known = Delivered::Objects;
+                self.delivered = Delivered::Objects;
                 self.send(Change::Reset(known.into_iter().map(trimmed).collect()))
                     .await;
             }
@@ -316,7 +316,8 @@ impl<K: Watched> Task<K> {
 
     async fn reset(&mut self, objects: Vec<Arc<K>>) {
         // Roles that have no objects yet do not wait for the disk: there is no journal that could be outdated.
-        let is_first = std::mem::replace(&mut self.known, Delivered::Objects) == Delivered::Nothing;
+        let is_first = self.delivered == Delivered::Nothing;
+        self.delivered = Delivered::Objects;
         if is_first {
             self.send(Change::Reset(objects.clone())).await;
         }
@@ -354,7 +355,7 @@ impl<K: Watched> Task<K> {
     async fn delete(&mut self, object: Arc<K>) {
         let key = key(&*object);
         self.skipped.remove(&key);
-        self.settling.deleted(&key);
+        self.held_changes.deleted(&key);
         if let Some(journal) = &mut self.journal {
             journal.delete(&key);
         }

@@ -1,6 +1,6 @@
 //! The lines of a journal.
 //!
-//! `#COUNT` announces that many objects, which were synced before the file got its name. Each further line is
+//! `#COUNT` is the number of objects that were synced before the file was renamed. Each further line is
 //! an event: `+`, the object's key, a space and the object as JSON, or `-` and the key. Earlier releases
 //! neither write nor read the first line.
 //!
@@ -57,7 +57,7 @@ pub(super) fn read(path: &Path) -> io::Result<Option<BTreeMap<String, String>>> 
     };
 
     let mut objects = BTreeMap::new();
-    let mut lines_announced = 0;
+    let mut lines_expected = 0;
     let mut lines = 0;
     let mut buffer = Vec::new();
     loop {
@@ -69,15 +69,19 @@ pub(super) fn read(path: &Path) -> io::Result<Option<BTreeMap<String, String>>> 
 
         lines += 1;
         match Line::parse(line) {
-            Some(Line::Count(count)) if lines == 1 => lines_announced = count.saturating_add(1),
-            Some(Line::Applied(key, json)) => _ = objects.insert(key.to_string(), json.to_string()),
-            Some(Line::Deleted(key)) => _ = objects.remove(key),
+            Some(Line::Count(count)) if lines == 1 => lines_expected = count.saturating_add(1),
+            Some(Line::Applied(key, json)) => {
+                objects.insert(key.to_string(), json.to_string());
+            }
+            Some(Line::Deleted(key)) => {
+                objects.remove(key);
+            }
             _ => return Err(damaged(lines)),
         }
     }
 
     // The first line is always synced, so a crash cannot explain an incomplete one.
-    if lines < lines_announced || (lines == 0 && !buffer.is_empty()) {
+    if lines < lines_expected || (lines == 0 && !buffer.is_empty()) {
         return Err(damaged(lines + 1));
     }
     Ok(Some(objects))

@@ -32,12 +32,14 @@ const SYNC_DELAY: Duration = Duration::from_secs(1);
 const SLACK_BYTES: u64 = 1 << 20;
 /// How many objects may be deleted in addition to half of those in the compacted journal.
 const SLACK_DELETIONS: usize = 100;
-/// Limits the lists that a disk causes which has room for a probe, but not for the journal.
+/// The maximum back-off between relists. A disk with room for a probe but not for the journal would otherwise
+/// cause continuous relists.
 const RELIST_DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// All kinds are listed at once when a process starts, and each thread costs memory.
+/// Limits concurrent rewrites: all kinds are listed at once at startup, and each thread costs memory.
 static REWRITES: Semaphore = Semaphore::const_new(4);
 
+/// The key and the JSON of each object.
 type Objects = Box<dyn ExactSizeIterator<Item = io::Result<(String, String)>> + Send>;
 
 #[derive(Debug)]
@@ -146,7 +148,9 @@ impl Journal {
                 State::Current(appender) => {
                     let file = appender.file.clone();
                     match appender.sync.run(move || file.sync_data()).await {
-                        Ok(()) => _ = self.relists.reset(),
+                        Ok(()) => {
+                            self.relists.reset();
+                        }
                         Err(error) => self.discard_after(&error),
                     }
                 }
@@ -176,7 +180,7 @@ impl Journal {
 
     /// Writes a new file with these objects, or with those of the present one.
     async fn rewrite(&mut self, objects: Option<Objects>) {
-        // A probe uses the same draft.
+        // Wait for a running probe, because it writes the same temporary file.
         if let State::Discarded(probe) = &mut self.state
             && let Some(running) = probe.running.take()
         {
@@ -240,7 +244,7 @@ impl Appender {
 }
 
 impl Job {
-    /// Keeps an earlier deadline.
+    /// Sets the deadline, unless one is already set.
     fn schedule(&mut self, delay: Duration) {
         self.due.get_or_insert_with(|| Instant::now() + delay);
     }
