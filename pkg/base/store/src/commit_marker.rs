@@ -26,10 +26,8 @@ pub(crate) struct CommitMarker {
 pub(crate) fn acknowledged(dir: &Path) -> Result<Option<u64>, OpenError> {
     let path = dir.join(NAME);
     let bytes = if_found(fs::read(&path)).map_err(|source| io(&path, source))?;
-    Ok(String::from_utf8_lossy(&bytes.unwrap_or_default())
-        .trim()
-        .parse()
-        .ok())
+    let bytes = bytes.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&bytes).trim().parse().ok())
 }
 
 /// Compares a log that ends with batch `last` with the file, and returns the number to continue from. Logs of

@@ -44,7 +44,7 @@ const QUIET_BYTES_MAX: u64 = 64 << 10;
 /// The bytes of keys and values that were written to a log since it was opened.
 #[derive(Debug)]
 pub(crate) struct Activity {
-    /// Written in intervals that were not quiet. A steady trickle does not count.
+    /// The bytes written in intervals that were not quiet. A low, steady write rate does not count.
     in_bursts: u64,
     interval_start: Instant,
     in_interval: u64,
@@ -193,7 +193,7 @@ impl Drop for Compaction {
         if let Some(thread) = self.thread.take() {
             _ = thread.join();
         }
-        // Otherwise the next start removes them.
+        // If this fails, the next start removes the files.
         _ = remove_unfinished(&self.store);
     }
 }

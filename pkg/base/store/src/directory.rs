@@ -71,7 +71,9 @@ pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
         let synced = File::open(&path).and_then(|file| file.sync_all().map(|()| file));
         match synced {
             // A file system may ignore this.
-            Ok(file) => _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED),
+            Ok(file) => {
+                _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            }
             Err(_) if access == Access::Read => {}
             // sled deletes replaced blobs lazily, even after its store was closed in this process.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}

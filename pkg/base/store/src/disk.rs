@@ -26,8 +26,8 @@ use crate::error::OpenError;
 use crate::io_threads::PoolUse;
 use crate::key::CollectionSpec;
 use crate::keyring::{EncryptError, Keyring};
-pub(crate) use crate::layout::place;
-use crate::layout::{self, KEY_HEAD, KEY_LIMIT, Totals, mark, object_key};
+pub(crate) use crate::layout::associated_data;
+use crate::layout::{self, KEY_HEAD, KEY_LIMIT, Totals, object_hash, object_key};
 use crate::log::{Changes, LOG_FILE, PageId, Record, Records};
 use crate::shared_record::SharedRecord;
 use crate::value::Entry;
@@ -58,7 +58,7 @@ pub(crate) struct Batch {
     added: u64,
     removed: u64,
     /// The change of the checksum of revisions.
-    marks: u64,
+    checksum: u64,
 }
 
 /// Why a write may not fit on the disk.
@@ -113,10 +113,10 @@ impl Batch {
         before: Option<u64>,
     ) {
         let key = object_key(collection, path);
-        let replaced = before.map_or(0, |before| mark(&key, before));
-        self.marks = self
-            .marks
-            .wrapping_add(mark(&key, revision))
+        let replaced = before.map_or(0, |before| object_hash(&key, before));
+        self.checksum = self
+            .checksum
+            .wrapping_add(object_hash(&key, revision))
             .wrapping_sub(replaced);
 
         self.shared.remove(&key);
@@ -128,7 +128,9 @@ impl Batch {
             }),
         );
         self.touch(collection, revision);
-        self.added += u64::from(before.is_none());
+        if before.is_none() {
+            self.added += 1;
+        }
     }
 
     /// Lets sled use `record` instead of a copy of the value that was just put.
@@ -139,7 +141,7 @@ impl Batch {
     /// `before` is the revision of the object, `revision` that of its deletion.
     pub(crate) fn delete(&mut self, collection: &str, path: &str, revision: u64, before: u64) {
         let key = object_key(collection, path);
-        self.marks = self.marks.wrapping_sub(mark(&key, before));
+        self.checksum = self.checksum.wrapping_sub(object_hash(&key, before));
         self.changes.insert(key, None);
         self.touch(collection, revision);
         self.removed += 1;
@@ -233,7 +235,7 @@ impl Disk {
     pub(crate) fn write(&mut self, batch: Batch) -> io::Result<()> {
         let totals = Totals {
             count: self.totals.count + batch.added - batch.removed,
-            marks: self.totals.marks.wrapping_add(batch.marks),
+            checksum: self.totals.checksum.wrapping_add(batch.checksum),
         };
         let mut changes = batch.changes;
         changes.insert(KEY_HEAD.to_vec(), Some(totals.head(self.marker.next())));
@@ -263,13 +265,12 @@ impl Disk {
         let is_burst_over = self.log.activity.is_burst_over(live, Instant::now());
         // A compaction that only frees memory must not take the space that writes need.
         let frees_memory = is_burst_over && check_space(&self.log.file, live + 2 * FREE_MIN).is_ok();
-        if self.compaction.is_none()
-            && (compaction::is_due(used, live) || frees_memory)
-            && self
-                .compaction_failed
-                .is_none_or(|failed| failed.elapsed() > COMPACTION_RETRY)
-        {
-            // The reserve is below that of writes, so that a disk which replaced data has filled can recover.
+        let is_needed = compaction::is_due(used, live) || frees_memory;
+        let is_backing_off = self
+            .compaction_failed
+            .is_some_and(|failed| failed.elapsed() <= COMPACTION_RETRY);
+        if self.compaction.is_none() && is_needed && !is_backing_off {
+            // This reserve is smaller than that of writes, so that a disk full of garbage can recover.
             let space = check_space(&self.log.file, live + FREE_MIN / 2).map_err(io::Error::other);
             match space.and_then(|()| self.start_compaction(objects())) {
                 Ok(compaction) => self.compaction = Some(compaction),
@@ -328,14 +329,18 @@ impl Disk {
             "compacted the store"
         );
         metrics::counter!("svcnet_store_compactions_total").increment(1);
-        if self.compaction_failed.take().is_some() {
+        if self.compaction_failed.is_some() {
+            self.compaction_failed = None;
             tracing::info!("the store can be compacted again");
         }
         Ok(())
     }
 
     fn postpone_compaction(&mut self, error: &io::Error) {
-        if self.compaction_failed.replace(Instant::now()).is_none() {
+        let is_first_failure = self.compaction_failed.is_none();
+        self.compaction_failed = Some(Instant::now());
+
+        if is_first_failure {
             tracing::warn!(reason = %error, "cannot compact the store, retrying: its files keep growing until then");
         }
     }
@@ -346,7 +351,7 @@ impl OpenLog {
     fn open(dir: &Path, head: Option<&Record>) -> io::Result<Self> {
         let pool = PoolUse::new()?;
         let mut blobs = Blobs::open(dir)?;
-        let db = without_panic(|| {
+        let db = catch_panic(|| {
             let db = open_sled(dir)?;
             // Forgets the blobs that the recovery has deleted, before a read makes sled split a page and
             // reuse their numbers.
@@ -383,7 +388,7 @@ impl OpenLog {
             self.activity.record(key.len() + payload);
         }
 
-        without_panic(|| {
+        catch_panic(|| {
             self.db.apply_batch(batch)?;
             // Large items must be on the disk before the log refers to them.
             self.blobs.sync()?;
@@ -397,8 +402,8 @@ impl OpenLog {
     }
 }
 
-/// Frees the pages that this thread has replaced in sled's cache. sled's epoch-based reclamation would wait for
-/// hundreds of further writes, and each of those pages keeps a replaced value in memory.
+/// Frees the pages that this thread has replaced in sled's cache. sled's epoch-based reclamation would wait
+/// for hundreds of further writes, and each of those pages keeps a replaced value in memory.
 fn free_replaced_pages(changes: usize) {
     /// Garbage is freed two epochs after it was handed over, and each flush advances one.
     const EPOCHS: usize = 3;
@@ -410,12 +415,13 @@ fn free_replaced_pages(changes: usize) {
     }
 }
 
-/// sled panics on some failures of the disk.
-fn without_panic<T>(call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+/// Converts a panic into an error, because sled panics on some disk failures.
+fn catch_panic<T>(call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(io::Error::other("sled failed")))
 }
 
-/// sled's threads keep its file locked for a moment after the database is dropped. If the lock stays, sled reports it.
+/// Waits for sled's file lock, which its threads keep for a moment after the database is dropped. If the lock
+/// is still held after the timeout, opening the database reports it.
 fn wait_until_released(dir: &Path) {
     const TIMEOUT: Duration = Duration::from_secs(5);
     const INTERVAL: Duration = Duration::from_millis(10);
@@ -459,8 +465,8 @@ pub(crate) fn sealed(
 ) -> Result<Bytes, EncryptError> {
     match keyring {
         Some(keyring) if spec.encrypted => {
-            let place = place(&spec.name, path, entry.revision);
-            keyring.seal(&place, &entry.value).map(Bytes::from)
+            let associated_data = associated_data(&spec.name, path, entry.revision);
+            keyring.seal(&associated_data, &entry.value).map(Bytes::from)
         }
         _ => Ok(entry.value.clone()),
     }

@@ -12,7 +12,7 @@ pub enum OpenError {
         #[source]
         source: std::io::Error,
     },
-    #[error("{path} is in use by another server{}; stop that server, or use another --data-dir", by(.pid))]
+    #[error("{path} is in use by another server{}; stop that server, or use another --data-dir", process_suffix(.pid))]
     Locked {
         path: PathBuf,
         /// The process id of the other server, if known.
@@ -80,7 +80,7 @@ pub enum OpenError {
 #[error("cannot read from the datastore: {0}")]
 pub struct SyncError(pub Arc<str>);
 
-fn by(pid: &Option<u32>) -> String {
+fn process_suffix(pid: &Option<u32>) -> String {
     pid.map(|pid| format!(" (process {pid})")).unwrap_or_default()
 }
 

@@ -1,7 +1,7 @@
 //! The recent changes of a collection, for watches and for lists at an older revision.
 //!
-//! A history is bounded in three ways: by itself, together with all others ([`limit_total`]), and by age once
-//! it is more than small ([`trim_all`]).
+//! A history has three limits: its own size, the total size of all histories ([`limit_total`]), and the age
+//! of its changes once it exceeds a small size ([`trim_all`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ const TOTAL_BYTES_MAX: usize = 12 << 20;
 const RESTING_BYTES_MAX: usize = 256 << 10;
 /// The size up to which all histories together are kept at any age.
 const RESTING_TOTAL_BYTES_MAX: usize = 1 << 20;
-/// A history only gets this large if much was written since the changes that are old enough to be trimmed.
+/// A history larger than this indicates a recent burst of writes.
 const BURST_BYTES_MIN: usize = 2 * RESTING_BYTES_MAX;
-/// More recent changes than this are a burst too, however small they are.
+/// More than this many recent changes also count as a burst, however small they are.
 const BURST_EVENTS_MIN: usize = 200;
 /// The approximate size of an event's allocations, without its path and values.
 const EVENT_OVERHEAD_BYTES: usize = 256;
@@ -79,7 +79,7 @@ pub(crate) struct History {
     bytes: usize,
     /// `events` has every change after this revision.
     floor: u64,
-    /// The changes up to this revision are removed when they are old.
+    /// The last revision of the latest burst. All changes up to it are removed once they are old.
     expiring: u64,
 }
 
@@ -94,7 +94,8 @@ pub(crate) fn limit_total<'a>(histories: impl Iterator<Item = &'a mut History>) 
     }
 }
 
-/// Trims each history up to `old`. If too much of that age remains in all, the histories with the most lose it.
+/// Trims the changes up to revision `old` in each history. If the remaining old changes exceed the common
+/// limit, they are removed from the histories that have the most.
 pub(crate) fn trim_all<'a>(histories: impl Iterator<Item = &'a mut History>, old: u64) {
     let mut resting = Vec::new();
     for history in histories {
@@ -129,8 +130,8 @@ impl History {
         }
     }
 
-    /// Removes changes up to `old` until the history has its resting size. Nothing of a burst remains: its
-    /// last changes would keep pages all over the heap resident.
+    /// Removes changes up to `old` until the history has its resting size. A burst is removed completely,
+    /// because its last changes would keep pages all over the heap resident.
     fn trim(&mut self, old: u64) {
         let recent = self.events.len() - self.events.partition_point(|event| event.revision <= old);
         if (self.bytes > BURST_BYTES_MIN || recent > BURST_EVENTS_MIN)

@@ -1,4 +1,4 @@
-//! Ends sled's I/O threads, so that a stopping server can become single-threaded and fork its keeper.
+//! Stops sled's I/O threads, so that a stopping server can become single-threaded and fork for the handover.
 //!
 //! sled 0.34 starts a global pool with the first database, and has no function that stops it. But a thread of
 //! the pool exits when its task unwinds, and the task of `flush_async` calls the waker of its future. So
@@ -31,13 +31,13 @@ enum Pool {
 #[derive(Debug)]
 pub(crate) struct PoolUse(());
 
-/// A waker that ends the thread that calls it.
+/// A waker that terminates the calling thread.
 #[derive(Default)]
 struct Exit {
     was_called: AtomicBool,
 }
 
-/// Waits until all stores of this process are closed, and ends the threads that sled has started for them.
+/// Waits until all stores of this process are closed, and stops the threads that sled has started for them.
 /// Opening a store fails from then on. A temporary directory is created in `scratch_dir`.
 pub fn stop_io_threads(scratch_dir: &Path, deadline: Instant) -> io::Result<()> {
     loop {
@@ -61,7 +61,7 @@ pub fn stop_io_threads(scratch_dir: &Path, deadline: Instant) -> io::Result<()> 
 
 fn unwind_threads(dir: &Path, deadline: Instant) -> io::Result<()> {
     let config = sled::Config::new().path(dir).temporary(true).flush_every_ms(None);
-    // Closing it might wait for the threads.
+    // The database is never dropped, because that might wait for the stopped threads.
     let db = std::mem::ManuallyDrop::new(config.open()?);
     // Later flushes have nothing to write, and so need only one thread.
     db.flush()?;

@@ -100,7 +100,7 @@ impl Keyring {
     pub fn open_or_make(path: &Path) -> Result<Self, KeyringError> {
         let (text, is_new) = match svcnet_text::read(path) {
             Ok(text) => (text, false),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => (make(path)?, true),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => (create_key_file(path)?, true),
             Err(error) => return Err(KeyringError::io(path, error)),
         };
 
@@ -201,7 +201,7 @@ fn key(line: &str) -> Option<Key> {
     })
 }
 
-fn make(path: &Path) -> Result<String, KeyringError> {
+fn create_key_file(path: &Path) -> Result<String, KeyringError> {
     let mut bytes = [0; KEY_LEN];
     SystemRandom::new()
         .fill(&mut bytes)

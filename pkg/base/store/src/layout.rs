@@ -17,22 +17,22 @@ pub(crate) enum RecordKey<'a> {
     Head,
 }
 
-/// What the last batch records about the whole store.
+/// The summary of the whole store that each batch writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     /// The number of objects.
     pub(crate) count: u64,
     /// The number of the batch. Early releases did not write it.
     pub(crate) batch: Option<u64>,
-    /// The sum of the [`mark`]s of all objects. Releases up to 0.1.0 did not write it.
-    pub(crate) marks: Option<u64>,
+    /// The sum of the [`object_hash`] of each object. Releases up to 0.1.0 did not write it.
+    pub(crate) checksum: Option<u64>,
 }
 
 /// The objects among a set of records, to compare with a [`Head`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) count: u64,
-    pub(crate) marks: u64,
+    pub(crate) checksum: u64,
 }
 
 impl<'a> RecordKey<'a> {
@@ -58,7 +58,7 @@ impl Head {
         Self {
             count: record.number,
             batch: u64_at(&record.payload, 0),
-            marks: u64_at(&record.payload, 8),
+            checksum: u64_at(&record.payload, 8),
         }
     }
 }
@@ -72,7 +72,7 @@ impl Totals {
         let mut totals = Self::default();
         for (key, record) in records.into_iter().filter(|(key, _)| is_object(key)) {
             totals.count += 1;
-            totals.marks = totals.marks.wrapping_add(mark(key, record.number));
+            totals.checksum = totals.checksum.wrapping_add(object_hash(key, record.number));
         }
         totals
     }
@@ -81,13 +81,13 @@ impl Totals {
     pub(crate) fn head(self, batch: u64) -> Record {
         Record {
             number: self.count,
-            payload: [batch, self.marks].map(u64::to_be_bytes).concat().into(),
+            payload: [batch, self.checksum].map(u64::to_be_bytes).concat().into(),
         }
     }
 }
 
 /// A hash of an object and its revision (FNV-1a, mixed so that sums differ).
-pub(crate) fn mark(key: &[u8], revision: u64) -> u64 {
+pub(crate) fn object_hash(key: &[u8], revision: u64) -> u64 {
     let hash = fnv1a_64(BASIS_64, key);
     let hash = fnv1a_64(hash, &revision.to_be_bytes());
     (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -106,7 +106,7 @@ pub(crate) fn last_change_key(collection: &str) -> Vec<u8> {
 }
 
 /// The associated data of an object's encrypted value: its key, and the revision at which it was written.
-pub(crate) fn place(collection: &str, path: &str, revision: u64) -> Vec<u8> {
+pub(crate) fn associated_data(collection: &str, path: &str, revision: u64) -> Vec<u8> {
     [&object_key(collection, path)[..], &revision.to_be_bytes()].concat()
 }
 
@@ -117,6 +117,6 @@ mod tests {
     /// Existing stores would fail verification if this changed.
     #[test]
     fn the_mark_of_an_object_is_fixed() {
-        assert_eq!(mark(b"key", 7), 0x7e3d_2871_8372_88fd);
+        assert_eq!(object_hash(b"key", 7), 0x7e3d_2871_8372_88fd);
     }
 }

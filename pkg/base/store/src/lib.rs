@@ -14,11 +14,11 @@
 //! # Update protocol
 //! One thread writes. It takes all queued writes, checks each against memory and the earlier ones of the same
 //! round, gives each the next revision, puts them into one sled batch (all or nothing), and flushes once.
-//! Only then it changes memory, wakes watchers and answers. So an answer means *on disk*, readers never see
-//! anything that a crash could undo, and sixteen writers share one flush. sled's own flush only waits for the
-//! data pages (`sync_file_range`). The store adds `fdatasync` on sled's file, which also makes the disk flush
-//! its cache. Large items are files outside the log, which sled does not sync at all. The store syncs them
-//! before the log refers to them (`blobs`).
+//! Only then does it update memory, wake watchers and respond. So a response means *on disk*, readers never
+//! see anything that a crash could undo, and sixteen writers share one flush. sled's own flush only waits for
+//! the data pages (`sync_file_range`). The store adds `fdatasync` on sled's file, which also makes the disk
+//! flush its cache. Large items are files outside the log, which sled does not sync at all. The store syncs
+//! them before the log refers to them (`blobs`).
 //!
 //! Objects of *encrypted* collections are encrypted on the disk, but not in memory (`keyring`).
 //!
@@ -27,8 +27,9 @@
 //!
 //! # Revisions
 //! There is one counter for all objects, as in etcd. Volatile writes take revisions without writing them to
-//! the disk, so revisions are reserved in blocks: `limit` is on disk before any revision up to it is given
-//! out, and a restart continues from there. So revisions never go back, and skip up to a block at each start.
+//! the disk, so revisions are reserved in blocks: `limit` is on disk before any revision up to it is
+//! assigned, and a restart continues from there. So revisions never decrease, and skip up to a block at each
+//! start.
 //!
 //! # Watches and compaction
 //! Each collection keeps its recent changes, within the limits in `history`. Older changes are compacted. A watch

@@ -86,7 +86,7 @@ impl Shared {
 
     /// Waits until memory has this revision.
     pub(crate) async fn reached(&self, revision: u64) {
-        // The sender is in `self`.
+        // This cannot fail, because `self` owns the sender.
         _ = self.revision.subscribe().wait_for(|now| *now >= revision).await;
     }
 

@@ -48,7 +48,7 @@ pub fn restore(
 
     let draft = dir.with_extension("restoring");
     _ = fs::remove_dir_all(&draft);
-    let restored = fill(&draft, specs, first, objects).and_then(|contents| {
+    let restored = write_store(&draft, specs, first, objects).and_then(|contents| {
         Ok(Restored {
             contents,
             revision: first,
@@ -69,7 +69,12 @@ fn replace(dir: &Path, draft: &Path, exists: bool) -> std::io::Result<Option<Pat
 
     let aside = unused_backup_path(dir);
     fs::rename(dir, &aside)?;
-    svcnet_files::rename(draft, dir).inspect_err(|_| _ = fs::rename(&aside, dir))?;
+    if let Err(error) = svcnet_files::rename(draft, dir) {
+        // Put the previous store back.
+        _ = fs::rename(&aside, dir);
+        return Err(error);
+    }
+
     Ok(Some(aside))
 }
 
@@ -86,7 +91,12 @@ pub fn unused_backup_path(path: &Path) -> PathBuf {
     }
 }
 
-fn fill(dir: &Path, specs: &[CollectionSpec], first: u64, objects: Vec<Object>) -> anyhow::Result<Contents> {
+fn write_store(
+    dir: &Path,
+    specs: &[CollectionSpec],
+    first: u64,
+    objects: Vec<Object>,
+) -> anyhow::Result<Contents> {
     let mut contents = Contents {
         revision: first,
         ..Contents::default()

@@ -73,14 +73,14 @@ pub(crate) fn write(
     let durable = specs.iter().zip(&state.tables).filter(|(spec, _)| !spec.volatile);
     let count = durable.clone().map(|(_, table)| table.entries.len()).sum();
 
-    let mut pieces = begin(state.revision, count);
+    let mut parts = start_file(state.revision, count);
     for (spec, table) in durable {
         for (path, entry) in &table.entries {
             let value = disk::sealed(keyring, spec, path, entry)?;
-            append(&mut pieces, &spec.name, path, entry.revision, value)?;
+            append(&mut parts, &spec.name, path, entry.revision, value)?;
         }
     }
-    Ok(end(pieces))
+    Ok(append_checksum(parts))
 }
 
 /// A snapshot of objects that were read from the store in `dir`.
@@ -89,7 +89,7 @@ pub(crate) fn from_objects(
     revision: u64,
     objects: Vec<Object>,
 ) -> Result<(Vec<Bytes>, Contents), OpenError> {
-    let mut pieces = begin(revision, objects.len());
+    let mut parts = start_file(revision, objects.len());
     let mut contents = Contents {
         revision,
         ..Contents::default()
@@ -98,7 +98,7 @@ pub(crate) fn from_objects(
     for object in objects {
         contents.add(&object.collection, object.value.len());
         append(
-            &mut pieces,
+            &mut parts,
             &object.collection,
             &object.path,
             object.revision,
@@ -106,17 +106,17 @@ pub(crate) fn from_objects(
         )
         .map_err(|error| directory::damaged(dir, error.to_string()))?;
     }
-    Ok((end(pieces), contents))
+    Ok((append_checksum(parts), contents))
 }
 
-fn begin(revision: u64, count: usize) -> Vec<Bytes> {
-    let mut pieces = Vec::with_capacity(2 * count + 2);
-    pieces.push(Bytes::from(format!("{MAGIC} {revision} {count}\n")));
-    pieces
+fn start_file(revision: u64, count: usize) -> Vec<Bytes> {
+    let mut parts = Vec::with_capacity(2 * count + 2);
+    parts.push(Bytes::from(format!("{MAGIC} {revision} {count}\n")));
+    parts
 }
 
 fn append(
-    pieces: &mut Vec<Bytes>,
+    parts: &mut Vec<Bytes>,
     collection: &str,
     path: &str,
     revision: u64,
@@ -138,26 +138,26 @@ fn append(
     head.put_u64(revision);
     head.put_slice(collection.as_bytes());
     head.put_slice(path.as_bytes());
-    pieces.extend([head.freeze(), value]);
+    parts.extend([head.freeze(), value]);
     Ok(())
 }
 
-fn end(mut pieces: Vec<Bytes>) -> Vec<Bytes> {
+fn append_checksum(mut parts: Vec<Bytes>) -> Vec<Bytes> {
     let mut digest = digest::Context::new(&SHA256);
-    for piece in &pieces {
-        digest.update(piece);
+    for part in &parts {
+        digest.update(part);
     }
-    pieces.push(Bytes::copy_from_slice(digest.finish().as_ref()));
-    pieces
+    parts.push(Bytes::copy_from_slice(digest.finish().as_ref()));
+    parts
 }
 
 /// Whether the bytes are a complete snapshot.
 pub fn is_snapshot(bytes: &[u8]) -> bool {
-    bytes.starts_with(MAGIC.as_bytes()) && checked(bytes).is_some()
+    bytes.starts_with(MAGIC.as_bytes()) && verify_checksum(bytes).is_some()
 }
 
-/// Everything before the checksum, if that is correct.
-fn checked(bytes: &[u8]) -> Option<&[u8]> {
+/// Returns the content before the checksum, or `None` if the checksum is wrong.
+fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (text, digest) = bytes.split_at_checked(bytes.len().checked_sub(SHA256_OUTPUT_LEN)?)?;
     (ring::digest::digest(&SHA256, text).as_ref() == digest).then_some(text)
 }
@@ -190,7 +190,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<(u64, Vec<Object>)> {
         "{shown} is not a store snapshot; `svcnet store snapshot FILE` creates one"
     );
 
-    let len = checked(&bytes).with_context(|| corrupted(path))?.len();
+    let len = verify_checksum(&bytes).with_context(|| corrupted(path))?.len();
     bytes.truncate(len);
     parse(&bytes.into()).with_context(|| corrupted(path))
 }
@@ -253,17 +253,18 @@ pub fn snapshot_stopped(dir: &Path, specs: &[CollectionSpec]) -> Result<Vec<Byte
             objects.push(Object::new(collection, path, record));
         }
     }
-    Ok(from_objects(dir, verified.limit(), objects)?.0)
+    let (parts, _) = from_objects(dir, verified.limit(), objects)?;
+    Ok(parts)
 }
 
-/// Reads all data in the directory of a store, as a server would at startup, without changing it. `look`
-/// validates each object and returns its problem.
+/// Reads all data in the directory of a store, as a server would at startup, without changing it.
+/// `validate` returns the problem of an invalid object.
 #[expect(clippy::needless_pass_by_value, reason = "a published signature")]
 pub fn check(
     dir: &Path,
     specs: &[CollectionSpec],
     keyring: Option<Keyring>,
-    mut look: impl FnMut(&str, &str, &Entry) -> Result<(), String>,
+    mut validate: impl FnMut(&str, &str, &Entry) -> Result<(), String>,
 ) -> Result<Contents, OpenError> {
     let loaded = read_stopped(dir)?.load(dir, specs, keyring.as_ref())?;
     let mut contents = Contents {
@@ -272,7 +273,7 @@ pub fn check(
     };
     for (spec, entries) in specs.iter().zip(&loaded.entries) {
         for (path, entry) in entries {
-            look(&spec.name, path, entry).map_err(|why| OpenError::Damaged {
+            validate(&spec.name, path, entry).map_err(|why| OpenError::Damaged {
                 path: dir.to_path_buf(),
                 why: format!("{} {path}: {why}", spec.name),
             })?;

@@ -63,12 +63,12 @@ impl WriteQueue {
             Some(space.await.map_err(|_| CommitError::Closed)?)
         };
 
-        let (answer, answered) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         self.requests
-            .send(Request::Write(writes, answer, space))
+            .send(Request::Write(writes, responder, space))
             .await
             .map_err(|_| CommitError::Closed)?;
-        answered.await.map_err(|_| CommitError::Closed)?
+        response.await.map_err(|_| CommitError::Closed)?
     }
 }
 
@@ -124,7 +124,7 @@ impl Store {
         disk.write(batch).map_err(|source| io(dir, source))?;
         disk.seal(dir)?;
 
-        let kept = kept(specs, &loaded.entries);
+        let durable_keys = durable_keys(specs, &loaded.entries);
         let live_bytes = loaded
             .entries
             .iter()
@@ -150,7 +150,7 @@ impl Store {
             specs: specs.to_vec(),
             revision,
             limit,
-            kept,
+            durable_keys,
             live_bytes,
             failed: None,
         };
@@ -347,15 +347,15 @@ impl Store {
             Backend::Etcd(etcd) => return etcd.close().await,
         };
 
-        let (answer, answered) = oneshot::channel();
-        if requests.send(Request::Close(answer)).await.is_ok() {
-            _ = answered.await;
+        let (responder, response) = oneshot::channel();
+        if requests.send(Request::Close(responder)).await.is_ok() {
+            _ = response.await;
         }
     }
 }
 
-/// The objects of volatile collections on the disk.
-fn kept(specs: &[CollectionSpec], entries: &[BTreeMap<Arc<str>, Entry>]) -> HashSet<Key> {
+/// The keys of the objects that are on disk although their collection is volatile.
+fn durable_keys(specs: &[CollectionSpec], entries: &[BTreeMap<Arc<str>, Entry>]) -> HashSet<Key> {
     let mut keys = HashSet::new();
     for (index, (spec, entries)) in (0..).zip(specs.iter().zip(entries)) {
         if spec.volatile {

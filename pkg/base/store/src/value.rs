@@ -52,11 +52,11 @@ impl Template {
 
     pub(crate) fn fill(self, revision: u64) -> Bytes {
         let digits = revision.to_string();
-        let mut whole = Vec::with_capacity(self.before.len() + digits.len() + self.after.len());
-        whole.extend_from_slice(&self.before);
-        whole.extend_from_slice(digits.as_bytes());
-        whole.extend_from_slice(&self.after);
-        Bytes::from(whole)
+        let mut value = Vec::with_capacity(self.before.len() + digits.len() + self.after.len());
+        value.extend_from_slice(&self.before);
+        value.extend_from_slice(digits.as_bytes());
+        value.extend_from_slice(&self.after);
+        Bytes::from(value)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::directory::{Format, damaged, io};
 use crate::error::OpenError;
 use crate::key::CollectionSpec;
 use crate::keyring::{self, DecryptError, Keyring};
-use crate::layout::{Head, KEY_HEAD, KEY_LIMIT, RecordKey, Totals, place};
+use crate::layout::{Head, KEY_HEAD, KEY_LIMIT, RecordKey, Totals, associated_data};
 use crate::log::page_table::PageTable;
 use crate::log::{LogFiles, PageId, ReadError, Record, Records, if_found, tree};
 use crate::value::Entry;
@@ -62,7 +62,7 @@ impl Verified {
             Some(Head { count, .. }) if count != totals.count => {
                 return Err(damaged(dir, format!("{} of {count} objects found", totals.count)));
             }
-            Some(head) if head.marks.is_some_and(|marks| marks != totals.marks) => {
+            Some(head) if head.checksum.is_some_and(|checksum| checksum != totals.checksum) => {
                 return Err(damaged(dir, "some objects are older than their last change"));
             }
             Some(head) => head.batch,
@@ -148,7 +148,7 @@ pub(crate) fn decrypt(
     let stored = &record.payload;
     let value = match keyring {
         _ if !keyring::is_sealed(stored) => stored.clone(),
-        Some(keyring) => Bytes::from(keyring.unseal(&place(collection, path, revision), stored)?),
+        Some(keyring) => Bytes::from(keyring.unseal(&associated_data(collection, path, revision), stored)?),
         None => return Err(keyring::unknown_key(stored)),
     };
     Ok(Entry { revision, value })

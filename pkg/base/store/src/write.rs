@@ -1,3 +1,5 @@
+//! Conditional writes and their results.
+
 use bytes::Bytes;
 
 use crate::key::Key;

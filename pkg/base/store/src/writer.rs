@@ -23,16 +23,16 @@ const ROUND_MAX: usize = 1024;
 const ROUND_BYTES_MAX: usize = 4 << 20;
 
 /// The longest time for which a flush waits for more writes.
-const GATHER_MAX: Duration = Duration::from_millis(2);
+const LINGER_MAX: Duration = Duration::from_millis(2);
 /// A flush does not wait if this many writes are queued.
-const GATHERED_ENOUGH: usize = 8;
+const LINGER_QUEUE_LIMIT: usize = 8;
 
-pub(crate) type Answer = oneshot::Sender<Result<Vec<Committed>, CommitError>>;
+pub(crate) type Responder = oneshot::Sender<Result<Vec<Committed>, CommitError>>;
 
 #[derive(Debug)]
 pub(crate) enum Request {
     /// A transaction, and the space that it takes in the queue.
-    Write(Vec<Write>, Answer, Option<OwnedSemaphorePermit>),
+    Write(Vec<Write>, Responder, Option<OwnedSemaphorePermit>),
     Close(oneshot::Sender<()>),
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Writer {
     /// The last revision that may be allocated. It is on disk.
     pub(crate) limit: u64,
     /// The objects of volatile collections on disk.
-    pub(crate) kept: HashSet<Key>,
+    pub(crate) durable_keys: HashSet<Key>,
     /// The [`stored_size`] of all objects on disk.
     pub(crate) live_bytes: u64,
     /// Why the disk has failed.
@@ -64,8 +64,11 @@ struct CheckedWrite {
     shared: Option<SharedRecord>,
 }
 
-/// A transaction for the disk.
-type Accepted = (Vec<(Collection, Event)>, Answer);
+/// A transaction that has passed its checks and waits for the flush.
+struct Accepted {
+    changes: Vec<(Collection, Event)>,
+    responder: Responder,
+}
 
 /// The writes of one round that have passed their checks.
 struct WriteBatch {
@@ -73,14 +76,14 @@ struct WriteBatch {
     /// The total size of its writes.
     bytes: usize,
     /// The state of each object that the round has changed.
-    now: HashMap<Key, Option<Entry>>,
+    changed: HashMap<Key, Option<Entry>>,
     accepted: Vec<Accepted>,
 }
 
 impl WriteBatch {
     /// The state of an object after the earlier writes of this round.
     fn current(&self, state: &State, key: &Key) -> Option<Entry> {
-        match self.now.get(key) {
+        match self.changed.get(key) {
             Some(changed) => changed.clone(),
             None => state.get(key).cloned(),
         }
@@ -96,21 +99,23 @@ pub(crate) fn stored_size(path: &str, entry: &Entry) -> u64 {
 
 /// Waits for more writes if some have arrived during a flush, because a flush takes more processor time than a
 /// write. It waits no longer than that flush took, and never for a single writer.
-fn gather(requests: &mpsc::Receiver<Request>, last_flush: Duration) {
-    if (1..GATHERED_ENOUGH).contains(&requests.len()) {
-        std::thread::sleep(last_flush.min(GATHER_MAX));
+fn linger(requests: &mpsc::Receiver<Request>, last_flush: Duration) {
+    if (1..LINGER_QUEUE_LIMIT).contains(&requests.len()) {
+        std::thread::sleep(last_flush.min(LINGER_MAX));
     }
 }
 
 /// The objects in memory that are also on the disk.
-fn objects_on_disk(state: &State, specs: &[CollectionSpec], kept: &HashSet<Key>) -> Objects {
+fn objects_on_disk(state: &State, specs: &[CollectionSpec], durable_keys: &HashSet<Key>) -> Objects {
     let mut objects = Vec::with_capacity(specs.len());
     for (collection, spec) in (0..).map(Collection).zip(specs) {
         let entries = state
             .table(collection)
             .entries
             .iter()
-            .filter(|(path, _)| !spec.volatile || kept.contains(&Key::at(collection, Arc::clone(path))))
+            .filter(|(path, _)| {
+                !spec.volatile || durable_keys.contains(&Key::at(collection, Arc::clone(path)))
+            })
             .map(|(path, entry)| (path.clone(), entry.clone()))
             .collect();
         objects.push((spec.clone(), entries));
@@ -130,7 +135,7 @@ impl Writer {
             let mut round = WriteBatch {
                 batch: Batch::default(),
                 bytes: 0,
-                now: HashMap::new(),
+                changed: HashMap::new(),
                 accepted: Vec::new(),
             };
             let mut next = Some(first);
@@ -141,11 +146,11 @@ impl Writer {
                 }
 
                 match request {
-                    Request::Write(writes, answer, _space) => {
+                    Request::Write(writes, responder, _space) => {
                         round.bytes += writes.iter().map(Write::len).sum::<usize>();
-                        self.take(writes, answer, &mut round);
+                        self.handle_write(writes, responder, &mut round);
                     }
-                    Request::Close(answer) => closing = Some(answer),
+                    Request::Close(responder) => closing = Some(responder),
                 }
                 let full = round.accepted.len() >= ROUND_MAX || round.bytes >= ROUND_BYTES_MAX;
                 next = if full || closing.is_some() {
@@ -155,35 +160,40 @@ impl Writer {
                 };
             }
 
-            let begun = Instant::now();
+            let started_at = Instant::now();
             self.finish(round);
-            gather(&requests, begun.elapsed());
+            linger(&requests, started_at.elapsed());
         }
 
         // Close the files and release the lock before acknowledging the close.
         drop(self);
-        if let Some(answer) = closing {
-            _ = answer.send(());
+        if let Some(responder) = closing {
+            _ = responder.send(());
         }
     }
 
-    fn take(&mut self, writes: Vec<Write>, answer: Answer, round: &mut WriteBatch) {
+    fn handle_write(&mut self, writes: Vec<Write>, responder: Responder, round: &mut WriteBatch) {
         let previous: Result<Vec<_>, _> = (0..writes.len())
-            .map(|at| self.check(&writes, at, round))
+            .map(|index| self.check(&writes, index, round))
             .collect();
         let accepted = previous.and_then(|previous| self.prepare(writes, previous));
         match accepted {
             Err(error) => {
-                _ = answer.send(Err(error));
+                _ = responder.send(Err(error));
             }
-            Ok(prepared) => self.accept(prepared, answer, round),
+            Ok(prepared) => self.accept(prepared, responder, round),
         }
     }
 
     /// The current object, if it has the expected revision.
-    fn check(&self, writes: &[Write], at: usize, round: &WriteBatch) -> Result<Option<Entry>, CommitError> {
-        let write = &writes[at];
-        if self.is_durable(write) || self.kept.contains(&write.key) {
+    fn check(
+        &self,
+        writes: &[Write],
+        index: usize,
+        round: &WriteBatch,
+    ) -> Result<Option<Entry>, CommitError> {
+        let write = &writes[index];
+        if self.is_durable(write) || self.durable_keys.contains(&write.key) {
             if let Some(why) = &self.failed {
                 return Err(CommitError::Disk(why.clone()));
             }
@@ -202,7 +212,7 @@ impl Writer {
         let current = entry.as_ref().map(|entry| entry.revision);
         if current == write.expect {
             Ok(entry)
-        } else if at == 0 {
+        } else if index == 0 {
             Err(CommitError::Conflict { current })
         } else {
             let path = write.key.path().clone();
@@ -278,7 +288,7 @@ impl Writer {
         })
     }
 
-    fn accept(&mut self, prepared: Vec<CheckedWrite>, answer: Answer, round: &mut WriteBatch) {
+    fn accept(&mut self, prepared: Vec<CheckedWrite>, responder: Responder, round: &mut WriteBatch) {
         if self.revision == self.limit {
             self.limit += REVISION_BLOCK;
             round.batch.limit(self.limit);
@@ -304,7 +314,7 @@ impl Writer {
             }
             let mut revision_on_disk = None;
             if let Some(previous) = &previous
-                && (!spec.volatile || self.kept.contains(&key))
+                && (!spec.volatile || self.durable_keys.contains(&key))
             {
                 self.live_bytes -= stored_size(path, previous);
                 revision_on_disk = Some(previous.revision);
@@ -318,12 +328,12 @@ impl Writer {
                         batch.share(&spec.name, path, shared);
                     }
                     if spec.volatile {
-                        self.kept.insert(key.clone());
+                        self.durable_keys.insert(key.clone());
                     }
                 }
                 (None, Some(before)) => {
                     batch.delete(&spec.name, path, revision, before);
-                    self.kept.remove(&key);
+                    self.durable_keys.remove(&key);
                 }
                 (None, None) => {}
             }
@@ -336,10 +346,12 @@ impl Writer {
                 previous,
             };
             changes.push((key.collection, event));
-            round.now.insert(key, if deleted { None } else { Some(entry) });
+            round
+                .changed
+                .insert(key, if deleted { None } else { Some(entry) });
         }
 
-        round.accepted.push((changes, answer));
+        round.accepted.push(Accepted { changes, responder });
     }
 
     fn finish(&mut self, round: WriteBatch) {
@@ -351,26 +363,26 @@ impl Writer {
             && let Err(error) = self.write(round.batch, round.accepted.len())
         {
             let why = self.fail(&error);
-            for (_, answer) in round.accepted {
-                _ = answer.send(Err(CommitError::Disk(why.clone())));
+            for accepted in round.accepted {
+                _ = accepted.responder.send(Err(CommitError::Disk(why.clone())));
             }
             return;
         }
 
         let mut changes = Vec::new();
-        let mut answers = Vec::with_capacity(round.accepted.len());
-        for (accepted, answer) in round.accepted {
-            let committed = accepted.iter().map(|(_, event)| Committed {
+        let mut responses = Vec::with_capacity(round.accepted.len());
+        for accepted in round.accepted {
+            let committed = accepted.changes.iter().map(|(_, event)| Committed {
                 revision: event.revision,
                 value: event.value.clone(),
             });
-            answers.push((answer, committed.collect()));
-            changes.extend(accepted);
+            responses.push((accepted.responder, committed.collect()));
+            changes.extend(accepted.changes);
         }
 
         self.shared.apply(changes, self.revision);
-        for (answer, committed) in answers {
-            _ = answer.send(Ok(committed));
+        for (responder, committed) in responses {
+            _ = responder.send(Ok(committed));
         }
     }
 
@@ -381,7 +393,7 @@ impl Writer {
         }
 
         let result = self.disk.compact(self.live_bytes, || {
-            objects_on_disk(&self.shared.read(), &self.specs, &self.kept)
+            objects_on_disk(&self.shared.read(), &self.specs, &self.durable_keys)
         });
         if let Err(error) = result {
             self.fail(&error);

@@ -29,7 +29,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout of a call. etcd itself times out a proposal after seven seconds by default.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// The delay before retrying with another member while there is no leader.
-const ELECTION_PAUSE: Duration = Duration::from_millis(50);
+const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// etcd closes connections with more than one ping in five seconds (`--grpc-keepalive-min-time`).
 const PING_INTERVAL: Duration = Duration::from_secs(6);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,7 +62,7 @@ pub(crate) enum CallError {
 struct Connection {
     sender: SendRequest<Messages>,
     endpoint: usize,
-    number: usize,
+    connection_id: usize,
 }
 
 /// An etcd client.
@@ -104,7 +104,7 @@ impl Body for Messages {
 pub(crate) struct Stream {
     reader: grpc::Reader,
     method: &'static str,
-    number: usize,
+    connection_id: usize,
 }
 
 impl Channel {
@@ -121,7 +121,7 @@ impl Channel {
     }
 
     /// Whether there is another endpoint.
-    pub(crate) fn has_others(&self) -> bool {
+    pub(crate) fn has_other_endpoints(&self) -> bool {
         self.endpoints.len() > 1
     }
 
@@ -131,25 +131,25 @@ impl Channel {
         method: &'static str,
         request: &impl Message,
     ) -> Result<A, CallError> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             let connection = self.connection().await?;
-            let number = connection.number;
+            let connection_id = connection.connection_id;
             let exchange = async {
                 let (requests, mut responses) = self.open(connection, method, request).await?;
                 drop(requests);
                 responses.next().await
             };
 
-            let failed = match timeout(CALL_TIMEOUT, exchange).await {
+            let error = match timeout(CALL_TIMEOUT, exchange).await {
                 Ok(Ok(Some(response))) => return Ok(response),
                 Ok(Ok(None)) => CallError::Broken(format!("{method}: empty response")),
                 Ok(Err(error)) => error,
                 Err(_) => CallError::Broken(format!("{method}: no response within {CALL_TIMEOUT:?}")),
             };
 
-            if !self.fail_over(&failed, number, begun).await {
-                return Err(failed);
+            if !self.fail_over(&error, connection_id, started_at).await {
+                return Err(error);
             }
         }
     }
@@ -160,34 +160,34 @@ impl Channel {
         method: &'static str,
         first: &impl Message,
     ) -> Result<(mpsc::Sender<Bytes>, Stream), CallError> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             let connection = self.connection().await?;
-            let number = connection.number;
+            let connection_id = connection.connection_id;
             let opened = timeout(CALL_TIMEOUT, self.open(connection, method, first)).await;
-            let failed = match opened {
+            let error = match opened {
                 Ok(Ok(opened)) => return Ok(opened),
                 Ok(Err(error)) => error,
                 Err(_) => CallError::Broken(format!("{method}: no response within {CALL_TIMEOUT:?}")),
             };
 
-            if !self.fail_over(&failed, number, begun).await {
-                return Err(failed);
+            if !self.fail_over(&error, connection_id, started_at).await {
+                return Err(error);
             }
         }
     }
 
-    /// Moves on to the next member if this one has failed, and returns whether to retry. A retry is safe only
+    /// Switches to the next member if this one has failed, and returns whether to retry. A retry is safe only
     /// if the member has no leader, because it then did nothing. During an election no member has one.
-    async fn fail_over(&self, failed: &CallError, number: usize, begun: Instant) -> bool {
-        match failed {
+    async fn fail_over(&self, error: &CallError, connection_id: usize, started_at: Instant) -> bool {
+        match error {
             CallError::Leaderless(_) => {
-                self.leave(number).await;
-                sleep(ELECTION_PAUSE).await;
-                begun.elapsed() < CALL_TIMEOUT
+                self.abandon(connection_id).await;
+                sleep(ELECTION_RETRY_DELAY).await;
+                started_at.elapsed() < CALL_TIMEOUT
             }
             CallError::Broken(_) => {
-                self.leave(number).await;
+                self.abandon(connection_id).await;
                 false
             }
             CallError::Unreachable(_) | CallError::Refused { .. } => false,
@@ -214,33 +214,33 @@ impl Channel {
             .sender
             .send_request(request)
             .await
-            .map_err(|e| CallError::Broken(format!("{method}: {}", chain(&e))))?;
+            .map_err(|e| CallError::Broken(format!("{method}: {}", error_chain(&e))))?;
 
         let stream = Stream {
             reader: grpc::Reader::new(response, RESPONSE_BYTES_MAX)
                 .map_err(|error| call_error(method, error))?,
             method,
-            number: connection.number,
+            connection_id: connection.connection_id,
         };
         Ok((requests, stream))
     }
 
     /// Returns the current connection, or a new one to the next reachable endpoint.
     async fn connection(&self) -> Result<Connection, CallError> {
-        timeout(CALL_TIMEOUT, self.connected())
+        timeout(CALL_TIMEOUT, self.get_or_connect())
             .await
             .map_err(|_| CallError::Unreachable(format!("no connection within {CALL_TIMEOUT:?}")))?
     }
 
-    async fn connected(&self) -> Result<Connection, CallError> {
-        let mut kept = self.connection.lock().await;
-        if let Some(connection) = &*kept
+    async fn get_or_connect(&self) -> Result<Connection, CallError> {
+        let mut current = self.connection.lock().await;
+        if let Some(connection) = &*current
             && !connection.sender.is_closed()
         {
             return Ok(connection.clone());
         }
 
-        *kept = None;
+        *current = None;
         let mut why = Vec::new();
         for _ in 0..self.endpoints.len() {
             let index = self.next.load(Ordering::Relaxed) % self.endpoints.len();
@@ -249,12 +249,12 @@ impl Channel {
                     let connection = Connection {
                         sender,
                         endpoint: index,
-                        number: self.connections.fetch_add(1, Ordering::Relaxed),
+                        connection_id: self.connections.fetch_add(1, Ordering::Relaxed),
                     };
-                    *kept = Some(connection.clone());
+                    *current = Some(connection.clone());
                     return Ok(connection);
                 }
-                Ok(Err(error)) => why.push(format!("{}: {}", self.endpoints[index], chain(&error))),
+                Ok(Err(error)) => why.push(format!("{}: {}", self.endpoints[index], error_chain(&error))),
                 Err(_) => why.push(format!(
                     "{}: no response within {CONNECT_TIMEOUT:?}",
                     self.endpoints[index]
@@ -266,10 +266,14 @@ impl Channel {
         Err(CallError::Unreachable(why.join("; ")))
     }
 
-    /// Makes further calls use the next endpoint, unless they already do.
-    pub(crate) async fn leave(&self, number: usize) {
-        let mut kept = self.connection.lock().await;
-        if kept.take_if(|connection| connection.number == number).is_some() {
+    /// Drops a connection and switches to the next endpoint, unless another call has already done so.
+    pub(crate) async fn abandon(&self, connection_id: usize) {
+        let mut current = self.connection.lock().await;
+        if current
+            .as_ref()
+            .is_some_and(|connection| connection.connection_id == connection_id)
+        {
+            *current = None;
             self.next.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -318,16 +322,16 @@ where
         .map_err(io::Error::other)?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
-            tracing::debug!(reason = %chain(&error), "a connection to etcd was closed");
+            tracing::debug!(reason = %error_chain(&error), "a connection to etcd was closed");
         }
     });
     Ok(sender)
 }
 
 impl Stream {
-    /// The connection, for [`Channel::leave`].
+    /// The ID of the connection, for [`Channel::abandon`].
     pub(crate) fn connection(&self) -> usize {
-        self.number
+        self.connection_id
     }
 
     /// Returns the next message; `None` if the server has completed the call without an error.
@@ -341,7 +345,7 @@ impl Stream {
 
 fn call_error(method: &str, error: grpc::Error) -> CallError {
     let grpc::Error::Status { code, message } = error else {
-        return CallError::Broken(format!("{method}: {}", chain(&error)));
+        return CallError::Broken(format!("{method}: {}", error_chain(&error)));
     };
 
     let refusal = Refusal::parse(&message);
@@ -357,7 +361,7 @@ fn call_error(method: &str, error: grpc::Error) -> CallError {
     }
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -88,7 +88,7 @@ impl Codec {
     }
 
     /// The object of an etcd key; `None` for other keys and unknown collections.
-    pub(crate) fn place<'a>(&self, key: &'a [u8]) -> Option<(Collection, &'a str)> {
+    pub(crate) fn parse_key<'a>(&self, key: &'a [u8]) -> Option<(Collection, &'a str)> {
         let text = std::str::from_utf8(key).ok()?;
         let (name, path) = text
             .strip_prefix(&self.prefix)?
@@ -100,11 +100,11 @@ impl Codec {
 
     pub(crate) fn encode(&self, key: &Key, template: &Template) -> anyhow::Result<Bytes> {
         let (before, after) = template.parts();
-        let hole = u32::try_from(before.len()).map_err(|_| anyhow!("the object is too long"))?;
+        let revision_offset = u32::try_from(before.len()).map_err(|_| anyhow!("the object is too long"))?;
 
         let mut value = Vec::with_capacity(HEAD_LEN + before.len() + after.len());
         value.push(FORMAT);
-        value.extend_from_slice(&hole.to_be_bytes());
+        value.extend_from_slice(&revision_offset.to_be_bytes());
         value.extend_from_slice(before);
         value.extend_from_slice(after);
 
@@ -140,8 +140,8 @@ fn fill(value: &[u8], revision: u64) -> Result<Bytes, DecodeError> {
         return Err(damaged);
     };
 
-    let hole = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-    match text.split_at_checked(hole) {
+    let revision_offset = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
+    match text.split_at_checked(revision_offset) {
         Some((before, after)) if head[0] == FORMAT => {
             Ok(Template::new(before.to_vec(), after.to_vec()).fill(revision))
         }
@@ -159,7 +159,7 @@ fn prefix_range(first: String) -> (Bytes, Bytes) {
     (first.into(), end.into())
 }
 
-/// The objects' names in memory.
+/// The key of an object in memory: `NAMESPACE/NAME`.
 pub(crate) type Path = Arc<str>;
 
 #[cfg(test)]
@@ -180,7 +180,10 @@ mod tests {
         for (collection, namespace) in [(1, "default"), (0, "")] {
             let key = Key::new(Collection(collection), namespace, "a");
             let there = codec.key(&key);
-            assert_eq!(codec.place(&there), Some((key.collection, key.path().as_ref())));
+            assert_eq!(
+                codec.parse_key(&there),
+                Some((key.collection, key.path().as_ref()))
+            );
             let (first, end) = codec.all_keys();
             assert!(first <= there && there < end);
         }
@@ -193,7 +196,7 @@ mod tests {
             "/svcnet/m/x",
             "/svcnet/o/nodes/a",
         ] {
-            assert_eq!(codec.place(foreign.as_bytes()), None, "{foreign}");
+            assert_eq!(codec.parse_key(foreign.as_bytes()), None, "{foreign}");
         }
     }
 

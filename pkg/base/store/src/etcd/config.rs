@@ -112,7 +112,7 @@ impl EtcdConfig {
         for certificate in certificates(ca_file, flag)? {
             roots
                 .add(certificate)
-                .map_err(|e| file(ca_file, "certificate", flag, &e))?;
+                .map_err(|e| file_error(ca_file, "certificate", flag, &e))?;
         }
 
         let identity = match &self.client_files {
@@ -131,22 +131,22 @@ impl EtcdConfig {
 }
 
 fn certificates(path: &Path, flag: &'static str) -> Result<Vec<CertificateDer<'static>>, EtcdTlsError> {
-    let text = svcnet_text::read(path).map_err(|e| file(path, "certificate", flag, &e))?;
+    let text = svcnet_text::read(path).map_err(|e| file_error(path, "certificate", flag, &e))?;
     let all: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(|e| file(path, "certificate", flag, &e))?;
+        .map_err(|e| file_error(path, "certificate", flag, &e))?;
     if all.is_empty() {
-        return Err(file(path, "certificate", flag, &"none found"));
+        return Err(file_error(path, "certificate", flag, &"none found"));
     }
     Ok(all)
 }
 
 fn private_key(path: &Path, flag: &'static str) -> Result<PrivateKeyDer<'static>, EtcdTlsError> {
-    let text = svcnet_text::read(path).map_err(|e| file(path, "private key", flag, &e))?;
-    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|e| file(path, "private key", flag, &e))
+    let text = svcnet_text::read(path).map_err(|e| file_error(path, "private key", flag, &e))?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|e| file_error(path, "private key", flag, &e))
 }
 
-fn file(path: &Path, what: &'static str, flag: &'static str, why: &impl fmt::Display) -> EtcdTlsError {
+fn file_error(path: &Path, what: &'static str, flag: &'static str, why: &impl fmt::Display) -> EtcdTlsError {
     EtcdTlsError::File {
         path: path.to_path_buf(),
         what,

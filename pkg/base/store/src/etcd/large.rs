@@ -24,15 +24,15 @@ use crate::write::Write;
 
 /// The maximum number of comparisons or operations in one transaction.
 pub(super) const OPERATIONS_MAX: usize = 128;
-/// The maximum number of operations in a nested transaction. It gets what the outer one leaves, which uses up
-/// to half.
-const INNER: usize = OPERATIONS_MAX / 2;
+/// The maximum number of operations in a nested transaction. etcd subtracts those of the outer transaction
+/// from its limit, and the outer one uses up to half.
+const NESTED_OPERATIONS_MAX: usize = OPERATIONS_MAX / 2;
 /// The maximum number of attempts while other servers write to the same collections.
 const ATTEMPTS_MAX: usize = 20;
 /// LESS of `Compare.CompareResult`.
 const LESS: i32 = 2;
 
-/// Whether a plain transaction is enough for the writes.
+/// Whether the writes exceed the limit of a plain transaction.
 pub(super) fn is_large(writes: &[Write]) -> bool {
     writes.iter().map(|write| 1 + write.guards.len()).sum::<usize>() > OPERATIONS_MAX
 }
@@ -56,16 +56,16 @@ impl Etcd {
                 state.revision
             };
             let request = self.large(writes, seen)?;
-            let answer: TxnResponse = self
+            let response: TxnResponse = self
                 .channel
                 .call("/etcdserverpb.KV/Txn", &request)
                 .await
                 .map_err(|error| self.commit_failed(error))?;
-            if answer.succeeded {
-                return Ok(answer);
+            if response.succeeded {
+                return Ok(response);
             }
 
-            let revision = self.codec.revisions.of_header(answer.header);
+            let revision = self.codec.revisions.of_header(response.header);
             if timeout(VISIBILITY_TIMEOUT, self.sync()).await.is_err() {
                 let why = format!("the etcd watch has not reached revision {revision}");
                 return Err(CommitError::Unavailable(why.into()));
@@ -79,8 +79,8 @@ impl Etcd {
     fn large(&self, writes: &[Write], seen: u64) -> Result<TxnRequest, CommitError> {
         let mut compare = Vec::new();
         let mut collections = BTreeSet::new();
-        for (at, write) in writes.iter().enumerate() {
-            if at > 0 && is_covered(write) {
+        for (index, write) in writes.iter().enumerate() {
+            if index > 0 && is_covered(write) {
                 collections.insert(write.key.collection);
             } else {
                 compare.push(self.compare(&write.key, write.expect));
@@ -97,8 +97,11 @@ impl Etcd {
             .iter()
             .map(|write| self.operation(write))
             .collect::<Result<Vec<_>, _>>()?;
-        let success: Vec<_> = operations.chunks(INNER).map(inner).collect();
-        if compare.len().max(success.len()) > INNER {
+        let success: Vec<_> = operations
+            .chunks(NESTED_OPERATIONS_MAX)
+            .map(nested_transaction)
+            .collect();
+        if compare.len().max(success.len()) > NESTED_OPERATIONS_MAX {
             let why = format!(
                 "{} changes in one transaction are more than etcd allows",
                 writes.len()
@@ -126,7 +129,7 @@ impl Etcd {
     }
 }
 
-fn inner(operations: &[RequestOp]) -> RequestOp {
+fn nested_transaction(operations: &[RequestOp]) -> RequestOp {
     RequestOp {
         txn: Some(TxnRequest::unconditional(operations.to_vec())),
         ..RequestOp::default()
@@ -135,7 +138,7 @@ fn inner(operations: &[RequestOp]) -> RequestOp {
 
 /// Checks the expected revisions of the writes against memory.
 fn check(state: &State, writes: &[Write]) -> Result<(), CommitError> {
-    for (at, write) in writes.iter().enumerate() {
+    for (index, write) in writes.iter().enumerate() {
         for (key, expected) in &write.guards {
             if state.get(key).map(|entry| entry.revision) != Some(*expected) {
                 let path = key.path().clone();
@@ -146,7 +149,7 @@ fn check(state: &State, writes: &[Write]) -> Result<(), CommitError> {
         let current = state.get(&write.key).map(|entry| entry.revision);
         if current != write.expect {
             let path = write.key.path().clone();
-            return Err(match at {
+            return Err(match index {
                 0 => CommitError::Conflict { current },
                 _ => CommitError::Guard { path },
             });

@@ -35,7 +35,8 @@ pub(crate) struct Compactor {
     shared: Arc<Shared>,
     /// The revision at the last check. Everything older may be compacted.
     seen: u64,
-    /// The newest revision after the last compaction. If it is unchanged, there is nothing to compact.
+    /// The newest revision after the last compaction. While the store stays there, there is nothing to
+    /// compact.
     idle_at: u64,
 }
 
@@ -69,23 +70,23 @@ impl Compactor {
             return Ok(());
         }
 
-        let answer = values::read_op(&self.channel, &self.codec, "compact").await?;
-        let stored = answer.kvs.first();
-        let done: i64 = stored
+        let response = values::read_value(&self.channel, &self.codec, "compact").await?;
+        let stored = response.kvs.first();
+        let compacted_to: i64 = stored
             .and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok())
             .unwrap_or_default();
-        let at = stored.map_or(0, |kv| kv.mod_revision);
+        let mod_revision = stored.map_or(0, |kv| kv.mod_revision);
 
         // etcd's own revisions, which clients never see.
         let until = self.codec.revisions.to_etcd(until);
 
         // Another server has already compacted.
-        if done >= until {
+        if compacted_to >= until {
             return Ok(());
         }
 
         let value = until.to_string().into();
-        if !values::swap(&self.channel, &self.codec, "compact", value, at).await? {
+        if !values::swap(&self.channel, &self.codec, "compact", value, mod_revision).await? {
             return Ok(());
         }
 
@@ -141,19 +142,19 @@ impl ServerRecord {
         let request = TxnRequest::unconditional(vec![RequestOp::put(put)]);
         let _: TxnResponse = self.channel.call("/etcdserverpb.KV/Txn", &request).await?;
 
-        let alive = LeaseKeepAliveRequest { id: lease.id };
-        let (requests, mut answers) = self
+        let keep_alive = LeaseKeepAliveRequest { id: lease.id };
+        let (requests, mut responses) = self
             .channel
-            .stream("/etcdserverpb.Lease/LeaseKeepAlive", &alive)
+            .stream("/etcdserverpb.Lease/LeaseKeepAlive", &keep_alive)
             .await?;
 
         loop {
-            match timeout(PRESENCE_TIMEOUT, answers.next::<LeaseKeepAliveResponse>()).await {
-                Ok(Ok(Some(answer))) if answer.ttl > 0 => {}
+            match timeout(PRESENCE_TIMEOUT, responses.next::<LeaseKeepAliveResponse>()).await {
+                Ok(Ok(Some(response))) if response.ttl > 0 => {}
                 Ok(Ok(_)) => return Ok(()),
                 // Try another member while the lease is still valid.
                 Ok(Err(_)) | Err(_) => {
-                    self.channel.leave(answers.connection()).await;
+                    self.channel.abandon(responses.connection()).await;
                     return Ok(());
                 }
             }
@@ -167,7 +168,7 @@ impl ServerRecord {
                 }
             }
 
-            if requests.send(svcnet_grpc::frame(&alive)).await.is_err() {
+            if requests.send(svcnet_grpc::frame(&keep_alive)).await.is_err() {
                 return Ok(());
             }
         }

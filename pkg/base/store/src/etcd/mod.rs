@@ -12,7 +12,7 @@
 //! # Reads
 //! Every server has all objects in memory, filled by one list at start and one watch afterwards
 //! ([`watcher`]). Revisions are etcd's, plus an offset if the store was restored from a snapshot
-//! ([`revisions`]). Memory lags slightly behind: [`Etcd::sync`] asks etcd for its revision (linearized, one
+//! ([`revisions`]). Memory lags slightly behind: [`Etcd::sync`] requests etcd's revision (linearized, one
 //! request for all concurrent callers) and returns when memory has reached it.
 //!
 //! # Writes
@@ -72,8 +72,8 @@ pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(8);
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long closing waits for cleanup. Leases expire by themselves later.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// If memory does not reach a revision within this time, another user of the etcd may have written it, and
-/// the store writes a value to pass it.
+/// If memory does not reach a revision within this time, another etcd client may have written it outside the
+/// watched prefix. The store then writes a value of its own, which advances the watch.
 const PROGRESS_AFTER: Duration = Duration::from_millis(100);
 /// How long a full etcd is reported after it has refused a write. The controllers' Lease is written more
 /// often.
@@ -85,12 +85,18 @@ pub(crate) struct Etcd {
     channel: Arc<Channel>,
     codec: Arc<Codec>,
     syncs: mpsc::Sender<oneshot::Sender<Result<u64, SyncError>>>,
-    /// When etcd last refused a write because it is full, and the reason.
-    full: Mutex<Option<(Instant, Arc<str>)>>,
+    /// The last write that etcd refused because it is full.
+    full: Mutex<Option<NoSpace>>,
     /// Tasks that clean up when the store is closed.
     tasks: TaskTracker,
     stop: CancellationToken,
     _stops: DropGuard,
+}
+
+#[derive(Debug)]
+struct NoSpace {
+    at: Instant,
+    reason: Arc<str>,
 }
 
 impl Etcd {
@@ -162,8 +168,11 @@ impl Etcd {
     /// Why etcd refuses all writes, if it has just done so.
     pub(crate) fn failure(&self) -> Option<Arc<str>> {
         let full = self.full.lock();
-        let (at, why) = full.as_ref()?;
-        (at.elapsed() < FULL_REPORTED_FOR).then(|| why.clone())
+        let full = full.as_ref()?;
+        if full.at.elapsed() >= FULL_REPORTED_FOR {
+            return None;
+        }
+        Some(full.reason.clone())
     }
 
     /// Applies writes atomically.
@@ -172,13 +181,13 @@ impl Etcd {
             return Ok(Vec::new());
         };
 
-        let answer = if large::is_large(&writes) {
+        let response = if large::is_large(&writes) {
             self.commit_large(&writes).await
         } else {
             self.commit_plain(&writes, &first).await
         };
 
-        let revision = self.codec.revisions.of_header(answer?.header);
+        let revision = self.codec.revisions.of_header(response?.header);
         // Wait, so that the next reader sees the write. If the watch is down, the write is committed anyway.
         _ = timeout(VISIBILITY_TIMEOUT, self.shared.reached(revision)).await;
         let committed = writes.into_iter().map(|write| Committed {
@@ -206,15 +215,15 @@ impl Etcd {
             .map(|compare| read_op(compare.key.clone()))
             .collect();
 
-        let answer: TxnResponse = self
+        let response: TxnResponse = self
             .channel
             .call("/etcdserverpb.KV/Txn", &request)
             .await
             .map_err(|error| self.commit_failed(error))?;
-        if !answer.succeeded {
-            return Err(self.conflict(&request, &answer, first));
+        if !response.succeeded {
+            return Err(self.conflict(&request, &response, first));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Converts the error of a transaction, and records if etcd is full.
@@ -231,12 +240,15 @@ impl Etcd {
             None => message,
         };
 
-        // Refused before anything was done, so a retry may succeed.
+        // etcd refused the request before processing it, so a retry may succeed.
         if refusal == Refusal::TooManyRequests {
             return CommitError::Unavailable(why.into());
         }
         if refusal == Refusal::NoSpace {
-            *self.full.lock() = Some((Instant::now(), why.as_str().into()));
+            *self.full.lock() = Some(NoSpace {
+                at: Instant::now(),
+                reason: why.as_str().into(),
+            });
         }
         CommitError::Disk(why.into())
     }
@@ -268,26 +280,27 @@ impl Etcd {
     }
 
     /// Determines which check failed: that of the object itself, or of one that the write relies on.
-    fn conflict(&self, request: &TxnRequest, answer: &TxnResponse, first: &Key) -> CommitError {
+    fn conflict(&self, request: &TxnRequest, response: &TxnResponse, first: &Key) -> CommitError {
         let mut current = None;
-        for (compare, response) in request.compare.iter().zip(&answer.responses) {
-            let found = response.range.as_ref().and_then(|range| range.kvs.first());
+        for (compare, op) in request.compare.iter().zip(&response.responses) {
+            let found = op.range.as_ref().and_then(|range| range.kvs.first());
             if Some(found.map_or(0, |kv| kv.mod_revision)) == compare.mod_revision {
                 continue;
             }
-            let Some((_, path)) = self.codec.place(&compare.key) else {
+            let Some((_, path)) = self.codec.parse_key(&compare.key) else {
                 continue;
             };
             if compare.key != self.codec.key(first) {
                 return CommitError::Guard { path: path.into() };
             }
-            current = found.map(|kv| self.codec.revisions.seen(kv.mod_revision));
+            current = found.map(|kv| self.codec.revisions.to_client(kv.mod_revision));
         }
 
         CommitError::Conflict { current }
     }
 
-    /// Keeps an object while this server lives, or until the returned token is cancelled.
+    /// Stores an object with a lease, so that it exists until this server exits or the returned token is
+    /// cancelled.
     pub(crate) fn present(&self, key: &Key, value: &crate::Template) -> CancellationToken {
         let stop = self.stop.child_token();
         let Ok(value) = self.codec.encode(key, value) else {
@@ -347,7 +360,7 @@ impl Reader {
             let mut result = self.current_revision().await;
             // A member that has just lost its quorum does not respond, but the next one does. The request is
             // safe to retry.
-            if matches!(result, Err(CallError::Broken(_))) && self.channel.has_others() {
+            if matches!(result, Err(CallError::Broken(_))) && self.channel.has_other_endpoints() {
                 result = self.current_revision().await;
             }
 
@@ -362,7 +375,10 @@ impl Reader {
                     // The next request does not wait for this response.
                     let shared = self.shared.clone();
                     let progress = self.progress.clone();
-                    tokio::spawn(async move { notify(waiting, &reach(&shared, &progress, revision).await) });
+                    tokio::spawn(async move {
+                        let result = wait_for_revision(&shared, &progress, revision).await;
+                        notify(waiting, &result);
+                    });
                 }
                 Err(error) => notify(waiting, &Err(SyncError(error.to_string().into()))),
             }
@@ -380,13 +396,20 @@ impl Reader {
     }
 }
 
-async fn reach(shared: &Shared, progress: &watch::Sender<u64>, revision: u64) -> Result<u64, SyncError> {
+/// Waits until memory has a revision, and prompts the watcher through `progress` if that takes too long.
+async fn wait_for_revision(
+    shared: &Shared,
+    progress: &watch::Sender<u64>,
+    revision: u64,
+) -> Result<u64, SyncError> {
     let reached = async {
         while timeout(PROGRESS_AFTER, shared.reached(revision)).await.is_err() {
             progress.send_if_modified(|wanted| {
-                let further = *wanted < revision;
-                *wanted = revision.max(*wanted);
-                further
+                if *wanted >= revision {
+                    return false;
+                }
+                *wanted = revision;
+                true
             });
             tokio::time::sleep(PROGRESS_AFTER).await;
         }

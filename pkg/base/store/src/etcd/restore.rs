@@ -1,6 +1,6 @@
 //! Restores a snapshot to an etcd.
 //!
-//! The objects are written in many transactions. During this, a mark in etcd prevents servers from opening
+//! The objects are written in many transactions. Meanwhile, a marker key prevents servers from opening
 //! the incomplete store. Objects get new revisions, far above those of the snapshot and of the previous store
 //! ([`revisions`](super::revisions)). So clients with an older revision are behind the history of all
 //! servers, and list again.
@@ -27,17 +27,20 @@ use crate::keyring::{self, Keyring};
 use crate::snapshot::{self, Contents, Object, Restored};
 use crate::value::Template;
 
-/// The mark, among the values that servers share.
-const MARK: &str = "restoring";
+/// The name of the marker key, which is one of the values that servers share.
+const MARKER_KEY: &str = "restoring";
 /// Limits of one transaction: below etcd's defaults of 128 operations (`--max-txn-ops`) and 1.5 MiB
 /// (`--max-request-bytes`), except for a single larger object.
 const OPERATIONS_MAX: usize = 100;
 const BYTES_MAX: usize = 1 << 20;
-const PAGE: i64 = 1000;
+const PAGE_SIZE: i64 = 1000;
 
 /// Whether a restore is running or was interrupted.
 pub(super) async fn is_in_progress(channel: &Channel, codec: &Codec) -> Result<bool, CallError> {
-    Ok(!values::read_op(channel, codec, MARK).await?.kvs.is_empty())
+    Ok(!values::read_value(channel, codec, MARKER_KEY)
+        .await?
+        .kvs
+        .is_empty())
 }
 
 /// Writes the objects of a snapshot to an etcd. `template` removes the revision from the bytes of an object.
@@ -79,8 +82,10 @@ pub async fn restore_etcd(
     }
 
     let before = Revisions::of(&channel, &codec).await.map_err(open_error)?;
-    let codec = codec.with_revisions(before.reach(last + snapshot::RESTORE_REVISION_GAP, now));
-    contents.revision = fill(&channel, &codec, puts).await.map_err(open_error)?;
+    let codec = codec.with_revisions(before.advanced_to(last + snapshot::RESTORE_REVISION_GAP, now));
+    contents.revision = replace_objects(&channel, &codec, puts)
+        .await
+        .map_err(open_error)?;
     Ok(Restored {
         revision: contents.revision,
         contents,
@@ -111,9 +116,9 @@ fn put(
 
     let plain = if keyring::is_sealed(value) {
         let keyring = keyring.ok_or_else(|| unusable(object, "its encryption key is missing"))?;
-        let place = disk::place(collection, path, *revision);
+        let associated_data = disk::associated_data(collection, path, *revision);
         keyring
-            .unseal(&place, value)
+            .unseal(&associated_data, value)
             .map_err(|why| unusable(object, &format!("it cannot be decrypted: {why:?}")))?
     } else {
         value.to_vec()
@@ -143,7 +148,7 @@ fn unusable(object: &Object, why: &str) -> anyhow::Error {
 enum ExistingData {
     Nothing,
     Objects,
-    /// Whether there is an object of a running server.
+    /// There is a leased object of a running server.
     Servers,
 }
 
@@ -155,19 +160,19 @@ async fn existing_data(channel: &Channel, codec: &Codec) -> Result<(ExistingData
         let request = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),
-            limit: PAGE,
+            limit: PAGE_SIZE,
             keys_only: true,
             ..RangeRequest::default()
         };
-        let answer: RangeResponse = channel.call("/etcdserverpb.KV/Range", &request).await?;
-        let now = Revisions::default().of_header(answer.header);
-        if answer.kvs.iter().any(|kv| kv.lease != 0) {
+        let response: RangeResponse = channel.call("/etcdserverpb.KV/Range", &request).await?;
+        let now = Revisions::default().of_header(response.header);
+        if response.kvs.iter().any(|kv| kv.lease != 0) {
             return Ok((ExistingData::Servers, now));
         }
 
-        match answer.kvs.last() {
+        match response.kvs.last() {
             None => return Ok((found, now)),
-            Some(_) if !answer.more => return Ok((ExistingData::Objects, now)),
+            Some(_) if !response.more => return Ok((ExistingData::Objects, now)),
             Some(last) => {
                 key = [last.key.as_ref(), &[0]].concat().into();
                 found = ExistingData::Objects;
@@ -177,11 +182,11 @@ async fn existing_data(channel: &Channel, codec: &Codec) -> Result<(ExistingData
 }
 
 /// Replaces all objects. Returns the new revision.
-async fn fill(channel: &Channel, codec: &Codec, puts: Vec<PutRequest>) -> Result<u64, CallError> {
-    let mark = codec.value_key(MARK);
+async fn replace_objects(channel: &Channel, codec: &Codec, puts: Vec<PutRequest>) -> Result<u64, CallError> {
+    let marker = codec.value_key(MARKER_KEY);
     let (key, range_end) = codec.objects();
-    let set_mark = RequestOp::put(PutRequest {
-        key: mark.clone(),
+    let set_marker = RequestOp::put(PutRequest {
+        key: marker.clone(),
         value: Bytes::from_static(b"1"),
         lease: 0,
     });
@@ -191,7 +196,7 @@ async fn fill(channel: &Channel, codec: &Codec, puts: Vec<PutRequest>) -> Result
         lease: 0,
     });
     let delete_objects = RequestOp::delete(DeleteRangeRequest { key, range_end });
-    commit(channel, vec![set_mark, set_offset, delete_objects]).await?;
+    commit(channel, vec![set_marker, set_offset, delete_objects]).await?;
 
     let mut batch = Vec::new();
     let mut bytes = 0;
@@ -205,16 +210,16 @@ async fn fill(channel: &Channel, codec: &Codec, puts: Vec<PutRequest>) -> Result
     }
     commit(channel, batch).await?;
 
-    let delete_mark = RequestOp::delete(DeleteRangeRequest {
-        key: mark,
+    let delete_marker = RequestOp::delete(DeleteRangeRequest {
+        key: marker,
         ..DeleteRangeRequest::default()
     });
-    let header = commit(channel, vec![delete_mark]).await?;
+    let header = commit(channel, vec![delete_marker]).await?;
     Ok(codec.revisions.of_header(header))
 }
 
 async fn commit(channel: &Channel, operations: Vec<RequestOp>) -> Result<Option<ResponseHeader>, CallError> {
     let request = TxnRequest::unconditional(operations);
-    let answer: TxnResponse = channel.call("/etcdserverpb.KV/Txn", &request).await?;
-    Ok(answer.header)
+    let response: TxnResponse = channel.call("/etcdserverpb.KV/Txn", &request).await?;
+    Ok(response.header)
 }

@@ -13,19 +13,19 @@ pub(super) const OFFSET_KEY: &str = "revisions-ahead";
 /// The offset of the store's revisions to those of its etcd. It does not change while servers run on it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Revisions {
-    ahead: u64,
+    offset: u64,
 }
 
 impl Revisions {
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
-        let ahead = std::str::from_utf8(text).ok()?.parse().ok()?;
-        Some(Self { ahead })
+        let offset = std::str::from_utf8(text).ok()?.parse().ok()?;
+        Some(Self { offset })
     }
 
     /// Reads the offset of an etcd.
     pub(super) async fn of(channel: &Channel, codec: &Codec) -> Result<Self, CallError> {
-        let answer = values::read_op(channel, codec, OFFSET_KEY).await?;
-        let Some(kv) = answer.kvs.first() else {
+        let response = values::read_value(channel, codec, OFFSET_KEY).await?;
+        let Some(kv) = response.kvs.first() else {
             return Ok(Self::default());
         };
 
@@ -36,29 +36,29 @@ impl Revisions {
     }
 
     /// An offset with which etcd's next revisions, from `now` on, are at least `first`. It never decreases.
-    pub(super) fn reach(self, first: u64, now: u64) -> Self {
+    pub(super) fn advanced_to(self, first: u64, now: u64) -> Self {
         Self {
-            ahead: self.ahead.max(first.saturating_sub(now)),
+            offset: self.offset.max(first.saturating_sub(now)),
         }
     }
 
     pub(super) fn stored(self) -> String {
-        self.ahead.to_string()
+        self.offset.to_string()
     }
 
     /// Converts an etcd revision to the revision that clients see.
-    pub(crate) fn seen(self, revision: i64) -> u64 {
-        u64::try_from(revision).unwrap_or_default() + self.ahead
+    pub(crate) fn to_client(self, revision: i64) -> u64 {
+        u64::try_from(revision).unwrap_or_default() + self.offset
     }
 
     /// The revision of a header; 0 without one.
     pub(crate) fn of_header(self, header: Option<ResponseHeader>) -> u64 {
-        header.map_or(0, |h| self.seen(h.revision))
+        header.map_or(0, |h| self.to_client(h.revision))
     }
 
     /// Converts a client's revision to an etcd revision.
     pub(crate) fn to_etcd(self, seen: u64) -> i64 {
-        i64::try_from(seen.saturating_sub(self.ahead)).unwrap_or(i64::MAX)
+        i64::try_from(seen.saturating_sub(self.offset)).unwrap_or(i64::MAX)
     }
 }
 
@@ -69,13 +69,13 @@ mod tests {
     #[test]
     fn revisions_never_decrease_after_a_restore() {
         let none = Revisions::default();
-        assert_eq!((none.seen(7), none.to_etcd(7)), (7, 7));
-        let moved = none.reach(1000, 10);
-        assert_eq!((moved.seen(11), moved.to_etcd(1001)), (1001, 11));
+        assert_eq!((none.to_client(7), none.to_etcd(7)), (7, 7));
+        let moved = none.advanced_to(1000, 10);
+        assert_eq!((moved.to_client(11), moved.to_etcd(1001)), (1001, 11));
         // A snapshot of this store is restored to a third one, and an older one to this, whose offset does
         // not decrease.
-        assert_eq!(moved.reach(500, 12), moved);
-        assert_eq!(moved.reach(5000, 12).seen(13), 5001);
+        assert_eq!(moved.advanced_to(500, 12), moved);
+        assert_eq!(moved.advanced_to(5000, 12).to_client(13), 5001);
         assert_eq!(Revisions::parse(moved.stored().as_bytes()), Some(moved));
         assert_eq!(Revisions::parse(b"x"), None);
     }

@@ -32,13 +32,15 @@ impl SharedValues {
 
     /// The value of a name, if it exists.
     pub async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
-        let answer = read_op(&self.channel, &self.codec, name).await.map_err(failed)?;
-        Ok(answer.kvs.into_iter().next().map(|kv| kv.value))
+        let response = read_value(&self.channel, &self.codec, name)
+            .await
+            .map_err(failed)?;
+        Ok(response.kvs.into_iter().next().map(|kv| kv.value))
     }
 
     /// Why etcd cannot serve requests at present. `None` if it responds, even with a refusal.
     pub async fn unavailable(&self) -> Option<String> {
-        match read_op(&self.channel, &self.codec, "compact").await {
+        match read_value(&self.channel, &self.codec, "compact").await {
             Ok(_) | Err(CallError::Refused { .. }) => None,
             Err(error) => Some(error.to_string()),
         }
@@ -61,14 +63,16 @@ impl SharedValues {
 
     /// Sets a value if the current one is `before`. Returns whether it was.
     pub async fn put(&self, name: &str, value: Bytes, before: Option<&Bytes>) -> anyhow::Result<bool> {
-        let answer = read_op(&self.channel, &self.codec, name).await.map_err(failed)?;
-        let stored = answer.kvs.first();
+        let response = read_value(&self.channel, &self.codec, name)
+            .await
+            .map_err(failed)?;
+        let stored = response.kvs.first();
         if stored.map(|kv| &kv.value) != before {
             return Ok(false);
         }
 
-        let at = stored.map_or(0, |kv| kv.mod_revision);
-        swap(&self.channel, &self.codec, name, value, at)
+        let mod_revision = stored.map_or(0, |kv| kv.mod_revision);
+        swap(&self.channel, &self.codec, name, value, mod_revision)
             .await
             .map_err(failed)
     }
@@ -78,7 +82,7 @@ fn failed(error: CallError) -> anyhow::Error {
     anyhow!("cannot use etcd (--datastore-endpoint): {error}")
 }
 
-pub(super) async fn read_op(
+pub(super) async fn read_value(
     channel: &Channel,
     codec: &Codec,
     name: &str,
@@ -96,13 +100,13 @@ pub(super) async fn swap(
     codec: &Codec,
     name: &str,
     value: Bytes,
-    at: i64,
+    mod_revision: i64,
 ) -> Result<bool, CallError> {
     let key = codec.value_key(name);
     let compare = Compare {
         target: TARGET_MOD,
         key: key.clone(),
-        mod_revision: Some(at),
+        mod_revision: Some(mod_revision),
         ..Compare::default()
     };
     let request = TxnRequest {
@@ -111,6 +115,6 @@ pub(super) async fn swap(
         failure: Vec::new(),
     };
 
-    let answer: TxnResponse = channel.call("/etcdserverpb.KV/Txn", &request).await?;
-    Ok(answer.succeeded)
+    let response: TxnResponse = channel.call("/etcdserverpb.KV/Txn", &request).await?;
+    Ok(response.succeeded)
 }

@@ -26,7 +26,7 @@ use crate::key::Collection;
 use crate::memory::Shared;
 use crate::value::Entry;
 
-const PAGE: i64 = 1000;
+const PAGE_SIZE: i64 = 1000;
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// How long a watch may be idle before a progress request is sent, and the timeout of that request.
@@ -55,49 +55,49 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
         entries: (0..codec.collections()).map(|_| BTreeMap::new()).collect(),
     };
     // etcd's revision of the list, without the offset; 0 before the first response.
-    let mut at = 0;
+    let mut list_revision = 0;
     loop {
         let request = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),
-            limit: PAGE,
-            revision: at,
+            limit: PAGE_SIZE,
+            revision: list_revision,
             ..RangeRequest::default()
         };
-        let answer: RangeResponse = match channel.call("/etcdserverpb.KV/Range", &request).await {
+        let response: RangeResponse = match channel.call("/etcdserverpb.KV/Range", &request).await {
             // Start again if etcd compacted the revision in the meantime.
             Err(CallError::Refused {
                 code: OUT_OF_RANGE, ..
-            }) if at > 0 => {
-                key = codec.objects().0;
-                at = 0;
+            }) if list_revision > 0 => {
+                (key, _) = codec.objects();
+                list_revision = 0;
                 listed.entries.iter_mut().for_each(BTreeMap::clear);
                 continue;
             }
             result => result.map_err(open_error)?,
         };
 
-        if at == 0 {
-            at = answer.header.map_or(0, |h| h.revision);
-            listed.revision = codec.revisions.seen(at);
+        if list_revision == 0 {
+            list_revision = response.header.map_or(0, |h| h.revision);
+            listed.revision = codec.revisions.to_client(list_revision);
         }
-        for kv in &answer.kvs {
-            take(codec, kv, &mut listed)?;
+        for kv in &response.kvs {
+            add_to_list(codec, kv, &mut listed)?;
         }
 
-        match answer.kvs.last() {
-            Some(last) if answer.more => key = [last.key.as_ref(), &[0]].concat().into(),
+        match response.kvs.last() {
+            Some(last) if response.more => key = [last.key.as_ref(), &[0]].concat().into(),
             _ => return Ok(listed),
         }
     }
 }
 
-fn take(codec: &Codec, kv: &KeyValue, listed: &mut InitialList) -> Result<(), OpenError> {
-    let Some((collection, path)) = codec.place(&kv.key) else {
+fn add_to_list(codec: &Codec, kv: &KeyValue, listed: &mut InitialList) -> Result<(), OpenError> {
+    let Some((collection, path)) = codec.parse_key(&kv.key) else {
         return Ok(());
     };
 
-    let revision = codec.revisions.seen(kv.mod_revision);
+    let revision = codec.revisions.to_client(kv.mod_revision);
     let value = codec.decode(&kv.key, &kv.value, revision).map_err(|error| {
         let what = String::from_utf8_lossy(&kv.key).into_owned();
         match error {
@@ -128,33 +128,48 @@ impl From<CallError> for WatchEnd {
 
 /// The deadlines of a watch.
 struct WatchDeadlines {
-    /// When the watch has been silent for too long, and whether a progress request was sent.
-    quiet: Instant,
-    asked: bool,
-    /// A revision that the watch lacks, and the deadline for it.
-    behind: Option<(u64, Instant)>,
+    /// When the watch has been idle for too long.
+    idle: Instant,
+    is_progress_requested: bool,
+    lag: Option<Lag>,
+}
+
+/// A revision that the watch has yet to reach.
+#[derive(Clone, Copy)]
+struct Lag {
+    revision: u64,
+    deadline: Instant,
+}
+
+impl Lag {
+    fn new(revision: u64) -> Self {
+        Self {
+            revision,
+            deadline: Instant::now() + LAG_MAX,
+        }
+    }
 }
 
 impl WatchDeadlines {
     fn new() -> Self {
         Self {
-            quiet: Instant::now() + IDLE_TIMEOUT,
-            asked: false,
-            behind: None,
+            idle: Instant::now() + IDLE_TIMEOUT,
+            is_progress_requested: false,
+            lag: None,
         }
     }
 
     /// Resets the deadlines after a response. Memory is at `revision`, and should reach `wanted`.
     fn renew(&mut self, revision: u64, wanted: u64) {
-        self.quiet = Instant::now() + IDLE_TIMEOUT;
-        self.asked = false;
-        if self.behind.is_some_and(|(awaited, _)| awaited <= revision) {
-            self.behind = (wanted > revision).then(|| (wanted, Instant::now() + LAG_MAX));
+        self.idle = Instant::now() + IDLE_TIMEOUT;
+        self.is_progress_requested = false;
+        if self.lag.is_some_and(|lag| lag.revision <= revision) {
+            self.lag = (wanted > revision).then(|| Lag::new(wanted));
         }
     }
 
-    fn until(&self) -> Instant {
-        self.behind.map_or(self.quiet, |(_, until)| until.min(self.quiet))
+    fn earliest(&self) -> Instant {
+        self.lag.map_or(self.idle, |lag| lag.deadline.min(self.idle))
     }
 }
 
@@ -169,13 +184,13 @@ pub(crate) struct EtcdWatcher {
 
 impl EtcdWatcher {
     pub(crate) async fn run(mut self) {
-        let mut wait = RETRY_FIRST;
+        let mut delay = RETRY_FIRST;
         let mut is_reported = false;
         loop {
             let before = self.shared.read().revision;
             let ended = self.follow(&mut is_reported).await;
             if self.shared.read().revision > before {
-                wait = RETRY_FIRST;
+                delay = RETRY_FIRST;
             }
 
             let why = match ended {
@@ -200,8 +215,8 @@ impl EtcdWatcher {
                 );
                 is_reported = true;
             }
-            sleep(wait).await;
-            wait = (wait * 2).min(RETRY_MAX);
+            sleep(delay).await;
+            delay = (delay * 2).min(RETRY_MAX);
         }
     }
 
@@ -220,15 +235,15 @@ impl EtcdWatcher {
 
         let opened = self.channel.stream("/etcdserverpb.Watch/Watch", &create).await;
         // The stream lasts as long as its request body.
-        let (requests, mut answers) = match opened {
+        let (requests, mut responses) = match opened {
             Ok(opened) => opened,
             Err(error) => return error.into(),
         };
 
-        let ended = self.read(position, &requests, &mut answers, is_reported).await;
+        let ended = self.read(position, &requests, &mut responses, is_reported).await;
         if matches!(ended, WatchEnd::Broken(_)) {
             // Watch another member next, as this one may be disconnected or lag behind.
-            self.channel.leave(answers.connection()).await;
+            self.channel.abandon(responses.connection()).await;
         }
         ended
     }
@@ -237,31 +252,33 @@ impl EtcdWatcher {
         &mut self,
         position: u64,
         requests: &mpsc::Sender<Bytes>,
-        answers: &mut Stream,
+        responses: &mut Stream,
         is_reported: &mut bool,
     ) -> WatchEnd {
         let mut deadlines = WatchDeadlines::new();
         loop {
             // `next` keeps partial data when it is dropped.
-            let answer: Result<Option<WatchResponse>, _> = tokio::select! {
-                answer = answers.next() => answer,
+            let response: Result<Option<WatchResponse>, _> = tokio::select! {
+                response = responses.next() => response,
                 changed = self.progress.changed() => {
                     if changed.is_err() {
                         return WatchEnd::Broken("the store is closed".to_string());
                     }
                     let wanted = *self.progress.borrow_and_update();
-                    deadlines.behind.get_or_insert((wanted, Instant::now() + LAG_MAX));
+                    deadlines.lag.get_or_insert(Lag::new(wanted));
                     self.tick();
                     continue;
                 }
-                () = sleep_until(deadlines.until()) => {
-                    if deadlines.behind.is_some_and(|(_, until)| until <= Instant::now()) {
+                () = sleep_until(deadlines.earliest()) => {
+                    if deadlines.lag.is_some_and(|lag| lag.deadline <= Instant::now()) {
                         return WatchEnd::Broken("the watched member lags behind the others".to_string());
                     }
-                    if std::mem::replace(&mut deadlines.asked, true) {
+                    if deadlines.is_progress_requested {
                         return WatchEnd::Broken("the watch timed out".to_string());
                     }
-                    deadlines.quiet = Instant::now() + IDLE_TIMEOUT;
+
+                    deadlines.is_progress_requested = true;
+                    deadlines.idle = Instant::now() + IDLE_TIMEOUT;
                     let progress = WatchRequest {
                         progress: Some(WatchProgressRequest {}),
                         ..WatchRequest::default()
@@ -271,33 +288,34 @@ impl EtcdWatcher {
                 }
             };
 
-            match answer {
+            match response {
                 Err(error) => return error.into(),
                 Ok(None) => return WatchEnd::Broken("the watch was closed".to_string()),
-                Ok(Some(answer)) if answer.compact_revision > 0 => return WatchEnd::Compacted,
-                Ok(Some(answer)) if answer.canceled => return WatchEnd::Broken(answer.cancel_reason),
-                Ok(Some(answer)) => {
-                    if answer.created && self.codec.revisions.of_header(answer.header) < position {
+                Ok(Some(response)) if response.compact_revision > 0 => return WatchEnd::Compacted,
+                Ok(Some(response)) if response.canceled => return WatchEnd::Broken(response.cancel_reason),
+                Ok(Some(response)) => {
+                    if response.created && self.codec.revisions.of_header(response.header) < position {
                         tracing::error!("etcd's revision went backwards: was it restored from a backup?");
                         return WatchEnd::Compacted;
                     }
 
-                    if std::mem::take(is_reported) {
+                    if *is_reported {
+                        *is_reported = false;
                         tracing::info!("etcd is reachable again");
                     }
-                    self.take(answer);
+                    self.apply(response);
                     deadlines.renew(self.shared.read().revision, *self.progress.borrow());
                 }
             }
         }
     }
 
-    fn take(&self, answer: WatchResponse) {
-        let mut changes = Vec::with_capacity(answer.events.len());
+    fn apply(&self, response: WatchResponse) {
+        let mut changes = Vec::with_capacity(response.events.len());
         let mut last = 0;
-        for event in answer.events {
+        for event in response.events {
             let Some(kv) = event.kv else { continue };
-            last = last.max(self.codec.revisions.seen(kv.mod_revision));
+            last = last.max(self.codec.revisions.to_client(kv.mod_revision));
             if let Some(change) = self.change(&kv, event.kind == DELETED, event.prev_kv.as_ref()) {
                 changes.push(change);
             }
@@ -309,7 +327,7 @@ impl EtcdWatcher {
     }
 
     /// Writes a value that this watch will see after all earlier changes. etcd's own `WatchProgressRequest`
-    /// is no alternative: before 3.4.25 and 3.5.8, its answer may overtake events (etcd issue 15220).
+    /// is no alternative: before 3.4.25 and 3.5.8, its response may overtake events (etcd issue 15220).
     fn tick(&self) {
         let channel = self.channel.clone();
         let put = PutRequest {
@@ -330,8 +348,8 @@ impl EtcdWatcher {
     }
 
     fn change(&self, kv: &KeyValue, deleted: bool, before: Option<&KeyValue>) -> Option<(Collection, Event)> {
-        let (collection, path) = self.codec.place(&kv.key)?;
-        let revision = self.codec.revisions.seen(kv.mod_revision);
+        let (collection, path) = self.codec.parse_key(&kv.key)?;
+        let revision = self.codec.revisions.to_client(kv.mod_revision);
         let stored = if deleted {
             before.map(|kv| &kv.value)
         } else {

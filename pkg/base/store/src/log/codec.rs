@@ -184,7 +184,10 @@ fn message_checksum(fields: &[u8], body: &[u8]) -> u32 {
 pub(crate) fn decode_blob(file: &[u8]) -> Option<&[u8]> {
     let (checksum, rest) = file.split_first_chunk()?;
     let body = rest.get(1..)?;
-    (u32::from_le_bytes(*checksum) == crc32fast::hash(rest)).then_some(body)
+    if u32::from_le_bytes(*checksum) != crc32fast::hash(rest) {
+        return None;
+    }
+    Some(body)
 }
 
 pub(crate) fn encode_blob(kind: Kind, body: &[u8]) -> Vec<u8> {

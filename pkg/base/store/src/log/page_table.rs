@@ -1,8 +1,8 @@
 //! Computes the page table as sled's recovery does (`pagecache/snapshot.rs`, `iterator.rs`), without writing
 //! anything.
 //!
-//! It must stop and skip exactly where sled does: the result says what would remain after sled has opened the
-//! files.
+//! It must stop and skip exactly where sled does, because the result predicts what would remain after sled
+//! has opened the files.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -94,7 +94,8 @@ impl PageTable {
         for (header, offset) in files.segment_headers()? {
             if header.lsn >= first {
                 stable = stable.max(header.stable);
-                if segments.insert(header.lsn, offset).is_some() {
+                let duplicate = segments.insert(header.lsn, offset);
+                if duplicate.is_some() {
                     return Err(damaged("a segment of the log exists twice"));
                 }
             }
@@ -151,8 +152,12 @@ impl PageTable {
             // The page's earlier messages were in a segment that has been reused. A later message replaces
             // it.
             (Kind::Link | Kind::BlobLink, _) => {}
-            (Kind::Free, _) => _ = self.pages.insert(page, Page::Free(pointer)),
-            _ => _ = self.pages.insert(page, Page::Present(vec![pointer])),
+            (Kind::Free, _) => {
+                self.pages.insert(page, Page::Free(pointer));
+            }
+            _ => {
+                self.pages.insert(page, Page::Present(vec![pointer]));
+            }
         }
     }
 
@@ -262,8 +267,11 @@ impl Pass<'_> {
             }
 
             let message = Message::decode(&bytes[at..]);
-            let long = message.map(|m| m.len()).filter(|len| *len > READ_AHEAD);
-            let is_truncated = offset + (at + long.unwrap_or(0)) as u64 > self.files.len;
+            let required_len = match message {
+                Some(message) if message.len() > READ_AHEAD => message.len(),
+                _ => 0,
+            };
+            let is_truncated = offset + (at + required_len) as u64 > self.files.len;
             if self.is_beyond(lsn) || is_truncated {
                 return Ok(false);
             }

@@ -16,8 +16,8 @@ use super::{LogFiles, Lsn, PageId};
 
 /// The unit in which a disk fails to read.
 const BLOCK_LEN: usize = 4096;
-/// Larger damage looks like one flipped bit with a probability of the number of bits in 2^32: below 1% at
-/// this length.
+/// The maximum length at which a bit is corrected. Wider damage is mistaken for one flipped bit with a
+/// probability of the number of bits divided by 2^32, which is below 1% at this length.
 const CORRECTED_LEN_MAX: usize = 4 << 20;
 /// The generator polynomial of CRC-32, with its bits reversed.
 const POLYNOMIAL: u32 = 0xEDB8_8320;
@@ -80,7 +80,10 @@ fn intact_message(bytes: &[u8]) -> Option<(Message<'_>, Lsn)> {
     }
 
     let start = Lsn::try_from(message.segment).ok()?.checked_mul(SEGMENT_LSNS)?;
-    (start < Lsn::MAX / 2).then_some((message, start))
+    if start >= Lsn::MAX / 2 {
+        return None;
+    }
+    Some((message, start))
 }
 
 fn scan_segment(mut bytes: Vec<u8>, messages: &mut BTreeMap<Lsn, Scanned>) {
@@ -89,9 +92,12 @@ fn scan_segment(mut bytes: Vec<u8>, messages: &mut BTreeMap<Lsn, Scanned>) {
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     let mut at = SEGMENT_HEADER_LEN;
     while at <= MESSAGE_START_MAX.min(used) {
-        let is_corrected = expected
-            .take()
-            .is_some_and(|segment| correct_message(&mut bytes[at..], segment));
+        let is_corrected = match expected {
+            Some(segment) => correct_message(&mut bytes[at..], segment),
+            None => false,
+        };
+        expected = None;
+
         let Some((message, start)) = intact_message(&bytes[at..]) else {
             at += 1;
             continue;
@@ -151,7 +157,7 @@ pub(crate) fn read_blob(files: &LogFiles, number: Lsn) -> Option<(Vec<u8>, bool)
 
     let (checksum, rest) = file.split_first_chunk_mut()?;
     let syndrome = u32::from_le_bytes(*checksum) ^ crc32fast::hash(rest);
-    // Otherwise the bit is in the checksum itself.
+    // A syndrome with a single bit means that the flipped bit is in the checksum itself.
     if !syndrome.is_power_of_two() {
         let (index, mask) = flipped_bit(syndrome, rest.len())?;
         rest[index] ^= mask;

@@ -25,12 +25,11 @@ pub(crate) fn records(files: &LogFiles, table: &PageTable) -> Result<Records, Re
 
         while let Some(page) = next {
             let node = tree.node(page)?;
-            if node.low != low || node.next.is_none() != node.high.is_empty() {
+            let is_linked_correctly = node.low == low && node.next.is_none() == node.high.is_empty();
+            if !is_linked_correctly || lows.contains_key(&page) {
                 return Err(inconsistent(page));
             }
-            if lows.insert(page, node.low).is_some() {
-                return Err(inconsistent(page));
-            }
+            lows.insert(page, node.low);
 
             match node.items {
                 Items::Leaf(items) => records.extend(items),

@@ -3,8 +3,8 @@
 //! The result has the last readable version of each object ([`replay`]). If it matches the checksum of the
 //! last acknowledged batch, nothing is lost. Otherwise every object that may differ from its acknowledged
 //! state is reported, and so is every range of names from which objects may be missing. The report errs on
-//! the side of listing too much: a segment that sled has reused cannot be told from one that the disk has
-//! lost.
+//! the side of listing too much: a segment that sled has reused is indistinguishable from one that the disk
+//! has lost.
 
 mod replay;
 
@@ -61,21 +61,21 @@ pub enum Problem {
     Corrected { path: String },
 }
 
-/// Reads what remains of the store in a directory. `look` validates each object and returns its problem, such
+/// Reads what remains of the store in a directory. `validate` returns the problem of an invalid object, such
 /// as a name that differs from its path.
 pub fn salvage(
     dir: &Path,
     specs: &[CollectionSpec],
     keyring: Option<&Keyring>,
-    look: impl Fn(&str, &str, &Entry) -> Result<(), String>,
+    validate: impl Fn(&str, &str, &Entry) -> Result<(), String>,
 ) -> Result<Salvaged, OpenError> {
     let _lock = directory::lock_for_reading(dir)?;
     let checker = Checker {
         specs,
         keyring,
-        look: &look,
+        validate: &validate,
     };
-    let replayed = read(dir, &|key, record| checker.fits(key, record))?;
+    let replayed = read(dir, &|key, record| checker.is_plausible(key, record))?;
 
     let mut findings = Vec::new();
     for spec in specs.iter().filter(|spec| !spec.volatile) {
@@ -121,13 +121,13 @@ pub fn salvage(
 }
 
 /// The caller's validation of an object, by its collection and path.
-type Look<'a> = &'a dyn Fn(&str, &str, &Entry) -> Result<(), String>;
+type Validator<'a> = &'a dyn Fn(&str, &str, &Entry) -> Result<(), String>;
 
 /// Validates the records that the replay finds.
 struct Checker<'a> {
     specs: &'a [CollectionSpec],
     keyring: Option<&'a Keyring>,
-    look: Look<'a>,
+    validate: Validator<'a>,
 }
 
 impl Checker<'_> {
@@ -138,7 +138,7 @@ impl Checker<'_> {
     /// Why an object is unusable, if it is.
     fn defect(&self, collection: &str, path: &str, record: &Record) -> Option<String> {
         match decrypt(self.keyring, collection, path, record) {
-            Ok(entry) => (self.look)(collection, path, &entry).err(),
+            Ok(entry) => (self.validate)(collection, path, &entry).err(),
             Err(DecryptError::Unknown(id)) => {
                 Some(format!("its encryption key (fingerprint {id}) is missing"))
             }
@@ -147,7 +147,7 @@ impl Checker<'_> {
     }
 
     /// Whether a record can be the value of a key.
-    fn fits(&self, key: &[u8], record: &Record) -> bool {
+    fn is_plausible(&self, key: &[u8], record: &Record) -> bool {
         match RecordKey::parse(key) {
             Some(RecordKey::Object { collection, path }) => {
                 self.spec(collection).is_some()
@@ -171,7 +171,7 @@ fn is_metadata(key: &[u8]) -> bool {
     matches!(RecordKey::parse(key), Some(RecordKey::Limit | RecordKey::Head))
 }
 
-fn read(dir: &Path, fits: replay::Fits<'_>) -> Result<Replayed, OpenError> {
+fn read(dir: &Path, is_plausible: replay::PlausibilityCheck<'_>) -> Result<Replayed, OpenError> {
     directory::drop_cache(dir, Access::Read)?;
     let acknowledged = commit_marker::acknowledged(dir).ok().flatten();
     if acknowledged.is_some()
@@ -184,25 +184,25 @@ fn read(dir: &Path, fits: replay::Fits<'_>) -> Result<Replayed, OpenError> {
             .collect();
         return Ok(Replayed {
             versions,
-            doubts: BTreeMap::new(),
+            uncertain_ranges: BTreeMap::new(),
             has_last_batch: true,
         });
     }
 
     let files = LogFiles::open(dir).map_err(|source| io(dir, source))?;
-    let mut replayed = replay::replay(&files, acknowledged, fits);
+    let mut replayed = replay::replay(&files, acknowledged, is_plausible);
     let totals = replayed.totals();
 
     if let Some(head) = replayed.last_head()
         && head.count == totals.count
-        && head.marks == Some(totals.marks)
+        && head.checksum == Some(totals.checksum)
     {
-        replayed.doubts.clear();
+        replayed.uncertain_ranges.clear();
         for version in replayed.versions.values_mut() {
             version.is_guessed = false;
         }
     } else if !replayed.explains_a_difference() {
-        replayed.doubts = [(Vec::new(), Some(0))].into();
+        replayed.uncertain_ranges = [(Vec::new(), Some(0))].into();
     }
 
     Ok(replayed)
@@ -230,18 +230,20 @@ impl Replayed {
     }
 
     fn explains_a_difference(&self) -> bool {
-        self.doubts.values().any(Option::is_some)
+        self.uncertain_ranges.values().any(Option::is_some)
     }
 
-    fn doubt(&self, key: &[u8]) -> Option<Lsn> {
-        *self.doubts.range(..=key.to_vec()).next_back()?.1
+    /// The LSN from which changes of a key may be missing.
+    fn uncertain_since(&self, key: &[u8]) -> Option<Lsn> {
+        *self.uncertain_ranges.range(..=key.to_vec()).next_back()?.1
     }
 
     /// Whether a collection may have changed from this LSN on.
     fn may_have_changed(&self, collection: &str, since: Lsn) -> bool {
         let key = last_change_key(collection);
         let last_change = self.versions.get(&key);
-        self.doubt(&key).is_some() || last_change.is_some_and(|change| change.written_before > since)
+        self.uncertain_since(&key).is_some()
+            || last_change.is_some_and(|change| change.written_before > since)
     }
 
     fn problem(
@@ -251,13 +253,13 @@ impl Replayed {
         version: &Version,
         defect: Option<String>,
     ) -> Option<Problem> {
-        let doubt = self.doubt(&object_key(collection, path));
-        let is_in_doubt = doubt.is_some_and(|since| self.may_have_changed(collection, since));
+        let uncertain_since = self.uncertain_since(&object_key(collection, path));
+        let is_uncertain = uncertain_since.is_some_and(|since| self.may_have_changed(collection, since));
         let path = path.to_string();
 
         if let Some(why) = defect {
             Some(Problem::Unusable { path, why })
-        } else if is_in_doubt || version.is_guessed {
+        } else if is_uncertain || version.is_guessed {
             let revision = version.record.number;
             Some(Problem::Unconfirmed { path, revision })
         } else if version.is_corrected {
@@ -270,15 +272,18 @@ impl Replayed {
     /// The ranges of a collection from which objects may be missing.
     fn incomplete(&self, collection: &str) -> Vec<Problem> {
         let prefix = object_key(collection, "");
-        let bounds = self.doubts.range(prefix.clone()..).map_while(|(key, doubt)| {
-            let path = key.strip_prefix(&prefix[..])?;
-            Some((Some(String::from_utf8_lossy(path).into_owned()), *doubt))
-        });
+        let bounds = self
+            .uncertain_ranges
+            .range(prefix.clone()..)
+            .map_while(|(key, uncertain_since)| {
+                let path = key.strip_prefix(&prefix[..])?;
+                Some((Some(String::from_utf8_lossy(path).into_owned()), *uncertain_since))
+            });
 
         let mut problems = Vec::new();
         let mut open = None;
-        for (path, doubt) in std::iter::once((None, self.doubt(&prefix))).chain(bounds) {
-            if doubt.is_some_and(|since| self.may_have_changed(collection, since)) {
+        for (path, uncertain_since) in std::iter::once((None, self.uncertain_since(&prefix))).chain(bounds) {
+            if uncertain_since.is_some_and(|since| self.may_have_changed(collection, since)) {
                 open.get_or_insert(path);
             } else if let Some(from) = open.take() {
                 problems.push(Problem::Incomplete { from, to: path });

@@ -15,13 +15,13 @@ use crate::log::scan::{self, Scan, Scanned};
 use crate::log::{LogFiles, Lsn, PageId, Record};
 
 /// Whether a record can be the value of a key.
-pub(super) type Fits<'a> = &'a dyn Fn(&[u8], &Record) -> bool;
+pub(super) type PlausibilityCheck<'a> = &'a dyn Fn(&[u8], &Record) -> bool;
 
 #[derive(Debug)]
 pub(super) struct Replayed {
     pub(super) versions: BTreeMap<Vec<u8>, Version>,
     /// Ranges of keys by their first key, each with the LSN from which changes of it may be missing.
-    pub(super) doubts: BTreeMap<Vec<u8>, Option<Lsn>>,
+    pub(super) uncertain_ranges: BTreeMap<Vec<u8>, Option<Lsn>>,
     /// Whether the log reaches the last acknowledged batch.
     pub(super) has_last_batch: bool,
 }
@@ -70,7 +70,7 @@ struct PageState {
 
 struct Replay<'a> {
     scan: &'a Scan,
-    fits: Fits<'a>,
+    is_plausible: PlausibilityCheck<'a>,
     saved: PageTable,
     batches: Vec<Lsn>,
     versions: BTreeMap<Vec<u8>, Version>,
@@ -79,7 +79,11 @@ struct Replay<'a> {
 }
 
 /// `acknowledged` is the number of the last acknowledged batch, if it is known.
-pub(super) fn replay(files: &LogFiles, acknowledged: Option<u64>, fits: Fits<'_>) -> Replayed {
+pub(super) fn replay(
+    files: &LogFiles,
+    acknowledged: Option<u64>,
+    is_plausible: PlausibilityCheck<'_>,
+) -> Replayed {
     let scan = scan::scan(files);
     let batches = scan
         .messages
@@ -89,7 +93,7 @@ pub(super) fn replay(files: &LogFiles, acknowledged: Option<u64>, fits: Fits<'_>
         .collect();
     let mut replay = Replay {
         scan: &scan,
-        fits,
+        is_plausible,
         saved: PageTable::saved(files).unwrap_or_default(),
         batches,
         versions: BTreeMap::new(),
@@ -106,7 +110,7 @@ pub(super) fn replay(files: &LogFiles, acknowledged: Option<u64>, fits: Fits<'_>
             }
             is_torn = true;
         }
-        if replay.message(files, *lsn, message).is_none() {
+        if replay.apply_message(files, *lsn, message).is_none() {
             let page = replay.pages.entry(message.page).or_default();
             page.lost.get_or_insert(*lsn);
         }
@@ -114,12 +118,12 @@ pub(super) fn replay(files: &LogFiles, acknowledged: Option<u64>, fits: Fits<'_>
 
     let has_last_batch = replay.has_batch(acknowledged);
     let lost_end = (is_torn || !has_last_batch).then_some(scan.end);
-    let doubts = replay.origins.iter().map(|(low, origin)| {
-        let doubt = origin.map_or(Some(0), |origin| replay.doubt(origin).or(lost_end));
-        (low.clone(), doubt)
+    let uncertain_ranges = replay.origins.iter().map(|(low, origin)| {
+        let uncertain_since = origin.map_or(Some(0), |origin| replay.uncertain_since(origin).or(lost_end));
+        (low.clone(), uncertain_since)
     });
     Replayed {
-        doubts: doubts.collect(),
+        uncertain_ranges: uncertain_ranges.collect(),
         versions: replay.versions,
         has_last_batch,
     }
@@ -131,12 +135,13 @@ impl Replay<'_> {
         number.is_some() && head.and_then(|head| head.batch) >= number
     }
 
-    /// `None` if the message changes its page, but cannot be applied.
-    fn message(&mut self, files: &LogFiles, lsn: Lsn, message: &Scanned) -> Option<()> {
+    /// Returns `None` if the message changes its page, but cannot be applied.
+    fn apply_message(&mut self, files: &LogFiles, lsn: Lsn, message: &Scanned) -> Option<()> {
         let blob;
         let (body, is_corrected) = if message.kind.is_blob() {
             blob = scan::read_blob(files, Decoder(&message.body).lsn()?)?;
-            (&blob.0, blob.1)
+            let (body, is_corrected) = &blob;
+            (body, *is_corrected)
         } else {
             (&message.body, message.is_corrected)
         };
@@ -146,8 +151,8 @@ impl Replay<'_> {
             lsn,
         };
         match message.kind {
-            Kind::Node | Kind::BlobNode => self.node(origin, Node::decode(body)?, is_corrected),
-            Kind::Link | Kind::BlobLink => self.link(origin, Link::decode(body)?, is_corrected)?,
+            Kind::Node | Kind::BlobNode => self.apply_node(origin, Node::decode(body)?, is_corrected),
+            Kind::Link | Kind::BlobLink => self.apply_link(origin, Link::decode(body)?, is_corrected)?,
             Kind::Free => {
                 let state = PageState {
                     replaced: lsn,
@@ -160,7 +165,7 @@ impl Replay<'_> {
         Some(())
     }
 
-    fn node(&mut self, origin: Origin, node: Node, is_corrected: bool) {
+    fn apply_node(&mut self, origin: Origin, node: Node, is_corrected: bool) {
         let records = match node.items {
             // The node's sibling takes over its range.
             _ if node.is_merging => return,
@@ -202,10 +207,11 @@ impl Replay<'_> {
         self.pages.insert(origin.page, state);
     }
 
-    fn link(&mut self, origin: Origin, link: Link<'_>, is_corrected: bool) -> Option<()> {
+    fn apply_link(&mut self, origin: Origin, link: Link<'_>, is_corrected: bool) -> Option<()> {
         match link {
             Link::Set(suffix, record) => {
-                let (key, is_guessed) = self.complete_key(origin, suffix, |key| (self.fits)(key, &record))?;
+                let (key, is_guessed) =
+                    self.complete_key(origin, suffix, |key| (self.is_plausible)(key, &record))?;
                 let mut version = self.version(origin.lsn, record, is_corrected);
                 version.is_guessed = is_guessed;
                 self.versions.insert(key, version);
@@ -263,7 +269,7 @@ impl Replay<'_> {
 
     /// Whether no change of a range can be missing up to and including `lsn`.
     fn is_intact(&self, origin: Origin, lsn: Lsn) -> bool {
-        self.doubt(origin).is_none_or(|since| since > lsn)
+        self.uncertain_since(origin).is_none_or(|since| since > lsn)
     }
 
     fn origin_of(&self, key: &[u8]) -> Option<Origin> {
@@ -287,7 +293,7 @@ impl Replay<'_> {
     }
 
     /// The LSN from which changes of a range may be missing.
-    fn doubt(&self, origin: Origin) -> Option<Lsn> {
+    fn uncertain_since(&self, origin: Origin) -> Option<Lsn> {
         let page = self
             .pages
             .get(&origin.page)
