@@ -57,7 +57,7 @@ impl Address {
         }
     }
 
-    /// `None` if no process of this user listens.
+    /// Returns `None` if no process of this user is listening.
     pub(crate) fn connect(&self) -> Option<UnixStream> {
         let stream = match self {
             Self::Abstract(name) => UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).ok()?),

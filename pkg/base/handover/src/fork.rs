@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use nix::unistd::ForkResult;
 
 use crate::keeper::Keeper;
-use crate::threads::Thread;
+use crate::threads::{Priority, Thread};
 
 /// How long the parts may take to pause, including their blocking tasks. Their clients wait meanwhile.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,9 +34,10 @@ pub enum Forked {
 
 impl Keeper {
     /// Waits until all threads except those of the parts have exited, and then [forks](Self::fork). The parts
-    /// serve meanwhile, and also after an error. `None` if they have finished, so that no keeper is needed.
+    /// serve meanwhile, and also after an error. Returns `None` if they have finished, so that no keeper is
+    /// needed.
     ///
-    /// `around` ends the threads whose names are in `ended_by_around`.
+    /// `around` wraps the fork, and must first stop the threads whose names are in `ended_by_around`.
     pub fn fork_before(
         &self,
         deadline: Instant,
@@ -64,12 +65,15 @@ impl Keeper {
 
     /// Moves the threads of all parts to a child process. After an error they continue in this one.
     ///
-    /// It fails if the process has any other thread. `around` calls its argument to fork, and can end a last
+    /// Fails if the process has any other thread. `around` calls its argument to fork, and can stop one last
     /// thread before that.
     pub fn fork(&self, around: impl FnOnce(Fork) -> io::Result<ForkResult>) -> io::Result<Forked> {
-        let (mut is_ready, in_child) = io::pipe()?;
+        // The child closes its end of the pipe once it is ready.
+        let (mut ready_reader, ready_writer) = io::pipe()?;
         let threads = self.0.threads.lock().clone();
-        let (urgent, others): (Vec<_>, Vec<_>) = threads.into_iter().partition(|thread| thread.is_urgent);
+        let (urgent, others): (Vec<_>, Vec<_>) = threads
+            .into_iter()
+            .partition(|thread| thread.priority == Priority::Urgent);
 
         let forked = pause(&others)
             .and_then(|()| pause(&urgent))
@@ -78,13 +82,13 @@ impl Keeper {
             // Dropping a socket would remove it from the epoll instance, which the child shares.
             self.0.threads.lock().clear();
             std::mem::forget((urgent, others));
-            drop(in_child);
-            _ = is_ready.read(&mut [0]);
+            drop(ready_writer);
+            _ = ready_reader.read(&mut [0]);
             return Ok(Forked::Parent);
         }
 
         if forked.is_ok() {
-            // The parts can serve without this.
+            // Best effort: the parts can serve even if this fails.
             _ = svcnet_netlink::descriptors::release_locks_and_listeners(&self.0.retained.lock());
             self.detach();
         }

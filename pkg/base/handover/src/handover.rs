@@ -17,6 +17,7 @@ use crate::address::{self, Address};
 use crate::part::{FINAL_DRAIN_MAX, Part, PartId, Release, State};
 use crate::shared::{Shared, Timeouts};
 use crate::terminate::kill_keepers;
+use crate::threads::Priority;
 use crate::transfer;
 
 /// How often sockets are requested if the previous process stops waiting for the acknowledgement.
@@ -32,8 +33,16 @@ pub struct Handover {
 /// The sockets of the previous process. Unclaimed sockets are closed on drop.
 #[derive(Debug, Default)]
 pub struct Inherited {
-    sockets: Vec<(Type, SocketAddr, OwnedFd)>,
+    /// Sorted by address.
+    sockets: Vec<BoundSocket>,
     predecessor: Option<UnixStream>,
+}
+
+#[derive(Debug)]
+struct BoundSocket {
+    kind: Type,
+    address: SocketAddr,
+    fd: OwnedFd,
 }
 
 impl Handover {
@@ -64,9 +73,12 @@ impl Handover {
         name: &'static str,
         future: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<Handle> {
-        let is_urgent = self.state.part == PartId::Basic(Part::Announcer);
+        let priority = match self.state.part {
+            PartId::Basic(Part::Announcer) => Priority::Urgent,
+            _ => Priority::Normal,
+        };
         let tracked = Some(self.state.threads.token());
-        self.keeper.spawn(name, is_urgent, Box::pin(future), tracked)
+        self.keeper.spawn(name, priority, Box::pin(future), tracked)
     }
 
     /// Whether the previous process still serves this part.
@@ -74,8 +86,8 @@ impl Handover {
         self.address().and_then(|address| address.connect()).is_some()
     }
 
-    /// Takes over from the previous process, if there is one. Blocks for a few seconds if that hangs, and
-    /// then kills it, because its ports would stay in use.
+    /// Takes over from the previous process, if there is one. If that process hangs, this blocks for a few
+    /// seconds and then kills it, because its ports would stay in use.
     pub fn take(&self) -> Option<Inherited> {
         self.acknowledge(self.request()?)
     }
@@ -134,8 +146,8 @@ impl Handover {
         self.keeper.has_grace_period()
     }
 
-    /// Offers sockets to the next process, until that takes them or the grace period expires. If this process
-    /// has nothing to replace its predecessor with, that continues to serve.
+    /// Offers sockets until the next process takes them or the grace period expires. If this process has no
+    /// sockets to offer and its predecessor is still running, the predecessor continues to serve.
     pub fn offer(&self, sockets: &[BorrowedFd<'_>]) {
         let is_released = self.state.release.borrow().is_some();
         if is_released || !self.has_grace_period() {
@@ -178,7 +190,7 @@ impl Handover {
 
         // Set before the thread can answer a late request of this process.
         self.state.is_offered.store(true, Ordering::SeqCst);
-        let spawned = self.keeper.spawn("handover", false, offering, None);
+        let spawned = self.keeper.spawn("handover", Priority::Normal, offering, None);
         self.state.is_offered.store(spawned.is_ok(), Ordering::SeqCst);
         spawned.map(drop)
     }
@@ -244,10 +256,14 @@ impl Inherited {
                 let view = SockRef::from(&socket);
                 let kind = view.r#type().ok()?;
                 let address = view.local_addr().ok()?.as_socket()?;
-                Some((kind, address, socket))
+                Some(BoundSocket {
+                    kind,
+                    address,
+                    fd: socket,
+                })
             })
             .collect();
-        sockets.compact_sort_by_key(|(_, address, _)| *address);
+        sockets.compact_sort_by_key(|socket| socket.address);
 
         Self {
             sockets,
@@ -257,20 +273,20 @@ impl Inherited {
 
     /// The addresses of the sockets that have not been claimed.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        self.sockets.iter().map(|(_, address, _)| *address)
+        self.sockets.iter().map(|socket| socket.address)
     }
 
     pub(crate) fn sockets(&self) -> impl Iterator<Item = &OwnedFd> {
-        self.sockets.iter().map(|(.., socket)| socket)
+        self.sockets.iter().map(|socket| &socket.fd)
     }
 
     /// Removes the sockets of a type that are bound to an address. There are several with `SO_REUSEPORT`.
     pub fn claim(&mut self, kind: Type, address: SocketAddr) -> Vec<OwnedFd> {
-        let start = self.sockets.partition_point(|(_, bound, _)| *bound < address);
-        let end = self.sockets.partition_point(|(_, bound, _)| *bound <= address);
+        let start = self.sockets.partition_point(|socket| socket.address < address);
+        let end = self.sockets.partition_point(|socket| socket.address <= address);
         self.sockets
-            .extract_if(start..end, |(found, ..)| *found == kind)
-            .map(|(.., socket)| socket)
+            .extract_if(start..end, |socket| socket.kind == kind)
+            .map(|socket| socket.fd)
             .collect()
     }
 

@@ -1,4 +1,4 @@
-//! What remains of a process after its roles have stopped.
+//! The keeper: the background process that continues to serve after shutdown, until a successor takes over.
 
 use std::fs::File;
 use std::io;
@@ -104,7 +104,7 @@ impl Keeper {
             let control = control.map(address::register).transpose()?;
             let requested = async {
                 match &control {
-                    // Stays open until the process exits, for which the client waits.
+                    // The client waits for EOF, so the connection must stay open until the process exits.
                     Some(control) => std::mem::forget(terminate::accept_request(control).await),
                     None => std::future::pending().await,
                 }
@@ -138,8 +138,8 @@ impl Keeper {
     }
 }
 
-/// Replaces standard input, and output that goes to a pipe: its reader, such as a shell, waits for all
-/// writers to exit.
+/// Redirects standard input to `/dev/null`, and also any output that goes to a pipe, because the pipe's
+/// reader, such as a shell, waits for all writers to exit.
 fn release_pipes() -> io::Result<()> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
     dup2_stdin(&null)?;

@@ -7,7 +7,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The longest drain after SIGTERM to the keeper, or without one. systemd kills a service after 90 s.
+/// The maximum drain time after the keeper gets SIGTERM, or if there is no keeper. systemd kills a service
+/// after 90 s.
 pub(crate) const FINAL_DRAIN_MAX: Duration = Duration::from_secs(30);
 
 /// The work that continues between two processes.
@@ -23,7 +24,7 @@ pub enum Part {
     Lease,
 }
 
-/// Any part. [`Part`] is public and exhaustive, so it cannot list further ones.
+/// Identifies a part. [`Part`] is a released, exhaustive enum, so newer parts are added here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PartId {
     Basic(Part),
@@ -88,7 +89,10 @@ impl State {
 
     /// Releases the part. Only the first reason is recorded.
     pub(crate) fn release(&self, reason: Release) {
-        self.release
-            .send_modify(|release| _ = release.get_or_insert(reason));
+        self.release.send_modify(|release| {
+            if release.is_none() {
+                *release = Some(reason);
+            }
+        });
     }
 }

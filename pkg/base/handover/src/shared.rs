@@ -16,10 +16,10 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::address::Address;
 use crate::part::{Part, PartId, State};
-use crate::threads::Thread;
+use crate::threads::{Priority, Thread};
 
-/// How long pods are still served after the last renewal of the Lease: until it has expired and they have
-/// left their Services.
+/// How long pods are still served after the last renewal of the Lease. By then the Lease has expired, and the
+/// pods have been removed from their Services.
 const AFTER_LEASE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Shared {
     pub(crate) fn spawn(
         &self,
         name: &'static str,
-        is_urgent: bool,
+        priority: Priority,
         future: Pin<Box<dyn Future<Output = ()> + Send>>,
         tracked: Option<TaskTrackerToken>,
     ) -> io::Result<Handle> {
@@ -99,7 +99,7 @@ impl Shared {
         }
         tokens.push(self.all_threads.token());
 
-        let (thread, handle) = Thread::spawn(name, is_urgent, future, tokens)?;
+        let (thread, handle) = Thread::spawn(name, priority, future, tokens)?;
         self.threads.lock().push(thread);
         Ok(handle)
     }

@@ -19,11 +19,17 @@ const RESUME_RETRY: Duration = Duration::from_millis(10);
 /// The length to which the kernel truncates the name of a thread.
 const NAME_LENGTH_MAX: usize = 15;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Priority {
+    Normal,
+    /// The thread is paused last and resumed first, because other nodes would notice a gap.
+    Urgent,
+}
+
 /// A thread that can be paused and resumed.
 pub(crate) struct Thread {
     name: &'static str,
-    /// Whether the thread is paused last and resumed first, because other nodes would notice a gap.
-    pub(crate) is_urgent: bool,
+    pub(crate) priority: Priority,
     /// The work, while no thread runs it.
     parked: Mutex<Option<Work>>,
     must_pause: watch::Sender<bool>,
@@ -40,7 +46,7 @@ impl Thread {
     /// Starts a thread in the network namespace of the calling thread, and returns it with its runtime.
     pub(crate) fn spawn(
         name: &'static str,
-        is_urgent: bool,
+        priority: Priority,
         future: Pin<Box<dyn Future<Output = ()> + Send>>,
         tracked: Vec<TaskTrackerToken>,
     ) -> io::Result<(Arc<Self>, Handle)> {
@@ -59,7 +65,7 @@ impl Thread {
         };
         let thread = Arc::new(Self {
             name,
-            is_urgent,
+            priority,
             parked: Mutex::new(Some(work)),
             must_pause: watch::Sender::new(false),
         });
@@ -73,12 +79,12 @@ impl Thread {
         self.name.get(..NAME_LENGTH_MAX).unwrap_or(self.name) == name
     }
 
-    /// Asks the thread to exit after its current poll.
+    /// Signals the thread to exit after its current poll.
     pub(crate) fn pause(&self) {
         self.must_pause.send_replace(true);
     }
 
-    /// Withdraws the request to pause, and starts a new thread if the previous one has complied.
+    /// Cancels the request to pause, and starts a new thread if the previous one has already exited.
     pub(crate) fn resume(self: &Arc<Self>) {
         let parked = self.parked.lock();
         self.must_pause.send_replace(false);
@@ -92,7 +98,8 @@ impl Thread {
             if Instant::now() >= deadline {
                 tracing::error!(thread = self.name, %error, "cannot resume a thread: closing its connections");
                 let work = self.parked.lock().take();
-                return drop(work);
+                drop(work);
+                return;
             }
             std::thread::sleep(RESUME_RETRY);
         }
@@ -145,7 +152,7 @@ mod tests {
     use super::*;
 
     fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Arc<Thread> {
-        let (thread, _) = Thread::spawn("test", false, Box::pin(future), Vec::new()).unwrap();
+        let (thread, _) = Thread::spawn("test", Priority::Normal, Box::pin(future), Vec::new()).unwrap();
         thread
     }
 
