@@ -31,7 +31,7 @@ pub struct TokenSettings<'a> {
     pub file: Option<&'a Path>,
     /// The setting that is in effect, as in `SVCNET_TOKEN (--token)`.
     pub in_effect: Option<&'a str>,
-    /// Whether that is the key in the file.
+    /// Whether the setting in effect comes from the configuration file.
     pub is_in_file: bool,
 }
 
@@ -64,7 +64,8 @@ pub fn remove_token(
 
     let admits_others = match reach {
         Some(reach) => reach.node.is_none(),
-        // Older servers did not report it. Their own token admits any node; the others expired long ago.
+        // Older servers did not report the scope. The server's own token admits any node, and their other
+        // tokens expired long ago.
         None => id == SERVER_TOKEN_ID,
     };
     if !admits_others {

@@ -42,8 +42,8 @@ struct Joined {
     token: Option<(String, TokenReach)>,
     /// The pinned server's address. The interface that routes to it is used to reach the other nodes, unless
     /// a flag chooses another one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    beside: Option<IpAddr>,
+    #[serde(rename = "beside", default, skip_serializing_if = "Option::is_none")]
+    pinned_server: Option<IpAddr>,
 }
 
 pub struct Member {
@@ -60,47 +60,49 @@ pub async fn establish(
     address: IpAddr,
     start: &Component,
 ) -> anyhow::Result<Option<Member>> {
-    let mut before = read(&membership.facts);
+    let mut previous = read(&membership.facts);
     if !membership.kubeconfig.exists() {
-        before = None;
+        previous = None;
     }
 
     let Some(server) = &membership.server else {
-        return Ok(before.map(|joined| joined.member(None)));
+        return Ok(previous.map(|joined| joined.member(None)));
     };
 
     let host = HostId::this(Some(address));
     let Some(token) = &membership.token else {
-        let Some(joined) = before else { return Ok(None) };
+        let Some(joined) = previous else { return Ok(None) };
         return Ok(Some(membership.without_token(server, joined)?.member(None)));
     };
 
-    let is_new = before
+    let is_new = previous
         .as_ref()
         .is_none_or(|joined| joined.ca_hash != token.ca_hash());
-    let Some(joined) = before.filter(|joined| !is_new && joined.node == membership.node) else {
-        let got = until_joined(membership, server, token, &host, start).await?;
-        let member = membership.save(server, token, got)?.member(Some(token));
+    let Some(joined) = previous.filter(|joined| !is_new && joined.node == membership.node) else {
+        let response = join_with_retries(membership, server, token, &host, start).await?;
+        let member = membership.save(server, token, response)?.member(Some(token));
         return Ok(Some(Member { is_new, ..member }));
     };
 
     let has_expired = renew::has_expired(&membership.kubeconfig);
     let last_token_id = joined.token.as_ref().map_or(SERVER_TOKEN_ID, |(id, _)| id);
     if !has_expired && last_token_id == token.id() {
-        let joined = membership.follow_servers(server, joined)?;
+        let joined = membership.update_servers(server, joined)?;
         return Ok(Some(joined.member(Some(token))));
     }
 
     // A new token requests a new certificate, for example after a revocation. The old one may still work,
     // even if it has expired by this host's clock.
-    let got = if has_expired {
-        until_joined(membership, server, token, &host, start).await
+    let response = if has_expired {
+        join_with_retries(membership, server, token, &host, start).await
     } else {
         join_as(server, token, &membership.node, &host).await
     };
 
-    match got {
-        Ok(got) => Ok(Some(membership.save(server, token, got)?.member(Some(token)))),
+    match response {
+        Ok(response) => Ok(Some(
+            membership.save(server, token, response)?.member(Some(token)),
+        )),
         Err(error) => {
             let reason = reason(&error);
             tracing::warn!(
@@ -108,7 +110,7 @@ pub async fn establish(
                 "cannot join with the token; keeping the existing certificate"
             );
 
-            let joined = membership.follow_servers(server, joined)?;
+            let joined = membership.update_servers(server, joined)?;
             // The next start tries again, unless the server refused the token permanently.
             let unneeded_token = if error.is_passing() { None } else { Some(token) };
             Ok(Some(joined.member(unneeded_token)))
@@ -117,7 +119,7 @@ pub async fn establish(
 }
 
 /// Retries until the server admits the node.
-async fn until_joined(
+async fn join_with_retries(
     membership: &Membership,
     server: &str,
     token: &JoinToken,
@@ -127,7 +129,7 @@ async fn until_joined(
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
         match join_as(server, token, &membership.node, host).await {
-            Ok(got) => return Ok(got),
+            Ok(response) => return Ok(response),
             Err(error) if error.is_passing() => {
                 let reason = reason(&error);
                 start.not_ready(format!("waiting for {server} to join the cluster: {reason}"));
@@ -154,38 +156,42 @@ impl Membership {
 
     /// The server address that determined this node's interface when it joined.
     pub fn pinned_server(&self) -> Option<IpAddr> {
-        load(&self.facts)?.ok()?.beside
+        load(&self.facts)?.ok()?.pinned_server
     }
 
     /// Records `server`, so that all later starts choose the interface that routes to it.
     pub fn pin_server(&self, server: IpAddr) -> anyhow::Result<()> {
-        let Some(Ok(joined)) = load(&self.facts) else {
+        let Some(Ok(mut joined)) = load(&self.facts) else {
             return Ok(());
         };
-        let beside = Some(server);
-        Joined { beside, ..joined }.write(&self.facts)
+
+        joined.pinned_server = Some(server);
+        joined.write(&self.facts)
     }
 
     /// Saves the result of a join.
-    fn save(&self, server: &str, token: &JoinToken, got: join::Joined) -> anyhow::Result<Joined> {
-        got.write_kubeconfig(&self.kubeconfig, server)?;
+    fn save(&self, server: &str, token: &JoinToken, response: join::Joined) -> anyhow::Result<Joined> {
+        response.write_kubeconfig(&self.kubeconfig, server)?;
 
         let ca_hash = token.ca_hash();
-        let former = load(&self.facts).and_then(Result::ok);
-        if former.as_ref().is_some_and(|former| former.ca_hash != ca_hash) {
+        let previous = load(&self.facts).and_then(Result::ok);
+        if previous
+            .as_ref()
+            .is_some_and(|previous| previous.ca_hash != ca_hash)
+        {
             servers::forget_discovered(&self.kubeconfig)
                 .context("forget the servers of the former cluster")?;
         }
 
         let joined = Joined {
             server: server.to_string(),
-            beside: former
-                .filter(|former| former.ca_hash == ca_hash)
-                .and_then(|former| former.beside),
+            pinned_server: previous
+                .filter(|previous| previous.ca_hash == ca_hash)
+                .and_then(|previous| previous.pinned_server),
             ca_hash,
             node: self.node.clone(),
-            facts: got.facts,
-            token: got.token.map(|reach| (token.id().to_string(), reach)),
+            facts: response.facts,
+            token: response.token.map(|reach| (token.id().to_string(), reach)),
         };
 
         joined.write(&self.facts)?;
@@ -213,11 +219,11 @@ impl Membership {
             tracing::warn!("the certificate of this node has expired, unless a clock is wrong. {remedy}");
         }
 
-        self.follow_servers(server, joined)
+        self.update_servers(server, joined)
     }
 
     /// Updates the servers in the kubeconfig to those of the settings.
-    fn follow_servers(&self, server: &str, joined: Joined) -> anyhow::Result<Joined> {
+    fn update_servers(&self, server: &str, joined: Joined) -> anyhow::Result<Joined> {
         if joined.server == server {
             return Ok(joined);
         }
@@ -256,7 +262,7 @@ impl Joined {
     }
 }
 
-/// What the cluster reported when this node joined.
+/// Returns the settings that the cluster reported when this node joined.
 pub fn joined(data_dir: &Path) -> Option<ClusterFacts> {
     read(&facts_path(data_dir)).map(|joined| joined.facts)
 }

@@ -14,11 +14,8 @@ impl AccessRefused {
     pub fn of(error: &anyhow::Error, kubeconfig: &Path) -> Option<Self> {
         let user = renew::user(kubeconfig);
         if let Some(at) = renew::expired_at(kubeconfig) {
-            return Some(Self(client(
-                user.as_deref(),
-                kubeconfig,
-                &format!("expired at {at}"),
-            )));
+            let why = format!("expired at {at}");
+            return Some(Self(describe_credential(user.as_deref(), kubeconfig, &why)));
         }
 
         let is_unauthorized = error
@@ -27,7 +24,11 @@ impl AccessRefused {
             .any(|cause| matches!(cause, kube::Error::Api(status) if status.code == 401));
 
         if is_unauthorized {
-            return Some(Self(client(user.as_deref(), kubeconfig, "was revoked")));
+            return Some(Self(describe_credential(
+                user.as_deref(),
+                kubeconfig,
+                "was revoked",
+            )));
         }
 
         refused_certificate(error.as_ref()).map(Self)
@@ -35,7 +36,7 @@ impl AccessRefused {
 }
 
 /// `user` is the certificate's user name; a kubeconfig without a certificate has a token.
-fn client(user: Option<&str>, kubeconfig: &Path, why: &str) -> String {
+fn describe_credential(user: Option<&str>, kubeconfig: &Path, why: &str) -> String {
     let file = kubeconfig.display();
     match user {
         Some(user) => match user.strip_prefix("system:node:") {
@@ -57,7 +58,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_user_gets_its_remedy() {
-        let text = |user| client(user, Path::new("/etc/k.yaml"), "was revoked");
+        let text = |user| describe_credential(user, Path::new("/etc/k.yaml"), "was revoked");
         assert_eq!(
             text(Some("system:node:n2")),
             "the certificate of node \"n2\" was revoked: create a token on the server (svcnet token create --role join --node n2) \

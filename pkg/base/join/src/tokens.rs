@@ -1,4 +1,4 @@
-//! The tokens that a server knows.
+//! Lists the tokens that a server has issued.
 
 use http::Request;
 use serde::Deserialize;
