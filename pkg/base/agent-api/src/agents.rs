@@ -26,7 +26,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::exchange::{Answer, Question, exchange};
+use crate::exchange::{AgentRequest, AgentResponse, exchange};
 use crate::{AGENT_PREFIX, NAMESPACE, POD_PORT};
 
 /// The Pods of the DaemonSet that `svcnet manifest` prints.
@@ -91,15 +91,15 @@ impl AskError {
     }
 
     /// Classifies an error response of the API server. `is_through_kubelet` is whether the agent has a Pod.
-    fn of_response(node: &str, status: StatusCode, body: &[u8], is_through_kubelet: bool) -> Self {
-        let refusal: Value = serde_json::from_slice(body).unwrap_or_default();
-        let why = refusal
+    fn from_response(node: &str, status: StatusCode, body: &[u8], is_through_kubelet: bool) -> Self {
+        let response: Value = serde_json::from_slice(body).unwrap_or_default();
+        let why = response
             .get("message")
             .and_then(Value::as_str)
             .unwrap_or(status.as_str());
 
         // Kubernetes reports a failed webhook as an InternalError, and an unreachable kubelet without a reason.
-        if is_through_kubelet && status.is_server_error() && refusal.text("reason") != "InternalError" {
+        if is_through_kubelet && status.is_server_error() && response.text("reason") != "InternalError" {
             return Self::silent(node, why);
         }
 
@@ -144,7 +144,7 @@ impl Agents {
     }
 
     pub async fn get<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, AskError> {
-        parse(node, &self.ask(node, &Question { path, body: None }).await?)
+        parse(node, &self.send(node, &AgentRequest { path, body: None }).await?)
     }
 
     pub async fn post<T: DeserializeOwned>(
@@ -154,7 +154,7 @@ impl Agents {
         parameters: &impl Serialize,
     ) -> Result<T, AskError> {
         let body = Some(encode(node, parameters)?);
-        parse(node, &self.ask(node, &Question { path, body }).await?)
+        parse(node, &self.send(node, &AgentRequest { path, body }).await?)
     }
 
     /// Whether the API server handles requests for agents within `limit`. If it does not, for example because
@@ -166,18 +166,18 @@ impl Agents {
         }
     }
 
-    async fn ask(&self, node: &str, question: &Question<'_>) -> Result<Bytes, AskError> {
+    async fn send(&self, node: &str, request: &AgentRequest<'_>) -> Result<Bytes, AskError> {
         // Try the API server first: the kubeconfig may belong to another cluster with a node of the same
         // name.
         let error = match timeout(CONNECT_TIMEOUT, self.open(node)).await {
-            Ok(Ok(socket)) => return forward(node, socket, question).await,
+            Ok(Ok(socket)) => return send_forwarded(node, socket, request).await,
             Ok(Err(error)) => error,
             Err(_) => AskError::silent(node, "the connection timed out"),
         };
 
         match &self.local {
             Some((local, address)) if local == node => {
-                direct(node, *address, question).await.map_err(|_| error)
+                send_direct(node, *address, request).await.map_err(|_| error)
             }
             _ => Err(error),
         }
@@ -210,7 +210,7 @@ impl Agents {
             StatusCode::NOT_FOUND => Err(AskError::no_agent(node)),
             status => {
                 let body = response.into_body().collect_bytes().await.unwrap_or_default();
-                Err(AskError::of_response(node, status, &body, is_through_kubelet))
+                Err(AskError::from_response(node, status, &body, is_through_kubelet))
             }
         }
     }
@@ -218,34 +218,34 @@ impl Agents {
     /// Returns the name of svcnet's Pod on a node. Without permission to list Pods, port-forwarding reports
     /// what is missing.
     async fn pod_on(&self, node: &str) -> Option<String> {
-        let mut known = self.pods.lock().await;
-        if known
-            .as_ref()
-            .is_none_or(|known| known.listed.elapsed() > PODS_TTL)
-        {
-            let api = Api::<Pod>::namespaced(self.client.clone(), NAMESPACE);
-            let listed = api.list_leniently(&ListParams::default().labels(SELECTOR)).await;
-            let mut pods = listed.map(|list| list.items).unwrap_or_default();
-
-            // During a rollout, a node's last Pod in this order is used.
-            pods.compact_sort_by_key(|pod| {
-                (
-                    pod::phase(pod) == "Running",
-                    pod.metadata.deletion_timestamp.is_none(),
-                )
-            });
-
-            let by_node = pods
-                .iter()
-                .filter_map(|pod| Some((pod::node_name(pod)?.to_string(), pod.metadata.name.clone()?)))
-                .collect();
-            *known = Some(AgentPods {
-                listed: Instant::now(),
-                by_node,
-            });
+        let mut cache = self.pods.lock().await;
+        let is_stale = cache.as_ref().is_none_or(|pods| pods.listed.elapsed() > PODS_TTL);
+        if is_stale {
+            *cache = Some(self.list_pods().await);
         }
 
-        known.as_ref()?.by_node.get(node).cloned()
+        cache.as_ref()?.by_node.get(node).cloned()
+    }
+
+    async fn list_pods(&self) -> AgentPods {
+        let api = Api::<Pod>::namespaced(self.client.clone(), NAMESPACE);
+        let listed = api.list_leniently(&ListParams::default().labels(SELECTOR)).await;
+        let mut pods = listed.map(|list| list.items).unwrap_or_default();
+
+        // During a rollout a node has several Pods. The preferred one sorts last, and replaces the others.
+        pods.compact_sort_by_key(|pod| {
+            let is_running = pod::phase(pod) == "Running";
+            (is_running, pod.metadata.deletion_timestamp.is_none())
+        });
+
+        let by_node = pods
+            .iter()
+            .filter_map(|pod| Some((pod::node_name(pod)?.to_string(), pod.metadata.name.clone()?)))
+            .collect();
+        AgentPods {
+            listed: Instant::now(),
+            by_node,
+        }
     }
 }
 
@@ -261,31 +261,34 @@ pub async fn ask_local<T: DeserializeOwned>(
     parameters: &impl Serialize,
 ) -> Result<T, AskError> {
     let body = Some(encode(node, parameters)?);
-    parse(node, &direct(node, address, &Question { path, body }).await?)
+    parse(
+        node,
+        &send_direct(node, address, &AgentRequest { path, body }).await?,
+    )
 }
 
-async fn direct(node: &str, address: SocketAddr, question: &Question<'_>) -> Result<Bytes, AskError> {
-    let asking = async { exchange(TcpStream::connect(address).await?, question).await };
-    body_of(node, timeout(RESPONSE_TIMEOUT, asking).await.ok())
+async fn send_direct(node: &str, address: SocketAddr, request: &AgentRequest<'_>) -> Result<Bytes, AskError> {
+    let response = async { exchange(TcpStream::connect(address).await?, request).await };
+    response_body(node, timeout(RESPONSE_TIMEOUT, response).await.ok())
 }
 
-async fn forward(node: &str, socket: Upgraded, question: &Question<'_>) -> Result<Bytes, AskError> {
-    let (near, far) = tokio::io::duplex(BUFFER);
-    let asking = async {
-        let relay = port_forward::relay(TokioIo::new(socket), far, Side::Client);
-        match tokio::join!(relay, exchange(near, question)) {
+async fn send_forwarded(node: &str, socket: Upgraded, request: &AgentRequest<'_>) -> Result<Bytes, AskError> {
+    let (http_io, relay_io) = tokio::io::duplex(BUFFER);
+    let response = async {
+        let relay = port_forward::relay(TokioIo::new(socket), relay_io, Side::Client);
+        match tokio::join!(relay, exchange(http_io, request)) {
             // The kubelet reports why the connection was closed.
             (Err(error), Err(_)) => Err(error.into()),
-            (_, answer) => answer,
+            (_, response) => response,
         }
     };
-    body_of(node, timeout(RESPONSE_TIMEOUT, asking).await.ok())
+    response_body(node, timeout(RESPONSE_TIMEOUT, response).await.ok())
 }
 
-/// `answer` is `None` after a timeout.
-fn body_of(node: &str, answer: Option<anyhow::Result<Answer>>) -> Result<Bytes, AskError> {
-    let answer = answer.ok_or_else(|| AskError::silent(node, "the request timed out"))?;
-    let Answer { status, body } = answer.map_err(|error| AskError::silent(node, reason(&*error)))?;
+/// Returns the body of a successful response. `response` is `None` after a timeout.
+fn response_body(node: &str, response: Option<anyhow::Result<AgentResponse>>) -> Result<Bytes, AskError> {
+    let response = response.ok_or_else(|| AskError::silent(node, "the request timed out"))?;
+    let AgentResponse { status, body } = response.map_err(|error| AskError::silent(node, reason(&*error)))?;
 
     let node = node.to_string();
     match status {
@@ -325,7 +328,7 @@ mod tests {
     fn only_an_unreachable_kubelet_makes_an_agent_silent() {
         let is_silent = |body: &str, is_through_kubelet| {
             let status = StatusCode::INTERNAL_SERVER_ERROR;
-            let error = AskError::of_response("n1", status, body.as_bytes(), is_through_kubelet);
+            let error = AskError::from_response("n1", status, body.as_bytes(), is_through_kubelet);
             matches!(error, AskError::Silent { .. })
         };
         assert!(is_silent(r#"{"message": "error dialing backend"}"#, true));

@@ -10,13 +10,13 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// A GET, or a POST if it has a body.
 #[derive(Debug, Clone)]
-pub(crate) struct Question<'a> {
+pub(crate) struct AgentRequest<'a> {
     pub(crate) path: &'a str,
     pub(crate) body: Option<Bytes>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct AgentResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
 }
@@ -24,21 +24,21 @@ pub(crate) struct Answer {
 /// Closes the connection when it returns.
 pub(crate) async fn exchange(
     stream: impl Stream + 'static,
-    question: &Question<'_>,
-) -> anyhow::Result<Answer> {
-    let method = match question.body {
+    request: &AgentRequest<'_>,
+) -> anyhow::Result<AgentResponse> {
+    let method = match request.body {
         Some(_) => Method::POST,
         None => Method::GET,
     };
-    let request = Request::builder()
+    let http_request = Request::builder()
         .method(method)
-        .uri(question.path)
+        .uri(request.path)
         .header(HOST, "localhost")
         .header(CONTENT_TYPE, "application/json")
-        .body(Body::from(question.body.clone().unwrap_or_default()))?;
+        .body(Body::from(request.body.clone().unwrap_or_default()))?;
 
-    let response = http1::fetch(Box::new(stream), request, RESPONSE_BYTES_MAX).await?;
-    Ok(Answer {
+    let response = http1::fetch(Box::new(stream), http_request, RESPONSE_BYTES_MAX).await?;
+    Ok(AgentResponse {
         status: response.status(),
         body: response.into_body(),
     })

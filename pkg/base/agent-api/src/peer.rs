@@ -22,8 +22,8 @@ fn user_in_table(
     to: SocketAddr,
     convert: fn(IpAddr) -> IpAddr,
 ) -> Option<u32> {
-    let from = text(convert(from.ip()), from.port());
-    let to = text(convert(to.ip()), to.port());
+    let from = format_address(convert(from.ip()), from.port());
+    let to = format_address(convert(to.ip()), to.port());
 
     let file = File::open(format!("/proc/thread-self/net/{table}")).ok()?;
     BufReader::new(file)
@@ -52,19 +52,19 @@ fn owner(line: &str, from: &str, to: &str) -> Option<u32> {
 }
 
 /// Formats an address as in `/proc/net/tcp`: `0100007F:0035`, with words in host byte order.
-fn text(ip: IpAddr, port: u16) -> String {
+fn format_address(ip: IpAddr, port: u16) -> String {
     let octets = match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
 
-    let mut text = String::new();
+    let mut hex = String::new();
 
     for word in octets.as_chunks::<4>().0 {
-        _ = write!(text, "{:08X}", u32::from_ne_bytes(*word));
+        _ = write!(hex, "{:08X}", u32::from_ne_bytes(*word));
     }
 
-    format!("{text}:{port:04X}")
+    format!("{hex}:{port:04X}")
 }
 
 #[cfg(test)]

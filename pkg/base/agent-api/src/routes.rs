@@ -27,8 +27,9 @@ const RUNNING_MAX: usize = 8;
 /// The maximum size of a request. It fits a query about a Service with 20,000 endpoints.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-type Refusal = (StatusCode, String);
-type Handler = Arc<dyn Fn(&[u8]) -> Result<Response, Refusal> + Send + Sync>;
+/// The status and the message of an error response.
+type Rejection = (StatusCode, String);
+type Handler = Arc<dyn Fn(&[u8]) -> Result<Response, Rejection> + Send + Sync>;
 
 /// The parameters of a handler that takes none.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -75,10 +76,10 @@ impl Routes {
     fn insert<P: DeserializeOwned, A: Serialize>(
         &self,
         path: &'static str,
-        needs: Access,
+        required: Access,
         handler: impl Fn(P) -> anyhow::Result<A> + Send + Sync + 'static,
     ) {
-        self.insert_raw(path, needs, move |parameters| {
+        self.insert_raw(path, required, move |parameters| {
             let json = serde_json::to_vec(&handler(parameters)?)?;
             Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
         });
@@ -100,7 +101,7 @@ impl Routes {
     fn insert_raw<P: DeserializeOwned>(
         &self,
         path: &'static str,
-        needs: Access,
+        required: Access,
         handler: impl Fn(P) -> anyhow::Result<Response> + Send + Sync + 'static,
     ) {
         let handler: Handler = Arc::new(move |body| {
@@ -110,7 +111,7 @@ impl Routes {
         });
 
         let mut handlers = self.handlers.write();
-        handlers.insert(path, (needs, handler));
+        handlers.insert(path, (required, handler));
     }
 
     /// Returns the routes for the operations port, which every user of the host can reach. The handlers
@@ -118,17 +119,17 @@ impl Routes {
     /// runtimes forward ports as root.
     pub fn for_root(&self) -> Router {
         Router::new()
-            .route(PATTERN, any(Self::answer_root))
+            .route(PATTERN, any(Self::handle_local))
             .with_state(self.clone())
     }
 
-    async fn answer_root(State(routes): State<Self>, request: Request) -> Response {
+    async fn handle_local(State(routes): State<Self>, request: Request) -> Response {
         let peer = request.extensions().get::<Peer>().copied();
         let user = spawn_blocking(move || peer.and_then(|peer| peer::user(peer.from, peer.to))).await;
 
         match user {
             Ok(Some(user)) if user == 0 || user == nix::unistd::geteuid().as_raw() => {
-                routes.answer(request, Access::Full).await
+                routes.handle(request, Access::Full).await
             }
             _ => (StatusCode::FORBIDDEN, "forbidden: requires root\n").into_response(),
         }
@@ -137,25 +138,25 @@ impl Routes {
     /// Returns the routes for clients that the API server has authorized.
     pub(crate) fn for_authorized(&self, access: Access) -> Router {
         let route = any(async move |State(routes): State<Self>, request: Request| {
-            routes.answer(request, access).await
+            routes.handle(request, access).await
         });
         Router::new().route(PATTERN, route).with_state(self.clone())
     }
 
-    async fn answer(&self, request: Request, access: Access) -> Response {
-        match self.try_answer(request, access).await {
+    async fn handle(&self, request: Request, access: Access) -> Response {
+        match self.try_handle(request, access).await {
             Ok(response) => response,
-            Err((status, why)) => (status, format!("{why}\n")).into_response(),
+            Err((status, message)) => (status, format!("{message}\n")).into_response(),
         }
     }
 
-    async fn try_answer(&self, request: Request, access: Access) -> Result<Response, Refusal> {
-        let (needs, handler) = self.handler(request.uri().path())?;
+    async fn try_handle(&self, request: Request, access: Access) -> Result<Response, Rejection> {
+        let (required, handler) = self.handler(request.uri().path())?;
 
-        if needs == Access::Full && access != Access::Full {
+        if required == Access::Full && access != Access::Full {
             // Not 403, which clients report as a local user who is not root.
-            let why = "only administrators of the cluster may make this request";
-            return Err((StatusCode::UNAUTHORIZED, why.to_string()));
+            let message = "only administrators of the cluster may make this request";
+            return Err((StatusCode::UNAUTHORIZED, message.to_string()));
         }
 
         let body = match *request.method() {
@@ -163,8 +164,9 @@ impl Routes {
             Method::POST => to_bytes(request.into_body(), REQUEST_BYTES_MAX)
                 .await
                 .map_err(|_| {
-                    let why = format!("the parameters are incomplete, or exceed {REQUEST_BYTES_MAX} bytes");
-                    (StatusCode::BAD_REQUEST, why)
+                    let message =
+                        format!("the parameters are incomplete, or exceed {REQUEST_BYTES_MAX} bytes");
+                    (StatusCode::BAD_REQUEST, message)
                 })?,
             _ => return Err((StatusCode::METHOD_NOT_ALLOWED, "use GET or POST".to_string())),
         };
@@ -179,7 +181,7 @@ impl Routes {
         .map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
     }
 
-    fn handler(&self, path: &str) -> Result<(Access, Handler), Refusal> {
+    fn handler(&self, path: &str) -> Result<(Access, Handler), Rejection> {
         let handlers = self.handlers.read();
         handlers.get(path).cloned().ok_or_else(|| {
             let paths: Vec<&str> = handlers.keys().copied().collect();
@@ -194,7 +196,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::exchange::{Question, exchange};
+    use crate::exchange::{AgentRequest, exchange};
     use crate::{AskError, ask_local};
 
     #[derive(Deserialize)]
@@ -209,7 +211,7 @@ mod tests {
         routes.add_for_administrators("/inspect/act", |NoParameters {}| Ok(2));
         let status = async |path: &str, access| {
             let request = Request::post(path).body("{}".into()).unwrap();
-            routes.answer(request, access).await.status()
+            routes.handle(request, access).await.status()
         };
         assert_eq!(status("/inspect/read", Access::Inspect).await, StatusCode::OK);
         assert_eq!(
@@ -239,11 +241,11 @@ mod tests {
             ask("/inspect/third", 9).await,
             Err(AskError::TooOld { .. })
         ));
-        let get = Question {
+        let get = AgentRequest {
             path: "/inspect/half",
             body: None,
         };
-        let answer = exchange(TcpStream::connect(address).await.unwrap(), &get).await;
-        assert_eq!(answer.unwrap().status, StatusCode::BAD_REQUEST);
+        let handle = exchange(TcpStream::connect(address).await.unwrap(), &get).await;
+        assert_eq!(handle.unwrap().status, StatusCode::BAD_REQUEST);
     }
 }

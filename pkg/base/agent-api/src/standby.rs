@@ -49,7 +49,7 @@ impl Access {
         }
     }
 
-    fn of(greeting: u8) -> Self {
+    fn from_greeting(greeting: u8) -> Self {
         if greeting == Self::Full.greeting() {
             Self::Full
         } else {
@@ -115,7 +115,7 @@ async fn next_client(
     stream.write_u8(greeting).await?;
     stream.flush().await?;
 
-    Ok(Some((stream, Access::of(greeting))))
+    Ok(Some((stream, Access::from_greeting(greeting))))
 }
 
 async fn serve(stream: TokioIo<Upgraded>, router: Router) {
