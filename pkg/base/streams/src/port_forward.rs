@@ -36,7 +36,7 @@ where
     F: Future<Output = Result<TcpStream, String>>,
 {
     // The first stream of each connection, by the client's request ID.
-    let mut first: HashMap<String, Stream> = HashMap::new();
+    let mut unpaired: HashMap<String, Stream> = HashMap::new();
     let mut connections = FuturesUnordered::new();
     loop {
         let stream = tokio::select! {
@@ -51,11 +51,13 @@ where
             _ => continue,
         };
 
-        let number = stream.headers.get("requestid").to_string();
-        match first.remove(&number) {
+        let request_id = stream.headers.get("requestid").to_string();
+        match unpaired.remove(&request_id) {
             Some(other) if is_data => connections.push(forward(pod, connect, stream, other)),
             Some(other) => connections.push(forward(pod, connect, other, stream)),
-            None => _ = first.insert(number, stream),
+            None => {
+                unpaired.insert(request_id, stream);
+            }
         }
     }
 }
@@ -71,7 +73,7 @@ where
     } = data;
     let port = headers.get("port");
     let connection = match port.parse() {
-        Ok(number @ 1..) => connect(number).await,
+        Ok(port @ 1..) => connect(port).await,
         _ => Err("not a port number".to_string()),
     };
 

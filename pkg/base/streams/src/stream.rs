@@ -1,7 +1,7 @@
 //! Streams that share one client connection, over SPDY or a WebSocket.
 //!
 //! Neither has flow control that clients honour. A stream whose reader falls behind therefore blocks the
-//! others on its connection, as in a kubelet, and none buffers more than `WAITING_MAX` chunks.
+//! others on its connection, as in a kubelet, and none buffers more than `QUEUE_LENGTH` chunks.
 
 use std::io;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::{self, Instant, MissedTickBehavior, interval_at};
 /// Limit on a chunk, in bytes.
 pub(crate) const CHUNK_MAX: usize = 32 << 10;
 /// The queue length for the chunks of a stream, and for frames to the client.
-pub(crate) const WAITING_MAX: usize = 8;
+pub(crate) const QUEUE_LENGTH: usize = 8;
 /// Heartbeat interval. Heartbeats keep kubectl from timing out while it waits for a program to read its
 /// input, and detect dead clients.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -109,13 +109,13 @@ pub(crate) async fn send_frames(
     mut frames: mpsc::Receiver<Frame>,
     mut encode: impl FnMut(Frame) -> Vec<u8>,
 ) -> io::Result<()> {
-    let mut beats = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
-    beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut heartbeats = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
+    heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
         let frame = tokio::select! {
             frame = frames.recv() => frame.unwrap_or(Frame::Finish),
-            _ = beats.tick() => Frame::Heartbeat,
+            _ = heartbeats.tick() => Frame::Heartbeat,
         };
 
         let is_last = frame == Frame::Finish;

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, duplex, split};
 use tokio::sync::{mpsc, watch};
 
 use crate::spdy;
-use crate::stream::{self, CHUNK_MAX, Frame, Input, Output, WAITING_MAX, copy_in, copy_out, send_frames};
+use crate::stream::{self, CHUNK_MAX, Frame, Input, Output, QUEUE_LENGTH, copy_in, copy_out, send_frames};
 
 pub const STDIN: u32 = 0;
 pub const STDOUT: u32 = 1;
@@ -63,10 +63,10 @@ where
     F: Future<Output = ()>,
 {
     let (reader, writer) = split(client);
-    let (frames, outgoing) = mpsc::channel(WAITING_MAX);
+    let (frames, outgoing) = mpsc::channel(QUEUE_LENGTH);
     let mut inputs = [const { None }; STREAMS];
     let senders = inputs.each_mut().map(|input| {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         *input = Some(receiver);
         Some(sender)
     });
@@ -81,7 +81,7 @@ where
     };
 
     let receiving = receive(reader, receiver, frames.clone());
-    let sending = send_frames(writer, outgoing, |frame| encode(frame, true));
+    let sending = send_frames(writer, outgoing, |frame| encode(frame, Framing::Streams));
     stream::serve(receiving, sending, session(streams), frames).await;
 }
 
@@ -91,15 +91,26 @@ where
     S: AsyncRead + AsyncWrite,
     F: Future<Output = ()>,
 {
-    let (near, far) = duplex(CHUNK_MAX);
-    let (from, to) = split(far);
+    let (spdy_end, tunnel_end) = duplex(CHUNK_MAX);
+    let (from, to) = split(tunnel_end);
 
     serve_bytes(client, async |input, output| {
+        let serving = async {
+            tokio::join!(
+                spdy::serve(spdy_end, session),
+                copy_out(from, &output, pending::<()>)
+            )
+        };
+        let receiving = async {
+            copy_in(input, to).await;
+            pending().await
+        };
         tokio::select! {
-            _ = async { tokio::join!(spdy::serve(near, session), copy_out(from, &output, pending::<()>)) } => {}
-            () = async { copy_in(input, to).await; pending().await } => {}
+            _ = serving => {}
+            () = receiving => {}
         }
-}).await;
+    })
+    .await;
 }
 
 /// Serves a WebSocket whose messages are parts of one byte stream.
@@ -109,8 +120,8 @@ where
     F: Future<Output = ()>,
 {
     let (reader, writer) = split(client);
-    let (frames, outgoing) = mpsc::channel(WAITING_MAX);
-    let (sender, input) = mpsc::channel(WAITING_MAX);
+    let (frames, outgoing) = mpsc::channel(QUEUE_LENGTH);
+    let (sender, input) = mpsc::channel(QUEUE_LENGTH);
     let output = Output {
         stream: 0,
         frames: frames.clone(),
@@ -118,7 +129,7 @@ where
     };
 
     let receiving = receive(reader, Receiver::Tunnel(sender), frames.clone());
-    let sending = send_frames(writer, outgoing, |frame| encode(frame, false));
+    let sending = send_frames(writer, outgoing, |frame| encode(frame, Framing::Tunnel));
     stream::serve(receiving, sending, session(input, output), frames).await;
 }
 
@@ -127,7 +138,7 @@ async fn receive<R: AsyncRead + Unpin>(client: R, mut receiver: Receiver, frames
     let mut client = Reader::new(client);
     loop {
         match client.next().await {
-            Ok(Received::Data { is_first, bytes }) => receiver.take(is_first, bytes).await,
+            Ok(Received::Data { is_first, bytes }) => receiver.dispatch(is_first, bytes).await,
             Ok(Received::Ping(content)) => {
                 let pong = message(Message::Pong, &[], &content);
                 // Fails only when nothing can be sent any more.
@@ -144,7 +155,7 @@ async fn receive<R: AsyncRead + Unpin>(client: R, mut receiver: Receiver, frames
 }
 
 impl Receiver {
-    async fn take(&mut self, is_first: bool, mut bytes: Bytes) {
+    async fn dispatch(&mut self, is_first: bool, mut bytes: Bytes) {
         // Sending fails if the program has closed its input.
         let (senders, current) = match self {
             Self::Tunnel(sender) => {
@@ -186,9 +197,17 @@ fn message(kind: Message, first: &[u8], rest: &[u8]) -> Vec<u8> {
     message
 }
 
-fn encode(frame: Frame, has_streams: bool) -> Vec<u8> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Framing {
+    /// The first byte of each message identifies its stream.
+    Streams,
+    /// The messages are parts of one byte stream.
+    Tunnel,
+}
+
+fn encode(frame: Frame, framing: Framing) -> Vec<u8> {
     match frame {
-        Frame::Data(stream, bytes) if has_streams => message(
+        Frame::Data(stream, bytes) if framing == Framing::Streams => message(
             Message::Binary,
             &[u8::try_from(stream).unwrap_or_default()],
             &bytes,

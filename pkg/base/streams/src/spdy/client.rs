@@ -1,9 +1,9 @@
-//! What the tests of servers need to act as a client.
+//! A minimal SPDY client for the tests of servers.
 
 use flate2::{Compress, Compression, FlushCompress};
 
 pub use super::frames::{Event, Reader, encode};
-use super::frames::{OPEN, frame};
+use super::frames::{SYN_STREAM, frame};
 
 /// Compresses headers as a client does, in one zlib stream.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl HeaderWriter {
 /// The frame with which a client opens a stream.
 pub fn open(stream: u32, headers: &[(&str, &str)], writer: &mut HeaderWriter) -> Vec<u8> {
     frame(
-        OPEN,
+        SYN_STREAM,
         &[stream, 0],
         &[&[0, 0][..], &writer.write(headers)].concat(),
     )

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::frames::{Event, Reader, encode, ping, refuse, reply};
 use super::headers::Headers;
-use crate::stream::{self, Frame, Input, Output, WAITING_MAX, send_frames};
+use crate::stream::{self, Frame, Input, Output, QUEUE_LENGTH, send_frames};
 
 /// Limit on the open streams of a connection. Port-forward has two for each connection that it forwards.
 const STREAMS_MAX: usize = 2000;
@@ -30,11 +30,11 @@ where
     F: Future<Output = ()>,
 {
     let (reader, writer) = split(client);
-    let (frames, outgoing) = mpsc::channel(WAITING_MAX);
-    let (opened, streams) = mpsc::channel(WAITING_MAX);
+    let (frames, outgoing) = mpsc::channel(QUEUE_LENGTH);
+    let (opened, streams) = mpsc::channel(QUEUE_LENGTH);
     let open = OpenStreams {
         streams: HashMap::new(),
-        last: 0,
+        last_stream_id: 0,
         frames: frames.clone(),
         opened,
     };
@@ -46,7 +46,7 @@ where
 struct OpenStreams {
     streams: HashMap<u32, OpenStream>,
     /// The ID of the last stream that the client opened.
-    last: u32,
+    last_stream_id: u32,
     frames: mpsc::Sender<Frame>,
     opened: mpsc::Sender<Stream>,
 }
@@ -98,14 +98,15 @@ impl OpenStreams {
     async fn open(&mut self, stream: u32, headers: Headers, is_last: bool) {
         self.streams.retain(|_, open| !open.reset.is_closed());
         // Clients use odd numbers, in ascending order.
-        if stream <= self.last || stream & 1 == 0 || self.streams.len() >= STREAMS_MAX {
+        if stream <= self.last_stream_id || stream & 1 == 0 || self.streams.len() >= STREAMS_MAX {
             return self.send(refuse(stream)).await;
         }
 
-        let is_first = std::mem::replace(&mut self.last, stream) == 0;
+        let is_first = self.last_stream_id == 0;
+        self.last_stream_id = stream;
         self.send(reply(stream, is_first)).await;
 
-        let (sender, input) = mpsc::channel(WAITING_MAX);
+        let (sender, input) = mpsc::channel(QUEUE_LENGTH);
         let (reset, is_reset) = watch::channel(false);
         let output = Output {
             stream,

@@ -14,18 +14,18 @@ const CONTROL_MAX: usize = 16 << 10;
 const CONTROL: u32 = 0x8003_0000;
 const IS_CONTROL: u32 = 0x8000_0000;
 const LENGTH: u32 = 0x00ff_ffff;
-/// The FIN flag: the sender closes the stream with this frame.
-const LAST: u8 = 1;
+/// The sender closes the stream with this frame.
+const FLAG_FIN: u8 = 1;
 
-pub(super) const OPEN: u32 = 1;
-const REPLY: u32 = 2;
-const RESET: u32 = 3;
+pub(super) const SYN_STREAM: u32 = 1;
+const SYN_REPLY: u32 = 2;
+const RST_STREAM: u32 = 3;
 const PING: u32 = 6;
-const LEAVE: u32 = 7;
+const GOAWAY: u32 = 7;
 const HEADERS: u32 = 8;
 
-/// The reset status `REFUSED_STREAM`: the stream was not processed.
-const REFUSED: u32 = 3;
+/// The reset status for a stream that was not processed.
+const REFUSED_STREAM: u32 = 3;
 /// A header block without headers: an uncompressed block of four bytes, and an empty one that makes the
 /// reader deliver it.
 const NO_HEADERS: [u8; 14] = [0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
@@ -65,7 +65,7 @@ pub struct Reader<R> {
     headers: HeaderReader,
     /// The current data frame.
     stream: u32,
-    left: usize,
+    remaining: usize,
     is_last: bool,
     replies: usize,
 }
@@ -77,7 +77,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             buffer: BytesMut::new(),
             headers: HeaderReader::default(),
             stream: 0,
-            left: 0,
+            remaining: 0,
             is_last: false,
             replies: 0,
         }
@@ -90,17 +90,17 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
     /// Fails at the end of the connection, and at the first invalid frame. It must not be cancelled.
     pub async fn next(&mut self) -> io::Result<Event> {
-        if self.left > 0 {
+        if self.remaining > 0 {
             return self.data().await;
         }
 
         let first = self.client.read_u32().await?;
         let second = self.client.read_u32().await?;
         let length = usize::try_from(second & LENGTH).unwrap_or(usize::MAX);
-        let is_last = second.to_be_bytes()[0] & LAST != 0;
+        let is_last = second.to_be_bytes()[0] & FLAG_FIN != 0;
         if first & IS_CONTROL == 0 {
             self.stream = first;
-            self.left = length;
+            self.remaining = length;
             self.is_last = is_last;
             return self.data().await;
         }
@@ -111,7 +111,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
         let mut content = vec![0; length];
         self.client.read_exact(&mut content).await?;
-        if first == CONTROL | REPLY {
+        if first == CONTROL | SYN_REPLY {
             self.replies += 1;
         }
         control(first, is_last, &content, &mut self.headers)
@@ -119,21 +119,21 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
     /// Returns the available part of the current data frame.
     async fn data(&mut self) -> io::Result<Event> {
-        let most = self.left.min(CHUNK_MAX);
-        self.buffer.resize(most, 0);
-        let read = match most {
+        let limit = self.remaining.min(CHUNK_MAX);
+        self.buffer.resize(limit, 0);
+        let read = match limit {
             0 => 0,
             _ => self.client.read(&mut self.buffer).await?,
         };
-        if read == 0 && most > 0 {
+        if read == 0 && limit > 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
 
-        self.left -= read;
+        self.remaining -= read;
         Ok(Event::Data {
             stream: self.stream,
             bytes: self.buffer.split_to(read).freeze(),
-            is_last: self.is_last && self.left == 0,
+            is_last: self.is_last && self.remaining == 0,
         })
     }
 }
@@ -146,7 +146,10 @@ pub(super) fn invalid(why: &str) -> io::Error {
 fn control(first: u32, is_last: bool, content: &[u8], headers: &mut HeaderReader) -> io::Result<Event> {
     // Unknown frames are ignored.
     let kind = first ^ CONTROL;
-    if !matches!(kind, OPEN | REPLY | RESET | PING | LEAVE | HEADERS) {
+    if !matches!(
+        kind,
+        SYN_STREAM | SYN_REPLY | RST_STREAM | PING | GOAWAY | HEADERS
+    ) {
         return Ok(Event::Other);
     }
 
@@ -155,7 +158,7 @@ fn control(first: u32, is_last: bool, content: &[u8], headers: &mut HeaderReader
         .ok_or_else(|| invalid("a control frame is too short"))?;
     let number = u32::from_be_bytes(*number);
     match kind {
-        OPEN => {
+        SYN_STREAM => {
             // Another stream, a priority and a slot precede the headers.
             let block = rest
                 .get(6..)
@@ -167,8 +170,8 @@ fn control(first: u32, is_last: bool, content: &[u8], headers: &mut HeaderReader
             })
         }
         // Their headers are unused, but later blocks depend on the decompressor's state.
-        REPLY | HEADERS => headers.read(rest).map(|_| Event::Other),
-        RESET => Ok(Event::Reset(number)),
+        SYN_REPLY | HEADERS => headers.read(rest).map(|_| Event::Other),
+        RST_STREAM => Ok(Event::Reset(number)),
         PING => Ok(Event::Ping(number)),
         _ => Ok(Event::Leave),
     }
@@ -207,17 +210,17 @@ pub(crate) fn open(stream: u32, (name, value): (&str, &str), is_first: bool) -> 
         rest.extend((!length).to_le_bytes());
         rest.extend(block);
     }
-    frame(OPEN, &[stream, 0], &rest)
+    frame(SYN_STREAM, &[stream, 0], &rest)
 }
 
 /// Accepts a stream. The first reply of a connection begins the zlib stream of this side.
 pub(crate) fn reply(stream: u32, is_first: bool) -> Vec<u8> {
     let begin = if is_first { &ZLIB[..] } else { &[] };
-    frame(REPLY, &[stream], &[begin, &NO_HEADERS].concat())
+    frame(SYN_REPLY, &[stream], &[begin, &NO_HEADERS].concat())
 }
 
 pub(super) fn refuse(stream: u32) -> Vec<u8> {
-    frame(RESET, &[stream, REFUSED], &[])
+    frame(RST_STREAM, &[stream, REFUSED_STREAM], &[])
 }
 
 pub(crate) fn ping(id: u32) -> Vec<u8> {
@@ -235,7 +238,7 @@ fn data_frame(stream: u32, flags: u8, bytes: &[u8]) -> Vec<u8> {
 pub fn encode(frame: Frame) -> Vec<u8> {
     match frame {
         Frame::Data(stream, bytes) => data_frame(stream, 0, &bytes),
-        Frame::End(stream) => data_frame(stream, LAST, &[]),
+        Frame::End(stream) => data_frame(stream, FLAG_FIN, &[]),
         Frame::Raw(bytes) => bytes.into(),
         // Servers use even IDs.
         Frame::Heartbeat => ping(2),
@@ -292,8 +295,8 @@ mod tests {
             open(3, &headers, &mut writer),
             encode(Frame::Data(1, Bytes::from_static(b"ab"))),
             encode(Frame::End(1)),
-            frame(RESET, &[3, 5], &[]),
-            frame(LEAVE, &[0, 0], &[]),
+            frame(RST_STREAM, &[3, 5], &[]),
+            frame(GOAWAY, &[0, 0], &[]),
         ];
         let opened = |stream| Event::Open {
             stream,

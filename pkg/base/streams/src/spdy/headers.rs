@@ -69,8 +69,8 @@ impl HeaderReader {
     pub(super) fn read(&mut self, mut block: &[u8]) -> io::Result<Headers> {
         let inflate = match &mut self.0 {
             Some(inflate) => inflate,
-            begun => {
-                let inflate = begun.insert(Decompress::new(false));
+            slot => {
+                let inflate = slot.insert(Decompress::new(false));
                 let (head, rest) = block
                     .split_at_checked(2)
                     .ok_or_else(|| invalid("no zlib stream"))?;
@@ -111,10 +111,8 @@ fn decompress(inflate: &mut Decompress, mut compressed: &[u8]) -> io::Result<Vec
         if compressed.is_empty() && !is_full {
             return Ok(text);
         }
-        if status == Status::StreamEnd
-            || text.len() > HEADERS_MAX
-            || read == 0 && text.len() == written && !is_full
-        {
+        let is_stalled = read == 0 && text.len() == written && !is_full;
+        if status == Status::StreamEnd || text.len() > HEADERS_MAX || is_stalled {
             return Err(invalid("too many or malformed headers"));
         }
 

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::spdy::frames::{self, Event, Reader};
-use crate::stream::{Frame, Input, Output, WAITING_MAX};
+use crate::stream::{Frame, Input, Output, QUEUE_LENGTH};
 use crate::websocket::{self, ERROR, RESIZE, STDERR, STDIN, STDOUT, Streams};
 
 /// How long a kubelet may take to accept the streams (client-go's timeout).
@@ -147,7 +147,7 @@ fn stream_of(channel: u32) -> u32 {
     2 * channel + 1
 }
 
-/// What the two directions know of each other.
+/// The state that [`Sender`] and [`Receiver`] share.
 #[derive(Default)]
 struct Progress {
     /// Notified once the kubelet has accepted all streams. It discards earlier data.
@@ -163,7 +163,7 @@ async fn relay(
 ) -> Result<Vec<u8>, Failure> {
     let requested = channels.streams();
     let (from_kubelet, to_kubelet) = split(kubelet);
-    let (pings, pending_pings) = mpsc::channel(WAITING_MAX);
+    let (pings, pending_pings) = mpsc::channel(QUEUE_LENGTH);
     let progress = Progress::default();
 
     let mut sender = Sender {
@@ -175,7 +175,10 @@ async fn relay(
     let mut receiver = Receiver {
         outputs: Vec::new(),
         status: Vec::new(),
-        unaccepted_until: Some((requested.len(), Instant::now() + OPEN_TIMEOUT)),
+        opening: Some(Opening {
+            stream_count: requested.len(),
+            deadline: Instant::now() + OPEN_TIMEOUT,
+        }),
         pings,
     };
 
@@ -259,9 +262,16 @@ struct Receiver {
     outputs: Vec<Output>,
     /// Held back until all output is delivered, because some clients stop reading at the status.
     status: Vec<u8>,
-    /// The number of streams and the deadline for accepting them, until all are accepted.
-    unaccepted_until: Option<(usize, Instant)>,
+    /// `None` once the kubelet has accepted all streams.
+    opening: Option<Opening>,
     pings: mpsc::Sender<u32>,
+}
+
+/// The streams that the kubelet must accept before a deadline.
+#[derive(Clone, Copy)]
+struct Opening {
+    stream_count: usize,
+    deadline: Instant,
 }
 
 impl Receiver {
@@ -291,15 +301,17 @@ impl Receiver {
                 }
                 Event::Reset(stream) => self.close(stream),
                 // The reply is dropped while the kubelet does not read.
-                Event::Ping(id) if id & 1 == 0 => _ = self.pings.try_send(id),
+                Event::Ping(id) if id & 1 == 0 => {
+                    _ = self.pings.try_send(id);
+                }
                 Event::Leave => break,
                 Event::Ping(_) | Event::Open { .. } | Event::Other => {}
             }
 
-            if let Some((streams, _)) = self.unaccepted_until
-                && kubelet.replies() >= streams
+            if let Some(opening) = self.opening
+                && kubelet.replies() >= opening.stream_count
             {
-                self.unaccepted_until = None;
+                self.opening = None;
                 progress.accepted.notify_one();
             }
         }
@@ -329,7 +341,7 @@ impl Receiver {
             _ = self.pings.try_send(PING_ID);
 
             let now = Instant::now();
-            if self.unaccepted_until.is_some_and(|(_, deadline)| now >= deadline) {
+            if self.opening.is_some_and(|opening| now >= opening.deadline) {
                 return Err(Failure::NotOpened);
             }
             // Pings wait behind input that the program has not read. Only TCP can then detect a dead peer.
