@@ -31,8 +31,8 @@ pub fn set(path: &Path, settings: &[(String, String)]) -> io::Result<()> {
 
     let mut text = before.clone();
     for (key, value) in settings {
-        text =
-            with(&text, key, value).map_err(|why| invalid(format!("{key}: {why}; edit the file by hand")))?;
+        text = with_setting(&text, key, value)
+            .map_err(|why| invalid(format!("{key}: {why}; edit the file by hand")))?;
     }
 
     if text == before {
@@ -43,7 +43,7 @@ pub fn set(path: &Path, settings: &[(String, String)]) -> io::Result<()> {
 
 /// Removes a setting. The file keeps its mode.
 pub fn remove(path: &Path, key: &str) -> io::Result<()> {
-    let text = without(&read(path)?, key).map_err(invalid)?;
+    let text = without_setting(&read(path)?, key).map_err(invalid)?;
     svcnet_files::rewrite(path, text.as_bytes(), None)
 }
 
@@ -52,7 +52,7 @@ fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    let text = crate::with_line_ends(&fs::read(path)?).map_err(invalid)?;
+    let text = crate::decode_keeping_line_endings(&fs::read(path)?).map_err(invalid)?;
     // Lines may end with `\r` alone, as on classic Mac OS.
     Ok(if text.contains('\n') {
         text
@@ -62,15 +62,17 @@ fn read(path: &Path) -> io::Result<String> {
 }
 
 /// The text with `key` set to `value`, in place of the setting that it had or at the end.
-fn with(text: &str, key: &str, value: &str) -> Result<String, EditError> {
+fn with_setting(text: &str, key: &str, value: &str) -> Result<String, EditError> {
     let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
     let has_crlf = lines.first().is_some_and(|line| line.ends_with("\r\n"));
     let end = if has_crlf { "\r\n" } else { "\n" };
     let setting = format!("{key}: {}{end}", quoted(value));
 
     let unfinished;
-    match lines_of(&lines, key) {
-        Some(range) => _ = lines.splice(range, [setting.as_str()]),
+    match setting_lines(&lines, key) {
+        Some(range) => {
+            lines.splice(range, [setting.as_str()]);
+        }
         None => {
             if let Some(last) = lines.last_mut()
                 && !last.ends_with('\n')
@@ -84,22 +86,23 @@ fn with(text: &str, key: &str, value: &str) -> Result<String, EditError> {
 
     let mut expected = settings(text)?;
     expected.insert(key.to_string(), Value::from(value));
-    checked(lines.concat(), &expected)
+    verify_edit(lines.concat(), &expected)
 }
 
 /// The text without the setting.
-fn without(text: &str, key: &str) -> Result<String, EditError> {
+fn without_setting(text: &str, key: &str) -> Result<String, EditError> {
     let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
-    if let Some(range) = lines_of(&lines, key) {
+    if let Some(range) = setting_lines(&lines, key) {
         lines.drain(range);
     }
 
     let mut expected = settings(text)?;
     expected.remove(key);
-    checked(lines.concat(), &expected)
+    verify_edit(lines.concat(), &expected)
 }
 
-fn checked(text: String, expected: &BTreeMap<String, Value>) -> Result<String, EditError> {
+/// Returns the edited text if it has exactly the expected settings.
+fn verify_edit(text: String, expected: &BTreeMap<String, Value>) -> Result<String, EditError> {
     match settings(&text) {
         Ok(all) if all == *expected => Ok(text),
         _ => Err(EditError::Structure),
@@ -125,16 +128,20 @@ fn quoted(value: &str) -> String {
 }
 
 /// The lines of a setting. Blank lines and comments belong to it if its value continues below them.
-fn lines_of(lines: &[&str], key: &str) -> Option<Range<usize>> {
+fn setting_lines(lines: &[&str], key: &str) -> Option<Range<usize>> {
     let first = lines.iter().position(|line| is_key(line, key))?;
     let mut end = first + 1;
     for (index, line) in lines.iter().enumerate().skip(end) {
         let text = line.trim();
         let is_adjacent = index == end;
-        if text.is_empty() || text.starts_with('#') && !(is_adjacent && is_indented(line)) {
+        let is_separate_comment = text.starts_with('#') && !(is_adjacent && is_indented(line));
+        if text.is_empty() || is_separate_comment {
             continue;
         }
-        if !is_indented(line) && !text.starts_with([']', '}']) && text != "-" && !text.starts_with("- ") {
+
+        let closes_bracket = text.starts_with([']', '}']);
+        let is_list_item = text == "-" || text.starts_with("- ");
+        if !is_indented(line) && !closes_bracket && !is_list_item {
             break;
         }
         end = index + 1;
@@ -179,25 +186,28 @@ server: https://a:6443
 
     #[test]
     fn one_setting_changes_and_the_rest_stays() {
-        let text = with(FILE, "disable", "dns").unwrap();
+        let text = with_setting(FILE, "disable", "dns").unwrap();
         assert_eq!(
             text,
             FILE.replace("disable:\n- dns\n  # and\n- proxy\n", "disable: \"dns\"\n")
         );
-        let text = with(FILE, "cluster-cidr", "10.2.0.0/16").unwrap();
+        let text = with_setting(FILE, "cluster-cidr", "10.2.0.0/16").unwrap();
         let old = "\"cluster-cidr\" : [10.1.0.0/16,\n  fd00::/56\n]\n";
         assert_eq!(text, FILE.replace(old, "cluster-cidr: \"10.2.0.0/16\"\n"));
-        assert_eq!(without(FILE, "cluster-cidr").unwrap(), FILE.replace(old, ""));
         assert_eq!(
-            with(FILE, "mtu", "1400").unwrap(),
+            without_setting(FILE, "cluster-cidr").unwrap(),
+            FILE.replace(old, "")
+        );
+        assert_eq!(
+            with_setting(FILE, "mtu", "1400").unwrap(),
             format!("{FILE}mtu: \"1400\"\n")
         );
-        assert_eq!(without(FILE, "mtu").unwrap(), FILE);
+        assert_eq!(without_setting(FILE, "mtu").unwrap(), FILE);
         assert_eq!(
-            with("", "token", "a\"b\\c: #").unwrap(),
+            with_setting("", "token", "a\"b\\c: #").unwrap(),
             "token: \"a\\\"b\\\\c: #\"\n"
         );
-        assert_eq!(without("token: x", "token").unwrap(), "");
+        assert_eq!(without_setting("token: x", "token").unwrap(), "");
     }
 
     #[test]
@@ -226,14 +236,14 @@ server: https://a:6443
                         text.replace('\n', end)
                     };
                     let text = around(&format!("{key}:{value}\n"));
-                    assert_eq!(without(&text, "token"), Ok(around("")), "{text:?}");
+                    assert_eq!(without_setting(&text, "token"), Ok(around("")), "{text:?}");
                     assert_eq!(
-                        with(&text, "token", "new"),
+                        with_setting(&text, "token", "new"),
                         Ok(around("token: \"new\"\n")),
                         "{text:?}"
                     );
                     let added = format!("{text}{end}mtu: \"1400\"{end}");
-                    assert_eq!(with(&text, "mtu", "1400"), Ok(added), "{text:?}");
+                    assert_eq!(with_setting(&text, "mtu", "1400"), Ok(added), "{text:?}");
                 }
             }
         }
@@ -246,10 +256,17 @@ server: https://a:6443
             "token: &t x\nserver: *t\n",
             "? token\n: x\n",
         ] {
-            assert_eq!(without(text, "token"), Err(EditError::Structure), "{text}");
+            assert_eq!(
+                without_setting(text, "token"),
+                Err(EditError::Structure),
+                "{text}"
+            );
         }
-        assert_eq!(with("{server: y}\n", "token", "x"), Err(EditError::Structure));
-        assert_eq!(without("- token\n", "token"), Err(EditError::NotSettings));
+        assert_eq!(
+            with_setting("{server: y}\n", "token", "x"),
+            Err(EditError::Structure)
+        );
+        assert_eq!(without_setting("- token\n", "token"), Err(EditError::NotSettings));
     }
 
     #[test]
@@ -265,7 +282,7 @@ server: https://a:6443
             "{a: b}",
             "!!int 3",
         ] {
-            let text = with(FILE, "server", value).unwrap();
+            let text = with_setting(FILE, "server", value).unwrap();
             let read = settings(&text).unwrap();
             assert_eq!(read["server"], Value::from(value), "{text}");
             assert_eq!(read["node-name"], "box");

@@ -41,7 +41,7 @@ pub fn read_lossy(path: &Path) -> io::Result<String> {
 }
 
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
-    let text = with_line_ends(bytes)?;
+    let text = decode_keeping_line_endings(bytes)?;
     if text.contains('\r') {
         return Ok(text.replace("\r\n", "\n").replace('\r', "\n"));
     }
@@ -49,7 +49,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
 }
 
 /// Decodes the text and keeps its line endings.
-fn with_line_ends(bytes: &[u8]) -> Result<String, NotText> {
+fn decode_keeping_line_endings(bytes: &[u8]) -> Result<String, NotText> {
     let text = match bytes {
         [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => return Err(NotText::Utf32),
         [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
