@@ -47,10 +47,10 @@ pub struct Reader<R> {
     stream: R,
     buffer: BytesMut,
     /// The number of unread bytes in the current data frame.
-    left: u64,
+    remaining: u64,
     /// The masking key, rotated so that its first byte applies to the next payload byte.
     mask: [u8; 4],
-    is_of_client: bool,
+    is_masked: bool,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
@@ -59,15 +59,15 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Self {
             stream,
             buffer: BytesMut::new(),
-            left: 0,
+            remaining: 0,
             mask: [0; 4],
-            is_of_client: true,
+            is_masked: true,
         }
     }
 
-    pub(crate) fn of_server(stream: R) -> Self {
+    pub(crate) fn for_server_frames(stream: R) -> Self {
         Self {
-            is_of_client: false,
+            is_masked: false,
             ..Self::new(stream)
         }
     }
@@ -75,7 +75,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     /// Reads the next input. Fails when the connection is closed, and at the first invalid frame. Not cancel
     /// safe.
     pub async fn next(&mut self) -> io::Result<Input> {
-        if self.left > 0 {
+        if self.remaining > 0 {
             return Ok(Input::Data {
                 is_first: false,
                 bytes: self.chunk().await?,
@@ -85,16 +85,16 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         let kind = self.stream.read_u8().await?;
         let length = self.stream.read_u8().await?;
         // Clients must mask their frames, and servers must not (section 5.1).
-        if (length & MASKED != 0) != self.is_of_client || kind & RESERVED != 0 {
+        if (length & MASKED != 0) != self.is_masked || kind & RESERVED != 0 {
             return Err(invalid("a frame has invalid masking, or uses an extension"));
         }
 
-        self.left = match length & !MASKED {
+        self.remaining = match length & !MASKED {
             126 => u64::from(self.stream.read_u16().await?),
             127 => self.stream.read_u64().await?,
             length => u64::from(length),
         };
-        if self.is_of_client {
+        if self.is_masked {
             self.stream.read_exact(&mut self.mask).await?;
         }
 
@@ -106,12 +106,12 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             });
         }
 
-        if self.left > CONTROL_MAX || kind & FIN == 0 {
+        if self.remaining > CONTROL_MAX || kind & FIN == 0 {
             return Err(invalid("a control frame is too long, or fragmented"));
         }
 
         let mut content = BytesMut::new();
-        while self.left > 0 {
+        while self.remaining > 0 {
             content.extend(self.chunk().await?);
         }
 
@@ -125,18 +125,18 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
     /// Reads the available bytes of the current frame.
     async fn chunk(&mut self) -> io::Result<Bytes> {
-        let most = usize::try_from(self.left).map_or(CHUNK_MAX, |left| left.min(CHUNK_MAX));
-        if most == 0 {
+        let limit = usize::try_from(self.remaining).map_or(CHUNK_MAX, |remaining| remaining.min(CHUNK_MAX));
+        if limit == 0 {
             return Ok(Bytes::new());
         }
 
-        self.buffer.resize(most, 0);
+        self.buffer.resize(limit, 0);
         let read = self.stream.read(&mut self.buffer).await?;
         if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
 
-        self.left -= read as u64;
+        self.remaining -= read as u64;
         let mut chunk = self.buffer.split_to(read);
         for (byte, mask) in chunk.iter_mut().zip(self.mask.iter().cycle()) {
             *byte ^= mask;

@@ -20,8 +20,11 @@ pub fn frames(data: &[u8]) {
         let whole = messages(Reader::new(bytes)).await;
         assert_eq!(whole, messages(Reader::new(first.chain(second))).await);
 
-        let whole = messages(Reader::of_server(bytes)).await;
-        assert_eq!(whole, messages(Reader::of_server(first.chain(second))).await);
+        let whole = messages(Reader::for_server_frames(bytes)).await;
+        assert_eq!(
+            whole,
+            messages(Reader::for_server_frames(first.chain(second))).await
+        );
     });
 }
 

@@ -63,13 +63,13 @@ pub async fn relay(
     }
 
     let mut reason = Vec::new();
-    let ended = tokio::select! {
-        ended = receive(from_socket, to_stream, &sender, &mut reason) => ended,
-        ended = send(from_stream, &sender) => ended,
+    let result = tokio::select! {
+        result = receive(from_socket, to_stream, &sender, &mut reason) => result,
+        result = send(from_stream, &sender) => result,
     };
 
     if reason.is_empty() {
-        return ended;
+        return result;
     }
     Err(io::Error::other(String::from_utf8_lossy(&reason).into_owned()))
 }
@@ -94,8 +94,8 @@ async fn receive(
     reason: &mut Vec<u8>,
 ) -> io::Result<()> {
     // For each channel, the number of bytes of the port number that have not arrived yet.
-    let (mut reader, mut numbers) = match sender.side {
-        Side::Client => (Reader::of_server(socket), [2, 2]),
+    let (mut reader, mut port_bytes_remaining) = match sender.side {
+        Side::Client => (Reader::for_server_frames(socket), [2, 2]),
         Side::Server { .. } => (Reader::new(socket), [0, 0]),
     };
     let mut channel = None;
@@ -116,11 +116,15 @@ async fn receive(
             Input::Close(_) => return Ok(()),
         };
 
-        channel = channel.or_else(|| bytes.try_get_u8().ok());
-        if let Some(left) = channel.and_then(|channel| numbers.get_mut(usize::from(channel))) {
-            let skipped = bytes.len().min(*left);
+        if channel.is_none() {
+            channel = bytes.try_get_u8().ok();
+        }
+        if let Some(remaining) =
+            channel.and_then(|channel| port_bytes_remaining.get_mut(usize::from(channel)))
+        {
+            let skipped = bytes.len().min(*remaining);
             bytes.advance(skipped);
-            *left -= skipped;
+            *remaining -= skipped;
         }
 
         match channel {
@@ -143,7 +147,7 @@ mod tests {
     #[tokio::test]
     async fn bytes_pass_in_both_directions() {
         // Small buffers split the frames anywhere.
-        let ((mut client, near), (left, right), (far, mut server)) = (duplex(64), duplex(3), duplex(64));
+        let ((mut client, near), (remaining, right), (far, mut server)) = (duplex(64), duplex(3), duplex(64));
         let sent: Vec<u8> = (0..=250).cycle().take(5000).collect();
         let echo = async {
             let mut got = vec![0; sent.len()];
@@ -158,19 +162,19 @@ mod tests {
             got
         };
         let serving = relay(right, far, Side::Server { port: 10261 });
-        let (asked, served, (), got) = tokio::join!(relay(left, near, Side::Client), serving, echo, ask);
+        let (asked, served, (), got) = tokio::join!(relay(remaining, near, Side::Client), serving, echo, ask);
         assert!(asked.is_ok() && served.is_ok());
         assert_eq!(got, sent);
     }
 
     #[tokio::test]
     async fn the_servers_reason_becomes_the_error() {
-        let ((_client, near), (left, mut right)) = (duplex(64), duplex(256));
+        let ((_client, near), (remaining, mut right)) = (duplex(64), duplex(256));
         for message in [&b"\x00\x15\x28"[..], b"\x01\x15\x28", b"\x01connection refused"] {
             write(&mut right, Frame::Binary, message).await.unwrap();
         }
         drop(right);
-        let error = relay(left, near, Side::Client).await.unwrap_err();
+        let error = relay(remaining, near, Side::Client).await.unwrap_err();
         assert_eq!(error.to_string(), "connection refused");
     }
 }
