@@ -1,4 +1,4 @@
-//! HTTP requests on connections of their own, for clients that need no pool.
+//! HTTP requests over dedicated connections, for clients that need no connection pool.
 //!
 //! Dropping a future of this crate closes its connection, so callers set a deadline with `tokio::time::timeout`,
 //! around the steps that it should cover. TLS configurations come from `svcnet-tls`.
