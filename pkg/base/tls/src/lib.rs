@@ -30,7 +30,7 @@ pub fn unverified_config() -> ClientConfig {
     client_config(Unverified, None)
 }
 
-/// Not generic, to keep the binary small.
+/// This function is not generic, so that the binary contains only one copy of it.
 #[expect(clippy::expect_used, reason = "ring supports the default protocol versions")]
 fn build_config(verifier: Arc<dyn ServerCertVerifier>, identity: Option<Arc<CertifiedKey>>) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
