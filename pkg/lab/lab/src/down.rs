@@ -38,9 +38,9 @@ pub fn down(lab: &LabName) -> anyhow::Result<Option<Removed>> {
         .as_ref()
         .map_or(u32::from(crate::names::NODES_MAX), |record| record.nodes);
     let routers = record.iter().flat_map(|record| record.routers());
-    let more = dir.pods().into_iter().map(Member::Pod).chain(routers);
+    let extra_members = dir.pods().into_iter().map(Member::Pod).chain(routers);
     let cluster_pods = cluster_pods::list(lab).into_iter().map(|pod| pod.netns);
-    let names: Vec<String> = namespaces(lab, nodes, more)
+    let names: Vec<String> = namespaces(lab, nodes, extra_members)
         .into_iter()
         .chain(cluster_pods)
         .filter(|name| netns::path_of(name).is_ok_and(|path| path.exists()))
@@ -91,7 +91,7 @@ fn kill_all(dir: &LabDir, names: &[String]) -> anyhow::Result<usize> {
         .filter_map(|name| NetNs::open(name).ok()?.id().ok())
         .collect();
 
-    let mut found = recorded(dir);
+    let mut found = recorded_processes(dir);
     let mut count = 0;
     for _ in 0..SWEEPS_MAX {
         found.extend(process::inside(&ids));
@@ -110,7 +110,7 @@ fn kill_all(dir: &LabDir, names: &[String]) -> anyhow::Result<usize> {
     Ok(count)
 }
 
-fn recorded(dir: &LabDir) -> Vec<ProcessId> {
+fn recorded_processes(dir: &LabDir) -> Vec<ProcessId> {
     let nodes = NodeId::first(u32::from(crate::names::NODES_MAX))
         .unwrap_or_default()
         .into_iter()

@@ -68,7 +68,7 @@ impl Sandbox {
         nix::unistd::sethostname(&self.hostname).with_context(|| format!("set the host name for {name}"))?;
 
         if self.resolv_conf.exists() && Path::new(RESOLV_CONF).exists() {
-            // Slave: mounts here stay private, and unmounts on the host take effect here too.
+            // With MS_SLAVE, new mounts stay private, while unmounts on the host still propagate here.
             let slave = MsFlags::MS_REC | MsFlags::MS_SLAVE;
             mount(None::<&str>, "/", None::<&str>, slave, None::<&str>)
                 .with_context(|| format!("detach the mounts for {name}"))?;
@@ -101,7 +101,7 @@ fn cluster_pod(dir: &LabDir, pod: &ClusterPod) -> anyhow::Result<Sandbox> {
     if let Some(pid) = contained
         && let Ok(text) = std::fs::read(format!("/proc/{pid}/root{RESOLV_CONF}"))
     {
-        // A copy: files of other mount namespaces cannot be mounted.
+        // Copy the file, because files of other mount namespaces cannot be bind-mounted.
         let path = dir.resolv_conf(&pod.netns);
         svcnet_files::replace(&path, &text, READABLE).with_context(|| format!("write {}", path.display()))?;
         sandbox.resolv_conf = path;
@@ -115,7 +115,7 @@ fn mount_namespace(pid: &str) -> Option<PathBuf> {
 }
 
 /// The error for a member without a network namespace.
-fn absent(dir: &LabDir, member: &Member) -> anyhow::Error {
+fn missing_member_error(dir: &LabDir, member: &Member) -> anyhow::Error {
     let lab = dir.name();
     let known = match member {
         Member::Node(node) => dir.expect_node(*node),
@@ -155,7 +155,7 @@ pub fn exec(lab: &LabName, member: &Member, command: &[OsString]) -> anyhow::Res
     let sandbox = match Sandbox::open(&lab.netns(member), &member.to_string()) {
         Err(error) if error.is_gone() => match cluster_pods::find(lab, &member.to_string()) {
             Some(pod) => cluster_pod(&dir, &pod)?,
-            None => return Err(absent(&dir, member)),
+            None => return Err(missing_member_error(&dir, member)),
         },
         opened => opened?,
     };

@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use svcnet_runtime::if_any;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Number of the signal, or 0. Signals are global to the process, and so is this.
+/// The number of the received signal, or 0. It is static because signals are process-wide.
 static RECEIVED: AtomicI32 = AtomicI32::new(0);
 
 /// Starts recording SIGINT, SIGTERM and SIGHUP. Child processes keep the default behaviour.

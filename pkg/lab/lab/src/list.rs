@@ -201,8 +201,8 @@ fn node(dir: &LabDir, lab: &LabRecord, id: NodeId, cut: &[String]) -> MemberView
 fn pod(dir: &LabDir, name: Member, record: &PodRecord) -> Option<MemberView> {
     let alive = record.process.filter(|process: &ProcessId| process.is_alive());
     let netns = dir.name().netns(&name);
-    let left = netns::path_of(&netns).is_ok_and(|path| path.exists());
-    if alive.is_none() && !left && !record.resume {
+    let has_netns = netns::path_of(&netns).is_ok_and(|path| path.exists());
+    if alive.is_none() && !has_netns && !record.resume {
         return None;
     }
 
@@ -228,7 +228,7 @@ fn pod(dir: &LabDir, name: Member, record: &PodRecord) -> Option<MemberView> {
     })
 }
 
-/// Does not report readiness, which only the API server knows.
+/// The view of a pod that an agent runs. It lacks readiness, which only the API server knows.
 fn cluster_pod(pod: &ClusterPod) -> MemberView {
     let pids: Vec<i32> = pod.processes().into_iter().map(|process| process.pid).collect();
     MemberView {

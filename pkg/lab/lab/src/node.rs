@@ -25,9 +25,9 @@ pub enum StopScope {
 }
 
 /// Stops pods before the agent, so that they can deregister. With SIGKILL, nothing can deregister.
-pub fn stop(lab: &LabName, node: NodeId, signal: Signal, extent: StopScope) -> anyhow::Result<()> {
+pub fn stop(lab: &LabName, node: NodeId, signal: Signal, scope: StopScope) -> anyhow::Result<()> {
     let (dir, record) = find(lab, node)?;
-    if extent == StopScope::Machine {
+    if scope == StopScope::Machine {
         let pods = pods::on_node(&dir, node);
         let supervisors: Vec<ProcessId> = pods
             .iter()
@@ -49,10 +49,10 @@ pub fn stop(lab: &LabName, node: NodeId, signal: Signal, extent: StopScope) -> a
         process::stop(&supervisors, signal, STOP_TIMEOUT)?;
     }
 
-    let own: Vec<ProcessId> = record.process.into_iter().collect();
-    process::stop(&own, signal, STOP_TIMEOUT)?;
+    let agent: Vec<ProcessId> = record.process.into_iter().collect();
+    process::stop(&agent, signal, STOP_TIMEOUT)?;
 
-    if extent == StopScope::Machine {
+    if scope == StopScope::Machine {
         if signal == Signal::SIGKILL {
             svcnet_handover::kill_keepers(&dir.node(node).run());
         } else {
@@ -70,7 +70,7 @@ pub fn stop(lab: &LabName, node: NodeId, signal: Signal, extent: StopScope) -> a
 }
 
 /// Restarts a node and the pods that were stopped with it. Returns false if the node was running.
-pub fn start(lab: &LabName, node: NodeId, more: &[String], wait: bool) -> anyhow::Result<bool> {
+pub fn start(lab: &LabName, node: NodeId, extra_args: &[String], wait: bool) -> anyhow::Result<bool> {
     let (dir, record) = find(lab, node)?;
     if record.process.is_some_and(ProcessId::is_alive) {
         // An earlier start may have given up before the node was ready.
@@ -79,8 +79,8 @@ pub fn start(lab: &LabName, node: NodeId, more: &[String], wait: bool) -> anyhow
     }
 
     let lab_record = dir.record()?;
-    let mut plan = NodePlan::of(&lab_record, node, Some(more));
-    if more.is_empty() {
+    let mut plan = NodePlan::of(&lab_record, node, Some(extra_args));
+    if extra_args.is_empty() {
         // Reuse the arguments of the last start.
         plan.args = record.args;
     }

@@ -115,7 +115,7 @@ impl Cable {
 }
 
 impl NodePlan {
-    /// `more` arguments follow those that the lab was created with.
+    /// Plans a node. The arguments in `more` follow those that the lab was created with.
     pub fn of(record: &LabRecord, node: NodeId, more: Option<&[String]>) -> Self {
         let dir = LabDir::of(&record.name);
         let config_path = dir.node(node).etc().join("config.yaml");
@@ -145,16 +145,16 @@ impl NodePlan {
 /// The node's config.yaml, with lab-specific values for the settings that a real host leaves at their
 /// defaults.
 fn config(dir: &LabDir, node: NodeId, record: &LabRecord) -> String {
-    let at = dir.node(node);
+    let node_dir = dir.node(node);
     let mut settings = vec![
         ("node-name", node.to_string()),
         ("node-ip", format!("\"{}\"", record.node_ips(node))),
-        ("data-dir", quoted(&at.data())),
-        ("run-dir", quoted(&at.run())),
+        ("data-dir", quoted(&node_dir.data())),
+        ("run-dir", quoted(&node_dir.run())),
         // For a container runtime inside the node.
-        ("cni-conf-dir", quoted(&at.etc().join("cni/net.d"))),
-        ("cni-bin-dir", quoted(&at.etc().join("cni/bin"))),
-        ("cri-socket", quoted(&at.run().join("containerd.sock"))),
+        ("cni-conf-dir", quoted(&node_dir.etc().join("cni/net.d"))),
+        ("cni-bin-dir", quoted(&node_dir.etc().join("cni/bin"))),
+        ("cri-socket", quoted(&node_dir.run().join("containerd.sock"))),
         ("lab-pods", dir.name().to_string()),
     ];
     if !record.sites.is_empty() {
@@ -176,7 +176,7 @@ fn config(dir: &LabDir, node: NodeId, record: &LabRecord) -> String {
         }
     } else {
         settings.push(("server", format!("\"{}\"", server_url())));
-        settings.push(("token-file", quoted(&at.token())));
+        settings.push(("token-file", quoted(&node_dir.token())));
     }
 
     let mut text = format!(

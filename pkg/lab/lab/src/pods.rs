@@ -53,7 +53,7 @@ pub fn run(lab: &LabName, options: &PodOptions) -> anyhow::Result<Option<IpAddr>
                 existing.node
             );
         }
-        // It exited or was killed, and may have left objects behind, even on another node.
+        // The earlier pod exited or was killed, and may have left objects behind, even on another node.
         remove(lab, &options.name)?;
     }
 
@@ -170,11 +170,11 @@ fn wait(dir: &LabDir, name: &PodName, until_ready: bool) -> anyhow::Result<Optio
 }
 
 /// The error for a pod that is running, but does not become ready.
-fn not_ready(dir: &LabDir, name: &PodName, why: &str) -> anyhow::Error {
+fn not_ready(dir: &LabDir, name: &PodName, reason: &str) -> anyhow::Error {
     let option = dir.name().option();
     let log = last_lines(&dir.pod(name).log(), LOG_LINES);
     anyhow!(
-        "pod {name} {why}. It keeps running; `svcnet lab pod rm{option} {name}` removes it. Last log \
+        "pod {name} {reason}. It keeps running; `svcnet lab pod rm{option} {name}` removes it. Last log \
          lines:\n{log}"
     )
 }
@@ -230,8 +230,8 @@ fn remove_leftovers(dir: &LabDir, name: &PodName, record: &PodRecord, netns: &st
         netns: &node,
     };
 
-    let ended = launch.start()?.wait();
-    if !ended.is_ok_and(|status| status.success()) {
+    let exit = launch.start()?.wait();
+    if !exit.is_ok_and(|status| status.success()) {
         bail!(
             "pod {name} could not be removed:\n{}",
             last_lines(&log, LOG_LINES)

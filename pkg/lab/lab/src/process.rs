@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use svcnet_netlink::netns::{Id, NetNs};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The kernel frees the memory and sockets of a killed process first.
+/// How long a killed process may take to exit: the kernel frees its memory and sockets first.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -118,18 +118,18 @@ pub fn stop(processes: &[ProcessId], signal: Signal, timeout: Duration) -> anyho
         process.signal(signal);
     }
 
-    if signal != Signal::SIGKILL && wait_gone(processes, timeout).is_ok() {
+    if signal != Signal::SIGKILL && wait_for_exit(processes, timeout).is_ok() {
         return Ok(());
     }
 
     for process in processes {
         process.signal(Signal::SIGKILL);
     }
-    wait_gone(processes, KILL_TIMEOUT)
-        .map_err(|left| anyhow::anyhow!("process {} did not exit after SIGKILL", left.pid))
+    wait_for_exit(processes, KILL_TIMEOUT)
+        .map_err(|survivor| anyhow::anyhow!("process {} did not exit after SIGKILL", survivor.pid))
 }
 
-fn wait_gone(processes: &[ProcessId], timeout: Duration) -> Result<(), ProcessId> {
+fn wait_for_exit(processes: &[ProcessId], timeout: Duration) -> Result<(), ProcessId> {
     let deadline = Instant::now() + timeout;
     for process in processes {
         while process.is_alive() {
@@ -154,7 +154,7 @@ pub struct Launch<'a> {
 }
 
 impl Launch<'_> {
-    /// Starts it in its own process group, so that Ctrl-C in the terminal does not reach it.
+    /// Starts the program in its own process group, so that Ctrl-C in the terminal does not reach it.
     pub fn start(self) -> anyhow::Result<Child> {
         let mut command = Command::new(&self.program);
         command

@@ -26,7 +26,7 @@ use crate::state::{self, LabDir};
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Delay after a failed `accept`, for example when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -161,7 +161,7 @@ impl ListeningRelay {
         let netns = self.relay.lab.name().netns(&Member::Node(NodeId::SERVER));
         loop {
             let Ok((client, _)) = self.listener.accept().await else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
             // After a failure, the client sees its connection close.

@@ -32,9 +32,9 @@ pub(crate) fn start(plan: &RouterPlan, netns: &NetNs) -> anyhow::Result<()> {
     })?
 }
 
-/// Chains of the type nat see only the first packet of a connection, so replies pass.
+/// The router's NAT rules. NAT chains see only the first packet of a connection, so replies are not dropped.
 fn ruleset(family: Family, ports: PortMapping) -> Ruleset {
-    let leaving = Rule::new("postrouting").out_link(MEMBER_LINK);
+    let outbound = Rule::new("postrouting").out_link(MEMBER_LINK);
     Ruleset::new(Table::new(family, "router"), "router of a site")
         .chain(Chain::base(
             "prerouting",
@@ -50,8 +50,8 @@ fn ruleset(family: Family, ports: PortMapping) -> Ruleset {
         ))
         .rule(Rule::new("prerouting").in_link(MEMBER_LINK).drop())
         .rule(match ports {
-            PortMapping::Preserving => leaving.masquerade_keeping_port(),
-            PortMapping::Random => leaving.masquerade(),
+            PortMapping::Preserving => outbound.masquerade_keeping_port(),
+            PortMapping::Random => outbound.masquerade(),
         })
 }
 

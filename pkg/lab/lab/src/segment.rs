@@ -30,7 +30,8 @@ pub fn build(plan: &LabPlan) -> anyhow::Result<()> {
     }
 
     for router in &plan.routers {
-        router::start(router, &namespaces[router.netns.as_str()]).with_context(inside(&router.netns))?;
+        router::start(router, &namespaces[router.netns.as_str()])
+            .with_context(netns_context(&router.netns))?;
     }
 
     Ok(())
@@ -44,9 +45,10 @@ fn build_bridge(
     addresses: &[IpNet],
 ) -> anyhow::Result<()> {
     let mut rtnl = open(name, &namespaces[name])?;
-    rtnl.add_bridge(BRIDGE, None, None).with_context(inside(name))?;
+    rtnl.add_bridge(BRIDGE, None, None)
+        .with_context(netns_context(name))?;
     let bridge = find(&mut rtnl, name, BRIDGE)?;
-    add_addresses(&mut rtnl, bridge, addresses).with_context(inside(name))?;
+    add_addresses(&mut rtnl, bridge, addresses).with_context(netns_context(name))?;
 
     for cable in plan.cables.iter().filter(|cable| cable.bridge == name) {
         let netns = &namespaces[cable.netns.as_str()];
@@ -64,14 +66,14 @@ fn build_bridge(
             netns: Some(netns),
         };
 
-        rtnl.add_veth(near, far, None).with_context(inside(name))?;
-        connect(cable, netns).with_context(inside(&cable.netns))?;
+        rtnl.add_veth(near, far, None).with_context(netns_context(name))?;
+        connect(cable, netns).with_context(netns_context(&cable.netns))?;
     }
 
     Ok(())
 }
 
-/// In parallel, because the kernel spends most of the time in RCU grace periods.
+/// Creates the namespaces in parallel, because the kernel spends most of the time in RCU grace periods.
 fn create_namespaces(plan: &LabPlan) -> Result<BTreeMap<&str, NetNs>, netns::Error> {
     thread::scope(|scope| {
         let threads: Vec<_> = plan
@@ -102,11 +104,11 @@ fn connect(cable: &Cable, netns: &NetNs) -> anyhow::Result<()> {
     add_addresses(&mut rtnl, link, &cable.addresses)?;
 
     for gateway in &cable.gateways {
-        let everywhere = IpNet::new(*gateway, 0)?.trunc();
+        let default_route = IpNet::new(*gateway, 0)?.trunc();
         rtnl.replace_route(Route {
             protocol: PROTOCOL_STATIC,
             onlink: false,
-            ..Route::via(everywhere, *gateway, link)
+            ..Route::via(default_route, *gateway, link)
         })?;
     }
 
@@ -126,7 +128,8 @@ pub fn set_cable(lab: &LabName, member: &Member, up: bool) -> anyhow::Result<()>
     let mut rtnl = open(&netns, &NetNs::open(&netns)?)?;
     let port = find(&mut rtnl, &netns, &member.to_string())?;
     let change = if up { Change::up() } else { Change::down() };
-    rtnl.change_link(port, &change).with_context(inside(&netns))
+    rtnl.change_link(port, &change)
+        .with_context(netns_context(&netns))
 }
 
 /// The members whose cable is cut; empty if the lab does not exist.
@@ -147,18 +150,18 @@ pub fn cut_cables(lab: &LabName) -> Vec<String> {
         .collect()
 }
 
-fn inside(netns: &str) -> impl FnOnce() -> String {
+fn netns_context(netns: &str) -> impl FnOnce() -> String {
     move || format!("in network namespace {netns}")
 }
 
 fn open(name: &str, netns: &NetNs) -> anyhow::Result<Rtnl> {
-    Rtnl::open_in(netns).with_context(inside(name))
+    Rtnl::open_in(netns).with_context(netns_context(name))
 }
 
 fn find(rtnl: &mut Rtnl, netns: &str, link: &str) -> anyhow::Result<u32> {
     let found = rtnl
         .link(link)
-        .with_context(inside(netns))?
+        .with_context(netns_context(netns))?
         .with_context(|| format!("network namespace {netns} has no interface {link}"))?;
     Ok(found.index)
 }

@@ -114,11 +114,15 @@ impl Sites {
 
     /// The site of a node in a lab of `total` nodes; none for a node on the segment.
     pub fn of(&self, node: NodeId, total: u32) -> Option<&Site> {
-        let mut before = total;
-        self.iter().rev().find(|site| {
-            before = before.saturating_sub(site.nodes.into());
-            u32::from(node.number()) > before
-        })
+        let mut preceding_nodes = total;
+        for site in self.iter().rev() {
+            preceding_nodes = preceding_nodes.saturating_sub(site.nodes.into());
+            if u32::from(node.number()) > preceding_nodes {
+                return Some(site);
+            }
+        }
+
+        None
     }
 
     /// A router's initial host number on the segment.

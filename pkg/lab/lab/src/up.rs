@@ -31,7 +31,7 @@ use crate::state::{LabDir, LabRecord, NodeRecord, StateError};
 use crate::{down, interrupt, segment};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
-/// Generous, because machines are often busy.
+/// How long a lab may take to become ready. It is generous, because machines are often busy.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const NODES_DEFAULT: u32 = 3;
 const LOG_LINES: usize = 15;
@@ -102,7 +102,7 @@ pub fn up(options: UpOptions, progress: &(dyn Fn(Progress) + Sync)) -> anyhow::R
         if !matches!(error, StateError::Exists(_)) {
             return Err(error.into());
         }
-        wait_for_maker(&dir, progress)?;
+        wait_for_creator(&dir, progress)?;
         // The other `lab up` may have failed and removed the lab.
         if dir.exists() {
             return existing(&dir, &options);
@@ -143,7 +143,7 @@ fn record(options: &UpOptions) -> LabRecord {
 }
 
 /// Waits while another process creates the lab.
-fn wait_for_maker(dir: &LabDir, progress: &(dyn Fn(Progress) + Sync)) -> anyhow::Result<()> {
+fn wait_for_creator(dir: &LabDir, progress: &(dyn Fn(Progress) + Sync)) -> anyhow::Result<()> {
     if let Some(maker) = dir.maker() {
         progress(Progress::Waiting(maker.pid));
     }
@@ -175,14 +175,14 @@ fn existing(dir: &LabDir, options: &UpOptions) -> anyhow::Result<Outcome> {
         );
     }
 
-    let want = options
+    let requested = options
         .nodes
         .map(|nodes| nodes.saturating_add(record.sites.nodes()));
-    if let Some(want) = want
-        && want != record.nodes
+    if let Some(requested) = requested
+        && requested != record.nodes
     {
         bail!(
-            "lab {} is already up, with {} nodes instead of {want}: remove it first, or give the new one \
+            "lab {} is already up, with {} nodes instead of {requested}: remove it first, or give the new one \
              another name with --lab",
             record.name,
             record.nodes
@@ -255,8 +255,8 @@ fn create(
 }
 
 pub fn start_node(dir: &LabDir, record: &LabRecord, plan: &NodePlan) -> anyhow::Result<()> {
-    let at = dir.node(plan.node);
-    at.create()?;
+    let node_dir = dir.node(plan.node);
+    node_dir.create()?;
     fs::write(&plan.config_path, &plan.config)
         .with_context(|| format!("write {}", plan.config_path.display()))?;
 
@@ -264,12 +264,12 @@ pub fn start_node(dir: &LabDir, record: &LabRecord, plan: &NodePlan) -> anyhow::
     let launch = Launch {
         program: record.binary.clone(),
         args: plan.args.iter().map(Into::into).collect(),
-        log: at.log(),
+        log: node_dir.log(),
         netns: &netns,
     };
 
     let child = launch.start()?;
-    Ok(at.write_record(&NodeRecord {
+    Ok(node_dir.write_record(&NodeRecord {
         process: i32::try_from(child.id()).ok().and_then(ProcessId::of),
         args: plan.args.clone(),
     })?)
@@ -286,9 +286,9 @@ fn wait<T>(
     let log = dir.node(node).log();
 
     loop {
-        let why = match check() {
+        let reason = match check() {
             Ok(found) => return Ok(found),
-            Err(why) => why,
+            Err(reason) => reason,
         };
 
         check_interrupt()?;
@@ -300,7 +300,7 @@ fn wait<T>(
         }
         if Instant::now() > deadline {
             bail!(
-                "{node} is not ready after {TIMEOUT:?}: {why}. Last log lines:\n{}",
+                "{node} is not ready after {TIMEOUT:?}: {reason}. Last log lines:\n{}",
                 last_lines(&log, LOG_LINES)
             );
         }
@@ -355,11 +355,11 @@ pub fn request_on_server<T: DeserializeOwned + Send>(
     path: &str,
 ) -> anyhow::Result<T> {
     let netns = NetNs::open(&dir.name().netns(&Member::Node(NodeId::SERVER)))?;
-    let asked = http::Request::builder()
+    let http_request = http::Request::builder()
         .method(method)
         .uri(path)
         .body(Vec::new())?;
-    netns.run(|| request(dir, async |client| client.request(asked).await))?
+    netns.run(|| request(dir, async |client| client.request(http_request).await))?
 }
 
 #[derive(Deserialize)]
@@ -368,8 +368,8 @@ struct CreatedToken {
 }
 
 fn create_token(dir: &LabDir, node: NodeId) -> anyhow::Result<String> {
-    let wanted = json!({"role": "join", "node": node.to_string(), "description": "svcnet lab"});
-    let post = http::Request::post("/svcnet/v1/tokens").body(wanted.to_string().into_bytes())?;
+    let body = json!({"role": "join", "node": node.to_string(), "description": "svcnet lab"});
+    let post = http::Request::post("/svcnet/v1/tokens").body(body.to_string().into_bytes())?;
 
     let created: CreatedToken = request(dir, async |client| client.request(post).await)?;
     created.token.context("the server's response contains no token")
@@ -406,7 +406,7 @@ fn wait_for_node(dir: &LabDir, node: NodeId, deadline: Instant) -> anyhow::Resul
     netns.run(|| {
         wait(dir, node, deadline, || match ready(OPS_ADDRESS) {
             Ok((true, _)) => Ok(()),
-            Ok((false, why)) => Err(anyhow!(why)),
+            Ok((false, reason)) => Err(anyhow!(reason)),
             Err(error) => Err(anyhow!("{OPS_ADDRESS}/readyz does not respond: {error}")),
         })
     })?

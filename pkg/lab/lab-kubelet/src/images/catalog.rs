@@ -10,7 +10,7 @@ use super::{ContainerContext, ImageRequest, PATH, SKIP, SVCNET};
 use crate::container::{ImageFile, User};
 
 /// Ports of an unknown image that declares none: most web servers use one of them.
-const USUAL_PORTS: [u16; 2] = [80, 8080];
+const DEFAULT_PORTS: [u16; 2] = [80, 8080];
 
 /// Flags with which charts choose the ports of a server.
 const PORT_FLAGS: [&str; 5] = ["port", "http-port", "grpc-port", "metrics-port", "port-metrics"];
@@ -56,42 +56,96 @@ const SHELLS: &[(&str, &[&str])] = &[
     ("ubuntu", &["/bin/bash"]),
 ];
 
-/// Web servers from tutorials that respond to every request with a text: owner (any if empty), name, port,
-/// text. `{host}` is the pod's name and `{tag}` the image's tag; the server substitutes the request's
-/// variables.
-const GREETERS: &[(&str, &str, u16, &str)] = &[
-    ("ealen", "echo-server", 80, SERVED),
-    ("", "echo-server", 8080, SERVED),
-    ("", "echoserver", 8080, ECHOED),
-    ("", "http-https-echo", 8080, SERVED),
-    (
-        "",
-        "hello-app",
-        8080,
-        "Hello, world!\nVersion: {tag}.0\nHostname: {host}\n",
-    ),
-    ("", "hello-kubernetes", 8080, "Hello world!\npod: {host}\n"),
-    ("", "hpa-example", 80, "OK!"),
-    (
-        "",
-        "kubernetes-bootcamp",
-        8080,
-        "Hello Kubernetes bootcamp! | Running on: {host} | v={tag}\n",
-    ),
-    ("", "kubia", 8080, "You've hit {host}\n"),
-    (
-        "",
-        "podinfo",
-        9898,
-        "{\"hostname\": \"{host}\", \"version\": \"{tag}\"}\n",
-    ),
-    ("nginxdemos", "hello", 80, "Server name: {host}\nURI: {uri}\n"),
-    (
-        "rancher",
-        "hello-world",
-        80,
-        "Hello world!\nMy hostname is {host}\n",
-    ),
+/// A web server from tutorials that responds to every request with the same text.
+struct EchoServer {
+    /// The owner of the repository. `None` matches any owner.
+    owner: Option<&'static str>,
+    name: &'static str,
+    port: u16,
+    /// The response. `{host}` is the pod's name and `{tag}` the image's tag; the server substitutes the
+    /// request's variables.
+    template: &'static str,
+}
+
+impl EchoServer {
+    fn matches(&self, owner: &str, name: &str) -> bool {
+        self.name == name && self.owner.is_none_or(|expected| expected == owner)
+    }
+}
+
+const ECHO_SERVERS: &[EchoServer] = &[
+    EchoServer {
+        owner: Some("ealen"),
+        name: "echo-server",
+        port: 80,
+        template: SERVED,
+    },
+    EchoServer {
+        owner: None,
+        name: "echo-server",
+        port: 8080,
+        template: SERVED,
+    },
+    EchoServer {
+        owner: None,
+        name: "echoserver",
+        port: 8080,
+        template: ECHOED,
+    },
+    EchoServer {
+        owner: None,
+        name: "http-https-echo",
+        port: 8080,
+        template: SERVED,
+    },
+    EchoServer {
+        owner: None,
+        name: "hello-app",
+        port: 8080,
+        template: "Hello, world!\nVersion: {tag}.0\nHostname: {host}\n",
+    },
+    EchoServer {
+        owner: None,
+        name: "hello-kubernetes",
+        port: 8080,
+        template: "Hello world!\npod: {host}\n",
+    },
+    EchoServer {
+        owner: None,
+        name: "hpa-example",
+        port: 80,
+        template: "OK!",
+    },
+    EchoServer {
+        owner: None,
+        name: "kubernetes-bootcamp",
+        port: 8080,
+        template: "Hello Kubernetes bootcamp! | Running on: {host} | v={tag}\n",
+    },
+    EchoServer {
+        owner: None,
+        name: "kubia",
+        port: 8080,
+        template: "You've hit {host}\n",
+    },
+    EchoServer {
+        owner: None,
+        name: "podinfo",
+        port: 9898,
+        template: "{\"hostname\": \"{host}\", \"version\": \"{tag}\"}\n",
+    },
+    EchoServer {
+        owner: Some("nginxdemos"),
+        name: "hello",
+        port: 80,
+        template: "Server name: {host}\nURI: {uri}\n",
+    },
+    EchoServer {
+        owner: Some("rancher"),
+        name: "hello-world",
+        port: 80,
+        template: "Hello world!\nMy hostname is {host}\n",
+    },
 ];
 
 const SERVED: &str = "Request served by {host}\n\n{request}";
@@ -107,7 +161,7 @@ pub fn image(reference: &Reference, request: &ImageRequest, add_command: &str) -
 /// program.
 pub(super) fn is_own_program(reference: &Reference, program: &str) -> bool {
     let name = reference.name();
-    let is_known = GREETERS.iter().any(|(_, known, ..)| *known == name);
+    let is_known = ECHO_SERVERS.iter().any(|server| server.name == name);
     is_known && program.rsplit('/').next() == Some(name)
 }
 
@@ -124,25 +178,24 @@ pub(super) fn image_in(
 
     if let Some((_, program)) = SHELLS.iter().find(|(known, _)| *known == name) {
         return Image {
-            arguments: words(program),
+            arguments: to_strings(program),
             does: PROGRAMS.to_string(),
             ..Image::empty()
         };
     }
 
-    if let Some((_, _, port, text)) = GREETERS
-        .iter()
-        .find(|(of, known, ..)| *known == name && (of.is_empty() || *of == owner))
-    {
-        let text = text
+    if let Some(server) = ECHO_SERVERS.iter().find(|server| server.matches(owner, name)) {
+        let text = server
+            .template
             .replace("{host}", &request.hostname)
             .replace("{tag}", tag.trim_start_matches('v'));
-        let more = more_ports(&[*port], request, &[], &context.of_neighbours);
+        let ports = [server.port];
+        let optional = optional_ports(&ports, request, &[], &context.sibling_ports);
         let does = format!(
             "svcnet responds on port {}",
-            numbers(&[&[*port], &more[..]].concat())
+            format_ports(&[&ports[..], &optional].concat())
         );
-        return greeter(&[*port], &more, &text, does);
+        return echo_server(&ports, &optional, &text, does);
     }
 
     match name {
@@ -173,7 +226,7 @@ pub(super) fn image_in(
         "pause" => server("pause", &[], &[], "svcnet waits"),
         "curl" => curl(),
         "kubectl" => Image {
-            entrypoint: words(&["kubectl"]),
+            entrypoint: to_strings(&["kubectl"]),
             does: PROGRAMS.to_string(),
             ..Image::empty()
         },
@@ -196,7 +249,7 @@ impl Image {
     }
 }
 
-fn words(words: &[&str]) -> Vec<String> {
+fn to_strings(words: &[&str]) -> Vec<String> {
     words.iter().map(ToString::to_string).collect()
 }
 
@@ -221,8 +274,8 @@ fn script(path: &str, kind: &str) -> ImageFile {
 
 fn server(kind: &str, arguments: &[&str], ports: &[u16], does: &str) -> Image {
     Image {
-        entrypoint: words(&[SVCNET, "stand-in", kind]),
-        arguments: words(arguments),
+        entrypoint: to_strings(&[SVCNET, "stand-in", kind]),
+        arguments: to_strings(arguments),
         files: vec![script(&format!("/{kind}"), kind)],
         ports: ports.to_vec(),
         does: does.to_string(),
@@ -230,13 +283,13 @@ fn server(kind: &str, arguments: &[&str], ports: &[u16], does: &str) -> Image {
     }
 }
 
-/// Serves the directory that its configuration names. Users may change both.
+/// Serves the document root from its configuration. Users may change both.
 fn nginx(ports: &[u16], root: &str, uid: u32) -> Image {
     let main = "events {}\nhttp {\n    include /etc/nginx/conf.d/*.conf;\n}\n";
     let listen: String = ports.iter().map(|port| format!("    listen {port};\n")).collect();
     let site = format!("server {{\n{listen}    root {root};\n    index index.html index.htm;\n}}\n");
     Image {
-        arguments: words(&[SVCNET, "stand-in", "nginx", "-g", "daemon off;"]),
+        arguments: to_strings(&[SVCNET, "stand-in", "nginx", "-g", "daemon off;"]),
         user: User { uid, gid: uid },
         files: vec![
             script("/usr/sbin/nginx", "nginx"),
@@ -245,12 +298,12 @@ fn nginx(ports: &[u16], root: &str, uid: u32) -> Image {
             text(&format!("{root}/index.html"), WELCOME),
         ],
         ports: ports.to_vec(),
-        does: format!("svcnet serves {root} on port {}", numbers(ports)),
+        does: format!("svcnet serves {root} on port {}", format_ports(ports)),
         ..Image::empty()
     }
 }
 
-fn numbers(ports: &[u16]) -> String {
+fn format_ports(ports: &[u16]) -> String {
     let numbers: Vec<String> = ports.iter().map(ToString::to_string).collect();
     numbers.join(" and ")
 }
@@ -285,7 +338,7 @@ fn myapp(tag: &str, hostname: &str) -> Image {
 fn httpd() -> Image {
     let root = "/usr/local/apache2";
     Image {
-        arguments: words(&[SVCNET, "stand-in", "httpd"]),
+        arguments: to_strings(&[SVCNET, "stand-in", "httpd"]),
         path: format!("{root}/bin:{PATH}"),
         working_dir: root.into(),
         files: vec![
@@ -304,7 +357,7 @@ fn httpd() -> Image {
 
 fn redis() -> Image {
     Image {
-        arguments: words(&[SVCNET, "stand-in", "redis-server"]),
+        arguments: to_strings(&[SVCNET, "stand-in", "redis-server"]),
         working_dir: "/data".into(),
         files: ["redis-server", "redis-cli"]
             .map(|name| script(&format!("/usr/local/bin/{name}"), name))
@@ -319,24 +372,25 @@ fn redis() -> Image {
 fn curl() -> Image {
     let script = r#"command -v -- "$1" >/dev/null && exec "$@"; exec curl "$@""#;
     Image {
-        entrypoint: words(&["sh", "-c", script, "curl"]),
-        arguments: words(&["curl"]),
+        entrypoint: to_strings(&["sh", "-c", script, "curl"]),
+        arguments: to_strings(&["curl"]),
         does: PROGRAMS.to_string(),
         ..Image::empty()
     }
 }
 
-/// Responds to every path with 200, so that probes succeed. Ports in `more` are skipped if they are in use.
-fn greeter(ports: &[u16], more: &[u16], text: &str, does: String) -> Image {
-    let mut entrypoint = words(&[SVCNET, "stand-in", "answer"]);
+/// Responds to every path with 200, so that probes succeed. The `optional` ports are skipped if they are in
+/// use.
+fn echo_server(ports: &[u16], optional: &[u16], text: &str, does: String) -> Image {
+    let mut entrypoint = to_strings(&[SVCNET, "stand-in", "answer"]);
     entrypoint.extend(ports.iter().map(|port| format!("--port={port}")));
-    entrypoint.extend(more.iter().map(|port| format!("--optional-port={port}")));
+    entrypoint.extend(optional.iter().map(|port| format!("--optional-port={port}")));
     // The container's arguments follow. They are meant for another program.
     entrypoint.extend([format!("--text={text}"), "--".to_string()]);
 
     Image {
         entrypoint,
-        ports: [ports, more].concat(),
+        ports: [ports, optional].concat(),
         does,
         ..Image::empty()
     }
@@ -344,14 +398,14 @@ fn greeter(ports: &[u16], more: &[u16], text: &str, does: String) -> Image {
 
 /// The ports other than `known` that appear in the container's arguments or probes, unless they belong to
 /// another container.
-fn more_ports(known: &[u16], request: &ImageRequest, probed: &[u16], of_neighbours: &[u16]) -> Vec<u16> {
+fn optional_ports(known: &[u16], request: &ImageRequest, probed: &[u16], sibling_ports: &[u16]) -> Vec<u16> {
     let flags = Flags(&request.args);
     let in_flags = PORT_FLAGS
         .iter()
         .flat_map(|name| flags.ports(name, &[]).unwrap_or_default());
     let mut ports: Vec<u16> = in_flags.chain(probed.iter().copied()).collect();
 
-    ports.retain(|port| *port != 0 && !known.contains(port) && !of_neighbours.contains(port));
+    ports.retain(|port| *port != 0 && !known.contains(port) && !sibling_ports.contains(port));
     ports.compact_sort();
     ports.dedup();
     ports
@@ -363,11 +417,11 @@ fn unknown(
     context: &ContainerContext,
     add_command: &str,
 ) -> Image {
-    let remedy = format!("To run your own program: {add_command} {reference} -- PROGRAM [ARGUMENT]...");
+    let hint = format!("To run your own program: {add_command} {reference} -- PROGRAM [ARGUMENT]...");
     if context.is_task {
         // A server would never exit, and block whatever waits for the task.
-        let does = format!("it does none of the image's work, and exits with status 0. {remedy}");
-        let mut entrypoint = words(&SKIP);
+        let does = format!("it does none of the image's work, and exits with status 0. {hint}");
+        let mut entrypoint = to_strings(&SKIP);
         entrypoint.push(format!("{reference} is a stand-in: {does}"));
         return Image {
             entrypoint,
@@ -377,22 +431,22 @@ fn unknown(
     }
 
     let ports = match (request.ports.as_slice(), request.has_neighbours) {
-        ([], false) => &USUAL_PORTS[..],
+        ([], false) => &DEFAULT_PORTS[..],
         (declared, _) => declared,
     };
     let text = format!(
-        "{reference} in pod {}: {{method}} {{uri}}\nThis is a stand-in. {remedy}\n",
+        "{reference} in pod {}: {{method}} {{uri}}\nThis is a stand-in. {hint}\n",
         request.hostname
     );
 
-    let more = more_ports(ports, request, &context.probed, &context.of_neighbours);
-    let does = match [ports, &more].concat().as_slice() {
-        [] => format!("it declares no port, so svcnet only sleeps. {remedy}"),
+    let optional = optional_ports(ports, request, &context.probed, &context.sibling_ports);
+    let does = match [ports, &optional].concat().as_slice() {
+        [] => format!("it declares no port, so svcnet only sleeps. {hint}"),
         ports => format!(
-            "svcnet responds with its name on port {}. {remedy}",
-            numbers(ports)
+            "svcnet responds with its name on port {}. {hint}",
+            format_ports(ports)
         ),
     };
 
-    greeter(ports, &more, &text, does)
+    echo_server(ports, &optional, &text, does)
 }

@@ -56,7 +56,7 @@ pub(crate) struct ContainerContext {
     /// The ports that the container's probes and hooks connect to.
     pub(crate) probed: Vec<u16>,
     /// The ports on which the pod's other containers listen.
-    pub(crate) of_neighbours: Vec<u16>,
+    pub(crate) sibling_ports: Vec<u16>,
     /// Whether something waits for the container to exit.
     pub(crate) is_task: bool,
 }
@@ -75,8 +75,8 @@ impl ImageRequest {
         request
     }
 
-    /// Program and arguments, given those of the image. As in Kubernetes, a command without arguments drops
-    /// the image's.
+    /// Combines the container's command and arguments with the image's defaults. As in Kubernetes, a command
+    /// without arguments also drops the image's arguments.
     fn command_line(&self, entrypoint: Vec<String>, arguments: Vec<String>) -> Vec<String> {
         match (self.command.is_empty(), self.args.is_empty()) {
             (true, true) => [entrypoint, arguments].concat(),
@@ -110,7 +110,7 @@ pub struct ImageProgram {
 }
 
 impl ImageProgram {
-    /// Whether it exits successfully without doing the work of the image.
+    /// Whether the stand-in exits successfully without doing the work of the image.
     pub(crate) fn is_skipped(&self) -> bool {
         self.command.iter().take(SKIP.len()).eq(SKIP)
     }
@@ -344,7 +344,7 @@ mod tests {
         let images = Images::read(Path::new("/nonexistent"), "").unwrap();
         let context = ContainerContext {
             probed: vec![7000, 7001, 80],
-            of_neighbours: vec![80],
+            sibling_ports: vec![80],
             is_task: false,
         };
         for (image, command, args, ports) in [

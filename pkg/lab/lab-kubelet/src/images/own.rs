@@ -87,11 +87,11 @@ impl OwnImages {
     /// Returns false if there is no image of that name.
     pub fn remove(&mut self, image: &str) -> bool {
         let count = self.images.len();
-        self.images.retain(|own| !same(&own.image, image));
+        self.images.retain(|own| !is_same_image(&own.image, image));
         self.images.len() < count
     }
 
-    /// An image with this tag, or else the one without a tag.
+    /// Finds the image with this tag, falling back to the untagged one.
     pub fn find(&self, reference: &Reference) -> Option<&OwnImage> {
         let untagged = Reference {
             tag: None,
@@ -115,7 +115,7 @@ impl OwnImages {
     }
 }
 
-fn same(one: &str, other: &str) -> bool {
+fn is_same_image(one: &str, other: &str) -> bool {
     match (one.parse::<Reference>(), other.parse::<Reference>()) {
         (Ok(one), Ok(other)) => one == other,
         _ => one == other,
@@ -124,7 +124,7 @@ fn same(one: &str, other: &str) -> bool {
 
 impl OwnImage {
     /// Validates the program and finds the files that it needs. `here` is the current directory.
-    pub fn of(image: &str, command: &[String], here: &Path) -> Result<Self, OwnImageError> {
+    pub fn of(image: &str, command: &[String], current_dir: &Path) -> Result<Self, OwnImageError> {
         image.parse::<Reference>()?;
         let mut command = command.to_vec();
         let Some(program) = command.first_mut() else {
@@ -133,7 +133,7 @@ impl OwnImage {
 
         let mut files: Vec<PathBuf> = Vec::new();
         if program.contains('/') {
-            let path = here.join(&program).canonicalize().unwrap_or_default();
+            let path = current_dir.join(&program).canonicalize().unwrap_or_default();
             if !path.is_file() {
                 return Err(OwnImageError::NoProgram(program.clone()));
             }
@@ -147,22 +147,22 @@ impl OwnImage {
             return Err(OwnImageError::NoProgram(program.clone()));
         }
 
-        // For example the script of an interpreter.
+        // Arguments may be files too, such as the script of an interpreter.
         files.extend(
             command[1..]
                 .iter()
-                .map(|word| here.join(word))
+                .map(|word| current_dir.join(word))
                 .filter(|path| path.is_file()),
         );
 
-        let mut visible: Vec<PathBuf> = files.into_iter().filter_map(visible).collect();
+        let mut visible: Vec<PathBuf> = files.into_iter().filter_map(path_to_mount).collect();
         visible.compact_sort();
         visible.dedup();
 
         Ok(Self {
             image: image.to_string(),
             command,
-            working_dir: here.to_path_buf(),
+            working_dir: current_dir.to_path_buf(),
             visible,
         })
     }
@@ -197,14 +197,14 @@ impl OwnImage {
 
 /// The path to mount for a file: its directory, or only the file if that directory contains much more than a
 /// program. `None` if containers already see it.
-fn visible(file: PathBuf) -> Option<PathBuf> {
+fn path_to_mount(file: PathBuf) -> Option<PathBuf> {
     const PROGRAMS: [&str; 5] = ["/usr", "/bin", "/sbin", "/lib", "/lib64"];
     if PROGRAMS.iter().any(|dir| file.starts_with(dir)) {
         return None;
     }
 
     let dir = file.parent()?;
-    // The root directory, one directly below it, and a user's home.
+    // Never mount the root directory, a top-level directory or a user's home.
     let depth = dir.components().count();
     let is_broad = depth <= 2 || (depth == 3 && dir.starts_with("/home"));
     Some(if is_broad { file } else { dir.to_path_buf() })
@@ -247,23 +247,23 @@ mod tests {
     #[test]
     fn containers_see_the_directory_of_a_program_and_of_its_files() {
         let dir = tempfile::tempdir().unwrap();
-        let here = dir.path().canonicalize().unwrap();
-        std::fs::create_dir(here.join("bin")).unwrap();
-        std::fs::write(here.join("bin/api"), "").unwrap();
-        std::fs::write(here.join("app.yaml"), "").unwrap();
-        let add = |line: &str| OwnImage::of("shop/api:1.2", &words(line), &here);
+        let current_dir = dir.path().canonicalize().unwrap();
+        std::fs::create_dir(current_dir.join("bin")).unwrap();
+        std::fs::write(current_dir.join("bin/api"), "").unwrap();
+        std::fs::write(current_dir.join("app.yaml"), "").unwrap();
+        let add = |line: &str| OwnImage::of("shop/api:1.2", &words(line), &current_dir);
         assert!(matches!(add("bin/api"), Err(OwnImageError::NotExecutable(_))));
         assert!(matches!(add("./nothing"), Err(OwnImageError::NoProgram(_))));
         assert!(matches!(add("no-such-program"), Err(OwnImageError::NoProgram(_))));
 
-        std::fs::set_permissions(here.join("bin/api"), PermissionsExt::from_mode(0o755)).unwrap();
+        std::fs::set_permissions(current_dir.join("bin/api"), PermissionsExt::from_mode(0o755)).unwrap();
         let own = add("./bin/api --config app.yaml --port 8080").unwrap();
-        assert_eq!(own.command[0], here.join("bin/api").display().to_string());
-        assert_eq!(own.visible, [here.clone(), here.join("bin")]);
-        assert_eq!(own.working_dir, here);
+        assert_eq!(own.command[0], current_dir.join("bin/api").display().to_string());
+        assert_eq!(own.visible, [current_dir.clone(), current_dir.join("bin")]);
+        assert_eq!(own.working_dir, current_dir);
         assert!(add("sh -c exit").unwrap().visible.is_empty());
 
-        let path = here.join("images.json");
+        let path = current_dir.join("images.json");
         let mut images = OwnImages::read(&path).unwrap();
         images.add(own);
         images.write(&path).unwrap();
@@ -279,7 +279,7 @@ mod tests {
             ("/srv/shop/api", Some("/srv/shop")),
             ("/usr/bin/python3", None),
         ] {
-            assert_eq!(visible(file.into()), shown.map(PathBuf::from), "{file}");
+            assert_eq!(path_to_mount(file.into()), shown.map(PathBuf::from), "{file}");
         }
     }
 }

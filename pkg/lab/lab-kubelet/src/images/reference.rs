@@ -101,7 +101,8 @@ impl fmt::Display for Reference {
     }
 }
 
-/// Lower case, digits, and separators between them (distribution/reference, regexp.go).
+/// Whether `part` consists of lower-case letters and digits, with separators between them
+/// (distribution/reference, regexp.go).
 fn is_component(part: &str) -> bool {
     part.bytes()
         .all(|b| is_lower_alphanumeric(b) || matches!(b, b'.' | b'_' | b'-'))

@@ -16,7 +16,7 @@ const TOOLS: &[(&str, &str)] = &[
     ("vi", "vim-tiny"),
     ("wget", "wget"),
 ];
-/// busybox has none of these.
+/// The tools for which busybox has no applet.
 const WITHOUT_BUSYBOX: [&str; 2] = ["curl", "dig"];
 
 /// The placeholder scripts for the tools that are not on this PATH.

@@ -99,12 +99,14 @@ impl PodAccess for Pods {
         let pod = &of.pod;
         let name = &of.container;
         if entry.latest().view.spec.container(name).is_none() {
-            let why = format!("container {name} is not valid for pod {pod}");
-            return Err(AccessError::BadRequest(why));
+            let message = format!("container {name} is not valid for pod {pod}");
+            return Err(AccessError::BadRequest(message));
         }
 
         let attempts = entry.files.attempts(name);
-        let attempt = attempts.get(usize::from(options.previous)).ok_or_else(|| {
+        // The latest run comes first.
+        let index = if options.previous { 1 } else { 0 };
+        let attempt = attempts.get(index).ok_or_else(|| {
             AccessError::BadRequest(if options.previous {
                 format!("previous terminated container \"{name}\" in pod \"{pod}\" not found")
             } else {

@@ -9,18 +9,28 @@ use jiff::Timestamp;
 
 #[derive(Debug, Default)]
 pub(super) struct SteadyClock {
-    /// The last reading.
-    last: Option<(Timestamp, Instant)>,
+    last: Option<Reading>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Reading {
+    time: Timestamp,
+    taken_at: Instant,
 }
 
 impl SteadyClock {
     /// Follows `wall` when it steps forward, and the monotonic clock otherwise.
     pub(super) fn read(&mut self, wall: Timestamp, monotonic: Instant) -> Timestamp {
-        let steady = self
-            .last
-            .and_then(|(time, at)| time.checked_add(monotonic.duration_since(at)).ok());
+        let steady = self.last.and_then(|last| {
+            last.time
+                .checked_add(monotonic.duration_since(last.taken_at))
+                .ok()
+        });
         let now = steady.map_or(wall, |steady| steady.max(wall));
-        self.last = Some((now, monotonic));
+        self.last = Some(Reading {
+            time: now,
+            taken_at: monotonic,
+        });
         now
     }
 }

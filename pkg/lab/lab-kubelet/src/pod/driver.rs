@@ -15,7 +15,7 @@ use super::error::PodError;
 use super::handler::Target;
 use super::sources::PodSources;
 use super::state::PodState;
-use super::transition::{Notice, StartError, StartedContainer};
+use super::transition::{PodEvent, StartError, StartedContainer};
 use super::view::{PodView, Probe};
 use crate::container::Container;
 
@@ -31,7 +31,7 @@ pub(crate) struct Launched {
     pub(crate) container: Arc<dyn Container>,
     pub(crate) started: StartedContainer,
     /// Events that precede `Started`.
-    pub(crate) notices: Vec<Notice>,
+    pub(crate) events: Vec<PodEvent>,
 }
 
 /// The worker retries failed operations with back-off. The default methods suit a pod without volumes and
@@ -54,7 +54,7 @@ pub(crate) trait Driver: Send + Sync + 'static {
     /// Stores the state for the next process.
     fn save(&self, _state: &PodState) {}
 
-    fn record_event(&self, view: &PodView, notice: Notice);
+    fn record_event(&self, view: &PodView, event: PodEvent);
 
     /// Creates the volumes, or updates their files. Returns when the first token has to be renewed.
     async fn write_volumes(&self, _pod: Snapshot) -> Result<Option<Timestamp>, PodError> {
@@ -66,7 +66,7 @@ pub(crate) trait Driver: Send + Sync + 'static {
 
     async fn disconnect(&self, pod: Snapshot) -> Result<(), PodError>;
 
-    /// `attempt` counts the restarts.
+    /// Starts a container. `attempt` is its restart count.
     async fn start(&self, pod: Snapshot, name: &str, attempt: u32) -> Result<Launched, StartError>;
 
     /// Called for each container that the worker supervises, including those of an earlier process.
@@ -89,6 +89,7 @@ pub(crate) trait Driver: Send + Sync + 'static {
         std::future::pending().await
     }
 
-    /// The last operation. `last` is a status that the API server does not have yet.
-    async fn remove(&self, pod: Snapshot, last: Option<Value>) -> Result<(), PodError>;
+    /// Deletes the pod, as its final operation. `final_status` is a status that the API server does not have
+    /// yet.
+    async fn remove(&self, pod: Snapshot, final_status: Option<Value>) -> Result<(), PodError>;
 }

@@ -1,7 +1,6 @@
 //! The environment variables of a container, and the downward API.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use serde_json::Value;
@@ -128,7 +127,7 @@ pub(crate) fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> Stri
         } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
             match value(name) {
                 Some(value) => expanded += &value,
-                None => _ = write!(expanded, "$({name})"),
+                None => expanded += &format!("$({name})"),
             }
             rest = after;
         } else {
@@ -149,7 +148,7 @@ impl PodContext<'_> {
                 Source::ConfigMap(name) => format!("configmap {name:?} not found"),
                 Source::Secret(name) => format!("secret {name:?} not found"),
             })),
-            Some(SourceState::Unreadable(why)) => Err(PodError::new(why)),
+            Some(SourceState::Unreadable(message)) => Err(PodError::new(message)),
         }
     }
 
@@ -228,26 +227,29 @@ impl PodContext<'_> {
             },
         };
 
-        let (resource, quantities, is_limit) = match of.resource.split_once('.') {
-            Some(("limits", resource)) => (resource, &container.resources.limits, true),
-            Some(("requests", resource)) => (resource, &container.resources.requests, false),
-            _ => {
-                return Err(PodError::new(format!(
-                    "unsupported container resource: {}",
-                    of.resource
-                )));
-            }
+        let Some((bound @ ("limits" | "requests"), resource)) = of.resource.split_once('.') else {
+            return Err(PodError::new(format!(
+                "unsupported container resource: {}",
+                of.resource
+            )));
+        };
+        let is_limit = bound == "limits";
+        let quantities = if is_limit {
+            &container.resources.limits
+        } else {
+            &container.resources.requests
         };
 
-        let given = quantities
-            .get(resource)
-            .map(|quantity| amount(resource, quantity));
-        let all = match resource {
+        let capacity = match resource {
             "cpu" => self.capacity.cpu,
             "memory" => self.capacity.memory,
             _ => 0,
         };
-        let amount_of = given.unwrap_or(if is_limit { all } else { 0 });
+        let value = match quantities.get(resource) {
+            Some(quantity) => amount(resource, quantity),
+            None if is_limit => capacity,
+            None => 0,
+        };
 
         let divisor = match &of.divisor {
             Value::Null => 0,
@@ -255,7 +257,7 @@ impl PodContext<'_> {
         };
         let unit = if resource == "cpu" { 1000 } else { 1 };
         let divisor = if divisor == 0 { unit } else { divisor };
-        Ok(amount_of.div_ceil(divisor).to_string())
+        Ok(value.div_ceil(divisor).to_string())
     }
 }
 

@@ -90,9 +90,9 @@ impl Executor {
         for volume in &self.view.spec.volumes {
             self.write_volume(volume, &sources, &tokens)
                 .await
-                .map_err(|why| {
+                .map_err(|message| {
                     PodError::new(format!(
-                        "MountVolume.SetUp failed for volume {:?} : {why}",
+                        "MountVolume.SetUp failed for volume {:?} : {message}",
                         volume.name
                     ))
                 })?;
@@ -126,7 +126,7 @@ impl Executor {
         }
 
         if let Some(claim) = &volume.persistent_volume_claim {
-            // A mounted volume stays, whatever happens to its objects.
+            // A volume stays mounted even if its claim or PersistentVolume is deleted.
             if self.files.claim(&volume.name).exists() {
                 return Ok(());
             }
@@ -226,7 +226,7 @@ impl Executor {
     }
 
     /// Requests a token for the pod's ServiceAccount. Also returns when to renew it.
-    async fn token(&self, of: &TokenFile) -> anyhow::Result<(String, Timestamp)> {
+    async fn token(&self, projection: &TokenFile) -> anyhow::Result<(String, Timestamp)> {
         let PodView { key, uid, spec, .. } = &*self.view;
         let account = match spec.service_account_name.as_str() {
             "" => "default",
@@ -234,10 +234,12 @@ impl Executor {
         };
 
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "name": key.name, "uid": uid});
-        let wanted = match of.audience.as_str() {
-            "" => json!({"spec": {"expirationSeconds": of.expiration_seconds, "boundObjectRef": pod}}),
+        let body = match projection.audience.as_str() {
+            "" => {
+                json!({"spec": {"expirationSeconds": projection.expiration_seconds, "boundObjectRef": pod}})
+            }
             audience => json!({"spec": {
-                "expirationSeconds": of.expiration_seconds,
+                "expirationSeconds": projection.expiration_seconds,
                 "boundObjectRef": pod,
                 "audiences": [audience],
             }}),
@@ -247,7 +249,7 @@ impl Executor {
             "/api/v1/namespaces/{}/serviceaccounts/{account}/token",
             key.namespace
         );
-        let request = Request::new(path).create(&PostParams::default(), serde_json::to_vec(&wanted)?)?;
+        let request = Request::new(path).create(&PostParams::default(), serde_json::to_vec(&body)?)?;
         let issued: IssuedToken = self
             .shared
             .client
@@ -287,7 +289,7 @@ impl Executor {
             uid: uid.clone(),
             runtime_config: json!({
                 "portMappings": ports,
-                // Tells the daemon that the pod's object exists, and that it must not create another.
+                // Indicates to the daemon that the Pod object exists, so that it does not create another.
                 "io.kubernetes.cri.pod-annotations": {"kubernetes.io/config.source": "api"},
             }),
         }
@@ -318,10 +320,10 @@ impl Executor {
             .map_err(|error| PodError::new(format!("error killing pod: {error:#}")))
     }
 
-    /// Deletes the pod's files and its terminating object. `last` is a status that the API server does not
-    /// have yet.
-    pub(crate) async fn remove(self, last: Option<Value>) -> Result<(), PodError> {
-        if let Some(status) = last
+    /// Deletes the pod's files and its terminating object. `final_status` is a status that the API server
+    /// does not have yet.
+    pub(crate) async fn remove(self, final_status: Option<Value>) -> Result<(), PodError> {
+        if let Some(status) = final_status
             && let Err(error) = api::write_status(&self.shared.client, &self.view, &status).await
         {
             tracing::debug!(%error, "cannot write the last status of a pod");
@@ -354,7 +356,7 @@ pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 fn connect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<Vec<IpAddr>> {
     let netns = match NetNs::create(&attachment.netns) {
         Err(netns::Error::Exists(_)) => {
-            // Left behind by a killed agent or an earlier attempt.
+            // A killed agent or an earlier attempt has left the namespace behind.
             cni::disconnect(attachment, run_dir)?;
             NetNs::create(&attachment.netns)?
         }

@@ -95,7 +95,7 @@ impl PodFiles {
         attempts
     }
 
-    /// Prepares the directory of a container's output, and deletes that of old runs.
+    /// Creates a container's log directory, and deletes the logs of old runs.
     pub(crate) fn begin_log(&self, container: &str, attempt: u32) -> io::Result<()> {
         fs::create_dir_all(self.logs(container))?;
         for old in self.attempts(container) {

@@ -40,7 +40,7 @@ pub(super) async fn current_pods(client: kube::Client, node: String) -> PodList 
     let mut backoff = Backoff::default();
 
     loop {
-        // Not `list_leniently`: a pod that is left out would count as deleted.
+        // `list_leniently` skips undecodable pods, which would then count as deleted.
         let request = Request::new("/api/v1/pods").list(&params);
         let response = lenient::request::<ObjectList<WholeObject>>(&client, request);
 

@@ -17,11 +17,12 @@ use super::error::PodError;
 use super::view::{Container as ContainerView, Handler, HttpGet};
 use crate::container::{Container, Io, Output};
 
-const AGENT: &str = concat!("kube-probe/", svcnet_model::kubernetes_version!());
-/// How many times a probe follows a redirection, and how much of a program's output its Event shows.
+const PROBE_USER_AGENT: &str = concat!("kube-probe/", svcnet_model::kubernetes_version!());
+/// How many redirects a probe follows.
 const REDIRECTIONS_MAX: usize = 10;
+/// How much of a program's output an Event shows, in bytes.
 const OUTPUT_MAX: u64 = 1024;
-/// In bytes. A health response has 7.
+/// Maximum size of a gRPC response, in bytes. A health check response has 7.
 const GRPC_RESPONSE_MAX: usize = 4096;
 /// `SERVING` in grpc.health.v1.
 const SERVING: i32 = 1;
@@ -48,18 +49,18 @@ pub(crate) struct Target {
 
 impl Target {
     /// Runs a handler. The error is the message of the Event.
-    pub(crate) async fn handle(&self, handler: &Handler, limit: Option<Duration>) -> Result<(), PodError> {
-        let work = self.work(handler);
-        match limit {
-            None => work.await,
-            Some(limit) => match tokio::time::timeout(limit, work).await {
+    pub(crate) async fn handle(&self, handler: &Handler, timeout: Option<Duration>) -> Result<(), PodError> {
+        let action = self.run_action(handler);
+        match timeout {
+            None => action.await,
+            Some(timeout) => match tokio::time::timeout(timeout, action).await {
                 Ok(result) => result,
-                Err(_) => Err(PodError::new(format!("timed out after {}s", limit.as_secs()))),
+                Err(_) => Err(PodError::new(format!("timed out after {}s", timeout.as_secs()))),
             },
         }
     }
 
-    async fn work(&self, handler: &Handler) -> Result<(), PodError> {
+    async fn run_action(&self, handler: &Handler) -> Result<(), PodError> {
         if let Some(exec) = &handler.exec {
             return self.exec(&exec.command).await;
         }
@@ -140,7 +141,7 @@ impl Target {
             let scheme = if is_tls { "https" } else { "http" };
             let (status, location) = request(address, is_tls, &path, get)
                 .await
-                .map_err(|why| PodError::new(format!("Get \"{scheme}://{address}{path}\": {why}")))?;
+                .map_err(|message| PodError::new(format!("Get \"{scheme}://{address}{path}\": {message}")))?;
             match location.and_then(|location| local_path(&location, address)) {
                 Some(next) => path = next,
                 None if status.is_success() || status.is_redirection() => return Ok(()),
@@ -179,12 +180,13 @@ pub(crate) async fn check_health(address: SocketAddr, service: &str) -> Result<(
 
     let service = service.to_string();
     let request = grpc::request(format!("http://{address}/grpc.health.v1.Health/Check"))
-        .header(USER_AGENT, AGENT)
+        .header(USER_AGENT, PROBE_USER_AGENT)
         .body(Full::new(grpc::frame(&HealthCheckRequest { service })))
         .map_err(PodError::new)?;
     let (response, _connection) = http2::start(stream, request).await.map_err(PodError::new)?;
 
-    match async { grpc::Reader::new(response, GRPC_RESPONSE_MAX)?.unary().await }.await {
+    let health = async { grpc::Reader::new(response, GRPC_RESPONSE_MAX)?.unary().await };
+    match health.await {
         Ok(HealthCheckResponse { status: SERVING }) => Ok(()),
         Ok(_) => Err(PodError::new(
             "service unhealthy (responded with \"NOT_SERVING\")",
@@ -224,11 +226,11 @@ pub(crate) async fn request(
     let headers = request.headers_mut();
     let host = HeaderValue::try_from(address.to_string()).map_err(PodError::new)?;
     headers.insert(HOST, host);
-    headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
+    headers.insert(USER_AGENT, HeaderValue::from_static(PROBE_USER_AGENT));
 
-    for given in &get.http_headers {
-        let name = HeaderName::try_from(given.name.as_str()).map_err(PodError::new)?;
-        let value = HeaderValue::try_from(given.value.as_str()).map_err(PodError::new)?;
+    for header in &get.http_headers {
+        let name = HeaderName::try_from(header.name.as_str()).map_err(PodError::new)?;
+        let value = HeaderValue::try_from(header.value.as_str()).map_err(PodError::new)?;
         headers.insert(name, value);
     }
 

@@ -22,9 +22,9 @@ use super::handler::Target;
 use super::shared::Shared;
 use super::sources::PodSources;
 use super::state::PodState;
-use super::transition::{Notice, StartError, StartedContainer};
+use super::transition::{PodEvent, StartError, StartedContainer};
 use super::view::{PodView, Probe};
-use super::worker::{Survivors, Worker};
+use super::worker::{AdoptedContainers, Worker};
 use crate::container::Container;
 
 struct NodeDriver {
@@ -39,13 +39,13 @@ pub(crate) fn worker(
     shared: Arc<Shared>,
     entry: Arc<PodEntry>,
     views: watch::Receiver<Arc<PodView>>,
-    survivors: Survivors,
+    adopted: AdoptedContainers,
 ) -> Worker {
     let now = Timestamp::now();
     let state = match read_json::<PodState>(&entry.files.state()) {
         None => PodState::new(now),
         Some(mut state) => {
-            let ids = survivors
+            let ids = adopted
                 .iter()
                 .map(|(name, container)| (name.clone(), container.id()))
                 .collect();
@@ -59,7 +59,7 @@ pub(crate) fn worker(
         entry,
         saved: AtomicU64::new(0),
     };
-    Worker::new(Arc::new(driver), views, state, survivors)
+    Worker::new(Arc::new(driver), views, state, adopted)
 }
 
 impl NodeDriver {
@@ -94,7 +94,8 @@ impl Driver for NodeDriver {
         let mut hasher = DefaultHasher::new();
         hasher.write(&text);
         let hash = hasher.finish();
-        if self.saved.swap(hash, Ordering::Relaxed) == hash {
+        let previous = self.saved.swap(hash, Ordering::Relaxed);
+        if previous == hash {
             return;
         }
 
@@ -103,8 +104,8 @@ impl Driver for NodeDriver {
         }
     }
 
-    fn record_event(&self, view: &PodView, notice: Notice) {
-        self.shared.report(view, notice);
+    fn record_event(&self, view: &PodView, event: PodEvent) {
+        self.shared.report(view, event);
     }
 
     async fn write_volumes(&self, pod: Snapshot) -> Result<Option<Timestamp>, PodError> {
@@ -122,9 +123,9 @@ impl Driver for NodeDriver {
     async fn start(&self, pod: Snapshot, name: &str, attempt: u32) -> Result<Launched, StartError> {
         let program = self.executor(pod).start(name.to_string(), attempt).await?;
         let image = if program.is_skipped {
-            Notice::warning(name, "StandInSkipped", program.note)
+            PodEvent::warning(name, "StandInSkipped", program.note)
         } else {
-            Notice::normal(name, "Pulled", program.note)
+            PodEvent::normal(name, "Pulled", program.note)
         };
 
         Ok(Launched {
@@ -133,9 +134,9 @@ impl Driver for NodeDriver {
                 image_id: program.image_id,
             },
             container: program.container,
-            notices: vec![
+            events: vec![
                 image,
-                Notice::normal(name, "Created", format!("Created container: {name}")),
+                PodEvent::normal(name, "Created", format!("Created container: {name}")),
             ],
         })
     }
@@ -157,7 +158,7 @@ impl Driver for NodeDriver {
         api::write_status(&self.shared.client, view, status).await
     }
 
-    async fn remove(&self, pod: Snapshot, last: Option<Value>) -> Result<(), PodError> {
-        self.executor(pod).remove(last).await
+    async fn remove(&self, pod: Snapshot, final_status: Option<Value>) -> Result<(), PodError> {
+        self.executor(pod).remove(final_status).await
     }
 }

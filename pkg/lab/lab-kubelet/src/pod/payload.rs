@@ -49,21 +49,21 @@ pub(crate) fn write(dir: &Path, files: &Files, group: Option<u32>, now: Timestam
         fs::set_permissions(&path, Permissions::from_mode(file.mode | readable))?;
     }
 
-    let before = fs::read_link(dir.join(DATA)).ok();
+    let previous = fs::read_link(dir.join(DATA)).ok();
     _ = fs::remove_file(dir.join(DATA_NEW));
     symlink(&name, dir.join(DATA_NEW))?;
     fs::rename(dir.join(DATA_NEW), dir.join(DATA))?;
     link(dir, files)?;
 
-    match before {
-        Some(before) => fs::remove_dir_all(dir.join(before)),
+    match previous {
+        Some(previous) => fs::remove_dir_all(dir.join(previous)),
         None => Ok(()),
     }
 }
 
 fn is_current(dir: &Path, files: &Files) -> bool {
     let data = dir.join(DATA);
-    let Some(known) = listed(&data, Path::new("")) else {
+    let Some(known) = list_files(&data, Path::new("")) else {
         return false;
     };
 
@@ -76,12 +76,12 @@ fn is_current(dir: &Path, files: &Files) -> bool {
 }
 
 /// The files below a directory; `None` if it does not exist.
-fn listed(root: &Path, below: &Path) -> Option<Vec<PathBuf>> {
+fn list_files(root: &Path, subdirectory: &Path) -> Option<Vec<PathBuf>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(root.join(below)).ok()?.flatten() {
-        let path = below.join(entry.file_name());
+    for entry in fs::read_dir(root.join(subdirectory)).ok()?.flatten() {
+        let path = subdirectory.join(entry.file_name());
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            files.extend(listed(root, &path)?);
+            files.extend(list_files(root, &path)?);
         } else {
             files.push(path);
         }

@@ -39,23 +39,23 @@ pub(crate) enum StopReason {
 pub(crate) struct Plan {
     pub(crate) operations: Vec<Operation>,
     /// When to plan again, unless an event occurs earlier.
-    pub(crate) again: Option<Timestamp>,
+    pub(crate) requeue_at: Option<Timestamp>,
     now: Timestamp,
 }
 
 pub(crate) fn plan(view: &PodView, state: &PodState, now: Timestamp) -> Plan {
     let mut plan = Plan {
         operations: Vec::new(),
-        again: None,
+        requeue_at: None,
         now,
     };
 
     if is_terminating(view, state) {
-        plan.end(view, state);
+        plan.terminate(view, state);
     } else {
         if let Some(limit) = view.spec.active_deadline_seconds {
             let deadline = later(state.since, seconds(limit));
-            plan.at(deadline, Operation::Fail(PodFailure::DeadlineExceeded));
+            plan.schedule(deadline, Operation::Fail(PodFailure::DeadlineExceeded));
         }
         plan.run(view, state);
     }
@@ -75,11 +75,11 @@ pub(crate) fn is_terminating(view: &PodView, state: &PodState) -> bool {
 }
 
 impl Plan {
-    fn at(&mut self, due: Timestamp, operation: Operation) {
+    fn schedule(&mut self, due: Timestamp, operation: Operation) {
         if due <= self.now {
             self.operations.push(operation);
         } else {
-            self.again = Some(self.again.map_or(due, |again| again.min(due)));
+            self.requeue_at = Some(self.requeue_at.map_or(due, |earliest| earliest.min(due)));
         }
     }
 
@@ -90,10 +90,10 @@ impl Plan {
             state.volumes.due()
         };
         if let Some(due) = volumes {
-            self.at(due, Operation::WriteVolumes);
+            self.schedule(due, Operation::WriteVolumes);
         }
         if let Some(due) = state.network.due() {
-            self.at(due, Operation::Connect);
+            self.schedule(due, Operation::Connect);
         }
 
         if !state.is_mounted || !state.network.is_done() {
@@ -106,9 +106,9 @@ impl Plan {
             .iter()
             .all(|container| *state.run(&container.name) != Run::Created);
         for (kind, container) in view.spec.all() {
-            let is_up = self.start(view, state, kind, container);
-            let is_first = matches!(kind, ContainerKind::Init | ContainerKind::Sidecar);
-            if is_first && !is_up && !is_initialized {
+            let next_may_start = self.start(view, state, kind, container);
+            let blocks_later_containers = matches!(kind, ContainerKind::Init | ContainerKind::Sidecar);
+            if blocks_later_containers && !next_may_start && !is_initialized {
                 return;
             }
         }
@@ -123,20 +123,20 @@ impl Plan {
         container: &Container,
     ) -> bool {
         let name = &container.name;
-        let again = state
+        let retry_at = state
             .containers
             .get(name)
-            .map_or(Timestamp::UNIX_EPOCH, |state| state.again);
+            .map_or(Timestamp::UNIX_EPOCH, |state| state.retry_at);
 
         match state.run(name) {
             Run::Created => {
-                self.at(again, Operation::Start(name.clone()));
+                self.schedule(retry_at, Operation::Start(name.clone()));
                 false
             }
             Run::Starting => false,
             Run::Running(running) => kind != ContainerKind::Init && is_started(container, running),
             Run::Ended(ended) if restarts(view, name, ended.code) => {
-                self.at(again, Operation::Start(name.clone()));
+                self.schedule(retry_at, Operation::Start(name.clone()));
                 false
             }
             Run::Ended(_) => true,
@@ -144,7 +144,7 @@ impl Plan {
     }
 
     /// Stops the containers, and then the pod. Sidecars stop after the others, in reverse order.
-    fn end(&mut self, view: &PodView, state: &PodState) {
+    fn terminate(&mut self, view: &PodView, state: &PodState) {
         let (sidecars, others): (Vec<_>, Vec<_>) = view
             .spec
             .all()
@@ -180,7 +180,7 @@ impl Plan {
 
         if state.network.is_begun() && !state.disconnection.is_done() {
             if let Some(due) = state.disconnection.due() {
-                self.at(due, Operation::Disconnect);
+                self.schedule(due, Operation::Disconnect);
             }
             return;
         }
@@ -188,7 +188,7 @@ impl Plan {
         if view.deletion.is_some()
             && let Some(due) = state.removal.due()
         {
-            self.at(due, Operation::Remove);
+            self.schedule(due, Operation::Remove);
         }
     }
 
@@ -199,13 +199,13 @@ impl Plan {
             match (stop.sent, stop.pre_stop) {
                 (None, Hook::Due) => self.operations.push(Operation::PreStop(name.clone())),
                 (None, Hook::Running) => {
-                    self.at(stop.deadline, Operation::Signal(name.clone(), StopSignal::Ask))
+                    self.schedule(stop.deadline, Operation::Signal(name.clone(), StopSignal::Ask))
                 }
                 (None, _) => self
                     .operations
                     .push(Operation::Signal(name.clone(), StopSignal::Ask)),
                 (Some(StopSignal::Ask), _) => {
-                    self.at(stop.deadline, Operation::Signal(name.clone(), StopSignal::Kill));
+                    self.schedule(stop.deadline, Operation::Signal(name.clone(), StopSignal::Kill));
                 }
                 (Some(StopSignal::Kill), _) => return,
             }
@@ -243,7 +243,7 @@ impl Plan {
             && let Some(probe) = container.probe(kind)
         {
             let due = state.due(probe, running.since);
-            self.at(due, Operation::Probe(container.name.clone(), kind));
+            self.schedule(due, Operation::Probe(container.name.clone(), kind));
         }
     }
 }

@@ -80,10 +80,11 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
     text
 }
 
-fn unique(list: Vec<String>, most: usize) -> Vec<String> {
+/// Removes duplicates, keeping the order, and truncates the list to `limit` items.
+fn unique(list: Vec<String>, limit: usize) -> Vec<String> {
     let mut kept = Vec::new();
     for item in list {
-        if !kept.contains(&item) && kept.len() < most {
+        if !kept.contains(&item) && kept.len() < limit {
             kept.push(item);
         }
     }
@@ -106,7 +107,7 @@ pub(crate) fn full_name(view: &PodView, cluster: &ClusterDns) -> Option<String> 
     ))
 }
 
-/// `host` is the node's own file, which pods on its network share.
+/// Renders a pod's /etc/hosts. `host` is the node's file, which pods with `hostNetwork` share.
 pub(crate) fn hosts(view: &PodView, addresses: &[IpAddr], cluster: &ClusterDns, host: &str) -> String {
     let mut text = if view.spec.host_network {
         format!("# Kubernetes-managed hosts file (host network).\n{host}")

@@ -19,12 +19,24 @@ pub(crate) struct ServiceTable(Index<ServiceAddress>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ServiceAddress {
     address: IpAddr,
-    ports: Vec<(String, Protocol, u16)>,
+    ports: Vec<ServicePort>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct ServicePort {
+    /// Empty for an unnamed port.
+    name: String,
+    protocol: Protocol,
+    number: u16,
 }
 
 impl ServiceAddress {
     fn of(service: &Service) -> Option<Self> {
-        let ports = service::ports(service).map(|port| (port.name.to_string(), port.protocol, port.number));
+        let ports = service::ports(service).map(|port| ServicePort {
+            name: port.name.to_string(),
+            protocol: port.protocol,
+            number: port.number,
+        });
         Some(Self {
             address: service::cluster_ips(service).next()?,
             ports: ports.collect(),
@@ -41,16 +53,17 @@ impl ServiceTable {
         self.0.is_synced()
     }
 
-    /// The variables of a container in a namespace; without `links` only those of the API.
+    /// The variables of a container in a namespace. Without `links` (`enableServiceLinks`), it only gets
+    /// those of the API server's Service.
     pub(crate) fn variables(&self, namespace: &str, links: bool) -> BTreeMap<String, String> {
         let mut variables = BTreeMap::new();
         if let Some(service) = self.0.get(&ObjectKey::new(NAMESPACE_DEFAULT, API)) {
-            describe(API, service, &mut variables);
+            add_variables(API, service, &mut variables);
         }
 
         if links {
             for (key, service) in self.0.iter().filter(|(key, _)| key.namespace == namespace) {
-                describe(&key.name, service, &mut variables);
+                add_variables(&key.name, service, &mut variables);
             }
         }
 
@@ -58,21 +71,22 @@ impl ServiceTable {
     }
 }
 
-fn describe(name: &str, service: &ServiceAddress, variables: &mut BTreeMap<String, String>) {
+fn add_variables(name: &str, service: &ServiceAddress, variables: &mut BTreeMap<String, String>) {
     let name = variable_name(name);
     let address = service.address;
     variables.insert(format!("{name}_SERVICE_HOST"), address.to_string());
 
-    for (index, (port, protocol, number)) in service.ports.iter().enumerate() {
-        let protocol = protocol.to_string();
-        let url = format!("{protocol}://{}", SocketAddr::new(address, *number));
+    for (index, port) in service.ports.iter().enumerate() {
+        let number = port.number;
+        let protocol = port.protocol.to_string();
+        let url = format!("{protocol}://{}", SocketAddr::new(address, number));
         if index == 0 {
             variables.insert(format!("{name}_SERVICE_PORT"), number.to_string());
             variables.insert(format!("{name}_PORT"), url.clone());
         }
-        if !port.is_empty() {
+        if !port.name.is_empty() {
             variables.insert(
-                format!("{name}_SERVICE_PORT_{}", variable_name(port)),
+                format!("{name}_SERVICE_PORT_{}", variable_name(&port.name)),
                 number.to_string(),
             );
         }

@@ -13,7 +13,7 @@ use super::environment::Capacity;
 use super::resolver::ClusterDns;
 use super::services::ServiceTable;
 use super::sources::SourceWatches;
-use super::transition::Notice;
+use super::transition::PodEvent;
 use super::view::PodView;
 use crate::container::ContainerRuntime;
 use crate::pod_netns::PodNetns;
@@ -63,9 +63,9 @@ impl Shared {
         context: &Context,
         runtime: Arc<dyn ContainerRuntime>,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let (recorder, notices) = Recorder::new(COMPONENT);
+        let (recorder, queue) = Recorder::new(COMPONENT);
         let node = context.node_name.clone();
-        let writer = notices.write(context.client.clone(), Some(node.clone()));
+        let writer = queue.write(context.client.clone(), Some(node.clone()));
 
         let shared = Self {
             node,
@@ -94,7 +94,7 @@ impl Shared {
         .to_string()
     }
 
-    pub(crate) fn take_services(&self, change: Change<Service>) {
+    pub(crate) fn apply_service_change(&self, change: Change<Service>) {
         let mut services = self.services.write();
         services.take(change);
     }
@@ -104,16 +104,16 @@ impl Shared {
     }
 
     /// Writes an Event about a pod, or about one of its containers.
-    pub(crate) fn report(&self, view: &PodView, notice: Notice) {
+    pub(crate) fn report(&self, view: &PodView, event: PodEvent) {
         let about = ObjectReference {
-            field_path: notice.container.map(|name| format!("spec.containers{{{name}}}")),
+            field_path: event.container.map(|name| format!("spec.containers{{{name}}}")),
             ..reference::<svcnet_model::types::Pod>(&view.key, view.uid.as_str())
         };
 
-        if notice.is_warning {
-            self.recorder.warning(about, notice.reason, notice.message);
+        if event.is_warning {
+            self.recorder.warning(about, event.reason, event.message);
         } else {
-            self.recorder.normal(about, notice.reason, notice.message);
+            self.recorder.normal(about, event.reason, event.message);
         }
     }
 }

@@ -35,7 +35,13 @@ pub(crate) enum SourceState {
 
 pub(crate) struct SourceWatches {
     client: kube::Client,
-    watches: Mutex<HashMap<(String, Source), Weak<SourceWatch>>>,
+    watches: Mutex<HashMap<SourceKey, Weak<SourceWatch>>>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct SourceKey {
+    namespace: String,
+    source: Source,
 }
 
 struct SourceWatch {
@@ -53,7 +59,7 @@ struct PodSource {
     source: Source,
     /// Whether the initial state has arrived. That does not count as a change: [`PodSources::all`] waits for
     /// it.
-    is_known: bool,
+    is_synced: bool,
     found: watch::Receiver<Option<SourceState>>,
     _watch: Arc<SourceWatch>,
 }
@@ -94,7 +100,10 @@ impl SourceWatches {
 
         let mut all = Vec::new();
         for source in sources {
-            let key = (namespace.to_string(), source.clone());
+            let key = SourceKey {
+                namespace: namespace.to_string(),
+                source: source.clone(),
+            };
             let watch = match watches.get(&key).and_then(Weak::upgrade) {
                 Some(watch) => watch,
                 None => {
@@ -104,10 +113,10 @@ impl SourceWatches {
                 }
             };
 
-            let is_known = watch.found.borrow().is_some();
+            let is_synced = watch.found.borrow().is_some();
             all.push(PodSource {
                 source,
-                is_known,
+                is_synced,
                 found: watch.found.clone(),
                 _watch: watch,
             });
@@ -116,9 +125,9 @@ impl SourceWatches {
         PodSources(all)
     }
 
-    fn start_watch(&self, key: (String, Source)) -> SourceWatch {
+    fn start_watch(&self, key: SourceKey) -> SourceWatch {
         let (sender, found) = watch::channel(None);
-        let task = svcnet_runtime::task::spawn(follow(self.client.clone(), key, sender));
+        let task = svcnet_runtime::task::spawn(watch_source(self.client.clone(), key, sender));
         SourceWatch {
             found,
             _task: AbortOnDropHandle::new(task),
@@ -157,9 +166,12 @@ impl PodSources {
                 // The watch has panicked.
                 return std::future::pending().await;
             }
-            if std::mem::replace(&mut self.0[index].is_known, true) {
+
+            let source = &mut self.0[index];
+            if source.is_synced {
                 return;
             }
+            source.is_synced = true;
         }
     }
 
@@ -196,12 +208,9 @@ impl Object {
     }
 }
 
-/// Sends each state of an object.
-async fn follow(
-    client: kube::Client,
-    (namespace, source): (String, Source),
-    sender: watch::Sender<Option<SourceState>>,
-) {
+/// Lists and watches one object, and publishes each of its states.
+async fn watch_source(client: kube::Client, key: SourceKey, sender: watch::Sender<Option<SourceState>>) {
+    let SourceKey { namespace, source } = key;
     let (plural, name) = match &source {
         Source::ConfigMap(name) => ("configmaps", name),
         Source::Secret(name) => ("secrets", name),

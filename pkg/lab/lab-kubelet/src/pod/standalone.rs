@@ -34,9 +34,9 @@ use super::error::PodError;
 use super::handler::Target;
 use super::state::PodState;
 use super::status::{REASON_CREATING, REASON_NOT_READY};
-use super::transition::{Notice, REASON_BACK_OFF, StartError, StartedContainer};
+use super::transition::{PodEvent, REASON_BACK_OFF, StartError, StartedContainer};
 use super::view::{PodView, Probe};
-use super::worker::{Survivors, Worker};
+use super::worker::{AdoptedContainers, Worker};
 use crate::container::Container;
 
 /// Time between SIGTERM and SIGKILL.
@@ -102,12 +102,12 @@ impl StandalonePod {
             stopping: shutdown.child_token(),
             started: Notify::new(),
             outdated: Notify::new(),
-            facts: Mutex::default(),
+            inner: Mutex::default(),
         });
 
         let (views, receiver) = watch::channel(view.clone());
         let state = PodState::new(driver.now());
-        let worker = Worker::new(driver.clone(), receiver, state, Survivors::new());
+        let worker = Worker::new(driver.clone(), receiver, state, AdoptedContainers::new());
 
         let terminate = async {
             driver
@@ -133,13 +133,13 @@ impl StandalonePod {
             )),
         }
 
-        let failure = driver.facts.lock().failure.take();
+        let failure = driver.inner.lock().failure.take();
         failure.map_or(Ok(()), Err)
     }
 }
 
-/// Adds a readiness probe to containers with ports. It stands for [`PodHost::check_ready`], and is not in the
-/// Pod object.
+/// Builds the pod's view, with a readiness probe for containers that have ports. The probe represents
+/// [`PodHost::check_ready`], and is not in the Pod object.
 fn view_of(object: &WholeObject) -> anyhow::Result<PodView> {
     let mut view = PodView::of(object).context("read the Pod")?;
     for container in &mut view.spec.containers {
@@ -165,11 +165,11 @@ struct StandaloneDriver {
     started: Notify,
     /// Notified when the status has to be written again.
     outdated: Notify,
-    facts: Mutex<Facts>,
+    inner: Mutex<DriverState>,
 }
 
 #[derive(Default)]
-struct Facts {
+struct DriverState {
     clock: SteadyClock,
     /// The first fatal error.
     failure: Option<anyhow::Error>,
@@ -185,7 +185,7 @@ struct Facts {
 impl StandaloneDriver {
     /// Terminates the pod, and keeps the first error for the caller.
     fn fail(&self, error: anyhow::Error) {
-        self.facts.lock().failure.get_or_insert(error);
+        self.inner.lock().failure.get_or_insert(error);
         self.stopping.cancel();
     }
 
@@ -214,7 +214,7 @@ impl StandaloneDriver {
 
     /// Corrects the readiness if another client has changed it, as the controllers do for a lost node.
     fn observe_pod(&self, pod: &Pod) {
-        let reported = self.facts.lock().reported;
+        let reported = self.inner.lock().reported;
         if reported.is_some_and(|health| (health == Health::Ready) != pod::is_ready(pod)) {
             self.outdated.notify_one();
         }
@@ -224,7 +224,7 @@ impl StandaloneDriver {
         let is_lost = node
             .and_then(node::ready)
             .is_some_and(|ready| ready.status == "Unknown");
-        let was_lost = std::mem::replace(&mut self.facts.lock().is_node_lost, is_lost);
+        let was_lost = std::mem::replace(&mut self.inner.lock().is_node_lost, is_lost);
         if was_lost && !is_lost {
             self.outdated.notify_one();
         }
@@ -238,14 +238,14 @@ impl Driver for StandaloneDriver {
     }
 
     fn now(&self) -> Timestamp {
-        self.facts.lock().clock.read(Timestamp::now(), Instant::now())
+        self.inner.lock().clock.read(Timestamp::now(), Instant::now())
     }
 
-    fn record_event(&self, _: &PodView, notice: Notice) {
-        if notice.reason == REASON_BACK_OFF {
-            tracing::info!("{}", notice.message);
+    fn record_event(&self, _: &PodView, event: PodEvent) {
+        if event.reason == REASON_BACK_OFF {
+            tracing::info!("{}", event.message);
         } else {
-            tracing::debug!(reason = notice.reason, "{}", notice.message);
+            tracing::debug!(reason = event.reason, "{}", event.message);
         }
     }
 
@@ -285,18 +285,18 @@ impl Driver for StandaloneDriver {
             StartError::Failed(message)
         })?;
 
-        self.facts.lock().last_check = None;
+        self.inner.lock().last_check = None;
         self.started.notify_one();
         Ok(Launched {
             container,
             started: StartedContainer::default(),
-            notices: Vec::new(),
+            events: Vec::new(),
         })
     }
 
     async fn probe(&self, _: &Target, _: &Probe) -> Result<(), PodError> {
         let result = self.pod.host.check_ready().map_err(PodError::new);
-        self.facts.lock().last_check = Some(result.clone());
+        self.inner.lock().last_check = Some(result.clone());
         result
     }
 
@@ -308,20 +308,20 @@ impl Driver for StandaloneDriver {
     }
 
     fn prepare_status(&self, mut status: Value) -> Option<Value> {
-        let facts = self.facts.lock();
+        let inner = self.inner.lock();
         let state = ContainerStatus::of(&status).state;
         let is_running = state.running.is_some();
         // These states last only milliseconds, and are not worth a write.
         let is_transient = state
             .waiting
             .is_some_and(|waiting| waiting.reason == REASON_CREATING)
-            || (is_running && self.has_probe && facts.last_check.is_none());
-        if is_transient || facts.is_node_lost || self.stopping.is_cancelled() {
+            || (is_running && self.has_probe && inner.last_check.is_none());
+        if is_transient || inner.is_node_lost || self.stopping.is_cancelled() {
             return None;
         }
 
-        if is_running && let Some(Err(why)) = &facts.last_check {
-            set_unready_message(&mut status, &why.to_string());
+        if is_running && let Some(Err(message)) = &inner.last_check {
+            set_unready_message(&mut status, &message.to_string());
         }
 
         if self.pod.node_ips.is_empty()
@@ -337,7 +337,7 @@ impl Driver for StandaloneDriver {
         api::write_status(&self.pod.client, view, status).await?;
 
         let health = health_of(status);
-        self.facts.lock().reported = Some(health);
+        self.inner.lock().reported = Some(health);
         // The host may already have released the pod.
         if !self.stopping.is_cancelled()
             && let Err(error) = self.pod.host.reported(health)

@@ -40,7 +40,7 @@ pub(crate) struct StartedProgram {
     pub(crate) is_skipped: bool,
 }
 
-fn refused(message: impl ToString) -> StartError {
+fn config_error(message: impl ToString) -> StartError {
     StartError::Refused(StartRejection {
         reason: "CreateContainerConfigError".to_string(),
         message: message.to_string(),
@@ -48,22 +48,22 @@ fn refused(message: impl ToString) -> StartError {
 }
 
 impl Executor {
-    /// `attempt` counts the restarts.
+    /// Starts a container. `attempt` is its restart count.
     pub(crate) async fn start(self, name: String, attempt: u32) -> Result<StartedProgram, StartError> {
         let Some((_, container)) = self.view.spec.container(&name) else {
-            return Err(refused(format!("the pod has no container {name}")));
+            return Err(config_error(format!("the pod has no container {name}")));
         };
 
         let sources = self.sources.all().await;
         let context = self.context(&sources);
-        let own = self
+        let env = self
             .shared
             .with_services(|services| variables(&context, container, services))
-            .map_err(refused)?;
+            .map_err(config_error)?;
 
         let program = match self.real_image(container).await? {
-            Some(image) => image.program(&self.request(container, &own)),
-            None => self.stand_in(container, &own)?,
+            Some(image) => image.program(&self.request(container, &env)),
+            None => self.stand_in(container, &env)?,
         };
         let image_id = program.image_id.clone();
         let mut note = program.note.clone();
@@ -73,12 +73,12 @@ impl Executor {
         }
 
         // These must stay open until the container has mounted them.
-        let (mounts, _sources) = self.mounts(container, &program, &own).map_err(refused)?;
+        let (mounts, _sources) = self.mounts(container, &program, &env).map_err(config_error)?;
         let spec = ContainerSpec {
             attempt,
             mounts,
             log: self.files.log(&name, attempt),
-            ..self.container_spec(container, program, &own)?
+            ..self.container_spec(container, program, &env)?
         };
 
         self.files
@@ -110,7 +110,7 @@ impl Executor {
         &self,
         container: &ContainerView,
         program: ImageProgram,
-        own: &[(String, String)],
+        env: &[(String, String)],
     ) -> Result<ContainerSpec, StartError> {
         let hostname = self.hostname();
         let security = &self.view.spec.security_context;
@@ -127,7 +127,7 @@ impl Executor {
             } else {
                 Some(self.shared.netns(&self.view))
             },
-            env: environment(&program, &hostname, container, own),
+            env: environment(&program, &hostname, container, env),
             hostname,
             user: self.user(container, &program)?,
             groups,
@@ -168,7 +168,7 @@ impl Executor {
 
     async fn real_image(&self, container: &ContainerView) -> Result<Option<RealImage>, StartError> {
         let found = self.engine_for(container);
-        let Some((engine, name)) = found.map_err(|error| refused(format!("{error:#}")))? else {
+        let Some((engine, name)) = found.map_err(|error| config_error(format!("{error:#}")))? else {
             return Ok(None);
         };
 
@@ -187,7 +187,7 @@ impl Executor {
         })
     }
 
-    fn request(&self, container: &ContainerView, own: &[(String, String)]) -> ImageRequest {
+    fn request(&self, container: &ContainerView, env: &[(String, String)]) -> ImageRequest {
         let ports = container
             .ports
             .iter()
@@ -200,9 +200,9 @@ impl Executor {
             command: container
                 .command
                 .iter()
-                .map(|word| expand_with(word, own))
+                .map(|word| expand_with(word, env))
                 .collect(),
-            args: container.args.iter().map(|word| expand_with(word, own)).collect(),
+            args: container.args.iter().map(|word| expand_with(word, env)).collect(),
             ports,
             hostname: self.hostname(),
             has_neighbours: self.view.spec.all().count() > 1,
@@ -212,17 +212,19 @@ impl Executor {
     fn stand_in(
         &self,
         container: &ContainerView,
-        own: &[(String, String)],
+        env: &[(String, String)],
     ) -> Result<ImageProgram, StartError> {
-        let images = self.images().map_err(|error| refused(format!("{error:#}")))?;
+        let images = self
+            .images()
+            .map_err(|error| config_error(format!("{error:#}")))?;
         let context = ContainerContext {
             probed: probed_ports(container),
-            of_neighbours: self.ports_of_neighbours(container, &images),
+            sibling_ports: self.sibling_ports(container, &images),
             is_task: self.view.is_task(&container.name),
         };
 
         images
-            .program_in(&self.request(container, own), &context)
+            .program_in(&self.request(container, env), &context)
             .map_err(|error| {
                 StartError::Refused(StartRejection {
                     reason: "InvalidImageName".to_string(),
@@ -232,7 +234,7 @@ impl Executor {
     }
 
     /// The ports that the pod's other containers declare, or that their stand-ins always use.
-    fn ports_of_neighbours(&self, container: &ContainerView, images: &Images) -> Vec<u16> {
+    fn sibling_ports(&self, container: &ContainerView, images: &Images) -> Vec<u16> {
         let mut ports = Vec::new();
         for (_, other) in self.view.spec.all() {
             if other.name == container.name {
@@ -296,23 +298,25 @@ impl Executor {
     fn user(&self, container: &ContainerView, program: &ImageProgram) -> Result<User, StartError> {
         let image = program.user;
         let pod = &self.view.spec.security_context;
-        let own = &container.security_context;
-        let given = own.run_as_user.or(pod.run_as_user);
-        let is_non_root = own.run_as_non_root.or(pod.run_as_non_root) == Some(true);
+        let security = &container.security_context;
+        let given = security.run_as_user.or(pod.run_as_user);
+        let is_non_root = security.run_as_non_root.or(pod.run_as_non_root) == Some(true);
 
         let uid = match given {
             Some(0) if is_non_root => {
-                return Err(refused("container's runAsUser breaks non-root policy"));
+                return Err(config_error("container's runAsUser breaks non-root policy"));
             }
             Some(uid) => uid,
             None if is_non_root && image.uid == 0 && program.root.is_some() => {
-                return Err(refused("container has runAsNonRoot and image will run as root"));
+                return Err(config_error(
+                    "container has runAsNonRoot and image will run as root",
+                ));
             }
             None if is_non_root && image.uid == 0 => USER_NON_ROOT,
             None => image.uid,
         };
 
-        let gid = own.run_as_group.or(pod.run_as_group);
+        let gid = security.run_as_group.or(pod.run_as_group);
         Ok(User {
             uid,
             gid: gid.unwrap_or(if given.is_some() { 0 } else { image.gid }),
@@ -324,17 +328,17 @@ impl Executor {
         &self,
         container: &ContainerView,
         program: &ImageProgram,
-        own: &[(String, String)],
+        env: &[(String, String)],
     ) -> Result<(Vec<Mount>, Vec<ConfinedPath>), PodError> {
         let mut mounts = program.mounts.clone();
         mounts.extend(self.shared_files(container).map_err(PodError::new)?);
 
         let mut sources = Vec::new();
         let mut volumes: Vec<&VolumeMount> = container.volume_mounts.iter().collect();
-        // Volumes may be nested.
+        // Mount parents first, because volumes may be nested.
         volumes.compact_sort_by_key(|mount| Path::new(&mount.mount_path).components().count());
         for mount in volumes {
-            let source = self.open_volume(mount, own)?;
+            let source = self.open_volume(mount, env)?;
             let to = PathBuf::from(&mount.mount_path);
             mounts.retain(|known| known.to != to);
             mounts.push(Mount {
@@ -359,7 +363,7 @@ impl Executor {
         })
     }
 
-    fn open_volume(&self, mount: &VolumeMount, own: &[(String, String)]) -> Result<ConfinedPath, PodError> {
+    fn open_volume(&self, mount: &VolumeMount, env: &[(String, String)]) -> Result<ConfinedPath, PodError> {
         let volume = self
             .view
             .spec
@@ -367,9 +371,9 @@ impl Executor {
             .iter()
             .find(|volume| volume.name == mount.name)
             .ok_or_else(|| PodError::new(format!("the pod has no volume {:?}", mount.name)))?;
-        let below = match mount.sub_path_expr.as_str() {
+        let sub_path = match mount.sub_path_expr.as_str() {
             "" => mount.sub_path.clone(),
-            expression => expand_with(expression, own),
+            expression => expand_with(expression, env),
         };
 
         let (root, path) = if let Some(host) = &volume.host_path {
@@ -381,8 +385,8 @@ impl Executor {
             (self.files.volume(&volume.name), PathBuf::new())
         };
 
-        let mode = if below.is_empty() { None } else { Some(0o777) };
-        ConfinedPath::open(&root, &path.join(&below), mode).map_err(|error| {
+        let mode = if sub_path.is_empty() { None } else { Some(0o777) };
+        ConfinedPath::open(&root, &path.join(&sub_path), mode).map_err(|error| {
             PodError::new(format!(
                 "failed to prepare subPath for volumeMount {:?}: {error}",
                 mount.name
@@ -488,7 +492,7 @@ fn environment(
     program: &ImageProgram,
     hostname: &str,
     container: &ContainerView,
-    own: &[(String, String)],
+    env: &[(String, String)],
 ) -> Vec<(String, String)> {
     let mut all = program.env.clone();
     all.push(("HOSTNAME".to_string(), hostname.to_string()));
@@ -496,7 +500,7 @@ fn environment(
         all.push(("TERM".to_string(), "xterm".to_string()));
     }
 
-    all.retain(|(name, _)| !own.iter().any(|(known, _)| known == name));
-    all.extend(own.iter().cloned());
+    all.retain(|(name, _)| !env.iter().any(|(known, _)| known == name));
+    all.extend(env.iter().cloned());
     all
 }

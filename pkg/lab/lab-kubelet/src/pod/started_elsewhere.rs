@@ -19,11 +19,11 @@ struct Container {
 /// Whether the Pod represents a process of `lab pod run`, or a container that the CNI daemon has registered.
 pub(super) fn is_started_elsewhere(pod: &WholeObject) -> bool {
     let annotations = pod.metadata.annotations.as_ref();
-    annotations.is_some_and(|all| all.contains_key(ANNOTATION_NOT_FOR_KUBELETS)) || is_of_first_release(pod)
+    annotations.is_some_and(|all| all.contains_key(ANNOTATION_NOT_FOR_KUBELETS)) || is_from_first_release(pod)
 }
 
 /// Release b11d89b did not write the annotation.
-fn is_of_first_release(pod: &WholeObject) -> bool {
+fn is_from_first_release(pod: &WholeObject) -> bool {
     let creator = pod
         .metadata
         .labels

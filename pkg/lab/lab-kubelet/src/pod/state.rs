@@ -14,16 +14,16 @@ const BACKOFF_FIRST: u32 = 10;
 const BACKOFF_MAX: u32 = 300;
 const BACKOFF_RESET: SignedDuration = SignedDuration::from_mins(10);
 /// Back-off for retrying a failed operation, such as connecting the pod, in milliseconds.
-const RETRY_FIRST: u32 = 200;
-const RETRY_MAX: u32 = 30_000;
+const RETRY_FIRST_MS: u32 = 200;
+const RETRY_MAX_MS: u32 = 30_000;
 /// The delay after the first failed probe, in milliseconds, and how often it is doubled.
-const PROBE_FIRST: i64 = 50;
+const PROBE_DELAY_FIRST_MS: i64 = 50;
 const PROBE_DOUBLINGS: u32 = 8;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PodState {
-    /// `status.startTime`
+    /// The pod's `status.startTime`.
     pub(crate) since: Timestamp,
     /// Writes the files of ConfigMaps, Secrets and tokens. Due again when these change.
     pub(crate) volumes: RetriedAction,
@@ -40,7 +40,7 @@ pub(crate) struct PodState {
     pub(crate) ending: Option<Timestamp>,
     pub(crate) disconnection: RetriedAction,
     pub(crate) removal: RetriedAction,
-    /// The conditions, each with its last transition time.
+    /// The status and the last transition time of each condition, by type.
     pub(crate) conditions: BTreeMap<String, (bool, Timestamp)>,
 }
 
@@ -50,9 +50,12 @@ pub(crate) struct RetriedAction {
     phase: Phase,
     /// Whether the action was ever started.
     is_begun: bool,
-    /// After a failure, the time of the next attempt and the delay before it.
-    again: Timestamp,
-    pause_ms: u32,
+    /// The time of the next attempt after a failure.
+    #[serde(rename = "again")]
+    retry_at: Timestamp,
+    /// The delay before that attempt.
+    #[serde(rename = "pause_ms")]
+    backoff_ms: u32,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,9 +86,11 @@ pub(crate) struct ContainerState {
     /// The run before the current one.
     pub(crate) last: Option<Termination>,
     /// The earliest time of the next start.
-    pub(crate) again: Timestamp,
-    /// The restart delay after the next exit, in seconds.
-    pub(crate) pause: u32,
+    #[serde(rename = "again")]
+    pub(crate) retry_at: Timestamp,
+    /// The restart delay after the next exit.
+    #[serde(rename = "pause")]
+    pub(crate) backoff_seconds: u32,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -156,12 +161,12 @@ pub(crate) struct ProbeState {
     pub(crate) next: Timestamp,
     /// Failures count only from this time on.
     #[serde(skip)]
-    counts: Timestamp,
+    counts_from: Timestamp,
     /// How many results in a row contradict `passes`.
     #[serde(skip)]
     streak: u32,
     #[serde(skip)]
-    tries: u32,
+    early_attempts: u32,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,7 +183,7 @@ impl RetriedAction {
     /// When to start; `None` if the action is running or done.
     pub(crate) fn due(self) -> Option<Timestamp> {
         match self.phase {
-            Phase::Due => Some(self.again),
+            Phase::Due => Some(self.retry_at),
             Phase::Running | Phase::Outdated | Phase::Done => None,
         }
     }
@@ -204,18 +209,18 @@ impl RetriedAction {
         if has_succeeded {
             let is_outdated = self.phase == Phase::Outdated;
             self.phase = if is_outdated { Phase::Due } else { Phase::Done };
-            self.again = Timestamp::UNIX_EPOCH;
-            self.pause_ms = 0;
+            self.retry_at = Timestamp::UNIX_EPOCH;
+            self.backoff_ms = 0;
         } else {
             self.phase = Phase::Due;
-            self.pause_ms = (self.pause_ms * 2).clamp(RETRY_FIRST, RETRY_MAX);
-            self.again = later(now, SignedDuration::from_millis(self.pause_ms.into()));
+            self.backoff_ms = (self.backoff_ms * 2).clamp(RETRY_FIRST_MS, RETRY_MAX_MS);
+            self.retry_at = later(now, SignedDuration::from_millis(self.backoff_ms.into()));
         }
     }
 
     /// Makes the action due again, because its inputs have changed.
-    pub(super) fn outdate(&mut self) {
-        self.again = Timestamp::UNIX_EPOCH;
+    pub(super) fn invalidate(&mut self) {
+        self.retry_at = Timestamp::UNIX_EPOCH;
         self.phase = if self.is_running() {
             Phase::Outdated
         } else {
@@ -272,7 +277,7 @@ impl PodState {
     pub(crate) fn resume(
         &mut self,
         view: &PodView,
-        survivors: &BTreeMap<String, String>,
+        adopted: &BTreeMap<String, String>,
         has_network: bool,
         now: Timestamp,
     ) {
@@ -287,13 +292,13 @@ impl PodState {
 
         let has_finished = outcome(view, self).is_some();
         for (name, container) in &mut self.containers {
-            container.resume(survivors.get(name), now);
+            container.resume(adopted.get(name), now);
         }
         if has_network || has_finished || self.ending.is_some() {
             return;
         }
 
-        self.network.outdate();
+        self.network.invalidate();
         self.addresses.clear();
         for (kind, container) in view.spec.all() {
             let Some(state) = self.containers.get_mut(&container.name) else {
@@ -323,9 +328,9 @@ impl Run {
 }
 
 impl ContainerState {
-    fn resume(&mut self, survivor: Option<&String>, now: Timestamp) {
+    fn resume(&mut self, adopted_id: Option<&String>, now: Timestamp) {
         if self.run == Run::Starting
-            && let Some(id) = survivor
+            && let Some(id) = adopted_id
         {
             self.run = Run::Running(Running {
                 id: id.clone(),
@@ -335,7 +340,7 @@ impl ContainerState {
         }
 
         match &mut self.run {
-            Run::Running(running) if survivor.is_some() => {
+            Run::Running(running) if adopted_id.is_some() => {
                 running.post_start.resume();
                 if let Some(stop) = &mut running.stop {
                     stop.pre_stop.resume();
@@ -344,15 +349,15 @@ impl ContainerState {
             Run::Running(running) => {
                 let id = running.id.clone();
                 let started = running.since;
-                self.lost(id, started, now);
+                self.mark_lost(id, started, now);
             }
-            Run::Starting => self.lost(String::new(), now, now),
+            Run::Starting => self.mark_lost(String::new(), now, now),
             Run::Created | Run::Ended(_) => {}
         }
     }
 
     /// Records an exit whose status is unknown, as after a reboot.
-    fn lost(&mut self, id: String, started: Timestamp, now: Timestamp) {
+    fn mark_lost(&mut self, id: String, started: Timestamp, now: Timestamp) {
         self.run = Run::Ended(Termination {
             id,
             code: 255,
@@ -366,11 +371,11 @@ impl ContainerState {
     pub(super) fn ended(&mut self, termination: Termination) {
         let ran = termination.finished.duration_since(termination.started);
         if ran >= BACKOFF_RESET {
-            self.pause = 0;
+            self.backoff_seconds = 0;
         }
 
-        self.again = later(termination.finished, seconds(self.pause));
-        self.pause = (self.pause * 2).clamp(BACKOFF_FIRST, BACKOFF_MAX);
+        self.retry_at = later(termination.finished, seconds(self.backoff_seconds));
+        self.backoff_seconds = (self.backoff_seconds * 2).clamp(BACKOFF_FIRST, BACKOFF_MAX);
         self.run = Run::Ended(termination);
     }
 }
@@ -411,21 +416,24 @@ impl ProbeState {
     ///
     /// Until the first success, a container is probed more often than its period, so that it becomes ready as
     /// early as possible. These additional failures do not count.
-    pub(super) fn take(&mut self, passes: bool, probe: &Probe, since: Timestamp, now: Timestamp) -> bool {
+    pub(super) fn record(&mut self, passes: bool, probe: &Probe, since: Timestamp, now: Timestamp) -> bool {
         self.is_running = false;
         let first = later(since, seconds(probe.initial_delay_seconds.max(1)));
-        self.counts = self.counts.max(first);
+        self.counts_from = self.counts_from.max(first);
 
-        let is_counted = passes || now >= self.counts;
+        let is_counted = passes || now >= self.counts_from;
         if is_counted {
-            self.counts = later(now, seconds(probe.period_seconds.max(1)));
+            self.counts_from = later(now, seconds(probe.period_seconds.max(1)));
         }
 
-        self.next = self.counts;
+        self.next = self.counts_from;
         if self.passes.is_none() && !passes {
-            let soon = later(now, SignedDuration::from_millis(PROBE_FIRST << self.tries));
-            self.next = soon.min(self.counts);
-            self.tries = (self.tries + 1).min(PROBE_DOUBLINGS);
+            let early_retry = later(
+                now,
+                SignedDuration::from_millis(PROBE_DELAY_FIRST_MS << self.early_attempts),
+            );
+            self.next = early_retry.min(self.counts_from);
+            self.early_attempts = (self.early_attempts + 1).min(PROBE_DOUBLINGS);
         }
 
         if is_counted {
@@ -490,7 +498,10 @@ pub(crate) fn outcome(view: &PodView, state: &PodState) -> Option<bool> {
 
     let mut has_succeeded = true;
     for container in &view.spec.containers {
-        has_succeeded &= final_exit_code(view, state, &container.name)? == 0;
+        let code = final_exit_code(view, state, &container.name)?;
+        if code != 0 {
+            has_succeeded = false;
+        }
     }
 
     Some(has_succeeded)

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::plan::{is_ready, is_started, is_terminating};
 use super::state::{ContainerState, PodFailure, PodState, Run, Termination, outcome, restarts};
-use super::transition::pod_text;
+use super::transition::format_pod;
 use super::view::{Container, ContainerKind, PodView, without_nulls};
 
 pub(super) const REASON_CREATING: &str = "ContainerCreating";
@@ -69,7 +69,7 @@ impl PodPhase {
 /// A condition without its transition time.
 struct Condition {
     type_: &'static str,
-    holds: bool,
+    is_true: bool,
     reason: Option<&'static str>,
     message: Option<String>,
 }
@@ -79,7 +79,7 @@ pub(crate) fn status(view: &PodView, state: &mut PodState, node_ips: &[IpAddr], 
     let phase = phase(view, state);
     let conditions: Vec<Value> = conditions(view, state, phase)
         .into_iter()
-        .map(|condition| state.timed(condition, now))
+        .map(|condition| state.render_condition(condition, now))
         .collect();
 
     json!(PodStatus {
@@ -165,12 +165,12 @@ fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Conditio
     let has_sandbox = state.is_mounted && state.network.is_done() && !state.disconnection.is_done();
     let mut all = vec![Condition::plain("PodReadyToStartContainers", has_sandbox)];
 
-    let initializing = names(view, |kind, container| match (kind, state.run(&container.name)) {
+    let initializing = container_names(view, |kind, container| match (kind, state.run(&container.name)) {
         (ContainerKind::Init, Run::Ended(ended)) => ended.code != 0,
         (ContainerKind::Sidecar, Run::Running(running)) => !is_started(container, running),
         (kind, _) => matches!(kind, ContainerKind::Init | ContainerKind::Sidecar),
     });
-    let unready = names(view, |kind, container| {
+    let unready = container_names(view, |kind, container| {
         let running = state.running(&container.name);
         let is_ready = running.is_some_and(|running| is_ready(container, running));
         matches!(kind, ContainerKind::Main | ContainerKind::Sidecar) && !is_ready
@@ -195,7 +195,7 @@ fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Conditio
         ],
         PodPhase::Pending | PodPhase::Running => [
             initialized,
-            gated(
+            apply_readiness_gates(
                 view,
                 Condition::unless("Ready", &unready, REASON_NOT_READY, "unready"),
             ),
@@ -212,7 +212,7 @@ fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Conditio
 }
 
 /// The names of the containers that match a predicate.
-fn names(view: &PodView, applies: impl Fn(ContainerKind, &Container) -> bool) -> Vec<String> {
+fn container_names(view: &PodView, applies: impl Fn(ContainerKind, &Container) -> bool) -> Vec<String> {
     view.spec
         .all()
         .filter(|(kind, container)| applies(*kind, container))
@@ -221,39 +221,42 @@ fn names(view: &PodView, applies: impl Fn(ContainerKind, &Container) -> bool) ->
 }
 
 impl Condition {
-    fn plain(type_: &'static str, holds: bool) -> Self {
+    fn plain(type_: &'static str, is_true: bool) -> Self {
         Self {
             type_,
-            holds,
+            is_true,
             reason: None,
             message: None,
         }
     }
 
-    fn with_reason(type_: &'static str, holds: bool, reason: &'static str) -> Self {
+    fn with_reason(type_: &'static str, is_true: bool, reason: &'static str) -> Self {
         Self {
             reason: Some(reason),
-            ..Self::plain(type_, holds)
+            ..Self::plain(type_, is_true)
         }
     }
 
     /// A condition that is true if `names` is empty.
-    fn unless(type_: &'static str, names: &[String], reason: &'static str, what: &str) -> Self {
-        if names.is_empty() {
+    fn unless(type_: &'static str, container_names: &[String], reason: &'static str, what: &str) -> Self {
+        if container_names.is_empty() {
             return Self::plain(type_, true);
         }
 
         Self {
             reason: Some(reason),
-            message: Some(format!("containers with {what} status: [{}]", names.join(" "))),
+            message: Some(format!(
+                "containers with {what} status: [{}]",
+                container_names.join(" ")
+            )),
             ..Self::plain(type_, false)
         }
     }
 }
 
 /// A pod is ready only if the conditions of its readiness gates are also true.
-fn gated(view: &PodView, ready: Condition) -> Condition {
-    let closed: Vec<String> = view
+fn apply_readiness_gates(view: &PodView, ready: Condition) -> Condition {
+    let unmet_gates: Vec<String> = view
         .spec
         .readiness_gates
         .iter()
@@ -271,31 +274,35 @@ fn gated(view: &PodView, ready: Condition) -> Condition {
         })
         .collect();
 
-    if !ready.holds || closed.is_empty() {
+    if !ready.is_true || unmet_gates.is_empty() {
         return ready;
     }
     Condition {
-        holds: false,
+        is_true: false,
         reason: Some("ReadinessGatesNotReady"),
-        message: Some(closed.join(", ")),
+        message: Some(unmet_gates.join(", ")),
         ..ready
     }
 }
 
 impl PodState {
-    fn timed(&mut self, condition: Condition, now: Timestamp) -> Value {
+    /// Renders a condition, and records the time of its last transition.
+    fn render_condition(&mut self, condition: Condition, now: Timestamp) -> Value {
         let Condition {
-            type_, holds, reason, ..
+            type_,
+            is_true,
+            reason,
+            ..
         } = condition;
         let since = match self.conditions.get(type_) {
-            Some(&(held, since)) if held == holds => since,
+            Some(&(was_true, since)) if was_true == is_true => since,
             _ => now,
         };
-        self.conditions.insert(type_.to_string(), (holds, since));
+        self.conditions.insert(type_.to_string(), (is_true, since));
 
         json!({
             "type": type_,
-            "status": if holds { "True" } else { "False" },
+            "status": if is_true { "True" } else { "False" },
             "reason": reason,
             "message": condition.message,
             "lastProbeTime": null,
@@ -306,47 +313,47 @@ impl PodState {
 
 fn container_status(view: &PodView, state: &PodState, kind: ContainerKind, container: &Container) -> Value {
     let new = ContainerState::default();
-    let known = state.containers.get(&container.name).unwrap_or(&new);
+    let container_state = state.containers.get(&container.name).unwrap_or(&new);
     let running = state.running(&container.name);
     let is_done = kind == ContainerKind::Init && has_completed(state, container);
-    let is_up = running.is_some_and(|running| is_ready(container, running));
-    let (current, last) = states(view, state, container, known);
+    let is_running_and_ready = running.is_some_and(|running| is_ready(container, running));
+    let (current, last) = states(view, state, container, container_state);
 
-    let id = match &known.run {
+    let id = match &container_state.run {
         Run::Running(running) => Some(&running.id),
         Run::Ended(ended) => Some(&ended.id),
-        _ => known.last.as_ref().map(|last| &last.id),
+        _ => container_state.last.as_ref().map(|last| &last.id),
     };
 
     without_nulls(json!({
         "name": container.name,
         "image": container.image,
-        "imageID": known.image_id,
-        "ready": is_up || is_done,
+        "imageID": container_state.image_id,
+        "ready": is_running_and_ready || is_done,
         "started": running.is_some_and(|running| is_started(container, running)),
-        "restartCount": known.restarts,
+        "restartCount": container_state.restarts,
         "state": current,
         "lastState": last.map_or(json!({}), |last| json!({"terminated": terminated(last)})),
         "containerID": id.and_then(|id| non_empty(id)),
     }))
 }
 
-/// `state`, and the termination that `lastState` shows.
+/// Returns a container's `state`, and the termination for its `lastState`.
 fn states<'a>(
     view: &PodView,
     state: &PodState,
     container: &Container,
-    known: &'a ContainerState,
+    container_state: &'a ContainerState,
 ) -> (Value, Option<&'a Termination>) {
-    let last = known.last.as_ref();
+    let last = container_state.last.as_ref();
     let starting = if view.spec.init_containers.is_empty() {
         REASON_CREATING
     } else {
         "PodInitializing"
     };
 
-    match &known.run {
-        Run::Created | Run::Starting => match &known.refusal {
+    match &container_state.run {
+        Run::Created | Run::Starting => match &container_state.refusal {
             Some(refusal) => (waiting(&refusal.reason, Some(&refusal.message)), last),
             None => (waiting(starting, None), last),
         },
@@ -357,11 +364,11 @@ fn states<'a>(
                 return (json!({"terminated": terminated(ended)}), last);
             }
 
-            let pause = known.again.duration_since(ended.finished).as_secs();
+            let delay = container_state.retry_at.duration_since(ended.finished).as_secs();
             let message = format!(
-                "back-off {pause}s restarting failed container={} pod={}",
+                "back-off {delay}s restarting failed container={} pod={}",
                 container.name,
-                pod_text(view)
+                format_pod(view)
             );
             (waiting("CrashLoopBackOff", Some(&message)), Some(ended))
         }

@@ -19,7 +19,7 @@ use super::node_driver;
 use super::shared::{Config, Shared};
 use super::started_elsewhere::is_started_elsewhere;
 use super::view::PodView;
-use super::worker::Survivors;
+use super::worker::AdoptedContainers;
 use crate::container::ContainerRuntime;
 
 /// The grace period of a pod whose object was force-deleted, in seconds.
@@ -32,7 +32,7 @@ pub struct PodTasks {
     services: mpsc::Receiver<Change<Service>>,
     /// The channels to the workers, by UID.
     views: HashMap<String, watch::Sender<Arc<PodView>>>,
-    survivors: HashMap<String, Survivors>,
+    adopted: HashMap<String, AdoptedContainers>,
     events: tokio::task::JoinHandle<()>,
     shutdown: CancellationToken,
     ready: svcnet_runtime::Component,
@@ -41,7 +41,7 @@ pub struct PodTasks {
 impl PodTasks {
     /// Subscribes to the pods of this node and to Services.
     pub fn new(config: Config, context: &Context, runtime: Arc<dyn ContainerRuntime>) -> Self {
-        let own = Scope {
+        let scope = Scope {
             fields: Some(field_selector(&context.node_name)),
             resource: Some(PODS),
             ..Scope::default()
@@ -51,10 +51,10 @@ impl PodTasks {
         Self {
             shared: Arc::new(shared),
             pods: Arc::default(),
-            changes: context.informers.subscribe(own),
+            changes: context.informers.subscribe(scope),
             services: context.informers.subscribe(Scope::default()),
             views: HashMap::new(),
-            survivors: HashMap::new(),
+            adopted: HashMap::new(),
             events: svcnet_runtime::task::spawn(events),
             shutdown: context.shutdown.clone(),
             ready: context.health.component("pods"),
@@ -77,24 +77,24 @@ impl PodTasks {
             .await
             .context("find the containers of the previous agent")?;
         for (spec, container) in running {
-            let survivors = self.survivors.entry(spec.pod_uid).or_default();
-            survivors.insert(spec.name, container);
+            let adopted = self.adopted.entry(spec.pod_uid).or_default();
+            adopted.insert(spec.name, container);
         }
 
         let shutdown = self.shutdown.clone();
-        shutdown.run_until_cancelled(self.follow()).await;
+        shutdown.run_until_cancelled(self.watch_pods()).await;
         self.events.abort();
         Ok(())
     }
 
-    async fn follow(&mut self) {
+    async fn watch_pods(&mut self) {
         // Containers need the Services for their environment variables.
         while !self
             .shared
             .with_services(super::services::ServiceTable::is_synced)
         {
             match self.services.recv().await {
-                Some(change) => self.shared.take_services(change),
+                Some(change) => self.shared.apply_service_change(change),
                 None => return,
             }
         }
@@ -108,9 +108,9 @@ impl PodTasks {
         loop {
             tokio::select! {
                 current = &mut current => self.terminate_missing(&unconfirmed, &current),
-                Some(change) = self.services.recv() => self.shared.take_services(change),
+                Some(change) = self.services.recv() => self.shared.apply_service_change(change),
                 change = self.changes.recv() => match change {
-                    Some(change) => self.take(change),
+                    Some(change) => self.handle_change(change),
                     None => return,
                 },
             }
@@ -159,17 +159,17 @@ impl PodTasks {
     fn terminate_missing(&mut self, known: &HashSet<String>, current: &PodList) {
         for uid in known.iter().filter(|uid| !current.contains_key(*uid)) {
             if self.views.contains_key(uid) {
-                self.gone(uid);
+                self.terminate(uid);
             } else {
-                self.restore(uid);
+                self.terminate_orphan(uid);
             }
         }
     }
 
-    fn take(&mut self, change: Change<WholeObject>) {
+    fn handle_change(&mut self, change: Change<WholeObject>) {
         match change {
             Change::Apply(object) => self.apply(&object),
-            Change::Delete(object) => self.gone(object.metadata.uid.as_deref().unwrap_or_default()),
+            Change::Delete(object) => self.terminate(object.metadata.uid.as_deref().unwrap_or_default()),
             Change::Reset(objects) => {
                 for object in &objects {
                     self.apply(object);
@@ -228,7 +228,7 @@ impl PodTasks {
 
         let files = PodFiles::new(&self.shared.run_dir, &view.uid);
         let is_known = files.state().exists();
-        // Finalizers hold the object of a pod that is gone.
+        // A pod that is already removed may still have an object, because of finalizers.
         let is_gone = view.deletion == Some(0);
         if is_known || !(is_gone || view.has_finished()) {
             self.start(files, latest);
@@ -236,7 +236,7 @@ impl PodTasks {
     }
 
     /// Terminates a pod whose object no longer exists.
-    fn gone(&mut self, uid: &str) {
+    fn terminate(&mut self, uid: &str) {
         let Some(sender) = self.views.get(uid) else { return };
         sender.send_if_modified(|view| {
             let is_new = view.deletion.is_none_or(|grace| grace > GRACE_FORCE_DELETED);
@@ -251,7 +251,7 @@ impl PodTasks {
     }
 
     /// Terminates a pod of a previous agent whose object no longer exists.
-    fn restore(&mut self, uid: &str) {
+    fn terminate_orphan(&mut self, uid: &str) {
         let files = PodFiles::new(&self.shared.run_dir, uid);
         let Some(object) = read_json::<WholeObject>(&files.object()) else {
             return;
@@ -279,7 +279,7 @@ impl PodTasks {
         }
 
         let uid = view.uid.clone();
-        let survivors = self.survivors.remove(&uid).unwrap_or_default();
+        let adopted = self.adopted.remove(&uid).unwrap_or_default();
         let netns = if view.spec.host_network {
             None
         } else {
@@ -292,7 +292,7 @@ impl PodTasks {
         self.views.insert(uid.clone(), sender);
         self.pods.insert(uid.clone(), entry.clone());
 
-        let worker = node_driver::worker(self.shared.clone(), entry, views, survivors);
+        let worker = node_driver::worker(self.shared.clone(), entry, views, adopted);
         let pods = self.pods.clone();
         let shutdown = self.shutdown.clone();
         svcnet_runtime::task::spawn(async move {

@@ -13,7 +13,7 @@ const MESSAGE_MAX: usize = 4096;
 /// How much log output may substitute for a message (kubelet, `MaxContainerTerminationMessageLogLength`).
 const LOG_MAX: usize = 2048;
 const LOG_LINES: u64 = 80;
-/// The exit code of a shell for a command that is not found.
+/// The exit code of a shell for "command not found".
 const CODE_NO_PROGRAM: i32 = 127;
 
 impl Executor {
@@ -45,7 +45,7 @@ impl Executor {
         let log = self.files.log(&container.name, attempt);
         let mut chunks = logs::read(log, options, Box::pin(std::future::ready(())));
 
-        // A line may be as long as the whole log.
+        // Limit the bytes too, because a single line may be as long as the whole log.
         let mut tail = Vec::new();
         while let Ok(Some(chunk)) = chunks.try_next().await {
             tail.extend_from_slice(&chunk);

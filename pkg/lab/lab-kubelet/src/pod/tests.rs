@@ -10,7 +10,7 @@ use super::error::PodError;
 use super::plan::{Operation, is_started, plan};
 use super::state::{PodState, Run, StartRejection, StopSignal, later};
 use super::status::status;
-use super::transition::{ContainerExit, Notice, Observation, StartError, StartedContainer};
+use super::transition::{ContainerExit, Observation, PodEvent, StartError, StartedContainer};
 use super::view::tests::view;
 use super::view::{ContainerKind, PodView, ProbeKind};
 
@@ -46,23 +46,23 @@ impl Simulation {
         simulation
     }
 
-    fn tell(&mut self, notice: Option<Notice>) {
+    fn tell(&mut self, event: Option<PodEvent>) {
         self.events
-            .extend(notice.map(|notice| format!("{}: {}", notice.reason, notice.message)));
+            .extend(event.map(|event| format!("{}: {}", event.reason, event.message)));
     }
 
     /// Begins everything that is due.
     fn settle(&mut self) {
         for _ in 0..20 {
             let plan = plan(&self.view, &self.state, self.now);
-            assert!(plan.again.is_none_or(|again| again > self.now));
+            assert!(plan.requeue_at.is_none_or(|retry_at| retry_at > self.now));
             if plan.operations.is_empty() {
                 return;
             }
             for operation in plan.operations {
                 self.check(&operation);
-                let notice = self.state.begin(&operation, self.now);
-                self.tell(notice);
+                let event = self.state.begin(&operation, self.now);
+                self.tell(event);
                 self.log.push(format!("{operation:?}"));
                 if !matches!(operation, Operation::Stop { .. } | Operation::Fail(_)) {
                     self.pending.push(operation);
@@ -99,8 +99,8 @@ impl Simulation {
     }
 
     fn observe(&mut self, observation: Observation) {
-        let notice = self.state.take(&self.view, observation, self.now);
-        self.tell(notice);
+        let event = self.state.record(&self.view, observation, self.now);
+        self.tell(event);
         self.settle();
     }
 
@@ -183,8 +183,8 @@ impl Simulation {
 
     /// Until the next time at which something is due.
     fn wait_until_due(&mut self) {
-        if let Some(again) = plan(&self.view, &self.state, self.now).again {
-            self.now = again;
+        if let Some(retry_at) = plan(&self.view, &self.state, self.now).requeue_at {
+            self.now = retry_at;
             self.settle();
         }
     }
@@ -280,7 +280,7 @@ fn a_pod_starts_becomes_ready_and_is_deleted() {
 #[test]
 fn an_idle_pod_waits_for_nothing() {
     let pod = Simulation::connected(web(json!({})));
-    assert_eq!(plan(&pod.view, &pod.state, pod.now).again, None);
+    assert_eq!(plan(&pod.view, &pod.state, pod.now).requeue_at, None);
 }
 
 #[test]
@@ -481,9 +481,9 @@ fn a_restarted_agent_continues() {
     pod.exit("init", 0);
     pod.complete_all();
     let stored = serde_json::to_string(&pod.state).unwrap();
-    let restart = |pod: &mut Simulation, survivors: &[&str], has_network: bool| {
+    let restart = |pod: &mut Simulation, adopted: &[&str], has_network: bool| {
         pod.state = serde_json::from_str(&stored).unwrap();
-        let ids = survivors
+        let ids = adopted
             .iter()
             .map(|name| (name.to_string(), "svcnet://1".to_string()));
         pod.state.resume(&pod.view, &ids.collect(), has_network, pod.now);

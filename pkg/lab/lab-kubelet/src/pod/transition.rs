@@ -64,14 +64,14 @@ pub(crate) struct ContainerExit {
 
 /// An Event of the pod, or of one of its containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Notice {
+pub(crate) struct PodEvent {
     pub(crate) container: Option<String>,
     pub(crate) is_warning: bool,
     pub(crate) reason: &'static str,
     pub(crate) message: String,
 }
 
-impl Notice {
+impl PodEvent {
     pub(crate) fn normal(container: &str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             container: Some(container.to_string()),
@@ -100,7 +100,7 @@ impl Notice {
 
 impl PodState {
     /// Records that an operation has started, so that the next plan does not repeat it.
-    pub(crate) fn begin(&mut self, operation: &Operation, now: Timestamp) -> Option<Notice> {
+    pub(crate) fn begin(&mut self, operation: &Operation, now: Timestamp) -> Option<PodEvent> {
         match operation {
             Operation::WriteVolumes => self.volumes.begin(),
             Operation::Connect => self.network.begin(),
@@ -117,7 +117,7 @@ impl PodState {
             }
             Operation::Fail(failure) => {
                 self.failure = Some(*failure);
-                return Some(Notice::of_pod(failure.reason(), failure.message().to_string()));
+                return Some(PodEvent::of_pod(failure.reason(), failure.message().to_string()));
             }
             Operation::Stop {
                 container,
@@ -129,7 +129,7 @@ impl PodState {
         None
     }
 
-    fn stop(&mut self, name: &str, grace: u64, reason: StopReason, now: Timestamp) -> Option<Notice> {
+    fn stop(&mut self, name: &str, grace: u64, reason: StopReason, now: Timestamp) -> Option<PodEvent> {
         let since = match reason {
             StopReason::PodEnds => *self.ending.get_or_insert(now),
             _ => now,
@@ -162,15 +162,15 @@ impl PodState {
                 format!("Container {name} failed its postStart hook, will be restarted")
             }
         };
-        Some(Notice::normal(name, "Killing", message))
+        Some(PodEvent::normal(name, "Killing", message))
     }
 
-    pub(crate) fn take(
+    pub(crate) fn record(
         &mut self,
         view: &PodView,
         observation: Observation,
         now: Timestamp,
-    ) -> Option<Notice> {
+    ) -> Option<PodEvent> {
         match observation {
             Observation::VolumesWritten(written) => {
                 let is_first = !self.is_mounted && written.is_ok();
@@ -178,9 +178,9 @@ impl PodState {
                     self.is_mounted = true;
                     self.renewal = *renewal;
                 }
-                let failure = self.volumes.take(written.map(drop), now, "FailedMount");
+                let failure = self.volumes.record(written.map(drop), now, "FailedMount");
                 if failure.is_none() && is_first {
-                    host_paths(view)
+                    host_path_event(view)
                 } else {
                     failure
                 }
@@ -190,10 +190,10 @@ impl PodState {
                     self.addresses.clone_from(addresses);
                 }
                 self.network
-                    .take(connected.map(drop), now, "FailedCreatePodSandBox")
+                    .record(connected.map(drop), now, "FailedCreatePodSandBox")
             }
-            Observation::Disconnected(done) => self.disconnection.take(done, now, "FailedKillPod"),
-            Observation::Removed(done) => self.removal.take(done, now, "FailedKillPod"),
+            Observation::Disconnected(done) => self.disconnection.record(done, now, "FailedKillPod"),
+            Observation::Removed(done) => self.removal.record(done, now, "FailedKillPod"),
             Observation::Started(name, started) => {
                 let (_, container) = view.spec.container(&name)?;
                 let state = self.containers.entry(name).or_default();
@@ -203,33 +203,37 @@ impl PodState {
             Observation::PostStartEnded(name, result) => {
                 let running = self.running_mut(&name)?;
                 running.post_start = if result.is_ok() { Hook::Done } else { Hook::Failed };
-                let why = result.err()?;
-                Some(Notice::warning(&name, "FailedPostStartHook", why.to_string()))
+                let message = result.err()?;
+                Some(PodEvent::warning(
+                    &name,
+                    "FailedPostStartHook",
+                    message.to_string(),
+                ))
             }
             Observation::PreStopEnded(name, result) => {
                 self.running_mut(&name)?.stop.as_mut()?.pre_stop = Hook::Done;
-                let why = result.err()?;
-                Some(Notice::warning(&name, "FailedPreStopHook", why.to_string()))
+                let message = result.err()?;
+                Some(PodEvent::warning(&name, "FailedPreStopHook", message.to_string()))
             }
             Observation::Probed(name, kind, result) => {
                 let (_, container) = view.spec.container(&name)?;
                 let running = self.running_mut(&name)?;
                 let probe = container.probe(kind)?;
                 let since = running.since;
-                let is_counted = running.probe_mut(kind).take(result.is_ok(), probe, since, now);
+                let is_counted = running.probe_mut(kind).record(result.is_ok(), probe, since, now);
                 if !is_counted {
                     return None;
                 }
 
-                let why = result.err()?;
-                let message = format!("{kind:?} probe failed: {why}");
-                Some(Notice::warning(&name, "Unhealthy", message))
+                let message = result.err()?;
+                let message = format!("{kind:?} probe failed: {message}");
+                Some(PodEvent::warning(&name, "Unhealthy", message))
             }
             Observation::SourceChanged => {
-                self.volumes.outdate();
+                self.volumes.invalidate();
                 for container in self.containers.values_mut() {
                     if container.refusal.is_some() {
-                        container.again = now;
+                        container.retry_at = now;
                     }
                 }
                 None
@@ -237,7 +241,13 @@ impl PodState {
         }
     }
 
-    fn exited(&mut self, view: &PodView, name: &str, exit: ContainerExit, now: Timestamp) -> Option<Notice> {
+    fn exited(
+        &mut self,
+        view: &PodView,
+        name: &str,
+        exit: ContainerExit,
+        now: Timestamp,
+    ) -> Option<PodEvent> {
         view.spec.container(name)?;
         let running = self.running(name)?;
         let reason = match exit.code {
@@ -260,22 +270,22 @@ impl PodState {
     }
 
     /// Returns the Event for a delayed restart.
-    fn backoff(&self, view: &PodView, name: &str, code: i32, now: Timestamp) -> Option<Notice> {
-        let waits = self.containers.get(name)?.again > now;
-        if !waits || is_terminating(view, self) || !restarts(view, name, code) {
+    fn backoff(&self, view: &PodView, name: &str, code: i32, now: Timestamp) -> Option<PodEvent> {
+        let is_delayed = self.containers.get(name)?.retry_at > now;
+        if !is_delayed || is_terminating(view, self) || !restarts(view, name, code) {
             return None;
         }
 
         let message = format!(
             "Back-off restarting failed container {name} in pod {}",
-            pod_text(view)
+            format_pod(view)
         );
-        Some(Notice::warning(name, REASON_BACK_OFF, message))
+        Some(PodEvent::warning(name, REASON_BACK_OFF, message))
     }
 }
 
 /// Returns an Event that explains what `hostPath` means in a lab.
-fn host_paths(view: &PodView) -> Option<Notice> {
+fn host_path_event(view: &PodView) -> Option<PodEvent> {
     let paths: Vec<&str> = view
         .spec
         .volumes
@@ -291,21 +301,28 @@ fn host_paths(view: &PodView) -> Option<Notice> {
         "{}: hostPath volumes of a lab are directories of its node, not of this machine",
         paths.join(", ")
     );
-    Some(Notice {
+    Some(PodEvent {
         is_warning: false,
-        ..Notice::of_pod("HostPath", message)
+        ..PodEvent::of_pod("HostPath", message)
     })
 }
 
 /// Formats a pod's name as kubelets do in messages.
-pub(crate) fn pod_text(view: &PodView) -> String {
+pub(crate) fn format_pod(view: &PodView) -> String {
     format!("{}_{}({})", view.key.name, view.key.namespace, view.uid)
 }
 
 impl RetriedAction {
-    fn take(&mut self, result: Result<(), PodError>, now: Timestamp, reason: &'static str) -> Option<Notice> {
+    fn record(
+        &mut self,
+        result: Result<(), PodError>,
+        now: Timestamp,
+        reason: &'static str,
+    ) -> Option<PodEvent> {
         self.ended(result.is_ok(), now);
-        result.err().map(|why| Notice::of_pod(reason, why.to_string()))
+        result
+            .err()
+            .map(|message| PodEvent::of_pod(reason, message.to_string()))
     }
 }
 
@@ -322,7 +339,7 @@ impl ContainerState {
         container: &Container,
         started: Result<StartedContainer, StartError>,
         now: Timestamp,
-    ) -> Option<Notice> {
+    ) -> Option<PodEvent> {
         let name = &container.name;
         self.refusal = None;
 
@@ -339,7 +356,7 @@ impl ContainerState {
                     post_start,
                     ..Running::default()
                 });
-                Some(Notice::normal(
+                Some(PodEvent::normal(
                     name,
                     "Started",
                     format!("Started container {name}"),
@@ -349,8 +366,8 @@ impl ContainerState {
                 let message = format!("Error: {}", refusal.message);
                 self.run = Run::Created;
                 self.refusal = Some(refusal);
-                self.again = later(now, seconds(REFUSED_RETRY_SECONDS));
-                Some(Notice::warning(name, "Failed", message))
+                self.retry_at = later(now, seconds(REFUSED_RETRY_SECONDS));
+                Some(PodEvent::warning(name, "Failed", message))
             }
             Err(StartError::Failed(message)) => {
                 self.ended(Termination {
@@ -361,7 +378,7 @@ impl ContainerState {
                     started: now,
                     finished: now,
                 });
-                Some(Notice::warning(name, "Failed", format!("Error: {message}")))
+                Some(PodEvent::warning(name, "Failed", format!("Error: {message}")))
             }
         }
     }

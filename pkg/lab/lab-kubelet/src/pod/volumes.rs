@@ -28,8 +28,8 @@ pub(crate) fn files(
 ) -> Result<Option<Files>, PodError> {
     let mut files = Files::new();
     let projected;
-    let (mode, sources) = if let Some(given) = &volume.projected {
-        (given.default_mode, given.sources.as_slice())
+    let (mode, sources) = if let Some(spec) = &volume.projected {
+        (spec.default_mode, spec.sources.as_slice())
     } else {
         let source = Projection {
             config_map: volume.config_map.clone(),
@@ -45,16 +45,16 @@ pub(crate) fn files(
     };
 
     for source in sources {
-        if let Some(given) = &source.config_map {
-            let of = Source::ConfigMap(given.name.clone());
-            add_object(&of, given, mode, context, &mut files)?;
+        if let Some(spec) = &source.config_map {
+            let object = Source::ConfigMap(spec.name.clone());
+            add_object(&object, spec, mode, context, &mut files)?;
         }
-        if let Some(given) = &source.secret {
-            let of = Source::Secret(given.name.clone());
-            add_object(&of, given, mode, context, &mut files)?;
+        if let Some(spec) = &source.secret {
+            let object = Source::Secret(spec.name.clone());
+            add_object(&object, spec, mode, context, &mut files)?;
         }
-        if let Some(given) = &source.downward_api {
-            add_fields(given, mode, context, &mut files)?;
+        if let Some(spec) = &source.downward_api {
+            add_fields(spec, mode, context, &mut files)?;
         }
         if let Some(token) = &source.service_account_token
             && let Some(text) = tokens.get(token)
@@ -90,26 +90,26 @@ fn add(files: &mut Files, path: &str, content: Vec<u8>, mode: Option<u32>) -> Re
 
 fn add_object(
     source: &Source,
-    given: &ObjectFiles,
+    spec: &ObjectFiles,
     mode: Option<u32>,
     context: &PodContext<'_>,
     files: &mut Files,
 ) -> Result<(), PodError> {
-    let Some(content) = context.content(source, given.optional)? else {
+    let Some(content) = context.content(source, spec.optional)? else {
         return Ok(());
     };
 
-    let mode = given.default_mode.or(mode);
-    if given.items.is_empty() {
+    let mode = spec.default_mode.or(mode);
+    if spec.items.is_empty() {
         return content
             .iter()
             .try_for_each(|(key, value)| add(files, key, value.clone(), mode));
     }
 
-    for item in &given.items {
+    for item in &spec.items {
         match content.get(&item.key) {
             Some(value) => add(files, &item.path, value.clone(), item.mode.or(mode))?,
-            None if given.optional => {}
+            None if spec.optional => {}
             None => {
                 let kind = match source {
                     Source::ConfigMap(_) => "config",
@@ -127,18 +127,18 @@ fn add_object(
 }
 
 fn add_fields(
-    given: &DownwardApi,
+    spec: &DownwardApi,
     mode: Option<u32>,
     context: &PodContext<'_>,
     files: &mut Files,
 ) -> Result<(), PodError> {
-    for item in &given.items {
+    for item in &spec.items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(field), _) => context.field(field)?,
             (None, Some(resource)) => context.resource(&Container::default(), resource)?,
             (None, None) => continue,
         };
-        let mode = item.mode.or(given.default_mode).or(mode);
+        let mode = item.mode.or(spec.default_mode).or(mode);
         add(files, &item.path, text.into_bytes(), mode)?;
     }
 

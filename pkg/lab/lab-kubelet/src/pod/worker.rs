@@ -20,12 +20,12 @@ use super::plan::{Operation, plan};
 use super::sources::PodSources;
 use super::state::{PodState, StopSignal};
 use super::status::status;
-use super::transition::{ContainerExit, Notice, Observation};
+use super::transition::{ContainerExit, Observation, PodEvent};
 use super::view::{PodView, ProbeKind};
 use crate::container::Container;
 
 /// Containers that an earlier process of this program started, by name.
-pub(crate) type Survivors = BTreeMap<String, Arc<dyn Container>>;
+pub(crate) type AdoptedContainers = BTreeMap<String, Arc<dyn Container>>;
 
 pub(crate) struct Worker {
     driver: Arc<dyn Driver>,
@@ -36,27 +36,36 @@ pub(crate) struct Worker {
     containers: BTreeMap<String, Arc<dyn Container>>,
     sources: PodSources,
     work: FuturesUnordered<BoxFuture<'static, Outcome>>,
-    report: Report,
+    report: StatusWriter,
 }
 
 /// The result of an asynchronous operation.
 enum Outcome {
     Observed(Observation),
-    /// An observation of one run of a container, which may have exited meanwhile. Contains the container's
-    /// name and restart count.
-    ObservedOfRun(String, u32, Observation),
+    /// An observation of one run of a container, which may have exited meanwhile.
+    ObservedOfRun {
+        name: String,
+        attempt: u32,
+        observation: Observation,
+    },
     Started(String, Launched),
     Reported(Value, Result<(), kube::Error>),
     Nothing,
 }
 
+#[derive(Clone, Copy)]
+enum HookKind {
+    PostStart,
+    PreStop,
+}
+
 /// Tracks the status that the API server has accepted.
 #[derive(Default)]
-struct Report {
+struct StatusWriter {
     accepted: Option<Value>,
     is_running: bool,
     backoff: Backoff,
-    again: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 impl Worker {
@@ -64,7 +73,7 @@ impl Worker {
         driver: Arc<dyn Driver>,
         mut views: watch::Receiver<Arc<PodView>>,
         state: PodState,
-        survivors: Survivors,
+        adopted: AdoptedContainers,
     ) -> Self {
         let view = views.borrow_and_update().clone();
         let sources = driver.watch_sources(&view);
@@ -76,12 +85,12 @@ impl Worker {
             containers: BTreeMap::new(),
             sources,
             work: FuturesUnordered::new(),
-            report: Report::default(),
+            report: StatusWriter::default(),
         };
 
-        for (name, container) in survivors {
+        for (name, container) in adopted {
             if worker.state.running(&name).is_some() {
-                worker.follow(name, container);
+                worker.supervise(name, container);
             }
         }
 
@@ -95,8 +104,8 @@ impl Worker {
             let plan = plan(&self.view, &self.state, now);
             for operation in &plan.operations {
                 tracing::debug!(object.ns = %self.view.key.namespace, object.name = %self.view.key.name, ?operation, "pod");
-                let notice = self.state.begin(operation, now);
-                self.record_events(notice);
+                let event = self.state.begin(operation, now);
+                self.record_events(event);
                 let work = self.execute(operation);
                 self.work.push(work);
             }
@@ -112,22 +121,22 @@ impl Worker {
                 return;
             }
 
-            self.wait(plan.again).await;
+            self.wait(plan.requeue_at).await;
         }
     }
 
-    async fn wait(&mut self, again: Option<Timestamp>) {
-        let planned = again.map(|again| {
-            let delay = again.duration_since(self.driver.now());
+    async fn wait(&mut self, requeue_at: Option<Timestamp>) {
+        let planned = requeue_at.map(|time| {
+            let delay = time.duration_since(self.driver.now());
             Instant::now() + Duration::try_from(delay).unwrap_or_default()
         });
-        let deadline = match (planned, self.report.again) {
+        let deadline = match (planned, self.report.retry_at) {
             (Some(planned), Some(retry)) => Some(planned.min(retry)),
             (planned, retry) => planned.or(retry),
         };
 
         let observation = tokio::select! {
-            Some(outcome) = self.work.next() => return self.take(outcome),
+            Some(outcome) = self.work.next() => return self.handle_outcome(outcome),
             Ok(()) = self.views.changed() => {
                 let view = self.views.borrow_and_update().clone();
                 return self.update(view);
@@ -144,46 +153,50 @@ impl Worker {
     }
 
     fn update(&mut self, view: Arc<PodView>) {
-        let before = std::mem::replace(&mut self.view, view);
-        if before.spec.sources() != self.view.spec.sources() {
+        let previous = std::mem::replace(&mut self.view, view);
+        if previous.spec.sources() != self.view.spec.sources() {
             self.sources = self.driver.watch_sources(&self.view);
         }
-        if before.labels != self.view.labels || before.annotations != self.view.annotations {
+        if previous.labels != self.view.labels || previous.annotations != self.view.annotations {
             self.observe(Observation::SourceChanged);
         }
     }
 
     fn observe(&mut self, observation: Observation) {
-        let notice = self.state.take(&self.view, observation, self.driver.now());
-        self.record_events(notice);
+        let event = self.state.record(&self.view, observation, self.driver.now());
+        self.record_events(event);
     }
 
-    fn record_events(&self, notices: impl IntoIterator<Item = Notice>) {
-        for notice in notices {
-            self.driver.record_event(&self.view, notice);
+    fn record_events(&self, events: impl IntoIterator<Item = PodEvent>) {
+        for event in events {
+            self.driver.record_event(&self.view, event);
         }
     }
 
-    fn take(&mut self, outcome: Outcome) {
+    fn handle_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Nothing => {}
             Outcome::Observed(observation) => self.observe(observation),
-            Outcome::ObservedOfRun(name, attempt, observation) => {
+            Outcome::ObservedOfRun {
+                name,
+                attempt,
+                observation,
+            } => {
                 if self.attempt(&name) == attempt {
                     self.observe(observation);
                 }
             }
             Outcome::Started(name, launched) => {
-                self.record_events(launched.notices);
+                self.record_events(launched.events);
                 self.observe(Observation::Started(name.clone(), Ok(launched.started)));
-                self.follow(name, launched.container);
+                self.supervise(name, launched.container);
             }
-            Outcome::Reported(status, result) => self.report.take(status, result),
+            Outcome::Reported(status, result) => self.report.complete(status, result),
         }
     }
 
     /// Waits in the background for a container to exit.
-    fn follow(&mut self, name: String, container: Arc<dyn Container>) {
+    fn supervise(&mut self, name: String, container: Arc<dyn Container>) {
         self.driver.register(&name, &container);
         self.containers.insert(name.clone(), container.clone());
 
@@ -244,8 +257,8 @@ impl Worker {
                     }
                 })
             }
-            Operation::PostStart(name) => self.hook(name, true),
-            Operation::PreStop(name) => self.hook(name, false),
+            Operation::PostStart(name) => self.hook(name, HookKind::PostStart),
+            Operation::PreStop(name) => self.hook(name, HookKind::PreStop),
             Operation::Probe(name, kind) => self.probe(name, kind),
             Operation::Signal(name, signal) => self.signal(&name, signal),
             Operation::Stop { .. } | Operation::Fail(_) => Box::pin(std::future::ready(Outcome::Nothing)),
@@ -266,23 +279,29 @@ impl Worker {
         })
     }
 
-    fn hook(&self, name: String, is_start: bool) -> BoxFuture<'static, Outcome> {
+    fn hook(&self, name: String, kind: HookKind) -> BoxFuture<'static, Outcome> {
         let target = self.target(&name);
         let attempt = self.attempt(&name);
         let lifecycle = target.as_ref().map(|target| target.view.lifecycle.clone());
-        let handler = lifecycle.and_then(|all| if is_start { all.post_start } else { all.pre_stop });
+        let handler = lifecycle.and_then(|lifecycle| match kind {
+            HookKind::PostStart => lifecycle.post_start,
+            HookKind::PreStop => lifecycle.pre_stop,
+        });
 
         Box::pin(async move {
             let result = match (&target, &handler) {
                 (Some(target), Some(handler)) => target.handle(handler, None).await,
                 _ => Ok(()),
             };
-            let observation = if is_start {
-                Observation::PostStartEnded(name.clone(), result)
-            } else {
-                Observation::PreStopEnded(name.clone(), result)
+            let observation = match kind {
+                HookKind::PostStart => Observation::PostStartEnded(name.clone(), result),
+                HookKind::PreStop => Observation::PreStopEnded(name.clone(), result),
             };
-            Outcome::ObservedOfRun(name, attempt, observation)
+            Outcome::ObservedOfRun {
+                name,
+                attempt,
+                observation,
+            }
         })
     }
 
@@ -300,7 +319,11 @@ impl Worker {
             };
             let result = driver.probe(&target, probe).await;
             let observation = Observation::Probed(name.clone(), kind, result);
-            Outcome::ObservedOfRun(name, attempt, observation)
+            Outcome::ObservedOfRun {
+                name,
+                attempt,
+                observation,
+            }
         })
     }
 
@@ -309,9 +332,9 @@ impl Worker {
             return Box::pin(std::future::ready(Outcome::Nothing));
         };
 
-        let own: Option<Signal> = target.view.lifecycle.stop_signal.parse().ok();
+        let custom: Option<Signal> = target.view.lifecycle.stop_signal.parse().ok();
         let signal = match signal {
-            StopSignal::Ask => own.unwrap_or(Signal::SIGTERM),
+            StopSignal::Ask => custom.unwrap_or(Signal::SIGTERM),
             StopSignal::Kill => Signal::SIGKILL,
         };
 
@@ -335,21 +358,26 @@ impl Worker {
     fn report(&mut self, now: Timestamp) {
         if self.state.removal.is_begun() {
             // The removal writes the last status. A stale deadline would wake the worker forever.
-            self.report.again = None;
+            self.report.retry_at = None;
             return;
         }
 
         let Some(status) = self.unreported_status(now) else {
-            self.report.again = None;
+            self.report.retry_at = None;
             return;
         };
 
-        if self.report.is_running || self.report.again.is_some_and(|again| again > Instant::now()) {
+        if self.report.is_running
+            || self
+                .report
+                .retry_at
+                .is_some_and(|retry_at| retry_at > Instant::now())
+        {
             return;
         }
 
         self.report.is_running = true;
-        self.report.again = None;
+        self.report.retry_at = None;
 
         let driver = self.driver.clone();
         let view = self.view.clone();
@@ -360,8 +388,8 @@ impl Worker {
     }
 }
 
-impl Report {
-    fn take(&mut self, status: Value, result: Result<(), kube::Error>) {
+impl StatusWriter {
+    fn complete(&mut self, status: Value, result: Result<(), kube::Error>) {
         self.is_running = false;
         match result {
             Ok(()) => {
@@ -371,11 +399,11 @@ impl Report {
             // The pod is gone, or was replaced.
             Err(kube::Error::Api(error)) if matches!(error.code, 404 | 409) => self.accepted = Some(status),
             Err(error) => {
-                let why = svcnet_runtime::reason(&error);
-                let pause = self
+                let message = svcnet_runtime::reason(&error);
+                let delay = self
                     .backoff
-                    .failed("cannot write the status of a pod, retrying", &why);
-                self.again = Some(Instant::now() + pause);
+                    .failed("cannot write the status of a pod, retrying", &message);
+                self.retry_at = Some(Instant::now() + delay);
             }
         }
     }

@@ -25,7 +25,7 @@ use super::files::PodFiles;
 use super::first_list::by_uid;
 use super::shared::{Config, Lab, Shared};
 use super::view::PodView;
-use super::worker::Survivors;
+use super::worker::AdoptedContainers;
 use super::{Capacity, ClusterDns, PodTasks, node_driver};
 use crate::container::{Container, ContainerRuntime, ContainerSpec, Exit, Io, Session};
 
@@ -227,8 +227,8 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     };
     let entry = Arc::new(PodEntry::new(files.clone(), None, latest));
     let (views, receiver) = watch::channel(view.clone());
-    shared.take_services(Change::Reset(Vec::new()));
-    let worker = node_driver::worker(Arc::new(shared), entry, receiver, Survivors::new());
+    shared.apply_service_change(Change::Reset(Vec::new()));
+    let worker = node_driver::worker(Arc::new(shared), entry, receiver, AdoptedContainers::new());
     let work = tokio::spawn(worker.run());
 
     let ready = || {
@@ -291,7 +291,8 @@ async fn a_worker_sleeps_while_its_removal_fails() {
     };
     let (views, receiver) = watch::channel(view.clone());
     let entry = Arc::new(PodEntry::new(files, None, latest));
-    let mut work = Box::pin(node_driver::worker(Arc::new(shared), entry, receiver, Survivors::new()).run());
+    let mut work =
+        Box::pin(node_driver::worker(Arc::new(shared), entry, receiver, AdoptedContainers::new()).run());
     let polls = Arc::new(AtomicUsize::new(0));
     let counter = polls.clone();
     tokio::spawn(std::future::poll_fn(move |context| {

@@ -46,6 +46,12 @@ pub(super) struct Group {
     pub(super) path: PathBuf,
 }
 
+/// The values to write to the files of one controller.
+struct ControllerSettings {
+    controller: &'static str,
+    files: Vec<(&'static str, String)>,
+}
+
 /// Directories below which groups can be created, by controller.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Hierarchies {
@@ -57,7 +63,7 @@ impl Cgroup {
     pub(super) fn create(id: &str, limits: &Limits) -> anyhow::Result<Self> {
         let hierarchies = Hierarchies::find()?;
         let mut group = Self::default();
-        for (controller, files) in settings(limits, hierarchies.is_unified) {
+        for ControllerSettings { controller, files } in settings(limits, hierarchies.is_unified) {
             let Some(parent) = hierarchies.controllers.get(controller) else {
                 group.missing.push(controller.to_string());
                 continue;
@@ -174,10 +180,13 @@ impl Cgroup {
     }
 }
 
-/// The controllers of a container and what to write to their files.
-fn settings(limits: &Limits, is_unified: bool) -> Vec<(&'static str, Vec<(&'static str, String)>)> {
+/// Translates a container's limits to the settings of its controllers.
+fn settings(limits: &Limits, is_unified: bool) -> Vec<ControllerSettings> {
     let count = limits.processes.unwrap_or(PROCESSES_MAX).to_string();
-    let mut settings = vec![(PROCESSES, vec![("pids.max", count)])];
+    let mut settings = vec![ControllerSettings {
+        controller: PROCESSES,
+        files: vec![("pids.max", count)],
+    }];
 
     if let Some(bytes) = limits.memory {
         let files = if is_unified {
@@ -193,18 +202,24 @@ fn settings(limits: &Limits, is_unified: bool) -> Vec<(&'static str, Vec<(&'stat
                 ("memory.memsw.limit_in_bytes", bytes.to_string()),
             ]
         };
-        settings.push((MEMORY, files));
+        settings.push(ControllerSettings {
+            controller: MEMORY,
+            files,
+        });
     }
 
-    if let Some(thousandths) = limits.cpu {
+    if let Some(millicores) = limits.cpu {
         // The kernel refuses less than a millisecond.
-        let quota = (thousandths * CPU_PERIOD / 1000).max(1000);
+        let quota = (millicores * CPU_PERIOD / 1000).max(1000);
         let file = if is_unified {
             ("cpu.max", format!("{quota} {CPU_PERIOD}"))
         } else {
             ("cpu.cfs_quota_us", quota.to_string())
         };
-        settings.push((CPU, vec![file]));
+        settings.push(ControllerSettings {
+            controller: CPU,
+            files: vec![file],
+        });
     }
 
     settings
@@ -219,8 +234,10 @@ impl Hierarchies {
             return Ok(found);
         }
 
-        let top = mounts.iter().find(|mount| mount.fs_type == "cgroup2");
-        Ok(top.map(|top| Self::of_version_2(&top.point)).unwrap_or_default())
+        let root = mounts.iter().find(|mount| mount.fs_type == "cgroup2");
+        Ok(root
+            .map(|root| Self::of_version_2(&root.point))
+            .unwrap_or_default())
     }
 
     fn of_version_1(mounts: &[Mount], own: &str) -> Self {
@@ -252,16 +269,19 @@ impl Hierarchies {
         }
     }
 
-    fn of_version_2(top: &Path) -> Self {
-        let available = fs::read_to_string(top.join("cgroup.controllers")).unwrap_or_default();
+    fn of_version_2(root: &Path) -> Self {
+        let available = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
 
         let mut controllers = BTreeMap::new();
         for name in [MEMORY, PROCESSES, CPU] {
-            // Refused in a container that does not own its control groups.
-            if available.split_whitespace().any(|it| it == name)
-                && fs::write(top.join("cgroup.subtree_control"), format!("+{name}")).is_ok()
-            {
-                controllers.insert(name.to_string(), top.to_path_buf());
+            if !available.split_whitespace().any(|controller| controller == name) {
+                continue;
+            }
+
+            // The write fails in a container that does not own its control groups.
+            let enabled = fs::write(root.join("cgroup.subtree_control"), format!("+{name}"));
+            if enabled.is_ok() {
+                controllers.insert(name.to_string(), root.to_path_buf());
             }
         }
 
@@ -312,7 +332,7 @@ mod tests {
         let text = |is_unified| {
             let written: Vec<String> = settings(&limits, is_unified)
                 .iter()
-                .flat_map(|(_, files)| files)
+                .flat_map(|settings| &settings.files)
                 .map(|(file, value)| format!("{file}={value}"))
                 .collect();
             written.join(" ")

@@ -91,7 +91,8 @@ impl Directory {
         self.with_socket(|path| UnixStream::connect(path))
     }
 
-    /// The address of a socket has at most 107 bytes, which the path of a container exceeds.
+    /// Calls `body` with a short path to the socket. A socket address has at most 107 bytes, which the
+    /// container's own path exceeds.
     fn with_socket<T>(&self, body: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
         let directory = File::open(&self.0)?;
         body(
@@ -101,7 +102,7 @@ impl Directory {
         )
     }
 
-    /// Deletes what only a running container needs.
+    /// Deletes the files that only a running container needs.
     pub(super) fn remove_contents(&self) -> io::Result<()> {
         for name in ["root", "image", "writes", "socket"] {
             let path = self.0.join(name);

@@ -30,7 +30,7 @@ const COPIED: [&str; 18] = [
     "timezone",
 ];
 /// Directories that are mounted read-only. None contains keys.
-const SHOWN: [&str; 9] = [
+const MOUNTED: [&str; 9] = [
     "alternatives",
     "ca-certificates/extracted",
     "crypto-policies",
@@ -79,7 +79,7 @@ pub(super) fn write(to: &Path, spec: &ContainerSpec) -> io::Result<()> {
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| LANGUAGES.iter().any(|language| name.starts_with(language)));
-    for name in SHOWN.into_iter().map(str::to_string).chain(languages) {
+    for name in MOUNTED.into_iter().map(str::to_string).chain(languages) {
         let from = host.join(&name);
         let at = to.join(&name);
         if from.is_dir() && !at.exists() {

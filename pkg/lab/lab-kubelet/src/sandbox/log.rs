@@ -71,14 +71,18 @@ impl Entries {
         let mut entries = Vec::new();
         while !bytes.is_empty() {
             let room = LINE_MAX - self.line.len();
-            let end = bytes.iter().take(room).position(|byte| *byte == b'\n');
-            let text = &bytes[..end.unwrap_or(bytes.len().min(room))];
-            self.line.extend_from_slice(text);
-            bytes = &bytes[text.len() + usize::from(end.is_some())..];
-            if end.is_some() {
+            let chunk = &bytes[..bytes.len().min(room)];
+
+            if let Some(end) = chunk.iter().position(|byte| *byte == b'\n') {
+                self.line.extend_from_slice(&chunk[..end]);
+                bytes = &bytes[end + 1..];
                 self.write(&mut entries, now, 'F');
-            } else if self.line.len() == LINE_MAX {
-                self.write(&mut entries, now, 'P');
+            } else {
+                self.line.extend_from_slice(chunk);
+                bytes = &bytes[chunk.len()..];
+                if self.line.len() == LINE_MAX {
+                    self.write(&mut entries, now, 'P');
+                }
             }
         }
 

@@ -76,20 +76,20 @@ impl StdioEnds {
 /// One stream that the container writes to.
 pub(super) struct Output {
     pub(super) from: File,
-    pub(super) is_errors: bool,
+    pub(super) is_stderr: bool,
     /// Whether all writers have closed the stream.
     pub(super) is_closed: bool,
     entries: Entries,
 }
 
 impl Output {
-    fn new(from: OwnedFd, is_errors: bool) -> io::Result<Self> {
+    fn new(from: OwnedFd, is_stderr: bool) -> io::Result<Self> {
         set_nonblocking(&from)?;
         Ok(Self {
             from: from.into(),
-            is_errors,
+            is_stderr,
             is_closed: false,
-            entries: Entries::of(if is_errors { "stderr" } else { "stdout" }),
+            entries: Entries::of(if is_stderr { "stderr" } else { "stdout" }),
         })
     }
 
@@ -114,7 +114,7 @@ impl Output {
 
         for client in clients
             .iter_mut()
-            .filter(|client| client.is_errors == self.is_errors)
+            .filter(|client| client.is_stderr == self.is_stderr)
         {
             client.add(bytes);
         }
@@ -130,26 +130,26 @@ impl Output {
 /// A client's copy of a stream.
 pub(super) struct Attached {
     pub(super) to: File,
-    pub(super) is_errors: bool,
+    pub(super) is_stderr: bool,
     /// Output that the client has not read yet.
-    waiting: Vec<u8>,
+    pending: Vec<u8>,
     is_gone: bool,
 }
 
 impl Attached {
-    pub(super) fn new(to: OwnedFd, is_errors: bool) -> io::Result<Self> {
+    pub(super) fn new(to: OwnedFd, is_stderr: bool) -> io::Result<Self> {
         set_nonblocking(&to)?;
         Ok(Self {
             to: to.into(),
-            is_errors,
-            waiting: Vec::new(),
+            is_stderr,
+            pending: Vec::new(),
             is_gone: false,
         })
     }
 
     /// Whether the client must read before the container may write more.
     pub(super) fn is_behind(&self) -> bool {
-        !self.waiting.is_empty() && !self.is_gone
+        !self.pending.is_empty() && !self.is_gone
     }
 
     pub(super) fn is_gone(&self) -> bool {
@@ -162,10 +162,12 @@ impl Attached {
 
     /// Writes as much as the client accepts.
     pub(super) fn add(&mut self, bytes: &[u8]) {
-        self.waiting.extend_from_slice(bytes);
-        while !self.waiting.is_empty() {
-            match self.to.write(&self.waiting) {
-                Ok(count) => drop(self.waiting.drain(..count)),
+        self.pending.extend_from_slice(bytes);
+        while !self.pending.is_empty() {
+            match self.to.write(&self.pending) {
+                Ok(count) => {
+                    self.pending.drain(..count);
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     self.is_gone = error.kind() != io::ErrorKind::WouldBlock;
@@ -174,7 +176,7 @@ impl Attached {
             }
         }
 
-        self.waiting = Vec::new();
+        self.pending = Vec::new();
     }
 }
 

@@ -106,7 +106,7 @@ impl Program<'_> {
 
     /// Turns this process, which is in the container's PID namespace, into an additional program of the
     /// container.
-    pub(super) fn join_container(self, first: Pid) -> anyhow::Result<Infallible> {
+    pub(super) fn join_container(self, main_pid: Pid) -> anyhow::Result<Infallible> {
         self.record.cgroup.enter()?;
         let namespaces = [
             ("uts", CloneFlags::CLONE_NEWUTS),
@@ -115,7 +115,7 @@ impl Program<'_> {
             ("mnt", CloneFlags::CLONE_NEWNS),
         ];
         let opened =
-            namespaces.map(|(name, kind)| (fs::File::open(format!("/proc/{first}/ns/{name}")), kind));
+            namespaces.map(|(name, kind)| (fs::File::open(format!("/proc/{main_pid}/ns/{name}")), kind));
         for (namespace, kind) in opened {
             let namespace = namespace.map_err(|_| anyhow!("the container has exited"))?;
             setns(namespace, kind).context("enter the container")?;
@@ -177,8 +177,8 @@ impl Streams {
 
         for stream in [&input, &output, &errors] {
             // Lets a non-root program open /dev/stdout. /dev/null is shared, so it keeps its owner.
-            let about = nix::sys::stat::fstat(stream)?;
-            if about.st_rdev != nix::sys::stat::makedev(1, 3) {
+            let stat = nix::sys::stat::fstat(stream)?;
+            if stat.st_rdev != nix::sys::stat::makedev(1, 3) {
                 fchown(stream, Some(Uid::from_raw(user.uid)), None)?;
             }
         }
@@ -201,7 +201,7 @@ fn environment(spec: &ContainerSpec, has_terminal: bool) -> Vec<(String, String)
     }
 
     for (name, value) in added {
-        if !environment.iter().any(|(there, _)| there == name) {
+        if !environment.iter().any(|(existing, _)| existing == name) {
             environment.push((name.to_string(), value.to_string()));
         }
     }
@@ -209,7 +209,7 @@ fn environment(spec: &ContainerSpec, has_terminal: bool) -> Vec<(String, String)
     environment
 }
 
-/// The container may have replaced the file with a huge one, a device or a FIFO.
+/// Reads /etc/passwd defensively: the container may have replaced it with a huge file, a device or a FIFO.
 fn read_accounts() -> std::io::Result<String> {
     use std::io::Read as _;
     use std::os::unix::fs::OpenOptionsExt as _;
@@ -253,7 +253,7 @@ fn restrict(spec: &ContainerSpec) -> anyhow::Result<()> {
         process::set_capabilities(CAPABILITIES).context(failed)?;
     }
 
-    // This must follow the change of user, which clears it.
+    // Changing the user clears the parent-death signal, so set it afterwards.
     prctl::set_pdeathsig(Signal::SIGKILL).context(failed)?;
     prctl::set_no_new_privs().context(failed)?;
     syscall_filter::refuse(&REFUSED).context("refuse system calls")

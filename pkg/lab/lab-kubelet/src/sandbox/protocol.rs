@@ -33,9 +33,9 @@ pub(super) enum Request {
 }
 
 impl Request {
-    pub(super) fn send(&self, to: &Directory, with: &[BorrowedFd<'_>]) -> io::Result<UnixStream> {
+    pub(super) fn send(&self, to: &Directory, fds: &[BorrowedFd<'_>]) -> io::Result<UnixStream> {
         let mut connection = to.connect()?;
-        descriptors::send(&connection, with)?;
+        descriptors::send(&connection, fds)?;
         connection.write_all(&serde_json::to_vec(self)?)?;
         connection.shutdown(Shutdown::Write)?;
         Ok(connection)
@@ -43,9 +43,9 @@ impl Request {
 
     pub(super) fn receive(connection: &mut UnixStream) -> io::Result<(Self, Vec<OwnedFd>)> {
         connection.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-        let with = descriptors::receive(connection)?;
+        let fds = descriptors::receive(connection)?;
         let mut text = Vec::new();
         connection.read_to_end(&mut text)?;
-        Ok((serde_json::from_slice(&text)?, with))
+        Ok((serde_json::from_slice(&text)?, fds))
     }
 }

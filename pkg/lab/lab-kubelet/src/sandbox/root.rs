@@ -21,14 +21,44 @@ use super::cgroup::Group;
 use super::directory::{Directory, PROGRAMS, Record};
 use super::etc;
 
-/// Name, major and minor number of the kernel's devices.
-const DEVICES: [(&str, u64, u64); 6] = [
-    ("null", 1, 3),
-    ("zero", 1, 5),
-    ("full", 1, 7),
-    ("random", 1, 8),
-    ("urandom", 1, 9),
-    ("tty", 5, 0),
+struct Device {
+    name: &'static str,
+    major: u64,
+    minor: u64,
+}
+
+/// The character devices of a container, with the kernel's numbers.
+const DEVICES: [Device; 6] = [
+    Device {
+        name: "null",
+        major: 1,
+        minor: 3,
+    },
+    Device {
+        name: "zero",
+        major: 1,
+        minor: 5,
+    },
+    Device {
+        name: "full",
+        major: 1,
+        minor: 7,
+    },
+    Device {
+        name: "random",
+        major: 1,
+        minor: 8,
+    },
+    Device {
+        name: "urandom",
+        major: 1,
+        minor: 9,
+    },
+    Device {
+        name: "tty",
+        major: 5,
+        minor: 0,
+    },
 ];
 const DEVICE_LINKS: [(&str, &str); 5] = [
     ("ptmx", "pts/ptmx"),
@@ -52,9 +82,10 @@ const PROC_HIDDEN: [&str; 10] = [
 ];
 const PROC_READ_ONLY: [&str; 5] = ["bus", "fs", "irq", "sys", "sysrq-trigger"];
 /// The parts of /sys that a container sees: its network interfaces and the CPU count.
-const SYS_SHOWN: [&str; 3] = ["class/net", "devices/virtual/net", "devices/system/cpu"];
-/// Where administrators keep settings of programs that they have installed, which may contain passwords.
-const SETTINGS: &str = "local/etc";
+const SYS_VISIBLE: [&str; 3] = ["class/net", "devices/virtual/net", "devices/system/cpu"];
+/// The configuration of locally installed programs, below /usr. It is hidden, because it may contain
+/// passwords.
+const LOCAL_CONFIG: &str = "local/etc";
 /// Directories that every program expects, with their modes.
 const DIRECTORIES: [(&str, u32); 18] = [
     ("dev", 0o755),
@@ -118,15 +149,15 @@ pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()
         }
     };
 
-    mount_devices(&root.join("dev")).context("mount its /dev")?;
-    mount_processes(&root.join("proc")).context("mount its /proc")?;
-    mount_system(&root.join("sys"), &directory.writes(), record.cgroup.groups()).context("mount its /sys")?;
+    mount_dev(&root.join("dev")).context("mount its /dev")?;
+    mount_proc(&root.join("proc")).context("mount its /proc")?;
+    mount_sys(&root.join("sys"), &directory.writes(), record.cgroup.groups()).context("mount its /sys")?;
 
     let opened = open(&root)?;
-    for (volume, of) in volumes.into_iter().zip(&spec.mounts) {
-        mount_point(&opened, &of.to, of.from.is_dir())
+    for (volume, mount) in volumes.into_iter().zip(&spec.mounts) {
+        mount_point(&opened, &mount.to, mount.from.is_dir())
             .and_then(|target| Ok(volume.attach(target)?))
-            .with_context(|| format!("mount {} at {}", of.from.display(), of.to.display()))?;
+            .with_context(|| format!("mount {} at {}", mount.from.display(), mount.to.display()))?;
     }
 
     mount_point(&opened, &spec.working_dir, true)
@@ -213,7 +244,7 @@ fn mount_image(directory: &Directory, image: &Path) -> anyhow::Result<()> {
     for name in ["dev", "proc", "sys"] {
         // A symbolic link in the image could redirect the next mounts to the host's files.
         let path = root.join(name);
-        if !fs::symlink_metadata(&path).is_ok_and(|about| about.is_dir()) {
+        if !fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.is_dir()) {
             svcnet_files::remove(&path)?;
             fs::create_dir(&path).with_context(|| format!("create its /{name}"))?;
         }
@@ -240,10 +271,10 @@ fn mount_programs(directory: &Directory, root: &Path) -> anyhow::Result<Vec<Path
         let to = root.join(name);
         fs::create_dir_all(directory.image(name))?;
         mount_overlay(name, &format!("image/{name}:/{name}"), &to)?;
-        if to.join(SETTINGS).is_dir() {
-            let own = directory.image(name).join(SETTINGS);
+        if to.join(LOCAL_CONFIG).is_dir() {
+            let own = directory.image(name).join(LOCAL_CONFIG);
             fs::create_dir_all(&own)?;
-            DetachedMount::of(&own, false).and_then(|own| own.attach(open(&to.join(SETTINGS))?))?;
+            DetachedMount::of(&own, false).and_then(|own| own.attach(open(&to.join(LOCAL_CONFIG))?))?;
         }
         mounted.push(to);
     }
@@ -251,11 +282,11 @@ fn mount_programs(directory: &Directory, root: &Path) -> anyhow::Result<Vec<Path
     Ok(mounted)
 }
 
-fn mount_devices(dev: &Path) -> anyhow::Result<()> {
+fn mount_dev(dev: &Path) -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     attach(None, dev, "tmpfs", flags, "mode=755,size=65536k")?;
 
-    for (name, major, minor) in DEVICES {
+    for Device { name, major, minor } in DEVICES {
         let mode = Mode::from_bits_truncate(0o666);
         mknod(&dev.join(name), SFlag::S_IFCHR, mode, makedev(major, minor))
             .with_context(|| format!("create /dev/{name}"))?;
@@ -265,27 +296,30 @@ fn mount_devices(dev: &Path) -> anyhow::Result<()> {
         symlink(target, dev.join(link))?;
     }
 
-    // 5: the group `tty`.
-    for (name, kind, options) in [
+    for (name, fs_type, options) in [
+        // GID 5 is the group `tty`.
         ("pts", "devpts", "newinstance,ptmxmode=0666,mode=0620,gid=5"),
         ("shm", "tmpfs", "mode=1777,size=65536k"),
     ] {
         fs::create_dir(dev.join(name))?;
-        attach(None, &dev.join(name), kind, flags, options).with_context(|| format!("mount /dev/{name}"))?;
+        attach(None, &dev.join(name), fs_type, flags, options)
+            .with_context(|| format!("mount /dev/{name}"))?;
     }
 
     Ok(())
 }
 
 /// Mounts /proc. Must run in the container's PID namespace.
-fn mount_processes(proc: &Path) -> anyhow::Result<()> {
+fn mount_proc(proc: &Path) -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     attach(None, proc, "proc", flags, "")?;
 
     for name in PROC_HIDDEN {
         let path = proc.join(name);
-        let Ok(about) = fs::metadata(&path) else { continue };
-        let hidden = if about.is_dir() {
+        let Ok(metadata) = fs::metadata(&path) else {
+            continue;
+        };
+        let hidden = if metadata.is_dir() {
             attach(None, &path, "tmpfs", flags | MsFlags::MS_RDONLY, "size=0")
         } else {
             attach(Some(Path::new("/dev/null")), &path, "", MsFlags::MS_BIND, "")
@@ -306,17 +340,17 @@ fn mount_processes(proc: &Path) -> anyhow::Result<()> {
 }
 
 /// Mounts /sys. Must run in the pod's network namespace, whose interfaces it shows.
-fn mount_system(sys: &Path, staging: &Path, limits: &[Group]) -> anyhow::Result<()> {
+fn mount_sys(sys: &Path, staging: &Path, limits: &[Group]) -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     attach(None, sys, "tmpfs", flags, "mode=755,size=64k")?;
     attach(None, staging, "sysfs", flags, "")?;
 
-    let shown = SYS_SHOWN.map(|name| (staging.join(name), sys.join(name)));
-    // Programs read their memory limit there.
+    let visible = SYS_VISIBLE.map(|name| (staging.join(name), sys.join(name)));
+    // Programs read their memory limit from /sys/fs/cgroup.
     let limits = limits
         .iter()
         .map(|group| (group.path.clone(), sys.join("fs/cgroup").join(&group.name)));
-    for (from, to) in shown.into_iter().chain(limits) {
+    for (from, to) in visible.into_iter().chain(limits) {
         if from.exists() {
             fs::create_dir_all(&to)?;
             DetachedMount::of(&from, true).and_then(|copy| copy.attach(open(&to)?))?;
@@ -350,13 +384,13 @@ fn mount_point(root: &OwnedFd, path: &Path, is_directory: bool) -> anyhow::Resul
         .collect();
 
     let mut opened = root.try_clone()?;
-    let mut so_far = PathBuf::from("/");
-    for (at, name) in names.iter().enumerate() {
-        so_far.push(name);
-        opened = match openat2(root, &so_far, how) {
+    let mut walked = PathBuf::from("/");
+    for (index, name) in names.iter().enumerate() {
+        walked.push(name);
+        opened = match openat2(root, &walked, how) {
             Err(Errno::ENOENT) => {
                 let name = name.as_os_str();
-                if is_directory || at + 1 < names.len() {
+                if is_directory || index + 1 < names.len() {
                     mkdirat(&opened, name, Mode::from_bits_truncate(0o755))?;
                 } else {
                     let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
@@ -367,7 +401,7 @@ fn mount_point(root: &OwnedFd, path: &Path, is_directory: bool) -> anyhow::Resul
                         Mode::from_bits_truncate(0o644),
                     )?);
                 }
-                openat2(root, &so_far, how)?
+                openat2(root, &walked, how)?
             }
             other => other?,
         };

@@ -34,7 +34,7 @@ const KILLED: Exit = Exit {
 };
 
 /// The error for a request to a container without a supervisor.
-const ENDED: &str = "the container has exited";
+const EXITED: &str = "the container has exited";
 
 /// Runs containers as sandboxed processes of this host.
 #[derive(Debug, Clone)]
@@ -123,7 +123,7 @@ impl SandboxRuntime {
 
     fn start_supervisor(&self, directory: &Directory) -> anyhow::Result<()> {
         let output = Command::new(THIS_PROGRAM)
-            // For `ps`.
+            // Otherwise `ps` would show /proc/self/exe.
             .arg0("svcnet")
             .args(&self.supervisor)
             .arg(directory.path())
@@ -208,7 +208,7 @@ impl Container for Sandbox {
 
     async fn wait(&self) -> Exit {
         if let Ok(connection) = Request::Wait.send(&self.directory, &[])
-            && let Ok(mut connection) = asynchronous(connection)
+            && let Ok(mut connection) = into_async(connection)
         {
             _ = connection.read_to_end(&mut Vec::new()).await;
         }
@@ -225,10 +225,10 @@ impl Container for Sandbox {
     async fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let connection = Request::Signal(signal as i32)
             .send(&self.directory, &[])
-            .map_err(ended)?;
+            .map_err(exited_error)?;
 
         let mut error = String::new();
-        asynchronous(connection)?.read_to_string(&mut error).await?;
+        into_async(connection)?.read_to_string(&mut error).await?;
         anyhow::ensure!(error.is_empty(), "send {signal}: {error}");
         Ok(())
     }
@@ -238,7 +238,7 @@ impl Container for Sandbox {
         let command = command.to_vec();
         let program = spawn_blocking(move || StartedProgram::new(&directory, command, io)).await??;
 
-        let mut connection = asynchronous(program.connection)?;
+        let mut connection = into_async(program.connection)?;
         let exit = async move {
             let mut answer = Vec::new();
             _ = connection.read_to_end(&mut answer).await;
@@ -274,7 +274,7 @@ struct StartedProgram {
 
 impl StartedProgram {
     fn new(directory: &Directory, command: Vec<String>, io: Io) -> anyhow::Result<Self> {
-        let (errors, report) = pipe2(OFlag::O_CLOEXEC)?;
+        let (errors, error_pipe) = pipe2(OFlag::O_CLOEXEC)?;
         let request = Request::Exec {
             command,
             terminal: io.terminal,
@@ -282,7 +282,9 @@ impl StartedProgram {
 
         let mut streams = Streams::default();
         let connection = if io.terminal {
-            let connection = request.send(directory, &[report.as_fd()]).map_err(ended)?;
+            let connection = request
+                .send(directory, &[error_pipe.as_fd()])
+                .map_err(exited_error)?;
             streams.terminal = descriptors::receive(&connection)?.pop();
             streams.output = streams.terminal.as_ref().map(OwnedFd::try_clone).transpose()?;
             connection
@@ -305,10 +307,10 @@ impl StartedProgram {
                 (null()?, None)
             };
             streams.errors = ours;
-            let with = [&report, &input, &output, &error_output].map(AsFd::as_fd);
-            request.send(directory, &with).map_err(ended)?
+            let fds = [&error_pipe, &input, &output, &error_output].map(AsFd::as_fd);
+            request.send(directory, &fds).map_err(exited_error)?
         };
-        drop(report);
+        drop(error_pipe);
 
         // The pipe is closed when the program is executed.
         let mut error = String::new();
@@ -317,37 +319,38 @@ impl StartedProgram {
             bail!(error);
         }
 
-        anyhow::ensure!(!io.terminal || streams.terminal.is_some(), ENDED);
+        anyhow::ensure!(!io.terminal || streams.terminal.is_some(), EXITED);
         Ok(Self { streams, connection })
     }
 }
 
-fn ended(_: io::Error) -> anyhow::Error {
-    anyhow::anyhow!(ENDED)
+fn exited_error(_: io::Error) -> anyhow::Error {
+    anyhow::anyhow!(EXITED)
 }
 
 fn attach(directory: &Directory, io: Io) -> anyhow::Result<Streams> {
     let mut streams = Streams::default();
     let mut theirs = Vec::new();
-    let mut kinds = Vec::new();
-    for (is_errors, wanted, ours) in [
-        (false, io.stdout, &mut streams.output),
-        (true, io.stderr, &mut streams.errors),
-    ] {
-        if wanted {
-            let (end, our_end) = pipe(Direction::FromProgram)?;
-            theirs.push(end);
-            kinds.push(is_errors);
-            *ours = our_end;
-        }
+    let mut is_stderr = Vec::new();
+    if io.stdout {
+        let (their_end, our_end) = pipe(Direction::FromProgram)?;
+        theirs.push(their_end);
+        is_stderr.push(false);
+        streams.output = our_end;
+    }
+    if io.stderr {
+        let (their_end, our_end) = pipe(Direction::FromProgram)?;
+        theirs.push(their_end);
+        is_stderr.push(true);
+        streams.errors = our_end;
     }
 
     let request = Request::Attach {
         stdin: io.stdin,
-        streams: kinds,
+        streams: is_stderr,
     };
-    let with: Vec<BorrowedFd<'_>> = theirs.iter().map(AsFd::as_fd).collect();
-    let connection = request.send(directory, &with).map_err(ended)?;
+    let fds: Vec<BorrowedFd<'_>> = theirs.iter().map(AsFd::as_fd).collect();
+    let connection = request.send(directory, &fds).map_err(exited_error)?;
     let input = descriptors::receive(&connection)?.pop();
 
     if io.terminal {
@@ -414,7 +417,7 @@ fn null() -> io::Result<OwnedFd> {
         .into())
 }
 
-fn asynchronous(connection: UnixStream) -> io::Result<tokio::net::UnixStream> {
+fn into_async(connection: UnixStream) -> io::Result<tokio::net::UnixStream> {
     connection.set_nonblocking(true)?;
     tokio::net::UnixStream::from_std(connection)
 }
@@ -471,11 +474,11 @@ fn children(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// A directory named after a pod or a container. The name must not escape its parent.
-fn child(of: &Path, name: &str) -> anyhow::Result<PathBuf> {
+fn child(parent: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let mut components = Path::new(name).components();
     let is_name = matches!(components.next(), Some(Component::Normal(only)) if only == name)
         && components.next().is_none();
 
     anyhow::ensure!(is_name, "{name:?} is not a valid directory name");
-    Ok(of.join(name))
+    Ok(parent.join(name))
 }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::output::set_nonblocking;
 use crate::container::{Input, Output, TerminalSize};
 
-/// Like the other functions here, this must be called within the tokio runtime.
+/// Wraps a program's stdin. Like the other functions here, it must be called within the tokio runtime.
 pub(super) fn input(to: OwnedFd) -> io::Result<Input> {
     set_nonblocking(&to)?;
     // A terminal takes the same calls as a pipe.

@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -55,7 +55,7 @@ pub fn supervise(directory: &Path) -> anyhow::Result<()> {
     dup2_stdout(&null)?;
     dup2_stderr(&null)?;
 
-    // Starting takes far more code than waiting.
+    // Most of the code that ran so far is not needed for supervising.
     memory::drop_code_pages();
     supervisor.run()
 }
@@ -67,7 +67,7 @@ struct Supervisor<'a> {
     requests: UnixListener,
     signals: SignalFd,
     /// The container's main process.
-    first: Pid,
+    main_pid: Pid,
     /// The other end of the container's stdin, or its terminal.
     input: Option<OwnedFd>,
     outputs: Vec<Output>,
@@ -104,7 +104,7 @@ impl<'a> Supervisor<'a> {
         let requests = directory.listen().context("listen for the agent")?;
         let log =
             Log::open(&record.spec.log).with_context(|| format!("open {}", record.spec.log.display()))?;
-        let (first, ends) = start_container(directory, &record)?;
+        let (main_pid, ends) = start_container(directory, &record)?;
         let (input, outputs) = ends.open()?;
 
         Ok(Self {
@@ -113,7 +113,7 @@ impl<'a> Supervisor<'a> {
             log,
             requests,
             signals,
-            first,
+            main_pid,
             input,
             outputs,
             attached: Vec::new(),
@@ -129,22 +129,26 @@ impl<'a> Supervisor<'a> {
                     // container's processes, and this process waits for them to exit.
                     Source::Signals => while let Ok(Some(_)) = self.signals.read_signal() {},
                     Source::Requests => self.accept(),
-                    Source::Output(at) => _ = self.copy(at),
-                    Source::Attached(at) if events.contains(PollFlags::POLLOUT) => self.attached[at].add(&[]),
-                    Source::Attached(at) => self.attached[at].close(),
-                    Source::Client(at) => self.clients[at].hang_up(),
+                    Source::Output(index) => {
+                        self.copy(index);
+                    }
+                    Source::Attached(index) if events.contains(PollFlags::POLLOUT) => {
+                        self.attached[index].add(&[])
+                    }
+                    Source::Attached(index) => self.attached[index].close(),
+                    Source::Client(index) => self.clients[index].hang_up(),
                 }
             }
 
             if let Some(code) = self.reap() {
-                return self.end(code);
+                return self.finish(code);
             }
 
             self.outputs.retain(|output| !output.is_closed);
             let outputs = &self.outputs;
             // A client learns that a stream has ended when its copy is closed.
             self.attached.retain(|client| {
-                let is_open = outputs.iter().any(|output| output.is_errors == client.is_errors);
+                let is_open = outputs.iter().any(|output| output.is_stderr == client.is_stderr);
                 !client.is_gone() && (is_open || client.is_behind())
             });
             self.clients.retain(|client| !client.is_gone);
@@ -153,56 +157,56 @@ impl<'a> Supervisor<'a> {
 
     /// Sleeps until something happens.
     fn wait(&self) -> nix::Result<Vec<(Source, PollFlags)>> {
-        let mut watched: Vec<(Source, BorrowedFd<'_>, PollFlags)> = vec![
-            (Source::Signals, self.signals.as_fd(), PollFlags::POLLIN),
-            (Source::Requests, self.requests.as_fd(), PollFlags::POLLIN),
+        let mut sources = vec![Source::Signals, Source::Requests];
+        let mut fds = vec![
+            PollFd::new(self.signals.as_fd(), PollFlags::POLLIN),
+            PollFd::new(self.requests.as_fd(), PollFlags::POLLIN),
         ];
 
-        for (at, output) in self.outputs.iter().enumerate() {
+        for (index, output) in self.outputs.iter().enumerate() {
             // A client that does not read blocks the container, as a terminal does.
             let is_blocked = self
                 .attached
                 .iter()
-                .any(|client| client.is_errors == output.is_errors && client.is_behind());
+                .any(|client| client.is_stderr == output.is_stderr && client.is_behind());
             if !is_blocked {
-                watched.push((Source::Output(at), output.from.as_fd(), PollFlags::POLLIN));
+                sources.push(Source::Output(index));
+                fds.push(PollFd::new(output.from.as_fd(), PollFlags::POLLIN));
             }
         }
 
-        for (at, client) in self.attached.iter().enumerate() {
+        for (index, client) in self.attached.iter().enumerate() {
             let events = if client.is_behind() {
                 PollFlags::POLLOUT
             } else {
                 PollFlags::empty()
             };
-            watched.push((Source::Attached(at), client.to.as_fd(), events));
+            sources.push(Source::Attached(index));
+            fds.push(PollFd::new(client.to.as_fd(), events));
         }
 
-        for (at, client) in self.clients.iter().enumerate() {
+        for (index, client) in self.clients.iter().enumerate() {
             // `poll` always reports a closed connection.
-            watched.push((Source::Client(at), client.connection.as_fd(), PollFlags::empty()));
+            sources.push(Source::Client(index));
+            fds.push(PollFd::new(client.connection.as_fd(), PollFlags::empty()));
         }
 
-        let mut polled: Vec<PollFd<'_>> = watched
-            .iter()
-            .map(|(_, fd, events)| PollFd::new(*fd, *events))
-            .collect();
-        match poll(&mut polled, PollTimeout::NONE) {
+        match poll(&mut fds, PollTimeout::NONE) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error),
         }
 
-        Ok(watched
-            .iter()
-            .zip(&polled)
-            .map(|((source, ..), fd)| (*source, fd.revents().unwrap_or(PollFlags::empty())))
+        Ok(sources
+            .into_iter()
+            .zip(&fds)
+            .map(|(source, fd)| (source, fd.revents().unwrap_or(PollFlags::empty())))
             .filter(|(_, events)| !events.is_empty())
             .collect())
     }
 
     /// Copies output to the log and to clients. Returns whether there was any.
-    fn copy(&mut self, at: usize) -> bool {
-        let entries = self.outputs[at].read(&mut self.attached);
+    fn copy(&mut self, index: usize) -> bool {
+        let entries = self.outputs[index].read(&mut self.attached);
         // A full disk must not terminate the container.
         _ = self.log.append(entries.as_deref().unwrap_or_default());
         entries.is_some()
@@ -214,27 +218,27 @@ impl<'a> Supervisor<'a> {
         };
 
         // This fails if the agent was killed in between.
-        let Ok((request, with)) = Request::receive(&mut connection) else {
+        let Ok((request, fds)) = Request::receive(&mut connection) else {
             return;
         };
 
         let program = match request {
             Request::Wait => None,
             Request::Exec { command, terminal } => {
-                let Ok(program) = self.exec(&command, terminal, &connection, with) else {
+                let Ok(program) = self.exec(&command, terminal, &connection, fds) else {
                     return;
                 };
                 Some(program)
             }
             Request::Signal(number) => {
-                let sent = Signal::try_from(number).and_then(|signal| kill(self.first, signal));
+                let sent = Signal::try_from(number).and_then(|signal| kill(self.main_pid, signal));
                 if let Err(error) = sent {
                     _ = connection.write_all(error.desc().as_bytes());
                 }
                 return;
             }
             Request::Attach { stdin, streams } => {
-                _ = self.attach(stdin, &streams, with, &connection);
+                _ = self.attach(stdin, &streams, fds, &connection);
                 return;
             }
         };
@@ -252,14 +256,14 @@ impl<'a> Supervisor<'a> {
         command: &[String],
         terminal: bool,
         connection: &UnixStream,
-        with: Vec<OwnedFd>,
+        fds: Vec<OwnedFd>,
     ) -> anyhow::Result<Pid> {
-        let mut with = with.into_iter();
-        let report = with.next().context("the request has no error pipe")?;
+        let mut fds = fds.into_iter();
+        let error_pipe = fds.next().context("the request has no error pipe")?;
         let streams = if terminal {
             Streams::Terminal(connection.try_clone()?)
         } else {
-            let streams: Result<[OwnedFd; 3], _> = with.collect::<Vec<_>>().try_into();
+            let streams: Result<[OwnedFd; 3], _> = fds.collect::<Vec<_>>().try_into();
             Streams::Separate(streams.ok().context("the request must have three streams")?)
         };
 
@@ -271,10 +275,12 @@ impl<'a> Supervisor<'a> {
 
         match process::fork() {
             Ok(ForkResult::Parent { child }) => Ok(child),
-            Ok(ForkResult::Child) => program::become_or_report(report, || program.join_container(self.first)),
+            Ok(ForkResult::Child) => {
+                program::become_or_report(error_pipe, || program.join_container(self.main_pid))
+            }
             // The container's main process has just exited.
             Err(error) => {
-                File::from(report).write_all(b"the container has exited")?;
+                File::from(error_pipe).write_all(b"the container has exited")?;
                 Err(error.into())
             }
         }
@@ -284,11 +290,11 @@ impl<'a> Supervisor<'a> {
         &mut self,
         stdin: bool,
         streams: &[bool],
-        with: Vec<OwnedFd>,
+        fds: Vec<OwnedFd>,
         connection: &UnixStream,
     ) -> anyhow::Result<()> {
-        for (is_errors, to) in streams.iter().zip(with) {
-            self.attached.push(Attached::new(to, *is_errors)?);
+        for (is_stderr, to) in streams.iter().zip(fds) {
+            self.attached.push(Attached::new(to, *is_stderr)?);
         }
 
         let terminal = self.record.spec.terminal;
@@ -315,7 +321,7 @@ impl<'a> Supervisor<'a> {
                 Err(Errno::EINTR) => continue,
                 _ => return None,
             };
-            if pid == self.first {
+            if pid == self.main_pid {
                 return Some(code);
             }
 
@@ -338,22 +344,22 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    fn end(mut self, code: i32) -> anyhow::Result<()> {
+    fn finish(mut self, code: i32) -> anyhow::Result<()> {
         if self.record.target.is_some() {
-            // The kernel only does this for PID 1 of a namespace.
+            // The kernel kills the other processes only when PID 1 of their namespace exits.
             self.record.cgroup.kill();
         }
 
-        for at in 0..self.outputs.len() {
+        for index in 0..self.outputs.len() {
             // All processes have exited, so no more output can arrive.
-            while !self.outputs[at].is_closed && self.copy(at) {}
+            while !self.outputs[index].is_closed && self.copy(index) {}
         }
 
         let deadline = Instant::now() + LAST_OUTPUT_TIMEOUT;
         while let Some(client) = self.attached.iter_mut().find(|client| client.is_behind()) {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let mut polled = [PollFd::new(client.to.as_fd(), PollFlags::POLLOUT)];
-            if poll(&mut polled, PollTimeout::try_from(left)?)? == 0 {
+            if poll(&mut polled, PollTimeout::try_from(remaining)?)? == 0 {
                 break;
             }
             client.add(&[]);
@@ -395,7 +401,7 @@ fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pi
         Some(target) => join_pid_namespace(&Directory::new(target.clone()))?,
     }
 
-    let (errors, report) = pipe2(OFlag::O_CLOEXEC)?;
+    let (errors, error_pipe) = pipe2(OFlag::O_CLOEXEC)?;
     let (streams, ends) = StdioEnds::new(record.spec.terminal, record.spec.stdin)?;
     let program = Program {
         record,
@@ -403,22 +409,22 @@ fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pi
         streams,
     };
 
-    let first = match process::fork()? {
+    let main_pid = match process::fork()? {
         ForkResult::Parent { child } => child,
-        ForkResult::Child => program::become_or_report(report, || program.start_container(directory)),
+        ForkResult::Child => program::become_or_report(error_pipe, || program.start_container(directory)),
     };
     drop(program);
-    drop(report);
+    drop(error_pipe);
 
     // EOF means that the program is running.
     let mut error = String::new();
     File::from(errors).read_to_string(&mut error)?;
     if !error.is_empty() {
-        waitpid(first, None)?;
+        waitpid(main_pid, None)?;
         bail!(error);
     }
 
-    Ok((first, ends))
+    Ok((main_pid, ends))
 }
 
 /// Makes later children of this process start in the PID namespace of another container.

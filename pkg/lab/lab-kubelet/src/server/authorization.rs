@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use super::request::ErrorResponse;
 
-const REVIEW: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
-const REVIEW_MAX: Duration = Duration::from_secs(5);
+const REVIEW_PATH: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The part of a SubjectAccessReview that contains the decision.
 #[derive(Deserialize)]
@@ -59,7 +59,7 @@ impl Authorizer {
     /// Fails with 401 without a user, and with 403 without permission.
     pub(super) async fn check(&self, user: Option<&User>, verb: &str) -> Result<(), ErrorResponse> {
         let user = user.ok_or_else(|| ErrorResponse::new(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
-        let review = match timeout(REVIEW_MAX, self.review(user, verb)).await {
+        let review = match timeout(REVIEW_TIMEOUT, self.review(user, verb)).await {
             Ok(Ok(review)) => review,
             Ok(Err(error)) => return Err(review_failed(user, &reason(&*error))),
             Err(_) => return Err(review_failed(user, "no answer")),
@@ -68,11 +68,11 @@ impl Authorizer {
             return Ok(());
         }
 
-        let why = format!(
+        let message = format!(
             "Forbidden (user={}, verb={verb}, resource=nodes, subresource=proxy)",
             user.name
         );
-        Err(ErrorResponse::new(StatusCode::FORBIDDEN, why))
+        Err(ErrorResponse::new(StatusCode::FORBIDDEN, message))
     }
 
     async fn review(&self, user: &User, verb: &str) -> anyhow::Result<Review> {
@@ -92,17 +92,17 @@ impl Authorizer {
             },
         });
 
-        let request = http::Request::post(REVIEW)
+        let request = http::Request::post(REVIEW_PATH)
             .header(http::header::CONTENT_TYPE, "application/json")
             .body(review.to_string().into_bytes())?;
         Ok(self.client.request(request).await?)
     }
 }
 
-fn review_failed(user: &User, why: &str) -> ErrorResponse {
-    let why = format!(
-        "cannot check the authorization of {} with the API server: {why}",
+fn review_failed(user: &User, message: &str) -> ErrorResponse {
+    let message = format!(
+        "cannot check the authorization of {} with the API server: {message}",
         user.name
     );
-    ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+    ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, message)
 }

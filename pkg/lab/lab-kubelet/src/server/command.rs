@@ -115,7 +115,7 @@ impl ClientStreams {
 /// Runs a command to completion, and reports its exit status to the client.
 pub(super) async fn run(
     pods: &dyn PodAccess,
-    of: &ContainerRef,
+    container: &ContainerRef,
     command: &Command,
     io: Io,
     client: ClientStreams,
@@ -130,10 +130,10 @@ pub(super) async fn run(
     } = client;
 
     let session = match command {
-        Command::Exec(words) => pods.exec(of, words, io).await,
-        Command::Attach => pods.attach(of, io).await,
+        Command::Exec(words) => pods.exec(container, words, io).await,
+        Command::Attach => pods.attach(container, io).await,
     };
-    let ended = match session {
+    let result = match session {
         Ok(session) => Ok(connect(session, stdin, sizes, stdout.as_ref(), stderr.as_ref()).await),
         Err(failure) => Err(failure),
     };
@@ -146,8 +146,8 @@ pub(super) async fn run(
     }
 
     // Attached clients do not receive the container's exit code.
-    let ended = ended.map(|exit| if *command == Command::Attach { 0 } else { exit.code });
-    if let Some(status) = status(ended, version) {
+    let result = result.map(|exit| if *command == Command::Attach { 0 } else { exit.code });
+    if let Some(status) = status(result, version) {
         _ = error.send(status).await;
     }
     error.end().await;
@@ -169,17 +169,18 @@ async fn connect(
         exit,
     } = session;
 
-    let has_ended = CancellationToken::new();
+    let exited = CancellationToken::new();
     let exit = async {
         let exit = exit.await;
-        has_ended.cancel();
+        exited.cancel();
         exit
     };
 
     let program = async {
-        let stdout = copy_program(stdout, to_stdout, &has_ended);
-        let stderr = copy_program(stderr, to_stderr, &has_ended);
-        tokio::join!(exit, stdout, stderr).0
+        let stdout = copy_program(stdout, to_stdout, &exited);
+        let stderr = copy_program(stderr, to_stderr, &exited);
+        let (exit, (), ()) = tokio::join!(exit, stdout, stderr);
+        exit
     };
 
     let client = async {
@@ -207,16 +208,16 @@ async fn connect(
     }
 }
 
-async fn copy_program(from: Option<container::Output>, to: Option<&Output>, has_ended: &CancellationToken) {
+async fn copy_program(from: Option<container::Output>, to: Option<&Output>, exited: &CancellationToken) {
     if let Some(from) = from
         && let Some(to) = to
     {
-        copy_out(from, to, || idle_after_exit(has_ended)).await;
+        copy_out(from, to, || idle_after_exit(exited)).await;
     }
 }
 
-async fn idle_after_exit(has_ended: &CancellationToken) {
-    has_ended.cancelled().await;
+async fn idle_after_exit(exited: &CancellationToken) {
+    exited.cancelled().await;
     sleep(OUTPUT_IDLE_TIMEOUT).await;
 }
 
@@ -255,8 +256,8 @@ async fn copy_sizes(mut sizes: Input, to: mpsc::Sender<TerminalSize>) {
 }
 
 /// The content of the `error` stream for an exit code.
-fn status(ended: Result<i32, AccessError>, version: Version) -> Option<Vec<u8>> {
-    let (message, status) = match ended {
+fn status(result: Result<i32, AccessError>, version: Version) -> Option<Vec<u8>> {
+    let (message, status) = match result {
         Ok(0) if !version.has_status() => return None,
         Ok(0) => {
             let success = json!({"metadata": {}, "status": "Success"});

@@ -31,8 +31,9 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 /// Counts a connection until it is closed.
 pub(super) type Permit = Arc<connections::Permit>;
 
-/// The protocols of `exec` and `attach`, over WebSocket and over SPDY. The last one is that of clients that
-/// name none. Like a stock kubelet before 1.36, this one leaves kubectl's WebSocket protocols to the API server.
+/// The protocols of `exec` and `attach`, over WebSocket and over SPDY. The last one is the default for clients
+/// that request none. Like a stock kubelet before 1.36, this server leaves kubectl's WebSocket protocols to
+/// the API server.
 const COMMANDS: [&str; 2] = ["v4.channel.k8s.io", "channel.k8s.io"];
 const COMMANDS_SPDY: [&str; 5] = [
     "v5.channel.k8s.io",
@@ -58,49 +59,53 @@ struct NegotiatedProtocol {
 }
 
 impl Handler {
-    pub(super) async fn answer(
+    pub(super) async fn handle(
         &self,
         request: http::Request<Incoming>,
         user: Option<&User>,
         permit: Permit,
     ) -> Result<Response<Body>, Infallible> {
-        let answer = self.try_answer(request, user, permit).await;
-        Ok(answer.unwrap_or_else(|ErrorResponse { status, why }| {
-            let mut response = text(format!("{why}\n"));
+        let result = self.try_handle(request, user, permit).await;
+        Ok(result.unwrap_or_else(|ErrorResponse { status, message }| {
+            let mut response = text(format!("{message}\n"));
             *response.status_mut() = status;
             response
         }))
     }
 
-    async fn try_answer(
+    async fn try_handle(
         &self,
         request: http::Request<Incoming>,
         user: Option<&User>,
         permit: Permit,
     ) -> Result<Response<Body>, ErrorResponse> {
         let uri = request.uri();
-        let asked = Request::parse(uri.path(), uri.query().unwrap_or_default(), Timestamp::now());
+        let parsed = Request::parse(uri.path(), uri.query().unwrap_or_default(), Timestamp::now());
         // Authorize before returning 404.
-        let verb = asked.as_ref().map_or("get", Request::verb);
+        let verb = parsed.as_ref().map_or("get", Request::verb);
         self.authorizer.check(user, verb).await?;
 
-        match asked? {
+        match parsed? {
             Request::Health => Ok(text("ok")),
             Request::Pods => {
                 let list =
                     json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": self.pods.pods()});
-                Ok(document(&list))
+                Ok(json_response(&list))
             }
             Request::Summary => {
                 let node = self.authorizer.node.clone();
                 let pods = self.pods.clone();
                 let summary = svcnet_runtime::task::spawn_blocking(move || summary::measure(&node, &*pods))
                     .await
-                    .map_err(|error| refusal(AccessError::Failed(error.into())))?;
-                Ok(document(&summary))
+                    .map_err(|error| access_error_response(AccessError::Failed(error.into())))?;
+                Ok(json_response(&summary))
             }
             Request::Logs(of, options) => {
-                let lines = self.pods.logs(&of, &options).await.map_err(refusal)?;
+                let lines = self
+                    .pods
+                    .logs(&of, &options)
+                    .await
+                    .map_err(access_error_response)?;
                 let body = StreamBody::new(lines.map_ok(Frame::data));
                 Ok(Response::new(body.boxed_unsync()))
             }
@@ -203,7 +208,7 @@ fn negotiate<B>(
     }
 }
 
-fn refusal(error: AccessError) -> ErrorResponse {
+fn access_error_response(error: AccessError) -> ErrorResponse {
     let status = match &error {
         AccessError::NotFound(_) => StatusCode::NOT_FOUND,
         AccessError::BadRequest(_) => StatusCode::BAD_REQUEST,
@@ -212,7 +217,7 @@ fn refusal(error: AccessError) -> ErrorResponse {
     ErrorResponse::new(status, format!("{error:#}"))
 }
 
-fn document(value: &serde_json::Value) -> Response<Body> {
+fn json_response(value: &serde_json::Value) -> Response<Body> {
     let mut response = text(value.to_string());
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(CONTENT_TYPE, json);
@@ -240,7 +245,7 @@ mod tests {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let agreed = negotiate(&request.body(()).unwrap(), is_port_forward).map_err(|refusal| refusal.why)?;
+        let agreed = negotiate(&request.body(()).unwrap(), is_port_forward).map_err(|error| error.message)?;
         let name = if agreed.is_websocket {
             "sec-websocket-protocol"
         } else {

@@ -22,7 +22,7 @@ use tokio_rustls::TlsAcceptor;
 #[derive(Debug)]
 pub(super) struct Identity {
     kubeconfig: PathBuf,
-    /// Used while the file is missing or incomplete.
+    /// The last valid configuration, used while the file is missing or incomplete.
     last: Mutex<Arc<ServerConfig>>,
 }
 

@@ -5,9 +5,7 @@
 //! | [`request`] | the kubelet's paths and parameters |
 //! | [`handler`] | handles requests and protocol upgrades |
 //! | [`identity`], [`authorization`] | TLS, authentication and authorization |
-//! | [`command`], [`port_forward`] | connect a client with a program or with a port |
-//! | [`websocket`], [`spdy`] | the protocols in which kubectl sends several streams over one connection |
-//! | [`streams`] | code that both protocols share |
+//! | [`command`] | connects a client with a program, over WebSocket or SPDY |
 //! | [`logs`] | the output in log files |
 //! | [`summary`] | CPU and memory usage |
 
@@ -49,7 +47,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(15));
 /// Delay after a failed `accept`, for example when file descriptors run out.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Listens on the kubelet's port until shutdown. `kubeconfig` is that of the node.
 pub async fn serve(context: &Context, kubeconfig: &Path, pods: Arc<dyn PodAccess>) -> anyhow::Result<()> {
@@ -86,7 +84,7 @@ pub async fn serve_on(
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "cannot accept a connection on the kubelet port");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -121,7 +119,8 @@ async fn serve_connection(
 
     let acceptor = identity.acceptor().await;
     let mut stream = timeout(REQUEST_TIMEOUT, acceptor.accept(stream)).await??;
-    let certificates = stream.get_ref().1.peer_certificates();
+    let (_, session) = stream.get_ref();
+    let certificates = session.peer_certificates();
     let user = certificates.and_then(|all| all.first()).and_then(User::of);
 
     // hyper's request timeout only starts with the first byte.
@@ -131,7 +130,7 @@ async fn serve_connection(
         let handler = handler.clone();
         let user = user.clone();
         let permit = permit.clone();
-        async move { handler.answer(request, user.as_ref(), permit).await }
+        async move { handler.handle(request, user.as_ref(), permit).await }
     });
 
     let mut http = hyper::server::conn::http1::Builder::new();

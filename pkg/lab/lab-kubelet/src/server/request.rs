@@ -33,19 +33,19 @@ pub(super) enum Session {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ErrorResponse {
     pub(super) status: StatusCode,
-    pub(super) why: String,
+    pub(super) message: String,
 }
 
 impl ErrorResponse {
-    pub(super) fn new(status: StatusCode, why: impl Into<String>) -> Self {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self {
             status,
-            why: why.into(),
+            message: message.into(),
         }
     }
 
-    pub(super) fn bad_request(why: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, why)
+    pub(super) fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
     }
 }
 
@@ -191,7 +191,7 @@ mod tests {
     fn parse(url: &str) -> Result<Request, (u16, String)> {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
         let now = "2026-01-01T00:01:00Z".parse().unwrap();
-        Request::parse(path, query, now).map_err(|refusal| (refusal.status.as_u16(), refusal.why))
+        Request::parse(path, query, now).map_err(|error| (error.status.as_u16(), error.message))
     }
 
     fn container(uid: Option<&str>) -> ContainerRef {

@@ -17,6 +17,14 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// The unit of CPU times in `/proc` (`USER_HZ`), in nanoseconds.
 const TICK_NS: u128 = 10_000_000;
 
+/// The `podRef` of a pod's statistics.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PodRef<'a> {
+    namespace: &'a str,
+    name: &'a str,
+    uid: Option<&'a str>,
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Usage {
     nanocores: u64,
@@ -38,7 +46,7 @@ pub(super) fn measure(node: &str, pods: &dyn PodAccess) -> Value {
 
     let mut total = Usage::since(started, agent_before, &agent);
     let mut by_pod: BTreeMap<_, Vec<Value>> = BTreeMap::new();
-    for ((of, container), before) in containers.iter().zip(before) {
+    for ((reference, container), before) in containers.iter().zip(before) {
         let processes = container.processes();
         if processes.is_empty() {
             continue;
@@ -47,15 +55,18 @@ pub(super) fn measure(node: &str, pods: &dyn PodAccess) -> Value {
         let usage = Usage::since(started, before, &processes);
         total.nanocores = total.nanocores.saturating_add(usage.nanocores);
         total.bytes = total.bytes.saturating_add(usage.bytes);
-        let stats = usage.stats("name", &of.container);
-        by_pod
-            .entry((&of.namespace, &of.pod, &of.uid))
-            .or_default()
-            .push(stats);
+        let pod = PodRef {
+            namespace: &reference.namespace,
+            name: &reference.pod,
+            uid: reference.uid.as_deref(),
+        };
+        let stats = usage.stats("name", &reference.container);
+        by_pod.entry(pod).or_default().push(stats);
     }
 
-    let pods = by_pod.into_iter().map(|((namespace, name, uid), containers)| {
-        json!({"podRef": {"name": name, "namespace": namespace, "uid": uid}, "containers": containers})
+    let pods = by_pod.into_iter().map(|(pod, containers)| {
+        let reference = json!({"name": pod.name, "namespace": pod.namespace, "uid": pod.uid});
+        json!({"podRef": reference, "containers": containers})
     });
     json!({"node": total.stats("nodeName", node), "pods": pods.collect::<Value>()})
 }
@@ -93,8 +104,9 @@ fn ticks(processes: &[u32]) -> u64 {
 
 /// Adds fields 14 to 17 of proc_pid_stat(5). Field 2 is the program's name, which may contain anything.
 fn parse_ticks(stat: &str) -> Option<u64> {
-    let fields = stat.rsplit_once(')')?.1.split_whitespace();
+    let (_, fields) = stat.rsplit_once(')')?;
     fields
+        .split_whitespace()
         .skip(11)
         .take(4)
         .map(|field| field.parse::<u64>().ok())

@@ -40,11 +40,11 @@ struct Candidate {
     ports: Vec<ContainerPort>,
 }
 
-/// What is known about a candidate that seemed abandoned.
+/// The state of a candidate that seemed abandoned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum CandidateState {
     MarkedAt(Instant),
-    /// It is no pod of `svcnet pod run`, it is deleted, or its supervisor has responded.
+    /// The Pod does not belong to `svcnet pod run`, is already deleted, or its supervisor has responded.
     Ignored,
 }
 
@@ -100,7 +100,7 @@ impl AbandonedPods {
             }
         };
 
-        let work = async { tokio::join!(follow, keep_checking(context, candidates)) };
+        let work = async { tokio::join!(follow, check_periodically(context, candidates)) };
         context.shutdown.run_until_cancelled(work).await;
         Ok(())
     }
@@ -124,15 +124,15 @@ fn candidate(pod: &Pod, node: &str) -> Option<Candidate> {
     })
 }
 
-async fn keep_checking(context: &Context, mut candidates: watch::Receiver<Vec<Candidate>>) {
-    let mut verdicts: BTreeMap<String, Verdict> = BTreeMap::new();
-    let mut failures = Backoff::default();
+async fn check_periodically(context: &Context, mut candidates: watch::Receiver<Vec<Candidate>>) {
+    let mut states: BTreeMap<String, CandidateState> = BTreeMap::new();
+    let mut backoff = Backoff::default();
     let mut interval = ticks::every(CHECK_INTERVAL);
 
     loop {
         let mut pending = candidates.borrow_and_update().clone();
-        verdicts.retain(|uid, _| pending.iter().any(|pod| pod.uid == *uid));
-        pending.retain(|pod| verdicts.get(&pod.uid) != Some(&Verdict::Ignored));
+        states.retain(|uid, _| pending.iter().any(|pod| pod.uid == *uid));
+        pending.retain(|pod| states.get(&pod.uid) != Some(&CandidateState::Ignored));
         if pending.is_empty() {
             if candidates.changed().await.is_err() {
                 return;
@@ -143,12 +143,14 @@ async fn keep_checking(context: &Context, mut candidates: watch::Receiver<Vec<Ca
         let run_dir = context.run_dir.clone();
         let abandoned = svcnet_runtime::task::spawn_blocking(move || abandoned(pending, &run_dir)).await;
         for pod in abandoned.unwrap_or_default() {
-            match handle(&context.client, &pod, verdicts.get(&pod.uid).copied()).await {
-                Ok(verdict) => {
-                    failures.reset();
-                    verdicts.insert(pod.uid, verdict);
+            match handle(&context.client, &pod, states.get(&pod.uid).copied()).await {
+                Ok(state) => {
+                    backoff.reset();
+                    states.insert(pod.uid, state);
                 }
-                Err(error) => _ = failures.failed("cannot remove the Pod of a lost process", &reason(&error)),
+                Err(error) => {
+                    backoff.failed("cannot remove the Pod of a lost process", &reason(&error));
+                }
             }
         }
 
@@ -156,7 +158,8 @@ async fn keep_checking(context: &Context, mut candidates: watch::Receiver<Vec<Ca
     }
 }
 
-/// A supervisor writes its record before it creates the Pod, and removes it after it has deleted the Pod.
+/// Returns the candidates that have neither a supervisor nor a serving program. The records are complete: a
+/// supervisor writes its record before it creates the Pod, and removes it after it has deleted the Pod.
 fn abandoned(mut candidates: Vec<Candidate>, run_dir: &Path) -> Vec<Candidate> {
     let records = CleanupRecord::all(run_dir);
     candidates.retain(|pod| {
@@ -178,12 +181,12 @@ fn is_serving(record: &CleanupRecord, ports: &[ContainerPort]) -> bool {
 async fn handle(
     client: &kube::Client,
     pod: &Candidate,
-    verdict: Option<Verdict>,
-) -> Result<Verdict, kube::Error> {
-    if let Some(Verdict::MarkedAt(at)) = verdict
+    state: Option<CandidateState>,
+) -> Result<CandidateState, kube::Error> {
+    if let Some(CandidateState::MarkedAt(at)) = state
         && at.elapsed() < DELETION_DELAY
     {
-        return Ok(Verdict::MarkedAt(at));
+        return Ok(CandidateState::MarkedAt(at));
     }
 
     // Watched Pods have no images, and may be outdated.
@@ -192,25 +195,26 @@ async fn handle(
         .get(name, &kube::api::GetParams::default())
         .map_err(kube::Error::BuildRequest)?;
     let object: WholeObject = match client.request(request).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Verdict::Ignored),
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(CandidateState::Ignored),
         result => result?,
     };
     if object.metadata.uid.as_ref() != Some(&pod.uid) || !is_process(&object) {
-        return Ok(Verdict::Ignored);
+        return Ok(CandidateState::Ignored);
     }
 
-    if verdict.is_none() {
+    if state.is_none() {
         mark(client, pod).await?;
-        return Ok(Verdict::MarkedAt(Instant::now()));
+        return Ok(CandidateState::MarkedAt(Instant::now()));
     }
     if is_marked(&object) {
         delete_pod(client, namespace, name, &pod.uid).await?;
         tracing::info!(object.ns = %namespace, object.name = %name, "deleted the Pod of a lost process");
     }
-    Ok(Verdict::Ignored)
+    Ok(CandidateState::Ignored)
 }
 
-/// The others are containers of a runtime, which the CNI daemon removes, and the Pods of the ingress.
+/// Whether the Pod belongs to `svcnet pod run`. The other candidates are containers of a runtime, which the CNI
+/// daemon removes, and the Pods of the ingress.
 fn is_process(object: &WholeObject) -> bool {
     let Some(Ok(spec)) = object.fields.get("spec").map(Spec::deserialize) else {
         return false;

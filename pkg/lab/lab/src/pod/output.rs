@@ -74,14 +74,18 @@ impl PodLogs {
         Log::open(&self.file(previous.map_or(0, |attempt| attempt + 1)))
     }
 
-    /// A followed log ends when the process is restarted or the pod is removed.
+    /// Streams the log. With `follow`, the stream closes when the process is restarted or the pod is removed.
     pub fn read(&self, options: LogOptions) -> anyhow::Result<LogStream> {
         let latest = self
             .latest()
             .context("the pod has no log: it has not started, or an earlier release started it")?;
-        let attempt = latest
-            .checked_sub(options.previous.into())
-            .context("previous terminated container \"main\" not found")?;
+        let attempt = if options.previous {
+            latest
+                .checked_sub(1)
+                .context("previous terminated container \"main\" not found")?
+        } else {
+            latest
+        };
 
         let this = self.clone();
         let ended = async move {
@@ -97,7 +101,8 @@ impl PodLogs {
     }
 }
 
-/// Neither a full disk nor a closed output may stop the pod, so write errors are ignored.
+/// Copies a stream to `to` and to the log. Write errors are ignored: neither a full disk nor a closed output
+/// may stop the pod.
 fn copy(mut from: impl Read, mut to: impl Write, mut entries: Entries, log: &Mutex<Option<Log>>) {
     let mut buffer = [0; 8 << 10];
     loop {

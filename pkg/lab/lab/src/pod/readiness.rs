@@ -19,7 +19,7 @@ const TCP_LISTEN: &str = "0A";
 pub fn first_silent(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&ContainerPort>> {
     let netns = NetNs::open_path(format!("/proc/{pid}/ns/net"));
     let Ok(Ok(open)) = netns.and_then(|netns| netns.run(listeners::list)) else {
-        return first_silent_in_proc(pid, ports);
+        return first_closed_port_in_proc(pid, ports);
     };
 
     for port in ports {
@@ -38,9 +38,9 @@ pub fn first_silent(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&Con
     Ok(None)
 }
 
-/// For kernels without `sock_diag`. Each read walks the connections of all namespaces, which takes
-/// milliseconds even without any.
-fn first_silent_in_proc(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&ContainerPort>> {
+/// The fallback for kernels without `sock_diag`. Each read of /proc/net walks the connections of all
+/// namespaces, which takes milliseconds even if there are none.
+fn first_closed_port_in_proc(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&ContainerPort>> {
     for port in ports {
         let name = port.protocol;
         let v4 = fs::read_to_string(format!("/proc/{pid}/net/{name}"))?;
@@ -96,7 +96,7 @@ mod tests {
                 .unwrap(),
         ];
         let pid = std::process::id();
-        let silent = || [first_silent, first_silent_in_proc].map(|first| first(pid, &ports).unwrap());
+        let silent = || [first_silent, first_closed_port_in_proc].map(|first| first(pid, &ports).unwrap());
         assert_eq!(silent(), [None; 2]);
         drop(tcp);
         assert_eq!(silent(), [Some(&ports[0]); 2]);

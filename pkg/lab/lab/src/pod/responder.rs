@@ -38,14 +38,14 @@ struct Names {
     greeting: String,
 }
 
-/// `word` is the path of an HTTP request, or a line over plain TCP or UDP.
-fn answer(word: &str, own: &Names, caller: SocketAddr) -> Option<String> {
+/// Returns the response to `word`, which is the path of an HTTP request, or a line over plain TCP or UDP.
+fn answer(word: &str, names: &Names, client: SocketAddr) -> Option<String> {
     match word {
-        "" => Some(format!("{}\n", own.greeting)),
-        "hostname" => Some(format!("{}\n", own.name)),
+        "" => Some(format!("{}\n", names.greeting)),
+        "hostname" => Some(format!("{}\n", names.name)),
         "clientip" => Some(format!(
             "{}\n",
-            SocketAddr::new(caller.ip().to_canonical(), caller.port())
+            SocketAddr::new(client.ip().to_canonical(), client.port())
         )),
         _ => None,
     }
@@ -103,16 +103,16 @@ async fn bind_udp(port: u16) -> io::Result<UdpSocket> {
 async fn serve_tcp(listener: TcpListener, names: Arc<Names>) {
     loop {
         match listener.accept().await {
-            Ok((stream, caller)) => {
+            Ok((stream, client)) => {
                 let names = names.clone();
                 svcnet_runtime::task::spawn(async move {
-                    if let Err(error) = serve_connection(stream, caller, names).await {
-                        tracing::debug!(%error, src.addr = %caller, "connection failed");
+                    if let Err(error) = serve_connection(stream, client, names).await {
+                        tracing::debug!(%error, src.addr = %client, "connection failed");
                     }
                 });
             }
             Err(error) => {
-                // For example out of file descriptors, which closing connections release.
+                // The process may be out of file descriptors until other connections close.
                 tracing::debug!(%error, "cannot accept a connection");
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
@@ -120,19 +120,20 @@ async fn serve_tcp(listener: TcpListener, names: Arc<Names>) {
     }
 }
 
-/// HTTP if the first byte is a capital letter, as in all methods; else the plain-text protocol.
-async fn serve_connection(stream: TcpStream, caller: SocketAddr, names: Arc<Names>) -> io::Result<()> {
+/// Serves HTTP if the first byte is a capital letter, as in all methods, and otherwise the plain-text
+/// protocol.
+async fn serve_connection(stream: TcpStream, client: SocketAddr, names: Arc<Names>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
         return Ok(());
     }
     if !first[0].is_ascii_uppercase() {
-        return serve_plain(stream, caller, &names).await;
+        return serve_plain(stream, client, &names).await;
     }
 
     let service = service_fn(move |request: Request<Incoming>| {
-        let response = respond(request.uri().path(), &names, caller);
+        let response = respond(request.uri().path(), &names, client);
         async move { Ok::<_, Infallible>(response) }
     });
     hyper::server::conn::http1::Builder::new()
@@ -141,8 +142,8 @@ async fn serve_connection(stream: TcpStream, caller: SocketAddr, names: Arc<Name
         .map_err(io::Error::other)
 }
 
-fn respond(path: &str, names: &Names, caller: SocketAddr) -> Response<Full<Bytes>> {
-    let (status, text) = match answer(path.trim_start_matches('/'), names, caller) {
+fn respond(path: &str, names: &Names, client: SocketAddr) -> Response<Full<Bytes>> {
+    let (status, text) = match answer(path.trim_start_matches('/'), names, client) {
         Some(text) => (StatusCode::OK, text),
         None => (
             StatusCode::NOT_FOUND,
@@ -161,36 +162,36 @@ fn respond(path: &str, names: &Names, caller: SocketAddr) -> Response<Full<Bytes
 
 /// Answers one word per line until the client closes the connection. Complete words without a newline are
 /// answered too, because `printf hostname | nc` sends none.
-async fn serve_plain(stream: TcpStream, caller: SocketAddr, names: &Names) -> io::Result<()> {
+async fn serve_plain(stream: TcpStream, client: SocketAddr, names: &Names) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
     loop {
-        let waiting = read.fill_buf().await?;
-        if waiting.is_empty() {
+        let buffered = read.fill_buf().await?;
+        if buffered.is_empty() {
             return Ok(());
         }
 
-        let (word, length) = match waiting.iter().position(|b| *b == b'\n') {
-            Some(end) => (&waiting[..end], end + 1),
-            None if waiting == b"hostname" || waiting == b"clientip" => (waiting, waiting.len()),
+        let (word, length) = match buffered.iter().position(|b| *b == b'\n') {
+            Some(end) => (&buffered[..end], end + 1),
+            None if buffered == b"hostname" || buffered == b"clientip" => (buffered, buffered.len()),
             None => {
                 // An incomplete line: wait for the rest.
                 let mut line = Vec::new();
                 (&mut read).take(LINE_MAX).read_until(b'\n', &mut line).await?;
-                write.write_all(plain(&line, caller, names).as_bytes()).await?;
+                write.write_all(plain(&line, client, names).as_bytes()).await?;
                 continue;
             }
         };
 
-        let text = plain(word, caller, names);
+        let text = plain(word, client, names);
         read.consume(length);
         write.write_all(text.as_bytes()).await?;
     }
 }
 
-fn plain(line: &[u8], caller: SocketAddr, names: &Names) -> String {
+fn plain(line: &[u8], client: SocketAddr, names: &Names) -> String {
     let word = String::from_utf8_lossy(line);
-    answer(word.trim(), names, caller)
+    answer(word.trim(), names, client)
         .unwrap_or_else(|| format!("{} answers hostname and clientip\n", names.name))
 }
 
@@ -198,13 +199,13 @@ async fn serve_udp(socket: UdpSocket, names: Arc<Names>) {
     let mut datagram = [0; LINE_MAX as usize];
     loop {
         match socket.recv_from(&mut datagram).await {
-            Ok((length, caller)) => {
-                let text = plain(&datagram[..length], caller, &names);
-                if let Err(error) = socket.send_to(text.as_bytes(), caller).await {
-                    tracing::debug!(%error, dst.addr = %caller, "cannot send a response");
+            Ok((length, client)) => {
+                let text = plain(&datagram[..length], client, &names);
+                if let Err(error) = socket.send_to(text.as_bytes(), client).await {
+                    tracing::debug!(%error, dst.addr = %client, "cannot send a response");
                 }
             }
-            // For example, an ICMP error for an earlier response.
+            // An earlier response may have caused an ICMP error.
             Err(error) => tracing::debug!(%error, "cannot receive a datagram"),
         }
     }
@@ -240,11 +241,11 @@ mod tests {
     #[tokio::test]
     async fn http_returns_name_and_caller_on_one_connection() {
         let mut stream = TcpStream::connect(start().await).await.unwrap();
-        let own = stream.local_addr().unwrap().to_string();
+        let names = stream.local_addr().unwrap().to_string();
         for (path, status, body) in [
             ("/", "200", "\r\n\r\nv1 web1\n"),
             ("/hostname", "200", "\r\n\r\nweb1\n"),
-            ("/clientip", "200", own.as_str()),
+            ("/clientip", "200", names.as_str()),
             ("/else", "404", "/clientip"),
         ] {
             let got = ask(&mut stream, &format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")).await;
@@ -256,13 +257,13 @@ mod tests {
     #[tokio::test]
     async fn plain_words_are_answered_with_and_without_a_line_end() {
         let mut stream = TcpStream::connect(start().await).await.unwrap();
-        let own = format!("{}\n", stream.local_addr().unwrap());
+        let names = format!("{}\n", stream.local_addr().unwrap());
         assert_eq!(ask(&mut stream, "hostname\n").await, "web1\n");
-        assert_eq!(ask(&mut stream, "clientip\r\n").await, own);
+        assert_eq!(ask(&mut stream, "clientip\r\n").await, names);
         assert_eq!(ask(&mut stream, "hostname").await, "web1\n");
         stream.write_all(b"clie").await.unwrap();
         tokio::task::yield_now().await;
-        assert_eq!(ask(&mut stream, "ntip\n").await, own);
+        assert_eq!(ask(&mut stream, "ntip\n").await, names);
         assert_eq!(
             ask(&mut stream, "what\n").await,
             "web1 answers hostname and clientip\n"
@@ -274,12 +275,12 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         tokio::spawn(serve_udp(socket, names()));
-        let caller = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let own = format!("{}\n", caller.local_addr().unwrap());
-        for (word, wanted) in [("hostname", "web1\n"), ("clientip\n", own.as_str())] {
-            caller.send_to(word.as_bytes(), address).await.unwrap();
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let names = format!("{}\n", client.local_addr().unwrap());
+        for (word, wanted) in [("hostname", "web1\n"), ("clientip\n", names.as_str())] {
+            client.send_to(word.as_bytes(), address).await.unwrap();
             let mut answer = [0; 100];
-            let length = caller.recv(&mut answer).await.unwrap();
+            let length = client.recv(&mut answer).await.unwrap();
             assert_eq!(std::str::from_utf8(&answer[..length]), Ok(wanted));
         }
     }

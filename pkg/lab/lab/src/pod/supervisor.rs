@@ -24,16 +24,16 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Runs a pod until `shutdown`, or until its Pod object is deleted, then removes it.
 pub async fn run(spec: PodSpec, client: kube::Client, shutdown: CancellationToken) -> anyhow::Result<()> {
-    if let Some(left) = CleanupRecord::read(&spec.run_dir, &spec.netns)? {
-        if left.supervisor.is_alive() {
+    if let Some(stale) = CleanupRecord::read(&spec.run_dir, &spec.netns)? {
+        if stale.supervisor.is_alive() {
             bail!(
                 "pod {} is already running (process {}); `svcnet pod rm` or `svcnet lab pod rm` stops it",
-                left.pod,
-                left.supervisor.pid
+                stale.pod,
+                stale.supervisor.pid
             );
         }
-        tracing::info!(object.name = left.pod, "cleaning up after a killed supervisor");
-        teardown::remove(&left, &spec.run_dir, Some(&client)).await?;
+        tracing::info!(object.name = stale.pod, "cleaning up after a killed supervisor");
+        teardown::remove(&stale, &spec.run_dir, Some(&client)).await?;
     }
 
     match NetNs::create(&spec.netns) {
@@ -86,15 +86,15 @@ pub async fn remove(
     let record =
         CleanupRecord::read(run_dir, netns)?.with_context(|| format!("no pod {pod} on this node"))?;
     let supervisor = [record.supervisor];
-    let ended = svcnet_runtime::task::spawn_blocking(move || {
+    let stopped = svcnet_runtime::task::spawn_blocking(move || {
         process::stop(&supervisor, Signal::SIGTERM, STOP_TIMEOUT)
     })
     .await;
-    ended.unwrap_or(Ok(()))?;
+    stopped.unwrap_or(Ok(()))?;
 
     match CleanupRecord::read(run_dir, netns)? {
         None => Ok(()),
-        Some(left) => teardown::remove(&left, run_dir, client).await,
+        Some(stale) => teardown::remove(&stale, run_dir, client).await,
     }
 }
 
@@ -121,10 +121,12 @@ async fn create(client: &kube::Client, spec: &PodSpec) -> anyhow::Result<String>
     let pods = Api::<Pod>::namespaced(client.clone(), namespace);
     let context = format!("create the Pod {namespace}/{name}");
 
-    for last in [false, true] {
+    for is_last_attempt in [false, true] {
         let conflict = match svcnet_runtime::create::<Pod>(client, object::pod(spec)).await {
             Ok(created) => return Ok(created.uid.unwrap_or_default()),
-            Err(kube::Error::Api(status)) if status.code == 409 && !last => kube::Error::Api(status),
+            Err(kube::Error::Api(status)) if status.code == 409 && !is_last_attempt => {
+                kube::Error::Api(status)
+            }
             Err(error) => return Err(error).context(context),
         };
 

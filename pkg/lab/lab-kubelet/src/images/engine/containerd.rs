@@ -98,14 +98,18 @@ pub(super) fn pull(engine: &Engine, name: &Reference) -> anyhow::Result<()> {
     engine.run(args).map(drop)
 }
 
-pub(super) fn mount(engine: &Engine, name: &Reference, at: &Path) -> anyhow::Result<()> {
-    std::fs::create_dir_all(at).with_context(|| format!("create {}", at.display()))?;
+pub(super) fn mount(engine: &Engine, name: &Reference, mount_path: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(mount_path).with_context(|| format!("create {}", mount_path.display()))?;
     let name = name.qualified();
     let words = ["images", "mount", "--", &name].map(OsStr::new);
-    engine.run(words.into_iter().chain([at.as_os_str()])).map(drop)
+    engine
+        .run(words.into_iter().chain([mount_path.as_os_str()]))
+        .map(drop)
 }
 
-pub(super) fn unmount(engine: &Engine, at: &Path) -> anyhow::Result<()> {
+pub(super) fn unmount(engine: &Engine, mount_path: &Path) -> anyhow::Result<()> {
     let words = ["images", "unmount", "--rm"].map(OsStr::new);
-    engine.run(words.into_iter().chain([at.as_os_str()])).map(drop)
+    engine
+        .run(words.into_iter().chain([mount_path.as_os_str()]))
+        .map(drop)
 }

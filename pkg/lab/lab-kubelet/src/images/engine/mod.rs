@@ -189,7 +189,7 @@ impl Engine {
             .metadata()
             .and_then(|metadata| metadata.modified())
             .ok()
-            .and_then(|at| at.elapsed().ok())
+            .and_then(|modified| modified.elapsed().ok())
             .is_some_and(|age| age < PULL_BACKOFF);
         if !failure.is_empty() && is_recent {
             return Err(PullError::BackOff(failure));
@@ -200,7 +200,7 @@ impl Engine {
             EngineKind::Containerd => containerd::pull(self, name),
         };
 
-        // Without the record, the next pull only comes sooner.
+        // Errors are ignored: without the record, the next pull is only retried sooner.
         _ = record.set_len(0);
         if let Err(error) = pulled {
             _ = write!(record, "{error:#}");
@@ -213,18 +213,18 @@ impl Engine {
     fn mount(&self, name: &Reference, id: &str) -> anyhow::Result<PathBuf> {
         // Several names may refer to one image.
         let _lock = lock(&self.directory.join("pulls").join(id))?;
-        let at = self.directory.join("mounts").join(id);
+        let mount_path = self.directory.join("mounts").join(id);
 
-        if fs::read_dir(&at).is_ok_and(|mut files| files.next().is_some()) {
-            return Ok(at);
+        if fs::read_dir(&mount_path).is_ok_and(|mut files| files.next().is_some()) {
+            return Ok(mount_path);
         }
 
         match self.kind() {
-            EngineKind::Podman => podman::mount(self, id, &at),
-            EngineKind::Containerd => containerd::mount(self, name, &at),
+            EngineKind::Podman => podman::mount(self, id, &mount_path),
+            EngineKind::Containerd => containerd::mount(self, name, &mount_path),
         }?;
 
-        Ok(at)
+        Ok(mount_path)
     }
 
     /// Unmounts everything below the directory, even if the engine is no longer available. The images stay in
@@ -233,17 +233,17 @@ impl Engine {
         let engine = Self::open(directory).ok().flatten();
         let mounts = fs::read_dir(directory.join("mounts")).into_iter().flatten();
         for entry in mounts.flatten() {
-            let at = entry.path();
+            let mount_path = entry.path();
             if let Some(engine) = &engine {
                 let unmounted = match engine.kind() {
                     EngineKind::Podman => podman::unmount(engine, &entry.file_name()),
-                    EngineKind::Containerd => containerd::unmount(engine, &at),
+                    EngineKind::Containerd => containerd::unmount(engine, &mount_path),
                 };
                 if let Err(error) = unmounted {
                     tracing::debug!("{error:#}");
                 }
             }
-            detach(&at)?;
+            detach(&mount_path)?;
         }
 
         detach(&directory.join("netns"))
@@ -271,7 +271,7 @@ impl Engine {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
 
-        // Both print their progress first.
+        // Both engines print their progress first, so the error is in the last line.
         let errors = String::from_utf8_lossy(&output.stderr);
         let message = match errors.lines().map(str::trim).rfind(|line| !line.is_empty()) {
             Some(line) => line
@@ -284,7 +284,7 @@ impl Engine {
     }
 }
 
-/// Held until the file is closed.
+/// Takes an exclusive lock, which is held until the file is closed.
 fn lock(path: &Path) -> anyhow::Result<File> {
     File::options()
         .read(true)

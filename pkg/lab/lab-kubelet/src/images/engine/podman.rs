@@ -40,13 +40,14 @@ pub(super) fn pull(engine: &Engine, name: &Reference) -> anyhow::Result<()> {
     engine.run(["pull", "--quiet", &source]).map(drop)
 }
 
-pub(super) fn mount(engine: &Engine, id: &str, at: &Path) -> anyhow::Result<()> {
+pub(super) fn mount(engine: &Engine, id: &str, mount_path: &Path) -> anyhow::Result<()> {
     let mount_point = engine.run(["image", "mount", id])?;
-    svcnet_files::remove(at)?;
-    std::os::unix::fs::symlink(mount_point.trim_end(), at).with_context(|| format!("create {}", at.display()))
+    svcnet_files::remove(mount_path)?;
+    std::os::unix::fs::symlink(mount_point.trim_end(), mount_path)
+        .with_context(|| format!("create {}", mount_path.display()))
 }
 
-/// podman counts mounts, so those of other labs stay.
+/// podman reference-counts mounts, so the image stays mounted for other labs.
 pub(super) fn unmount(engine: &Engine, id: &OsStr) -> anyhow::Result<()> {
     engine
         .run([OsStr::new("image"), OsStr::new("unmount"), id])

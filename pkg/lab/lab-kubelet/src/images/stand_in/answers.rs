@@ -59,7 +59,7 @@ impl Handler for Answer {
 
     fn answer(&mut self, request: &Request<'_>) -> Response {
         let text = if self.is_template {
-            fill(&self.text, request)
+            render_template(&self.text, request)
         } else {
             self.text.clone()
         };
@@ -73,15 +73,15 @@ pub(super) fn hostname() -> String {
 }
 
 /// Substitutes placeholders in a single pass, so that a request cannot inject its own.
-fn fill(template: &str, request: &Request<'_>) -> String {
+fn render_template(template: &str, request: &Request<'_>) -> String {
     let mut text = String::new();
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('{') {
         text += before;
-        let place = after
+        let placeholder = after
             .split_once('}')
             .and_then(|(name, after)| Some((value(name, request)?, after)));
-        match place {
+        match placeholder {
             Some((value, after)) => {
                 text += &value;
                 rest = after;
@@ -105,7 +105,9 @@ fn value(name: &str, request: &Request<'_>) -> Option<String> {
         "path" => request.path().to_string(),
         "query" => request.query().to_string(),
         "request" => {
-            let lines = headers(request, |name, value| format!("{}: {value}\n", capitalized(name)));
+            let lines = headers(request, |name, value| {
+                format!("{}: {value}\n", canonical_header_name(name))
+            });
             format!("{} {} HTTP/1.1\n{lines}", request.method, request.target)
         }
         "headers" => headers(request, |name, value| {
@@ -128,7 +130,7 @@ fn headers(request: &Request<'_>, line: impl Fn(&str, &str) -> String) -> String
 }
 
 /// Canonicalizes a header name as Go does, as in `User-Agent`.
-fn capitalized(name: &str) -> String {
+fn canonical_header_name(name: &str) -> String {
     let mut text = String::with_capacity(name.len());
     let mut after_dash = true;
     for c in name.chars() {

@@ -120,7 +120,7 @@ struct Connection {
     is_interim_sent: bool,
     is_detached: bool,
     /// The time of the last read or write.
-    active: Instant,
+    last_active: Instant,
 }
 
 /// Serves until a signal terminates the program.
@@ -144,18 +144,18 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
         registry.register(listener, Token(1 + index), Interest::READABLE)?;
     }
 
-    let udp_first = 1 + sockets.tcp.len();
+    let first_udp_token = 1 + sockets.tcp.len();
     for (index, socket) in sockets.udp.iter_mut().enumerate() {
-        registry.register(socket, Token(udp_first + index), Interest::READABLE)?;
+        registry.register(socket, Token(first_udp_token + index), Interest::READABLE)?;
     }
 
-    let first = udp_first + sockets.udp.len();
-    let mut next = first;
+    let first_connection_token = first_udp_token + sockets.udp.len();
+    let mut next = first_connection_token;
     let mut connections: HashMap<usize, Connection> = HashMap::new();
     let mut events = Events::with_capacity(64);
-    let mut swept = Instant::now();
+    let mut last_sweep = Instant::now();
 
-    // Starting takes more code than serving.
+    // Most of the code that ran so far is not needed for serving.
     memory::drop_code_pages();
     loop {
         let timeout = if connections.is_empty() {
@@ -179,29 +179,35 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
                         _ => return Ok(()),
                     }
                 }
-            } else if token < udp_first {
+            } else if token < first_udp_token {
                 while let Some(mut connection) = accept(&sockets.tcp[token - 1], &mut connections) {
                     let interest = Interest::READABLE | Interest::WRITABLE;
                     registry.register(&mut connection.stream, Token(next), interest)?;
                     connections.insert(next, connection);
                     next += 1;
                 }
-            } else if token < first {
-                receive(&sockets.udp[token - udp_first], protocol);
-            } else if let Some(connection) = connections.get_mut(&token)
+            } else if token < first_connection_token {
+                receive(&sockets.udp[token - first_udp_token], protocol);
+            } else if let Some(connection) = connections.get_mut(&token) {
                 // Treat a broken connection like a closed one.
-                && !connection.serve(protocol).unwrap_or(false)
-                && let Some(mut connection) = connections.remove(&token)
-                && connection.is_detached
-            {
-                registry.deregister(&mut connection.stream)?;
-                protocol.adopt(connection.stream.into(), connection.input, connection.peer);
+                let is_open = connection.serve(protocol).unwrap_or(false);
+                if is_open {
+                    continue;
+                }
+
+                let removed = connections.remove(&token);
+                if let Some(mut connection) = removed
+                    && connection.is_detached
+                {
+                    registry.deregister(&mut connection.stream)?;
+                    protocol.adopt(connection.stream.into(), connection.input, connection.peer);
+                }
             }
         }
 
-        if swept.elapsed() > IDLE_TIMEOUT {
-            swept = Instant::now();
-            connections.retain(|_, connection| connection.active.elapsed() < IDLE_TIMEOUT);
+        if last_sweep.elapsed() > IDLE_TIMEOUT {
+            last_sweep = Instant::now();
+            connections.retain(|_, connection| connection.last_active.elapsed() < IDLE_TIMEOUT);
         }
     }
 }
@@ -221,7 +227,7 @@ fn accept(listener: &TcpListener, connections: &mut HashMap<usize, Connection>) 
         if is_full || failed {
             let (&idle, _) = connections
                 .iter()
-                .min_by_key(|(_, connection)| connection.active)?;
+                .min_by_key(|(_, connection)| connection.last_active)?;
             connections.remove(&idle);
         }
 
@@ -242,11 +248,11 @@ fn accept(listener: &TcpListener, connections: &mut HashMap<usize, Connection>) 
                     close: false,
                     is_interim_sent: false,
                     is_detached: false,
-                    active: Instant::now(),
+                    last_active: Instant::now(),
                 });
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return None,
-            // For example out of file descriptors: one is free now.
+            // Retry: if the process was out of file descriptors, one is free now.
             Err(_) => {}
         }
     }
@@ -277,7 +283,7 @@ fn receive(socket: &UdpSocket, protocol: &mut dyn Protocol) {
                 _ = socket.send_to(&protocol.datagram(&datagram[..length], &peer), client);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-            // An ICMP error for an earlier response.
+            // Ignore ICMP errors that an earlier response caused.
             Err(_) => {}
         }
     }
@@ -286,7 +292,7 @@ fn receive(socket: &UdpSocket, protocol: &mut dyn Protocol) {
 impl Connection {
     /// Makes progress without blocking. Returns false once the connection is closed or detached.
     fn serve(&mut self, protocol: &mut dyn Protocol) -> io::Result<bool> {
-        self.active = Instant::now();
+        self.last_active = Instant::now();
         loop {
             if !self.send()? {
                 return Ok(true);
@@ -359,11 +365,11 @@ impl Connection {
                 return Ok(true);
             };
 
-            let left = file.limit();
+            let remaining = file.limit();
             if file.take(CHUNK as u64).read_to_end(&mut self.output)? == 0 {
                 self.file = None;
                 // If the file was truncated, close the connection: the client would wait for the rest.
-                self.close |= left > 0;
+                self.close |= remaining > 0;
             }
         }
     }

@@ -185,12 +185,9 @@ impl<H: Handler> Http<H> {
 
     fn reply(&self, response: Response, exchange: &Exchange<'_>, peer: &Peer) -> Next {
         let now = Timestamp::now();
-        let (text, file, length) = match response.body {
-            Body::Text(text) => {
-                let length = text.len() as u64;
-                (text, None, length)
-            }
-            Body::File(file, length) => (Vec::new(), Some(file.take(length)), length),
+        let length = match &response.body {
+            Body::Text(text) => text.len() as u64,
+            Body::File(_, length) => *length,
         };
 
         let mut head = format!(
@@ -206,22 +203,25 @@ impl<H: Handler> Http<H> {
         head += &format!("Content-Length: {length}\r\nConnection: {connection}\r\n\r\n");
 
         let mut data = head.into_bytes();
-        let sent = if exchange.is_head { 0 } else { length };
-        if !exchange.is_head {
-            data.extend(text);
+        let mut file = None;
+        match response.body {
+            _ if exchange.is_head => {}
+            Body::Text(text) => data.extend(text),
+            Body::File(content, _) => file = Some(content.take(length)),
         }
 
+        let sent = if exchange.is_head { 0 } else { length };
         log(now, exchange, response.status, sent, peer);
         Next::Reply(Reply {
             read: exchange.read,
             data,
-            file: if exchange.is_head { None } else { file },
+            file,
             close: exchange.close,
         })
     }
 }
 
-/// A line in the format of nginx's image, on standard output.
+/// Writes an access log line to standard output, in the format of nginx's image.
 fn log(now: Timestamp, exchange: &Exchange<'_>, status: StatusCode, sent: u64, peer: &Peer) {
     // A closed log must not terminate the server.
     _ = writeln!(

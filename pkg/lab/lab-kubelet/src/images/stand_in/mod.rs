@@ -173,7 +173,7 @@ fn nginx(flags: &Flags<'_>) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    // Without it, only `nginx -s` fails.
+    // Errors are ignored: only `nginx -s` needs the PID file.
     _ = std::fs::write(NGINX_PID, std::process::id().to_string());
     serve(&site.ports(), &[], site)
 }

@@ -10,7 +10,7 @@ use svcnet_sort::CompactSort as _;
 use super::site::{Location, Rules, Server};
 
 /// Directives, and prefixes of directives, that do not affect responses in a lab.
-const HARMLESS: &[&str] = &[
+const IGNORED_DIRECTIVES: &[&str] = &[
     "absolute_redirect",
     "access_log",
     "charset",
@@ -50,13 +50,14 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Server>> {
             index: vec!["index.html".to_string()],
             ..Rules::default()
         };
-        let outer = Rules {
+        let inherited = Rules {
             // Locations that need such a directive, for example `upstream`, report it themselves.
             unsupported: None,
             ..rules(http.inner(), &defaults)
         };
-        servers
-            .extend(named(http.inner(), "server").filter_map(|directive| server(directive.inner(), &outer)));
+        servers.extend(
+            named(http.inner(), "server").filter_map(|directive| server(directive.inner(), &inherited)),
+        );
     }
 
     Ok(servers)
@@ -66,7 +67,7 @@ fn named<'a>(block: &'a [Directive], name: &'static str) -> impl Iterator<Item =
     block.iter().filter(move |directive| directive.name() == name)
 }
 
-fn location(directive: &Directive, outer: &Rules) -> Option<Location> {
+fn location(directive: &Directive, inherited: &Rules) -> Option<Location> {
     let (path, is_exact) = match directive.args() {
         [path] => (path, false),
         [kind, path] if kind == "=" || kind == "^~" => (path, kind == "="),
@@ -79,12 +80,12 @@ fn location(directive: &Directive, outer: &Rules) -> Option<Location> {
     Some(Location {
         path: path.clone(),
         is_exact,
-        rules: rules(directive.inner(), outer),
+        rules: rules(directive.inner(), inherited),
     })
 }
 
-fn server(block: &[Directive], outer: &Rules) -> Option<Server> {
-    let rules = rules(block, outer);
+fn server(block: &[Directive], inherited: &Rules) -> Option<Server> {
+    let rules = rules(block, inherited);
     let locations = named(block, "location")
         .filter_map(|directive| location(directive, &rules))
         .collect();
@@ -121,8 +122,8 @@ fn server(block: &[Directive], outer: &Rules) -> Option<Server> {
     })
 }
 
-fn rules(block: &[Directive], outer: &Rules) -> Rules {
-    let mut rules = outer.clone();
+fn rules(block: &[Directive], inherited: &Rules) -> Rules {
+    let mut rules = inherited.clone();
     for directive in block {
         let args = directive.args();
         let first = args.first().cloned().unwrap_or_default();
@@ -146,7 +147,8 @@ fn rules(block: &[Directive], outer: &Rules) -> Rules {
                     rules.headers.push((first, value.clone()));
                 }
             }
-            name if !name.ends_with("_pass") && HARMLESS.iter().any(|known| name.starts_with(known)) => {}
+            name if !name.ends_with("_pass")
+                && IGNORED_DIRECTIVES.iter().any(|known| name.starts_with(known)) => {}
             name => rules.unsupported = Some(name.to_string()),
         }
     }

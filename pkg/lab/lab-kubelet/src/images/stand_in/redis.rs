@@ -32,13 +32,13 @@ enum Value {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Answer {
+enum Frame {
     Status(String),
     Error(String),
     Integer(i64),
     Text(Vec<u8>),
-    Nothing,
-    List(Vec<Answer>),
+    Null,
+    List(Vec<Frame>),
 }
 
 /// The error replies, with the texts of Redis.
@@ -69,7 +69,7 @@ impl Protocol for Redis {
             Err(problem) => {
                 return Next::Reply(Reply {
                     read: usize::MAX,
-                    data: Answer::Error(format!("ERR Protocol error: {problem}")).to_bytes(),
+                    data: Frame::Error(format!("ERR Protocol error: {problem}")).to_bytes(),
                     file: None,
                     close: true,
                 });
@@ -77,9 +77,9 @@ impl Protocol for Redis {
         };
 
         let command = Command::new(words);
-        let data = match command.as_ref().map(|command| self.answer(command)) {
-            Some(Ok(answer)) => answer.to_bytes(),
-            Some(Err(error)) => Answer::Error(error.to_string()).to_bytes(),
+        let data = match command.as_ref().map(|command| self.execute(command)) {
+            Some(Ok(frame)) => frame.to_bytes(),
+            Some(Err(error)) => Frame::Error(error.to_string()).to_bytes(),
             None => Vec::new(),
         };
 
@@ -174,20 +174,20 @@ impl Command {
 }
 
 impl Redis {
-    fn answer(&mut self, command: &Command) -> Result<Answer, CommandError> {
+    fn execute(&mut self, command: &Command) -> Result<Frame, CommandError> {
         let words = &command.arguments;
         Ok(match command.name.as_str() {
             "PING" => words
                 .first()
                 .cloned()
-                .map_or(Answer::Status("PONG".to_string()), Answer::Text),
-            "ECHO" => Answer::Text(command.word(0)?.clone()),
+                .map_or(Frame::Status("PONG".to_string()), Frame::Text),
+            "ECHO" => Frame::Text(command.word(0)?.clone()),
             "QUIT" | "SELECT" | "CLIENT" => ok(),
             "SET" => self.set(command.word(0)?, command.word(1)?, &words[2..])?,
-            "GET" => text_or_nothing(self.text(command.word(0)?)?.cloned()),
+            "GET" => text_or_null(self.text(command.word(0)?)?.cloned()),
             "MGET" => {
                 let found = words.iter().map(|key| self.text(key).ok().flatten().cloned());
-                Answer::List(found.map(text_or_nothing).collect())
+                Frame::List(found.map(text_or_null).collect())
             }
             "INCR" => self.add(command.word(0)?, 1)?,
             "DECR" => self.add(command.word(0)?, -1)?,
@@ -199,48 +199,48 @@ impl Redis {
                     .checked_neg()
                     .ok_or(CommandError::NotAnInteger)?,
             )?,
-            "LPUSH" | "RPUSH" | "LLEN" | "LRANGE" => self.answer_about_list(command)?,
-            _ => self.answer_about_keys(command)?,
+            "LPUSH" | "RPUSH" | "LLEN" | "LRANGE" => self.execute_list_command(command)?,
+            _ => self.execute_key_command(command)?,
         })
     }
 
-    fn answer_about_keys(&mut self, command: &Command) -> Result<Answer, CommandError> {
+    fn execute_key_command(&mut self, command: &Command) -> Result<Frame, CommandError> {
         let words = &command.arguments;
         Ok(match command.name.as_str() {
             "DEL" | "UNLINK" => {
                 let mut removed = 0;
                 for key in words {
-                    if self.live(key).is_some() {
+                    if self.unexpired(key).is_some() {
                         self.entries.remove(key);
                         removed += 1;
                     }
                 }
-                Answer::Integer(removed)
+                Frame::Integer(removed)
             }
-            "EXISTS" => count(words.iter().filter(|key| self.live(key).is_some())),
+            "EXISTS" => count(words.iter().filter(|key| self.unexpired(key).is_some())),
             "EXPIRE" => {
-                let time = after(command.integer(1)?, 1000)?;
-                match self.live(command.word(0)?) {
+                let time = expiry_time(command.integer(1)?, 1000)?;
+                match self.unexpired(command.word(0)?) {
                     Some(entry) => {
                         entry.expires = Some(time);
-                        Answer::Integer(1)
+                        Frame::Integer(1)
                     }
-                    None => Answer::Integer(0),
+                    None => Frame::Integer(0),
                 }
             }
-            "TTL" => match self.live(command.word(0)?).map(|entry| entry.expires) {
-                None => Answer::Integer(-2),
-                Some(None) => Answer::Integer(-1),
+            "TTL" => match self.unexpired(command.word(0)?).map(|entry| entry.expires) {
+                None => Frame::Integer(-2),
+                Some(None) => Frame::Integer(-1),
                 Some(Some(time)) => {
-                    let left = time.saturating_duration_since(Instant::now()).as_millis();
-                    Answer::Integer(i64::try_from(left.div_ceil(1000)).unwrap_or(i64::MAX))
+                    let remaining_ms = time.saturating_duration_since(Instant::now()).as_millis();
+                    Frame::Integer(i64::try_from(remaining_ms.div_ceil(1000)).unwrap_or(i64::MAX))
                 }
             },
             "KEYS" => {
                 let pattern = command.word(0)?;
                 let mut keys: Vec<Vec<u8>> = self.entries.keys().cloned().collect();
-                keys.retain(|key| matches(pattern, key) && self.live(key).is_some());
-                Answer::List(keys.into_iter().map(Answer::Text).collect())
+                keys.retain(|key| matches(pattern, key) && self.unexpired(key).is_some());
+                Frame::List(keys.into_iter().map(Frame::Text).collect())
             }
             "DBSIZE" => count(self.entries.keys()),
             "FLUSHALL" | "FLUSHDB" => {
@@ -251,7 +251,7 @@ impl Redis {
         })
     }
 
-    fn answer_about_list(&mut self, command: &Command) -> Result<Answer, CommandError> {
+    fn execute_list_command(&mut self, command: &Command) -> Result<Frame, CommandError> {
         let list = self.list(command.word(0)?)?;
         match command.name.as_str() {
             "RPUSH" => list.extend(command.arguments[1..].iter().cloned()),
@@ -265,7 +265,7 @@ impl Redis {
                 let end =
                     list_position(command.integer(2)?, list.len()).map_or(0, |last| last.saturating_add(1));
                 let values = list.iter().take(end).skip(first);
-                return Ok(Answer::List(values.cloned().map(Answer::Text).collect()));
+                return Ok(Frame::List(values.cloned().map(Frame::Text).collect()));
             }
             _ => {}
         }
@@ -273,8 +273,8 @@ impl Redis {
         Ok(count(list.iter()))
     }
 
-    /// An entry that has not expired. Nothing else removes expired ones, so that no timer is needed.
-    fn live(&mut self, key: &[u8]) -> Option<&mut Entry> {
+    /// Returns an entry unless it has expired. Entries expire lazily, here, so that no timer is needed.
+    fn unexpired(&mut self, key: &[u8]) -> Option<&mut Entry> {
         let expires = self.entries.get(key)?.expires;
         if expires.is_some_and(|time| time <= Instant::now()) {
             self.entries.remove(key);
@@ -284,7 +284,7 @@ impl Redis {
     }
 
     fn text(&mut self, key: &[u8]) -> Result<Option<&mut Vec<u8>>, CommandError> {
-        match self.live(key).map(|entry| &mut entry.value) {
+        match self.unexpired(key).map(|entry| &mut entry.value) {
             None => Ok(None),
             Some(Value::Text(text)) => Ok(Some(text)),
             Some(Value::List(_)) => Err(CommandError::WrongType),
@@ -292,7 +292,7 @@ impl Redis {
     }
 
     fn list(&mut self, key: &[u8]) -> Result<&mut VecDeque<Vec<u8>>, CommandError> {
-        self.live(key);
+        self.unexpired(key);
         let entry = self.entries.entry(key.to_vec()).or_insert_with(|| Entry {
             value: Value::List(VecDeque::new()),
             expires: None,
@@ -304,8 +304,8 @@ impl Redis {
         }
     }
 
-    fn set(&mut self, key: &[u8], text: &[u8], options: &[Vec<u8>]) -> Result<Answer, CommandError> {
-        let exists = self.live(key).is_some();
+    fn set(&mut self, key: &[u8], text: &[u8], options: &[Vec<u8>]) -> Result<Frame, CommandError> {
+        let exists = self.unexpired(key).is_some();
 
         let mut expires = None;
         let mut options = options.iter();
@@ -313,8 +313,8 @@ impl Redis {
             match option.to_ascii_uppercase().as_slice() {
                 b"EX" => expires = Some(parse_expiry(options.next(), 1000)?),
                 b"PX" => expires = Some(parse_expiry(options.next(), 1)?),
-                b"NX" if exists => return Ok(Answer::Nothing),
-                b"XX" if !exists => return Ok(Answer::Nothing),
+                b"NX" if exists => return Ok(Frame::Null),
+                b"XX" if !exists => return Ok(Frame::Null),
                 b"NX" | b"XX" => {}
                 _ => return Err(CommandError::Syntax),
             }
@@ -325,7 +325,7 @@ impl Redis {
         Ok(ok())
     }
 
-    fn add(&mut self, key: &[u8], by: i64) -> Result<Answer, CommandError> {
+    fn add(&mut self, key: &[u8], by: i64) -> Result<Frame, CommandError> {
         let old = match self.text(key)? {
             None => 0,
             Some(text) => integer(text).ok_or(CommandError::NotAnInteger)?,
@@ -334,23 +334,25 @@ impl Redis {
         let text = new.to_string().into_bytes();
 
         match self.text(key)? {
-            Some(place) => *place = text,
-            None => _ = self.set(key, &text, &[])?,
+            Some(value) => *value = text,
+            None => {
+                self.set(key, &text, &[])?;
+            }
         }
-        Ok(Answer::Integer(new))
+        Ok(Frame::Integer(new))
     }
 }
 
-fn ok() -> Answer {
-    Answer::Status("OK".to_string())
+fn ok() -> Frame {
+    Frame::Status("OK".to_string())
 }
 
-fn count(found: impl Iterator) -> Answer {
-    Answer::Integer(i64::try_from(found.count()).unwrap_or(i64::MAX))
+fn count(found: impl Iterator) -> Frame {
+    Frame::Integer(i64::try_from(found.count()).unwrap_or(i64::MAX))
 }
 
-fn text_or_nothing(text: Option<Vec<u8>>) -> Answer {
-    text.map_or(Answer::Nothing, Answer::Text)
+fn text_or_null(text: Option<Vec<u8>>) -> Frame {
+    text.map_or(Frame::Null, Frame::Text)
 }
 
 fn integer(text: &[u8]) -> Option<i64> {
@@ -368,11 +370,11 @@ fn parse_expiry(value: Option<&Vec<u8>>, unit: u64) -> Result<Instant, CommandEr
     let count = value
         .and_then(|text| integer(text))
         .ok_or(CommandError::NotAnInteger)?;
-    after(count, unit)
+    expiry_time(count, unit)
 }
 
 /// The time `count` units from now. `unit` is in milliseconds.
-fn after(count: i64, unit: u64) -> Result<Instant, CommandError> {
+fn expiry_time(count: i64, unit: u64) -> Result<Instant, CommandError> {
     u64::try_from(count)
         .ok()
         .and_then(|count| count.checked_mul(unit))
@@ -384,7 +386,7 @@ fn after(count: i64, unit: u64) -> Result<Instant, CommandError> {
 fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let mut p = 0;
     let mut t = 0;
-    // The last star, and where its text ends so far.
+    // For backtracking: the position of the last `*`, and the end of the text that it matches so far.
     let mut star = None;
 
     while t < text.len() {
@@ -411,18 +413,18 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
     pattern[p..].iter().all(|b| *b == b'*')
 }
 
-impl Answer {
+impl Frame {
     fn to_bytes(&self) -> Vec<u8> {
         match self {
             Self::Status(text) => format!("+{text}\r\n").into_bytes(),
             Self::Error(text) => format!("-{text}\r\n").into_bytes(),
             Self::Integer(number) => format!(":{number}\r\n").into_bytes(),
             Self::Text(text) => [format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat(),
-            Self::Nothing => b"$-1\r\n".to_vec(),
-            Self::List(answers) => {
-                let mut bytes = format!("*{}\r\n", answers.len()).into_bytes();
-                for answer in answers {
-                    bytes.extend(answer.to_bytes());
+            Self::Null => b"$-1\r\n".to_vec(),
+            Self::List(frames) => {
+                let mut bytes = format!("*{}\r\n", frames.len()).into_bytes();
+                for frame in frames {
+                    bytes.extend(frame.to_bytes());
                 }
                 bytes
             }
@@ -441,7 +443,7 @@ impl Answer {
             ("-", _) => Self::Error(rest.to_string()),
             (":", Ok(number)) => Self::Integer(number),
             ("$", Ok(length)) => match usize::try_from(length) {
-                Err(_) => Self::Nothing,
+                Err(_) => Self::Null,
                 Ok(length) => {
                     let mut text = Vec::new();
                     from.take(length as u64 + 2).read_to_end(&mut text)?;
@@ -458,25 +460,25 @@ impl Answer {
     }
 
     /// Formats the reply as redis-cli does: raw for scripts, with types for terminals.
-    fn shown(&self, is_plain: bool) -> String {
+    fn render(&self, is_raw: bool) -> String {
         match self {
             Self::Status(text) => text.clone(),
-            Self::Error(text) if is_plain => text.clone(),
+            Self::Error(text) if is_raw => text.clone(),
             Self::Error(text) => format!("(error) {text}"),
-            Self::Integer(number) if is_plain => number.to_string(),
+            Self::Integer(number) if is_raw => number.to_string(),
             Self::Integer(number) => format!("(integer) {number}"),
-            Self::Text(text) if is_plain => String::from_utf8_lossy(text).into_owned(),
+            Self::Text(text) if is_raw => String::from_utf8_lossy(text).into_owned(),
             Self::Text(text) => format!("{:?}", String::from_utf8_lossy(text)),
-            Self::Nothing if is_plain => String::new(),
-            Self::Nothing => "(nil)".to_string(),
-            Self::List(answers) if answers.is_empty() && !is_plain => "(empty array)".to_string(),
-            Self::List(answers) => {
+            Self::Null if is_raw => String::new(),
+            Self::Null => "(nil)".to_string(),
+            Self::List(frames) if frames.is_empty() && !is_raw => "(empty array)".to_string(),
+            Self::List(frames) => {
                 let mut lines = Vec::new();
-                for (index, answer) in answers.iter().enumerate() {
-                    if is_plain {
-                        lines.push(answer.shown(true));
+                for (index, frame) in frames.iter().enumerate() {
+                    if is_raw {
+                        lines.push(frame.render(true));
                     } else {
-                        lines.push(format!("{}) {}", index + 1, answer.shown(false)));
+                        lines.push(format!("{}) {}", index + 1, frame.render(false)));
                     }
                 }
                 lines.join("\n")
@@ -490,15 +492,15 @@ pub(super) fn client(host: &str, port: u16, command: &[String]) -> anyhow::Resul
     let stream = TcpStream::connect((host, port))
         .with_context(|| format!("Could not connect to Redis at {host}:{port}"))?;
     let mut stream = BufReader::new(stream);
-    let is_plain = !io::stdout().is_terminal();
+    let is_raw = !io::stdout().is_terminal();
     if !command.is_empty() {
-        return send(&mut stream, command, is_plain);
+        return send(&mut stream, command, is_raw);
     }
 
-    let is_typed = io::stdin().is_terminal();
+    let is_interactive = io::stdin().is_terminal();
     let mut lines = io::stdin().lines();
     loop {
-        if is_typed {
+        if is_interactive {
             print!("{host}:{port}> ");
             io::stdout().flush()?;
         }
@@ -511,20 +513,20 @@ pub(super) fn client(host: &str, port: u16, command: &[String]) -> anyhow::Resul
         match words.first().map(|word| word.to_ascii_lowercase()).as_deref() {
             None => {}
             Some("quit" | "exit") => return Ok(()),
-            Some(_) => send(&mut stream, &words, is_plain)?,
+            Some(_) => send(&mut stream, &words, is_raw)?,
         }
     }
 }
 
 /// Sends a command and prints the reply.
-fn send(stream: &mut BufReader<TcpStream>, command: &[String], is_plain: bool) -> anyhow::Result<()> {
+fn send(stream: &mut BufReader<TcpStream>, command: &[String], is_raw: bool) -> anyhow::Result<()> {
     let words = command
         .iter()
-        .map(|word| Answer::Text(word.clone().into_bytes()))
+        .map(|word| Frame::Text(word.clone().into_bytes()))
         .collect();
-    stream.get_mut().write_all(&Answer::List(words).to_bytes())?;
+    stream.get_mut().write_all(&Frame::List(words).to_bytes())?;
 
-    println!("{}", Answer::read(stream)?.shown(is_plain));
+    println!("{}", Frame::read(stream)?.render(is_raw));
     Ok(())
 }
 
@@ -563,16 +565,16 @@ mod tests {
 
     fn run(redis: &mut Redis, line: &str) -> String {
         let command = Command::new(words(line).into_iter().map(String::into_bytes).collect());
-        let answer = redis.answer(&command.unwrap());
-        answer
-            .unwrap_or_else(|error| Answer::Error(error.to_string()))
-            .shown(false)
+        let reply = redis.execute(&command.unwrap());
+        reply
+            .unwrap_or_else(|error| Frame::Error(error.to_string()))
+            .render(false)
     }
 
     #[test]
     fn commands_of_tutorials() {
         let mut redis = Redis::default();
-        for (command, answer) in [
+        for (command, expected) in [
             ("ping", "PONG"),
             ("set name 'Ada L'", "OK"),
             ("GET name", "\"Ada L\""),
@@ -597,7 +599,7 @@ mod tests {
             ("del list name", "(integer) 2"),
             ("set a", "(error) ERR wrong number of arguments for 'set' command"),
         ] {
-            assert_eq!(run(&mut redis, command), answer, "{command}");
+            assert_eq!(run(&mut redis, command), expected, "{command}");
         }
         assert!(run(&mut redis, "zadd a 1 b").contains("unknown command 'ZADD'"));
     }

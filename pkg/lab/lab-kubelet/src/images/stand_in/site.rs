@@ -117,7 +117,7 @@ impl Site {
         ports
     }
 
-    /// The server of that name, or else the first on that port.
+    /// Selects the virtual server by name, falling back to the first one on the port.
     fn server(&self, port: u16, host: &str) -> Option<&Server> {
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
         let on_port = self.servers.iter().filter(|server| server.ports.contains(&port));
@@ -155,11 +155,11 @@ impl Site {
             return self.page(StatusCode::BAD_REQUEST);
         };
 
-        let Some((last, tried)) = rules.try_files.split_last() else {
+        let Some((last, candidates)) = rules.try_files.split_last() else {
             return self.file(&rules.file_path(&path, matched), request, rules);
         };
 
-        for candidate in tried {
+        for candidate in candidates {
             let expanded = candidate.replace("$uri", &path.to_string_lossy());
             let found = rules.file_path(Path::new(expanded.trim_matches('/')), matched);
             let exists = if expanded.ends_with('/') {
@@ -223,7 +223,7 @@ impl Site {
             .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
             .unwrap_or_default();
         let tag = format!("\"{:x}-{:x}\"", changed.as_nanos(), meta.len());
-        let is_known = request.header("If-None-Match") == tag;
+        let is_unmodified = request.header("If-None-Match") == tag;
         let modified = i64::try_from(changed.as_secs())
             .ok()
             .and_then(|second| Timestamp::from_second(second).ok());
@@ -232,7 +232,7 @@ impl Site {
         if let Some(time) = modified {
             headers.push(("Last-Modified".into(), date(time)));
         }
-        if is_known {
+        if is_unmodified {
             return Response {
                 status: StatusCode::NOT_MODIFIED,
                 headers,
@@ -294,8 +294,12 @@ fn relative(path: &str) -> Option<PathBuf> {
         match part {
             Component::Normal(name) => relative.push(name),
             Component::RootDir | Component::CurDir => {}
-            Component::ParentDir if relative.pop() => {}
-            Component::ParentDir | Component::Prefix(_) => return None,
+            Component::ParentDir => {
+                if !relative.pop() {
+                    return None;
+                }
+            }
+            Component::Prefix(_) => return None,
         }
     }
 

@@ -161,7 +161,7 @@ fn serve_grpc(stream: TcpStream, input: Vec<u8>) -> io::Result<()> {
     })
 }
 
-/// Every service is healthy, and every other method is `UNIMPLEMENTED`.
+/// Reports every service as healthy, and every other method as `UNIMPLEMENTED`.
 async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<impl Body<Data = Bytes, Error = Infallible>>, Infallible> {

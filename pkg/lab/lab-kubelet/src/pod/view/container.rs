@@ -67,7 +67,12 @@ struct ExitCodes {
 
 impl RestartRule {
     pub(crate) fn matches(&self, code: i32) -> bool {
-        self.exit_codes.values.contains(&code) == (self.exit_codes.operator == "In")
+        let is_listed = self.exit_codes.values.contains(&code);
+        if self.exit_codes.operator == "In" {
+            is_listed
+        } else {
+            !is_listed
+        }
     }
 }
 

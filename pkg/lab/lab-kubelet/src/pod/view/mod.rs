@@ -271,7 +271,7 @@ fn field_without_nulls(object: &WholeObject, name: &str) -> Value {
     without_nulls(object.fields.get(name).cloned().unwrap_or_default())
 }
 
-/// Clients may send `null` for a field that they leave out.
+/// Removes `null` fields recursively: clients may send `null` instead of omitting a field.
 pub(super) fn without_nulls(value: Value) -> Value {
     match value {
         Value::Object(fields) => fields

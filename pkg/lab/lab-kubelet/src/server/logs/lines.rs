@@ -9,7 +9,7 @@ use crate::container::LogOptions;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Entry<'a> {
     time: &'a str,
-    is_error: bool,
+    is_stderr: bool,
     is_partial: bool,
     text: &'a [u8],
 }
@@ -25,7 +25,7 @@ impl<'a> Entry<'a> {
 
         Some(Self {
             time: str::from_utf8(time).ok()?,
-            is_error: match stream {
+            is_stderr: match stream {
                 b"stdout" => false,
                 b"stderr" => true,
                 _ => return None,
@@ -38,7 +38,7 @@ impl<'a> Entry<'a> {
     pub(super) fn line(time: &'a str, text: &'a str) -> Self {
         Self {
             time,
-            is_error: false,
+            is_stderr: false,
             is_partial: false,
             text: text.as_bytes(),
         }
@@ -58,9 +58,10 @@ pub(super) struct Selection {
     since: Option<Timestamp>,
     timestamps: bool,
     /// The remaining bytes of the client's limit.
-    left: Option<u64>,
-    /// Whether a line of stdout or stderr has begun.
-    has_begun: [bool; 2],
+    remaining_bytes: Option<u64>,
+    /// Whether the last entry of each stream was a partial line, whose rest needs no timestamp.
+    is_stdout_continued: bool,
+    is_stderr_continued: bool,
 }
 
 impl Selection {
@@ -70,20 +71,23 @@ impl Selection {
             skip: options.tail_lines.map_or(0, |tail| lines.saturating_sub(tail)),
             since: options.since,
             timestamps: options.timestamps,
-            left: options.limit_bytes,
-            has_begun: [false; 2],
+            remaining_bytes: options.limit_bytes,
+            is_stdout_continued: false,
+            is_stderr_continued: false,
         }
     }
 
     /// Whether the client's limit is reached.
     pub(super) fn is_complete(&self) -> bool {
-        self.left == Some(0)
+        self.remaining_bytes == Some(0)
     }
 
     /// Appends the selected part of an entry.
     pub(super) fn add(&mut self, entry: &Entry<'_>, output: &mut Vec<u8>) {
         if self.skip > 0 {
-            self.skip -= u64::from(entry.ends_line());
+            if entry.ends_line() {
+                self.skip -= 1;
+            }
             return;
         }
         if let Some(since) = self.since
@@ -92,22 +96,27 @@ impl Selection {
             return;
         }
 
-        let before = output.len();
-        let has_begun = std::mem::replace(&mut self.has_begun[usize::from(entry.is_error)], entry.is_partial);
-        if self.timestamps && !has_begun {
+        let start = output.len();
+        let is_continued = if entry.is_stderr {
+            &mut self.is_stderr_continued
+        } else {
+            &mut self.is_stdout_continued
+        };
+        if self.timestamps && !*is_continued {
             output.extend(entry.time.as_bytes());
             output.push(b' ');
         }
+        *is_continued = entry.is_partial;
 
         output.extend(entry.text);
         if entry.ends_line() {
             output.push(b'\n');
         }
 
-        if let Some(left) = &mut self.left {
-            let most = usize::try_from(*left).unwrap_or(usize::MAX);
-            output.truncate(before.saturating_add(most));
-            *left -= (output.len() - before) as u64;
+        if let Some(remaining_bytes) = &mut self.remaining_bytes {
+            let limit = usize::try_from(*remaining_bytes).unwrap_or(usize::MAX);
+            output.truncate(start.saturating_add(limit));
+            *remaining_bytes -= (output.len() - start) as u64;
         }
     }
 }

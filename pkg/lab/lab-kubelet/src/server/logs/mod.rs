@@ -40,7 +40,7 @@ pub fn read(log: PathBuf, options: LogOptions, ended: BoxFuture<'static, ()>) ->
 
 /// Parses the query of `/containerLogs`.
 pub fn options(query: &str) -> anyhow::Result<LogOptions> {
-    super::request::log_options(query, Timestamp::now()).map_err(|error| anyhow::Error::msg(error.why))
+    super::request::log_options(query, Timestamp::now()).map_err(|error| anyhow::Error::msg(error.message))
 }
 
 /// Formats batches of lines from a source other than a file. The source applies `tail_lines` and `follow`.
@@ -77,7 +77,8 @@ struct Reader {
 
 impl Reader {
     async fn open(log: PathBuf, options: &LogOptions, ended: BoxFuture<'static, ()>) -> io::Result<Self> {
-        // In this order, no file is missed if they are rotated now. One may be opened twice.
+        // Open the current file first, so that a concurrent rotation cannot hide a file. At worst, the same
+        // file is opened twice.
         let newer = open(&log).await?;
         let mut files = VecDeque::from_iter(open(&rotated(&log)).await?);
         if let Some(newer) = newer
@@ -184,7 +185,11 @@ async fn count_lines(file: &mut File) -> io::Result<u64> {
         if bytes.is_empty() {
             return Ok(lines);
         }
-        entries.add(&bytes, |entry| lines += u64::from(entry.ends_line()));
+        entries.add(&bytes, |entry| {
+            if entry.ends_line() {
+                lines += 1;
+            }
+        });
     }
 }
 
