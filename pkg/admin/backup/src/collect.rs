@@ -67,7 +67,7 @@ impl Host {
         for path in self.settings_files()? {
             items.add(&path, Class::Settings)?;
         }
-        for path in self.named_files()? {
+        for path in self.referenced_files()? {
             if path.is_file() {
                 items.add(&absolute(&path)?, Class::Named)?;
             } else {
@@ -87,7 +87,7 @@ impl Host {
             }
         }
 
-        // The store is put in place last: a server with keys but without a store refuses to start.
+        // The store is restored last: a server with keys but without a store refuses to start.
         if role == Role::Server {
             let (name, class) = if self.uses_etcd {
                 (SNAPSHOT_FOR_ETCD, Class::SnapshotForEtcd)
@@ -115,7 +115,9 @@ impl Host {
                 "no server or joined agent has run in {}: pass the data directory with --data-dir",
                 self.data_dir.display()
             ),
-            opened => _ = opened.with_context(|| format!("read {}", kubeconfig.display()))?,
+            opened => {
+                opened.with_context(|| format!("read {}", kubeconfig.display()))?;
+            }
         }
 
         let node = node_of(&kubeconfig)
@@ -143,7 +145,7 @@ impl Host {
     }
 
     /// The files that the configuration file and the registries file refer to.
-    fn named_files(&self) -> anyhow::Result<Vec<PathBuf>> {
+    fn referenced_files(&self) -> anyhow::Result<Vec<PathBuf>> {
         let settings = read_yaml(&self.config_file)?;
         let mut paths: Vec<PathBuf> = FILE_SETTINGS
             .iter()
@@ -202,7 +204,7 @@ impl Items {
         let exists = path
             .try_exists()
             .with_context(|| format!("inspect {}", path.display()))?;
-        // `--config /dev/null` stands for no settings.
+        // Skip special files: `--config /dev/null` means that there are no settings.
         let is_content = exists && (path.is_file() || path.is_dir());
         if !is_content || self.0.iter().any(|item| path.starts_with(&item.path)) {
             return Ok(());
@@ -226,7 +228,8 @@ impl Items {
     }
 }
 
-/// Keeps symbolic links where it can, because the settings refer to the path as it is written.
+/// Makes a path absolute. Symbolic links are kept if possible, because the settings refer to the path as it
+/// is written.
 fn absolute(path: &Path) -> io::Result<PathBuf> {
     if path
         .components()
@@ -241,7 +244,7 @@ fn path_in(value: &Value) -> Option<PathBuf> {
     value.as_str().filter(|text| !text.is_empty()).map(PathBuf::from)
 }
 
-/// A missing file is empty.
+/// Parses a YAML file. A missing file counts as empty.
 pub(crate) fn read_yaml(path: &Path) -> anyhow::Result<Value> {
     let text = match svcnet_text::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Value::Null),

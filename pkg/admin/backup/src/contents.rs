@@ -44,7 +44,7 @@ pub(crate) struct Contents {
     pub(crate) node: String,
     pub(crate) data_dir: PathBuf,
     pub(crate) config_file: PathBuf,
-    /// In the order in which they are put in place.
+    /// The items, in the order in which they are restored.
     pub(crate) items: Vec<Item>,
     /// The volumes that the host had, but the backup lacks.
     pub(crate) omitted_volumes: Vec<PathBuf>,
@@ -67,8 +67,7 @@ pub(crate) enum Class {
     Identity,
     /// The configuration file, an entry of [`SETTINGS_DIR`], or the manifests folder.
     Settings,
-    /// A file elsewhere that the settings name, such as a CA certificate. It may belong to other programs
-    /// too.
+    /// A file elsewhere that the settings refer to, such as a CA certificate. Other programs may use it too.
     Named,
     Volume,
     /// A snapshot, from which the embedded store is created.
@@ -78,7 +77,7 @@ pub(crate) enum Class {
 }
 
 impl Contents {
-    /// Refuses paths at which `svcnet backup` does not find such an item.
+    /// Validates the paths: each item must be at a location from which `svcnet backup` saves its class.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         for path in [&self.data_dir, &self.config_file] {
             ensure!(is_normal(path), "it contains the unsafe path {path:?}");
@@ -86,9 +85,13 @@ impl Contents {
 
         let mut paths = BTreeSet::new();
         for item in &self.items {
-            let is_safe =
-                is_normal(&item.path) && self.is_in_place(item) && paths.insert(item.path.as_path());
-            ensure!(is_safe, "it contains the unsafe path {:?}", item.path);
+            let is_valid = is_normal(&item.path) && self.has_expected_path(item);
+            let is_unique = paths.insert(item.path.as_path());
+            ensure!(
+                is_valid && is_unique,
+                "it contains the unsafe path {:?}",
+                item.path
+            );
         }
 
         // An item could otherwise be written through a symbolic link in another one.
@@ -103,7 +106,7 @@ impl Contents {
         Ok(())
     }
 
-    fn is_in_place(&self, item: &Item) -> bool {
+    fn has_expected_path(&self, item: &Item) -> bool {
         let path = &item.path;
         match item.class {
             Class::Identity => IDENTITY.iter().any(|name| *path == self.data_dir.join(name)),

@@ -69,7 +69,8 @@ pub(crate) fn write(file: &Path, contents: &Contents, snapshot: &[u8]) -> anyhow
     })
 }
 
-/// Replaces the draft of a killed process, but not that of a running one.
+/// Creates the temporary file. Replaces one that a killed process left, but fails if a running process holds
+/// its lock.
 fn create_draft(draft: &Path) -> anyhow::Result<File> {
     if draft.symlink_metadata().is_ok_and(|found| found.is_file())
         && let Err(TryLockError::WouldBlock) = File::open(draft)?.try_lock()

@@ -28,7 +28,7 @@ use crate::space;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const SUFFIX: &str = ".snapshot";
-/// Timers do not follow steps of the wall clock.
+/// The schedule is checked at least this often, because timers do not follow steps of the wall clock.
 const SLEEP_MAX: Duration = Duration::from_secs(600);
 const RETRY_FIRST: Duration = Duration::from_secs(2);
 const LAST_SUCCESS: &str = "svcnet_snapshot_last_success_timestamp_seconds";
@@ -51,7 +51,7 @@ struct Job {
     schedule: CronSchedule,
     zone: TimeZone,
     directory: PathBuf,
-    /// Includes the node's name, because servers may share the directory.
+    /// The prefix of the file names. It includes the node's name, because servers may share the directory.
     prefix: String,
     retention: NonZeroUsize,
     source: Source,
@@ -102,11 +102,14 @@ impl ScheduledSnapshots {
     }
 
     pub async fn run(self) -> Result<(), Infallible> {
-        self.context.shutdown.run_until_cancelled(self.follow()).await;
+        self.context
+            .shutdown
+            .run_until_cancelled(self.run_schedule())
+            .await;
         Ok(())
     }
 
-    async fn follow(&self) {
+    async fn run_schedule(&self) {
         metrics::gauge!(LAST_SUCCESS).set(0.0);
         metrics::counter!(FAILURES).increment(0);
         let mut backoff = Backoff::new(RETRY_FIRST, SLEEP_MAX);
@@ -119,9 +122,9 @@ impl ScheduledSnapshots {
             last = newest;
 
             let failure = result.err().map(|error| format!("{error:#}"));
-            let delay = if let Some(why) = &failure {
+            let delay = if let Some(error) = &failure {
                 metrics::counter!(FAILURES).increment(1);
-                backoff.failed("the scheduled snapshot failed, retrying", why)
+                backoff.failed("the scheduled snapshot failed, retrying", error)
             } else {
                 if backoff.reset() {
                     tracing::info!("scheduled snapshots work again");
@@ -144,8 +147,8 @@ impl ScheduledSnapshots {
             feature.states.push(state);
         }
 
-        if let Some(why) = failure {
-            let cause = format!("{node}: the scheduled snapshot failed: {why}");
+        if let Some(error) = failure {
+            let cause = format!("{node}: the scheduled snapshot failed: {error}");
             let remedy = "free space or repair the directory, or set --snapshot-dir; svcnet keeps retrying";
             let problem = Problem::new(ProblemId::SnapshotFailed, ("Node", node), cause, remedy);
             feature.problems.push(problem);
@@ -191,7 +194,7 @@ impl Job {
             .create(&self.directory)
             .with_context(|| format!("create {}", self.directory.display()))?;
 
-        // One name for all drafts, so that crashes leave at most one.
+        // All temporary files have the same name, so that crashes leave at most one.
         let draft = self.directory.join(format!(".{}draft", self.prefix));
         svcnet_files::remove(&draft).with_context(|| format!("remove {}", draft.display()))?;
 
@@ -220,8 +223,8 @@ impl Job {
         Ok(())
     }
 
-    /// The times of this server's snapshots. Those in the future are neither counted nor deleted: either they
-    /// or the clock may be wrong.
+    /// The times of this server's snapshots. Snapshots dated in the future are neither counted nor deleted,
+    /// because either their time or the clock may be wrong.
     fn existing(&self, now: Timestamp) -> io::Result<BTreeSet<Timestamp>> {
         let mut times = BTreeSet::new();
         let entries = match fs::read_dir(&self.directory) {

@@ -51,7 +51,8 @@ async fn query(host: &Host) -> anyhow::Result<Vec<u8>> {
     Ok(bytes.into())
 }
 
-/// The objects of one cluster with the keys of another could not be restored.
+/// Checks that the kubeconfig belongs to this server. A backup with the objects of one cluster and the keys
+/// of another could not be restored.
 fn require_same_cluster(host: &Host) -> anyhow::Result<()> {
     let path = host.data_dir.join("pki/ca.crt");
     let authority = fs::read(&path).with_context(|| format!("read {}", path.display()))?;

@@ -15,16 +15,19 @@ use crate::range_overlaps::{Host, Ranges, overlaps};
 /// cluster. DHCP may add one long after startup.
 pub async fn gateways_stay_reachable(
     ranges: Ranges,
-    of: RangesOf,
+    source: RangesOf,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
-    match shutdown.run_until_cancelled(gateway_in(&ranges, of)).await {
-        Some(why) => Err(anyhow!(why)),
+    match shutdown
+        .run_until_cancelled(wait_for_gateway_conflict(&ranges, source))
+        .await
+    {
+        Some(message) => Err(anyhow!(message)),
         None => Ok(()),
     }
 }
 
-async fn gateway_in(ranges: &Ranges, of: RangesOf) -> String {
+async fn wait_for_gateway_conflict(ranges: &Ranges, source: RangesOf) -> String {
     let mut monitor = match Monitor::open(&[Group::Route]) {
         Ok(monitor) => monitor,
         Err(error) => {
@@ -34,9 +37,9 @@ async fn gateway_in(ranges: &Ranges, of: RangesOf) -> String {
     };
 
     // A gateway may have appeared since the ranges were checked.
-    let mut is_new = true;
+    let mut may_have_new_gateway = true;
     loop {
-        if is_new && let Ok(host) = Host::read(&[]) {
+        if may_have_new_gateway && let Ok(host) = Host::read(&[]) {
             let found = overlaps(ranges, &host);
             if let Some(conflict) = found
                 .conflicts
@@ -44,13 +47,13 @@ async fn gateway_in(ranges: &Ranges, of: RangesOf) -> String {
                 .find(|conflict| conflict.breaks_a_running_node())
             {
                 let flag = conflict.kind.flag();
-                let remedy = of.remedy(found.suggestion.as_deref());
+                let remedy = source.remedy(found.suggestion.as_deref());
                 return format!("--{flag}: {conflict}, which is now unreachable{remedy}");
             }
         }
 
         match monitor.next().await {
-            Ok(events) => is_new = events.iter().any(is_new_gateway),
+            Ok(events) => may_have_new_gateway = events.iter().any(is_new_gateway),
             Err(error) => {
                 tracing::warn!(%error, "stopped watching for new gateways");
                 return std::future::pending().await;
@@ -115,12 +118,13 @@ pub fn refused_ranges(ranges: &Ranges, start: NodeStart<'_>) -> Vec<(&'static st
         tracing::warn!("{route}");
     }
 
-    let of = match start.server {
+    let source = match start.server {
         Some(_) => RangesOf::OtherServer,
         None => RangesOf::ThisServer,
     };
-    let remedy = of.remedy(found.suggestion.as_deref());
-    let tolerated = start.has_run || start.server.is_some() && !start.has_overlay;
+    let remedy = source.remedy(found.suggestion.as_deref());
+    let is_agent_without_overlay = start.server.is_some() && !start.has_overlay;
+    let tolerated = start.has_run || is_agent_without_overlay;
 
     let mut refused = Vec::new();
     let last = found.conflicts.len().saturating_sub(1);
@@ -155,16 +159,16 @@ pub fn api_address(ranges: &Ranges, ips: NodeIps, has_run: bool) -> Result<IpAdd
 
     let needed = if is_v6 { "IPv6" } else { "IPv4" };
     let own = if is_v6 { "IPv4" } else { "IPv6" };
-    let why = format!(
+    let message = format!(
         "pods reach the API at an {needed} address of {services}, but this server has only {first}. Add an {needed} address to \
          --node-ip, or put an {own} range first here"
     );
 
     if !has_run {
-        return Err(why);
+        return Err(message);
     }
 
-    tracing::warn!("--service-cluster-ip-range: {why}");
+    tracing::warn!("--service-cluster-ip-range: {message}");
     Ok(first)
 }
 
@@ -250,13 +254,14 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime
                 .unwrap()
-                .block_on(gateway_in(&ranges, RangesOf::OtherServer))
+                .block_on(wait_for_gateway_conflict(&ranges, RangesOf::OtherServer))
         };
-        let why = netns.run(work).unwrap();
+        let message = netns.run(work).unwrap();
         assert!(
-            why.starts_with("--service-cluster-ip-range: 10.96.0.0/12 contains 10.100.0.1")
-                && why.contains("could join a cluster whose server runs with --service-cluster-ip-range "),
-            "{why}"
+            message.starts_with("--service-cluster-ip-range: 10.96.0.0/12 contains 10.100.0.1")
+                && message
+                    .contains("could join a cluster whose server runs with --service-cluster-ip-range "),
+            "{message}"
         );
     }
 }

@@ -5,7 +5,8 @@ use svcnet_runtime::feature::Feature;
 
 use crate::finding::{Finding, Verdict};
 
-/// The cluster runs without any of them, so no problem fails the check.
+/// Reports the state of each feature. Problems never fail the check, because the cluster works without these
+/// features.
 pub fn features(status: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, feature) in Feature::all(status) {

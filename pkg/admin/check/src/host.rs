@@ -20,7 +20,7 @@ use crate::range_overlaps::{Host, Ranges, overlaps};
 
 pub(crate) fn directories() -> [Finding; 2] {
     let state = match full_disk(Path::new(DEFAULT_DATA_DIR)) {
-        Some(why) => Finding::new("state", Verdict::Missing, why),
+        Some(reason) => Finding::new("state", Verdict::Missing, reason),
         None => directory("state", DEFAULT_DATA_DIR),
     };
     [state, directory("sockets", DEFAULT_RUN_DIR)]
@@ -51,7 +51,7 @@ pub fn full_disk(dir: &Path) -> Option<String> {
 
 /// Checks ports and conflicting software. If svcnet is running and its probes pass, none of these findings is
 /// fatal.
-pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, passes: bool) -> Vec<Finding> {
+pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, probes_pass: bool) -> Vec<Finding> {
     let mut findings = vec![api_port()];
     findings.extend(overlay_ports);
 
@@ -61,7 +61,7 @@ pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, passes: 
             findings.push(Finding::fine(what, "no firewall or container network interferes"));
         }
         Ok(found) => findings.extend(found.into_iter().map(|leftover| {
-            let verdict = if leftover.breaks && !passes {
+            let verdict = if leftover.breaks && !probes_pass {
                 Verdict::Missing
             } else {
                 Verdict::Optional
@@ -116,11 +116,13 @@ pub fn ranges(ranges: &Ranges) -> Vec<Finding> {
 fn api_port() -> Finding {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, API_PORT));
     let what = format!("TCP port {API_PORT}");
-    match (TcpListener::bind(address), others(address, "tcp")) {
+    match (TcpListener::bind(address), other_listeners(address, "tcp")) {
         (Ok(_), _) => Finding::fine(what, "for a server"),
-        (Err(_), Some(others)) if others.is_empty() => Finding::fine(what, "used by a svcnet server"),
-        (Err(error), others) => {
-            let by = held_by(&others.unwrap_or_default());
+        (Err(_), Some(other_listeners)) if other_listeners.is_empty() => {
+            Finding::fine(what, "used by a svcnet server")
+        }
+        (Err(error), other_listeners) => {
+            let by = held_by(&other_listeners.unwrap_or_default());
             let detail = format!("{error}{by}; a server can use another port (--secure-port)");
             Finding::new(what, Verdict::Optional, detail)
         }
@@ -148,10 +150,37 @@ pub(crate) fn vxlan_port(port: u16) -> Finding {
         return Finding::fine(what, format!("shared with the interface {}", other.name));
     }
 
-    let by = held_by(&others(address, "udp").unwrap_or_default());
+    let by = held_by(&other_listeners(address, "udp").unwrap_or_default());
     let detail = format!("{error}{by}; stop that program, or choose another --vxlan-port on all nodes");
     Finding::new(what, Verdict::Missing, detail)
 }
+
+/// An interface that uses one of the WireGuard ports.
+struct WireguardChannel {
+    link: &'static str,
+    purpose: &'static str,
+    /// The verdict if another program holds the port.
+    if_taken: Verdict,
+}
+
+/// The interfaces, in the order of their ports.
+const WIREGUARD_CHANNELS: [WireguardChannel; 3] = [
+    WireguardChannel {
+        link: WIREGUARD_NAME,
+        purpose: "for WireGuard",
+        if_taken: Verdict::Missing,
+    },
+    WireguardChannel {
+        link: RELAYED_NAME,
+        purpose: "for relayed WireGuard paths, except on servers",
+        if_taken: Verdict::Optional,
+    },
+    WireguardChannel {
+        link: VPN_NAME,
+        purpose: "for svcnet vpn",
+        if_taken: Verdict::Optional,
+    },
+];
 
 /// Checks `--wireguard-port` and the next two ports.
 pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
@@ -162,18 +191,10 @@ pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
         .map(|link| link.name.as_str())
         .filter(|name| !WIREGUARD_LINKS.contains(name))
         .collect();
-    let channels = [
-        (WIREGUARD_NAME, "for WireGuard", Verdict::Missing),
-        (
-            RELAYED_NAME,
-            "for relayed WireGuard paths, except on servers",
-            Verdict::Optional,
-        ),
-        (VPN_NAME, "for svcnet vpn", Verdict::Optional),
-    ];
 
     let mut findings = Vec::new();
-    for (port, (own, purpose, verdict)) in (first..=u16::MAX).zip(channels) {
+    for (port, channel) in (first..=u16::MAX).zip(WIREGUARD_CHANNELS) {
+        let purpose = channel.purpose;
         let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         let what = format!("UDP port {port}");
         let Err(error) = UdpSocket::bind(address) else {
@@ -182,11 +203,11 @@ pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
         };
 
         // The sockets of the kernel's WireGuard belong to no process.
-        let processes = others(address, "udp").unwrap_or_default();
-        if processes.is_empty() && links.iter().any(|link| link.name == own) {
+        let processes = other_listeners(address, "udp").unwrap_or_default();
+        if processes.is_empty() && links.iter().any(|link| link.name == channel.link) {
             findings.push(Finding::fine(
                 what,
-                format!("used by the overlay's interface {own}"),
+                format!("used by the overlay's interface {}", channel.link),
             ));
             continue;
         }
@@ -198,13 +219,13 @@ pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
         };
         let detail =
             format!("{error}{by}; needed {purpose}: free the port, or choose another --wireguard-port");
-        findings.push(Finding::new(what, verdict, detail));
+        findings.push(Finding::new(what, channel.if_taken, detail));
     }
     findings
 }
 
 /// Lists the processes on a port, excluding svcnet's own. Returns `None` if no process is known to hold it.
-fn others(address: SocketAddr, protocol: &str) -> Option<Vec<ListeningProcess>> {
+fn other_listeners(address: SocketAddr, protocol: &str) -> Option<Vec<ListeningProcess>> {
     let mut found = listening_processes(address);
     found.retain(|holder| holder.protocol == protocol);
     if found.is_empty() {

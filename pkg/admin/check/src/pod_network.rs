@@ -31,12 +31,12 @@ pub fn pod_network(status: &Status) -> Vec<Finding> {
     let Some(overlay) = reported::<OverlayStatus>(status, "overlay") else {
         return findings;
     };
-    for (node, why) in overlay.unreachable {
-        let detail = format!("no route to pods of {node}: {why}");
+    for (node, reason) in overlay.unreachable {
+        let detail = format!("no route to pods of {node}: {reason}");
         findings.push(Finding::new(WHAT, Verdict::Optional, detail));
     }
-    if let Some(why) = overlay.lacks_wireguard {
-        findings.push(Finding::new(WHAT, Verdict::Optional, why));
+    if let Some(reason) = overlay.lacks_wireguard {
+        findings.push(Finding::new(WHAT, Verdict::Optional, reason));
     }
     if let Some(wireguard) = &overlay.wireguard {
         findings.extend(paths(wireguard));

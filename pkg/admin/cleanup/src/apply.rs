@@ -12,7 +12,7 @@ use crate::{data_directory, kubelet};
 
 /// Executes the plan, and reports the result of each operation.
 ///
-/// It continues after most failures, but never removes what a repetition needs: if pods remain, it fails
+/// It continues after most failures, but never removes anything that a retry needs: if pods remain, it fails
 /// before it touches their network, and after any other failure it keeps the persistent state.
 pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::open()?;
@@ -36,7 +36,9 @@ pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)
              runtime, and repeat this command"
         );
         // A failure in one data directory is no reason to keep the next one.
-        has_failed |= !is_ok && !matches!(operation, Operation::Directory(_));
+        if !is_ok && !matches!(operation, Operation::Directory(_)) {
+            has_failed = true;
+        }
     }
 
     Ok(())
@@ -54,9 +56,15 @@ fn removes_state(operation: &Operation) -> bool {
 pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<()> {
     match operation {
         Operation::Kubelet(operation) => kubelet::execute(operation)?,
-        Operation::Ipvs => _ = ipvs::cleanup()?,
-        Operation::Uplinks => _ = uplinks::cleanup()?,
-        Operation::SharedChain(table, chain) => _ = Socket::open()?.remove_guest(table, chain)?,
+        Operation::Ipvs => {
+            ipvs::cleanup()?;
+        }
+        Operation::Uplinks => {
+            uplinks::cleanup()?;
+        }
+        Operation::SharedChain(table, chain) => {
+            Socket::open()?.remove_guest(table, chain)?;
+        }
         Operation::Table(table) => {
             let mut batch = Batch::new();
             batch.remove_table(table);

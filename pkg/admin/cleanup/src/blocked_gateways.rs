@@ -35,17 +35,17 @@ pub(crate) fn plan_gateway_repair() -> anyhow::Result<Plan> {
     let mut routes = rtnl.routes(filter)?;
 
     // The host's own route to a gateway may be more specific than svcnet's.
-    let mut taken: Vec<(IpAddr, u32)> = Vec::new();
+    let mut gateway_links: Vec<(IpAddr, u32)> = Vec::new();
     for (address, role) in &host.needed {
         if matches!(role, AddressRole::Gateway(_))
             && let Some(route) = rtnl.route_to(*address)?
         {
-            taken.push((*address, route.link));
+            gateway_links.push((*address, route.link));
         }
     }
 
     routes.retain(|route| {
-        taken
+        gateway_links
             .iter()
             .any(|(gateway, link)| route.link == *link && route.destination.contains(gateway))
     });

@@ -31,7 +31,7 @@ const NAMES: [&str; 14] = [
     "wireguard",
     volumes::RECORD_FILE,
 ];
-/// What `svcnet restore` leaves. These are removed only from a directory that svcnet has run in.
+/// The files that `svcnet restore` leaves. They are removed only from a directory that svcnet has run in.
 const RESTORE_NAMES: [&str; 3] = [".svcnet-restore", "restored", "restored.snapshot"];
 /// Folders that users fill, or that other programs have too.
 const COMMON_FOLDERS: [&str; 4] = ["images", "kubelet", "manifests", "releases"];
@@ -42,7 +42,7 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// The backups that `svcnet store restore`, `new-ca` and `svcnet upgrade` make.
 const PREFIXES: [&str; 3] = ["store.before-", "pki.before-", "before-upgrade-"];
 /// The suffix of files that `svcnet restore` has replaced.
-const ASIDE_SUFFIX: &str = ".before-restore";
+const REPLACED_SUFFIX: &str = ".before-restore";
 /// The root of svcnet's containerd, which must run during the cleanup. `svcnet uninstall` removes it afterwards.
 const CONTAINERD: &str = "containerd";
 
@@ -51,7 +51,7 @@ const CONTAINERD: &str = "containerd";
 enum Ownership {
     /// Nothing shows that svcnet has run there.
     Unknown,
-    /// It has, or had, other files too.
+    /// The directory contains other files too, or did so in the past.
     Shared,
     Dedicated,
 }
@@ -94,17 +94,17 @@ pub(crate) fn was_unshared(dir: &Path) -> bool {
     stored.get(UNSHARED_KEY).is_some_and(|value| value == true)
 }
 
-/// Whether a directory that svcnet starts to use has nothing that could be a user's.
+/// Whether a directory that svcnet starts to use contains no files that could belong to a user.
 pub(crate) fn is_unshared(dir: &Path) -> bool {
     names_in(dir).is_ok_and(|names| names.iter().all(|name| is_ours(name) || is_neutral(name)))
 }
 
-/// What to delete, in order. The directory itself is last, if nothing remains in it.
+/// The paths to delete, in order. The directory itself is last, if nothing remains in it.
 fn removals(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    removals_around(dir, &mounts::points()?)
+    removals_excluding_mounts(dir, &mounts::points()?)
 }
 
-fn removals_around(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
+fn removals_excluding_mounts(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
     let resolved = dir.canonicalize()?;
     let names = names_in(dir)?;
     let ownership = ownership(dir, &names);
@@ -130,7 +130,7 @@ fn removals_around(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Result<Vec<P
         }
     }
 
-    // Last, because a cleanup that is repeated after an interruption needs it.
+    // The record is deleted last, because a retry after an interruption needs it.
     if names.iter().any(|name| name == RECORD_FILE) {
         entries.push(dir.join(RECORD_FILE));
     }
@@ -160,7 +160,7 @@ fn ownership(dir: &Path, names: &[String]) -> Ownership {
 }
 
 fn is_removable(dir: &Path, name: &str, ownership: Ownership) -> bool {
-    // The volumes in an unreadable record have not been deleted, and it is the only hint at them.
+    // Keep an unreadable record: its volumes were not deleted, and nothing else lists them.
     if name == volumes::RECORD_FILE {
         return volumes::Record::read(dir).is_ok();
     }
@@ -190,10 +190,10 @@ fn is_ours(name: &str) -> bool {
 }
 
 fn is_common(name: &str) -> bool {
-    COMMON_FOLDERS.contains(&name) || name == SNAPSHOTS || name.ends_with(ASIDE_SUFFIX)
+    COMMON_FOLDERS.contains(&name) || name == SNAPSHOTS || name.ends_with(REPLACED_SUFFIX)
 }
 
-/// Whether an entry is no sign of another use of the directory.
+/// Whether an entry says nothing about other programs using the directory.
 fn is_neutral(name: &str) -> bool {
     [CONTAINERD, LOST_AND_FOUND, RECORD_FILE].contains(&name)
 }
@@ -219,7 +219,7 @@ fn snapshots_of(node: Option<&str>, folder: &Path) -> std::io::Result<Vec<PathBu
     Ok(paths)
 }
 
-/// False for a symbolic link.
+/// Whether the path is a directory. Symbolic links are not followed.
 fn is_directory(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
 }
@@ -293,7 +293,8 @@ mod tests {
         put(&root.path().join("outside/a"));
         std::os::unix::fs::symlink("../outside", dir.join(SNAPSHOTS)).unwrap();
 
-        let planned = removals_around(&dir, &[dir.join("images/nas"), dir.join("releases")]).unwrap();
+        let planned =
+            removals_excluding_mounts(&dir, &[dir.join("images/nas"), dir.join("releases")]).unwrap();
         assert!(planned.contains(&dir.join("store")));
         for kept in [dir.join("images"), dir.join("releases"), dir.clone()] {
             assert!(!planned.contains(&kept), "{kept:?}");

@@ -24,20 +24,20 @@ use crate::replaced_programs::{self, Program};
 use crate::volumes::{self, Parent};
 use crate::{mounts, readable_entries};
 
-const GROUPS: &str = "/sys/fs/cgroup";
+const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// The parent cgroup of all pods, with and without systemd.
-const PODS_GROUPS: [&str; 2] = ["kubepods.slice", "kubepods"];
+const POD_CGROUPS: [&str; 2] = ["kubepods.slice", "kubepods"];
 const LOGS: [&str; 2] = ["/var/log/pods", "/var/log/containers"];
 /// A kubelet with `shutdownGracePeriod` writes this file.
 const LOGIND_SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
 /// containerd creates this directory for the network namespaces of pods.
 const NAMESPACES: &str = "/run/netns";
 /// How long a cgroup may stay busy after its processes were killed.
-const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
+const CGROUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status of `systemctl stop` for a unit that does not exist.
 const UNIT_NOT_LOADED: i32 = 5;
-const GROUP_POLL: Duration = Duration::from_millis(50);
-/// How many pods an operation names.
+const CGROUP_POLL: Duration = Duration::from_millis(50);
+/// The maximum number of pods that an operation's description lists.
 const PODS_SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,8 +97,27 @@ impl fmt::Display for Operation {
 pub(crate) struct Kubelet {
     pub(crate) files: Files,
     data_dir: PathBuf,
-    configuration: Value,
+    configuration: Configuration,
     record: Option<KubeletRecord>,
+}
+
+/// The fields of a KubeletConfiguration that a cleanup needs.
+struct Configuration {
+    runtime_endpoint: String,
+    cgroup_root: String,
+    /// Whether graceful node shutdown is enabled.
+    delays_shutdown: bool,
+}
+
+impl Configuration {
+    fn parse(fields: &Value) -> Self {
+        Self {
+            runtime_endpoint: fields.text("containerRuntimeEndpoint").to_string(),
+            cgroup_root: fields.text("cgroupRoot").to_string(),
+            delays_shutdown: fields.has("shutdownGracePeriod")
+                || fields.has("shutdownGracePeriodByPodPriority"),
+        }
+    }
 }
 
 impl Kubelet {
@@ -117,7 +136,7 @@ impl Kubelet {
                 found.push(Self {
                     files,
                     data_dir: data_dir.clone(),
-                    configuration,
+                    configuration: Configuration::parse(&configuration),
                     record,
                 });
             }
@@ -128,7 +147,7 @@ impl Kubelet {
 
     /// Returns the kubelet's pods and their runtime, or `None` if the runtime is not running.
     pub(crate) fn pods(&self) -> anyhow::Result<Option<(Runtime, Vec<Pod>)>> {
-        let endpoint = self.configuration.text("containerRuntimeEndpoint");
+        let endpoint = &self.configuration.runtime_endpoint;
         let runtime = Runtime::new(endpoint.trim_start_matches("unix://"));
 
         match block_on(container_runtime::pods(&runtime))? {
@@ -142,18 +161,18 @@ impl Kubelet {
     }
 
     /// The control groups of pods, in each hierarchy.
-    fn groups(&self) -> Vec<PathBuf> {
-        let root = self.configuration.text("cgroupRoot").trim_matches('/');
+    fn cgroups(&self) -> Vec<PathBuf> {
+        let root = self.configuration.cgroup_root.trim_matches('/');
 
         // Some cgroup v1 hierarchies have two names.
-        let hierarchies = readable_entries(Path::new(GROUPS))
+        let hierarchies = readable_entries(Path::new(CGROUP_MOUNT))
             .map(|entry| entry.path())
             .filter(|path| path.is_dir() && !path.is_symlink());
 
-        iter::once(PathBuf::from(GROUPS))
+        iter::once(PathBuf::from(CGROUP_MOUNT))
             .chain(hierarchies)
-            .flat_map(|hierarchy| PODS_GROUPS.map(|name| hierarchy.join(root).join(name)))
-            .filter(|group| group.exists())
+            .flat_map(|hierarchy| POD_CGROUPS.map(|name| hierarchy.join(root).join(name)))
+            .filter(|cgroup| cgroup.exists())
             .collect()
     }
 }
@@ -180,8 +199,8 @@ pub(crate) fn plan(record: &HostRecord) -> anyhow::Result<Vec<Operation>> {
         operations.extend(mounts.into_iter().map(Operation::Mount));
     }
 
-    let groups: BTreeSet<PathBuf> = kubelets.iter().flat_map(Kubelet::groups).collect();
-    operations.extend(groups.into_iter().map(Operation::ControlGroup));
+    let cgroups: BTreeSet<PathBuf> = kubelets.iter().flat_map(Kubelet::cgroups).collect();
+    operations.extend(cgroups.into_iter().map(Operation::ControlGroup));
     Ok(operations)
 }
 
@@ -232,10 +251,9 @@ pub(crate) fn data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
         return operations;
     }
 
-    let delays_shutdown = kubelets.iter().any(|kubelet| {
-        kubelet.configuration.has("shutdownGracePeriod")
-            || kubelet.configuration.has("shutdownGracePeriodByPodPriority")
-    });
+    let delays_shutdown = kubelets
+        .iter()
+        .any(|kubelet| kubelet.configuration.delays_shutdown);
     if delays_shutdown && Path::new(LOGIND_SETTINGS).exists() {
         operations.push(Operation::File(LOGIND_SETTINGS.into()));
     }
@@ -269,7 +287,7 @@ pub(crate) fn execute(operation: &Operation) -> anyhow::Result<()> {
     match operation {
         Operation::Pods(runtime, pods, plugin) => block_on(pods::remove(runtime, pods, plugin))?,
         Operation::Mount(path) => Ok(mounts::unmount(path)?),
-        Operation::ControlGroup(path) => remove_group(path),
+        Operation::ControlGroup(path) => remove_cgroup(path),
         Operation::Chains(operation) => replaced_programs::execute(operation),
         Operation::UnusedTable(table) => remove_if_unused(table),
         Operation::UnusedChain(table, chain) => remove_chain_if_unused(table, chain),
@@ -331,42 +349,42 @@ fn remove_chain_if_unused(table: &Table, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn remove_group(group: &Path) -> anyhow::Result<()> {
-    if group.ends_with(PODS_GROUPS[0]) && Path::new("/run/systemd/system").exists() {
+fn remove_cgroup(cgroup: &Path) -> anyhow::Result<()> {
+    if cgroup.ends_with(POD_CGROUPS[0]) && Path::new("/run/systemd/system").exists() {
         // systemd would keep its unit for a group that disappears, and create no new group for the next
         // kubelet.
         let stopped = Command::new("systemctl")
-            .args(["stop", PODS_GROUPS[0]])
+            .args(["stop", POD_CGROUPS[0]])
             .output()
             .context("run systemctl")?;
 
         // With cgroup v1, the unit is gone after the first of the hierarchies.
         if !stopped.status.success() && stopped.status.code() != Some(UNIT_NOT_LOADED) {
             let reason = String::from_utf8_lossy(&stopped.stderr);
-            bail!("`systemctl stop {}` failed: {}", PODS_GROUPS[0], reason.trim());
+            bail!("`systemctl stop {}` failed: {}", POD_CGROUPS[0], reason.trim());
         }
     }
 
     // systemd removes some of the groups concurrently.
-    let deadline = Instant::now() + GROUP_TIMEOUT;
+    let deadline = Instant::now() + CGROUP_TIMEOUT;
     loop {
-        match remove_groups(group) {
-            Err(_) if !group.exists() => return Ok(()),
-            Err(_) if Instant::now() < deadline => thread::sleep(GROUP_POLL),
+        match remove_cgroup_tree(cgroup) {
+            Err(_) if !cgroup.exists() => return Ok(()),
+            Err(_) if Instant::now() < deadline => thread::sleep(CGROUP_POLL),
             result => return Ok(result?),
         }
     }
 }
 
 /// Removes a cgroup recursively. The kernel removes a cgroup with its files, but only if it has no children.
-fn remove_groups(group: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(group)? {
+fn remove_cgroup_tree(cgroup: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(cgroup)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            remove_groups(&entry.path())?;
+            remove_cgroup_tree(&entry.path())?;
         }
     }
-    fs::remove_dir(group)
+    fs::remove_dir(cgroup)
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ impl KubeletRecord {
     }
 }
 
-/// Records what `svcnet cleanup` needs to undo the changes of a kubelet that is about to start. Its
+/// Records the state that `svcnet cleanup` needs to undo the changes of a kubelet that is about to start. Its
 /// configuration must be written already. A failure only makes the cleanup incomplete, so it is a warning.
 pub fn record_kubelet(data_dir: &Path, run_dir: &Path) {
     for result in [record_parameters(run_dir), write_record(data_dir)] {

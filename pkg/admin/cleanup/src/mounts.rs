@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use svcnet_files::mountinfo::{self, Mount};
 
-/// Whether a mount shows the directory that it covers.
+/// Whether a mount is a bind mount of its mount point onto itself.
 fn is_bound_to_itself(mount: &Mount, parent: &Mount) -> bool {
     let covered = mount.point.strip_prefix(&parent.point);
     mount.device == parent.device && covered.is_ok_and(|covered| parent.root.join(covered) == mount.root)
@@ -38,7 +38,7 @@ pub(crate) fn points() -> io::Result<Vec<PathBuf>> {
     Ok(mountinfo::read()?.into_iter().map(|mount| mount.point).collect())
 }
 
-/// Whether a directory is or contains a mount point. Unknown counts as yes.
+/// Whether a directory is or contains a mount point. Returns true if the mounts cannot be read.
 pub(crate) fn has_mounts(path: &Path) -> bool {
     let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
     let Ok(points) = points() else {
@@ -48,7 +48,8 @@ pub(crate) fn has_mounts(path: &Path) -> bool {
     points.iter().any(|point| point.starts_with(&resolved))
 }
 
-/// Succeeds if the mount is gone, as it is after the removal of a peer that it was propagated from.
+/// Unmounts a path. Succeeds if the mount is already gone, for example because the removal of a peer mount has
+/// propagated.
 pub(crate) fn unmount(path: &Path) -> io::Result<()> {
     match umount2(path, MntFlags::UMOUNT_NOFOLLOW) {
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),

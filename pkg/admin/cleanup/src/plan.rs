@@ -206,11 +206,11 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     let mut operations = Vec::new();
     let record = &scope.record;
 
-    // Pods first: the plugin that frees their addresses is among the files.
+    // Stop the pods first: releasing their addresses needs the CNI plugin, which is deleted with the files.
     let pods = kubelet::plan(record)?;
     operations.extend(pods.into_iter().map(Operation::Kubelet));
 
-    // Restore parameters before deleting tables: one parameter exposes what a rule protects.
+    // Restore parameters before deleting tables: one of them exposes traffic that only a rule blocks.
     let records: Vec<Sysctls> = record.run_dirs.iter().flat_map(|dir| Sysctls::all(dir)).collect();
     let bridges = other_bridges(&mut Rtnl::open()?)?;
     operations.extend(records.iter().flat_map(|record| restore(record, &bridges)));
@@ -222,7 +222,7 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
         operations.push(Operation::Uplinks);
     }
 
-    // Shared chains before tables: they accept packets that one of the tables filters.
+    // Delete shared chains before tables: they accept packets that one of the tables filters.
     operations.extend(shared_chains()?);
     let rules = kubelet::rules(&record.data_dirs)?;
     operations.extend(rules.into_iter().map(Operation::Kubelet));
@@ -341,7 +341,8 @@ pub(crate) fn restore(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
 
 /// Whether the parameter turns on forwarding, for all links or for one.
 fn forwards_ipv4(name: &str) -> bool {
-    name == "net/ipv4/ip_forward" || name.starts_with("net/ipv4/conf/") && name.ends_with("/forwarding")
+    let is_per_link = name.starts_with("net/ipv4/conf/") && name.ends_with("/forwarding");
+    name == "net/ipv4/ip_forward" || is_per_link
 }
 
 /// Plans the removal of recorded parameters, sockets, cached Secrets, and CNI files.

@@ -16,7 +16,7 @@ use svcnet_host_kubelet::container_runtime::{self, Pod};
 use crate::host_record::HostRecord;
 
 /// How many attempts in a row may remove no pod. A runtime needs a moment to load a new CNI configuration.
-const FUTILE_ATTEMPTS_MAX: u32 = 4;
+const STALLED_ATTEMPTS_MAX: u32 = 4;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The CNI files that the runtime needs.
@@ -73,13 +73,13 @@ fn existing_or_all(dirs: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
 /// Removes the pods, and retries as long as that makes progress: on a small host, some of a hundred concurrent
 /// calls time out.
 pub(crate) async fn remove(runtime: &Runtime, pods: &[Pod], plugin: &Plugin) -> anyhow::Result<()> {
-    // The plugin that is installed may work, for example on a full disk.
+    // Continue if this fails, for example on a full disk: the plugin that is already installed may work.
     let installed = plugin.install();
 
-    let mut left = pods.to_vec();
-    let mut futile_attempts = 0;
+    let mut remaining = pods.to_vec();
+    let mut stalled_attempts = 0;
     loop {
-        let Err(error) = container_runtime::end(runtime, &left).await else {
+        let Err(error) = container_runtime::end(runtime, &remaining).await else {
             return Ok(());
         };
 
@@ -90,18 +90,19 @@ pub(crate) async fn remove(runtime: &Runtime, pods: &[Pod], plugin: &Plugin) -> 
             return Ok(());
         }
 
-        futile_attempts = if listed.len() < left.len() {
+        stalled_attempts = if listed.len() < remaining.len() {
             0
         } else {
-            futile_attempts + 1
+            stalled_attempts + 1
         };
-        if futile_attempts == FUTILE_ATTEMPTS_MAX {
+        if stalled_attempts == STALLED_ATTEMPTS_MAX {
             return installed.and(Err(error));
         }
 
-        // After a power cut, these keep the runtime from calling the plugin. The next attempt reports a failure.
+        // After a power failure, damaged cache files keep the runtime from calling the plugin. If they cannot be
+        // removed, the next attempt reports the failure.
         _ = cni_cache::remove_damaged(Path::new(cni_cache::DIRECTORY));
-        left = listed;
+        remaining = listed;
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -265,7 +265,9 @@ pub fn execute(operation: &Operation) -> anyhow::Result<()> {
             batch.remove_table(table);
             Socket::open()?.commit(batch)?;
         }
-        Operation::Ipvs => _ = ipvs::cleanup()?,
+        Operation::Ipvs => {
+            ipvs::cleanup()?;
+        }
         Operation::Link { index, .. } => Rtnl::open()?.delete_link(*index)?,
     }
     Ok(())

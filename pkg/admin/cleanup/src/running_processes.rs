@@ -14,7 +14,7 @@ use std::time::SystemTime;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use svcnet_sort::CompactSort as _;
 
-/// The kernel lists abstract names with `@` in front.
+/// The prefix of the sockets' abstract names. The kernel lists such names with `@` in front.
 const PREFIX: &str = "svcnet/process/";
 const SOCKETS: &str = "/proc/self/net/unix";
 
@@ -28,7 +28,7 @@ pub fn announce() -> io::Result<()> {
     let listener = tokio::net::UnixListener::from_std(listener)?;
 
     tokio::spawn(async move {
-        // Clients only ask the kernel for the peer's credentials.
+        // Close each connection at once: clients only query the kernel for the peer's credentials.
         while listener.accept().await.is_ok() {}
     });
     Ok(())
@@ -108,9 +108,19 @@ fn listener_of(stream: &UnixStream) -> Option<RunningProcess> {
     })
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FileId {
+    device: u64,
+    inode: u64,
+}
+
 /// Identifies a namespace by its file in /proc, or by a file that it is bound to.
-pub(crate) fn file_id(path: &Path) -> Option<(u64, u64)> {
-    std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
+pub(crate) fn file_id(path: &Path) -> Option<FileId> {
+    let metadata = std::fs::metadata(path).ok()?;
+    Some(FileId {
+        device: metadata.dev(),
+        inode: metadata.ino(),
+    })
 }
 
 #[cfg(test)]

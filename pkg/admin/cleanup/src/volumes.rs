@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use svcnet_model::wellknown::CLAIMS_DIR;
 use svcnet_node::volumes::{Origin, Record, location};
 
-/// What to do with a parent directory after its volumes are gone.
+/// The action for a parent directory after its volumes are deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Parent {

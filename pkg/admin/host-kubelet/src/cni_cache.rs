@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use serde::de::IgnoredAny;
 
-/// Fixed in libcni.
+/// The cache directory, which is hard-coded in libcni.
 pub const DIRECTORY: &str = "/var/lib/cni/results";
 /// Files are named NETWORK-CONTAINER-INTERFACE. containerd adds the second network to each pod.
 const PREFIXES: [&str; 2] = ["svcnet-", "cni-loopback-"];

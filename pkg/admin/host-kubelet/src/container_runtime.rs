@@ -150,7 +150,7 @@ impl CgroupDriver {
     }
 }
 
-/// What a container runtime reports about itself.
+/// The properties that a container runtime reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuntimeInfo {
     /// The runtime's name, such as `containerd`.

@@ -83,14 +83,16 @@ fn pretty_json(value: &Value) -> Vec<u8> {
 
 /// Whether svcnet has configured the kubelet with this process id, in any directory.
 pub(crate) fn is_own_kubelet(pid: u32) -> bool {
-    let end = format!("/{DIRECTORY}/{CONFIGURATION}");
-    has_argument(pid, |word| word.starts_with("--config=") && word.ends_with(&end))
+    let suffix = format!("/{DIRECTORY}/{CONFIGURATION}");
+    has_argument(pid, |word| {
+        word.starts_with("--config=") && word.ends_with(&suffix)
+    })
 }
 
-fn has_argument(pid: u32, fits: impl Fn(&str) -> bool) -> bool {
+fn has_argument(pid: u32, matches: impl Fn(&str) -> bool) -> bool {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.split(|byte| *byte == 0)
-        .any(|word| std::str::from_utf8(word).is_ok_and(&fits))
+        .any(|word| std::str::from_utf8(word).is_ok_and(&matches))
 }
 
 /// Reads the user's KubeletConfiguration fields. A missing file counts as empty.

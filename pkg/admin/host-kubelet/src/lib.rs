@@ -3,11 +3,11 @@
 //!
 //! | module | what |
 //! |---|---|
-//! | [`container_runtime`] | what containerd or CRI-O reports about itself; terminates the kubelet's pods |
+//! | [`container_runtime`] | queries containerd or CRI-O, and terminates the kubelet's pods |
 //! | [`settings`] | the kubelet's configuration, kubeconfig and flags: pure |
 //! | [`credentials`] | gives the kubelet the agent's certificate |
 //! | [`files`] | the directory with these files, and the user's own settings |
-//! | [`requirements`] | what a host lacks for a kubelet |
+//! | [`requirements`] | checks the host's prerequisites for a kubelet |
 //! | [`host_programs`] | finds the programs and the runtime's socket |
 //! | [`containerd`] | configures svcnet's own containerd, and reads the settings of another one |
 //! | [`cni_cache`] | repairs the runtime's CNI results after a power failure |
@@ -36,7 +36,7 @@ mod toml;
 pub use files::Files;
 pub use settings::Settings;
 
-/// Where kubelets keep the volumes of pods.
+/// The directory in which kubelets keep the volumes of pods.
 pub const ROOT_DIR: &str = "/var/lib/kubelet";
 /// The port of kubelets, which `kubectl exec` and `logs` use.
 pub(crate) const PORT: u16 = 10250;

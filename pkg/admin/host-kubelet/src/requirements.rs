@@ -34,7 +34,7 @@ const CA_BUNDLES: [&str; 5] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// What a kubelet needs on this host.
+/// The inputs for checking a kubelet's prerequisites on this host.
 #[derive(Debug, Clone)]
 pub struct Requirements<'a> {
     /// The kubelet binary, if the user specified it.
@@ -80,14 +80,17 @@ impl Requirements<'_> {
         (found, findings)
     }
 
-    /// Checks all except what `svcnet install` provides. Also returns the socket that the kubelet will use.
+    /// Checks everything except the programs that `svcnet install` provides. Also returns the socket that the
+    /// kubelet will use.
     pub async fn check_before_install(&self) -> (Option<PathBuf>, Vec<Finding>) {
         let mut findings = Vec::new();
         let mut socket = host_programs::cri_socket(self.runtime);
         match host_programs::lacking(self.program, self.runtime).await {
             Ok(lacking) if lacking.contains(&Component::Containerd) => socket = Some(SOCKET.into()),
             Ok(_) if socket.as_deref() == Some(Path::new(SOCKET)) => {}
-            Ok(_) => _ = self.container_runtime(&mut findings).await,
+            Ok(_) => {
+                self.container_runtime(&mut findings).await;
+            }
             Err(error) => findings.push(missing("programs", format!("{error:#}"))),
         }
 
@@ -131,7 +134,7 @@ impl Requirements<'_> {
         let about = match container_runtime::about(&Runtime::new(&socket)).await {
             Ok(about) => about,
             Err(error) => {
-                findings.push(missing(RUNTIME, runtime_fault(&socket, &error)));
+                findings.push(missing(RUNTIME, describe_runtime_error(&socket, &error)));
                 return None;
             }
         };
@@ -150,10 +153,10 @@ impl Requirements<'_> {
         Some((socket, about))
     }
 
-    /// Checks what does not depend on the kubelet's and the runtime's programs.
+    /// Checks the requirements that do not depend on the kubelet's and the runtime's programs.
     fn host(&self) -> Vec<Finding> {
         let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
-        let mut findings = vec![self.swap(&swaps), memory_groups(), Self::other_kubelet()];
+        let mut findings = vec![self.swap(&swaps), memory_cgroup(), Self::other_kubelet()];
         findings.extend(self.violations(|kind| matches!(kind, Kind::WrongType { .. })));
 
         // These are the only programs that the kubelet cannot do without. systemd depends on them too.
@@ -231,7 +234,7 @@ fn has_swap(text: &str) -> bool {
 }
 
 /// Checks for the memory cgroup controller, which the Raspberry Pi kernel disables by default.
-fn memory_groups() -> Finding {
+fn memory_cgroup() -> Finding {
     const WHAT: &str = "memory control groups";
     let controllers = fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").unwrap_or_default();
     if controllers.split_whitespace().any(|name| name == "memory")
@@ -245,7 +248,7 @@ fn memory_groups() -> Finding {
     missing(WHAT, detail.to_string())
 }
 
-fn runtime_fault(socket: &Path, error: &Error) -> String {
+fn describe_runtime_error(socket: &Path, error: &Error) -> String {
     if socket == Path::new(SOCKET) {
         return format!("{error}; remedy: systemctl restart svcnet-containerd, and read its log");
     }

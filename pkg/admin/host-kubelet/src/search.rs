@@ -9,7 +9,7 @@ use svcnet_programs::Directory;
 
 /// Additional directories to search. systemd's default PATH lacks the last one, which systems with a
 /// read-only /usr use.
-const MORE_DIRECTORIES: [&str; 7] = [
+const FALLBACK_DIRECTORIES: [&str; 7] = [
     "/usr/local/sbin",
     "/usr/local/bin",
     "/usr/sbin",
@@ -40,7 +40,7 @@ pub(crate) fn of_services(program: &str) -> Option<PathBuf> {
         return of_host(program);
     };
     find_in(
-        &with_fallbacks(path.as_ref(), &MORE_DIRECTORIES),
+        &with_fallbacks(path.as_ref(), &FALLBACK_DIRECTORIES),
         program,
         Directory::standard().path(),
     )
@@ -55,7 +55,10 @@ fn systemd_path() -> Option<String> {
 
 /// The directories of the host's programs.
 pub(crate) fn search_path() -> Vec<PathBuf> {
-    with_fallbacks(&std::env::var_os("PATH").unwrap_or_default(), &MORE_DIRECTORIES)
+    with_fallbacks(
+        &std::env::var_os("PATH").unwrap_or_default(),
+        &FALLBACK_DIRECTORIES,
+    )
 }
 
 /// Searches the directories, and skips links into `ignored`.

@@ -71,7 +71,7 @@ impl Settings {
     }
 }
 
-/// The resolver configuration for pods, if the host's name servers are these.
+/// Selects the resolv.conf for pods, given the host's name servers.
 pub fn resolv_conf(servers: &[IpAddr]) -> &'static Path {
     let is_local = !servers.is_empty() && servers.iter().all(IpAddr::is_loopback);
     if is_local && Path::new(UPSTREAM_RESOLV_CONF).exists() {
@@ -85,25 +85,25 @@ pub fn resolv_conf(servers: &[IpAddr]) -> &'static Path {
 /// requests them with `command` instead of keeping a copy. A kubelet supports only one server URL, so with
 /// several servers it connects through the Service `kubernetes`.
 pub fn kubeconfig(agent: &Kubeconfig, api_service: Option<IpAddr>, command: &[PathBuf]) -> Option<Value> {
-    let of_agent = agent.clusters.first()?.cluster.as_ref()?;
-    let has_several = of_agent
+    let agent_cluster = agent.clusters.first()?.cluster.as_ref()?;
+    let has_several_servers = agent_cluster
         .extensions
         .as_ref()
         .is_some_and(|extensions| !extensions.is_empty());
 
     let server = match api_service {
-        Some(IpAddr::V4(ip)) if has_several => format!("https://{ip}"),
-        Some(IpAddr::V6(ip)) if has_several => format!("https://[{ip}]"),
-        _ => of_agent.server.clone()?,
+        Some(IpAddr::V4(ip)) if has_several_servers => format!("https://{ip}"),
+        Some(IpAddr::V6(ip)) if has_several_servers => format!("https://[{ip}]"),
+        _ => agent_cluster.server.clone()?,
     };
 
     let mut cluster = Map::new();
     cluster.insert("server".into(), json!(server));
     cluster.insert(
         "certificate-authority-data".into(),
-        json!(of_agent.certificate_authority_data),
+        json!(agent_cluster.certificate_authority_data),
     );
-    if let Some(name) = &of_agent.tls_server_name {
+    if let Some(name) = &agent_cluster.tls_server_name {
         cluster.insert("tls-server-name".into(), json!(name));
     }
 

@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 const PATH: &str = "/svcnet/v1/test-pod";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const API_TIMEOUT: Duration = Duration::from_secs(10);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER: &[u8] = b"svcnet\n";
-const ANSWER_BYTES_MAX: u64 = 4096;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const EXPECTED_BODY: &[u8] = b"svcnet\n";
+const RESPONSE_BYTES_MAX: u64 = 4096;
 
 /// How the test reaches the pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,14 +37,14 @@ pub enum Route {
 pub enum TestError {
     #[error("the API server cannot create a test pod: it is not svcnet's, or older than this node")]
     Unsupported,
-    /// For example, the node is full. This says nothing about the installation.
+    /// The kubelet did not admit the pod, for example because the node is full. The installation may be fine.
     #[error("the kubelet rejected the test pod: {0}")]
     Rejected(String),
     #[error("{0}")]
     Failed(String),
 }
 
-/// What the server reports about the pod and its Service.
+/// The status of the test pod and its Service, as the server reports it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct State {
@@ -84,7 +84,7 @@ pub async fn run(kubeconfig: &Path, route: Route, limit: Duration) -> Result<(),
         .map_err(|error| TestError::Failed(reason(&error)))?;
     let started = Instant::now();
 
-    // The pod of an interrupted test would prove nothing about the runtime of today.
+    // Delete the pod of an interrupted test, which would prove nothing about the current runtime.
     while let Err(error) = request(&client, Method::DELETE).await {
         retry(error, started, limit).await?;
     }
@@ -120,8 +120,8 @@ async fn attempt(client: &kube::Client, route: Route) -> Result<(), TestError> {
     let state = request(client, Method::POST).await?;
     let address = target(&state, route)?;
 
-    match timeout(ANSWER_TIMEOUT, get(address)).await {
-        Ok(Ok(answer)) if answer.ends_with(ANSWER) => Ok(()),
+    match timeout(RESPONSE_TIMEOUT, get(address)).await {
+        Ok(Ok(response)) if response.ends_with(EXPECTED_BODY) => Ok(()),
         Ok(Ok(_)) => Err(TestError::Failed(format!(
             "another program than the test pod answers at {address}"
         ))),
@@ -188,23 +188,23 @@ async fn request(client: &kube::Client, method: Method) -> Result<State, TestErr
     serde_json::from_str(&text).map_err(|error| TestError::Failed(format!("invalid test pod: {error}")))
 }
 
-/// Servers without the route answer 404, or deny the path. A denial of the pod itself, as by a quota, names
-/// its kind.
+/// Whether the server lacks the endpoint, in which case it returns 404 or denies the path. A denial of the pod
+/// itself, as by a quota, includes its kind in the details.
 fn is_unsupported(status: &kube::core::Status) -> bool {
-    let names_kind = status
+    let has_kind = status
         .details
         .as_ref()
         .is_some_and(|details| !details.kind.is_empty());
-    matches!(status.code, 403 | 404) && !names_kind
+    matches!(status.code, 403 | 404) && !has_kind
 }
 
 async fn get(address: SocketAddr) -> std::io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
 
-    let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
-    Ok(answer)
+    let mut response = Vec::new();
+    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await?;
+    Ok(response)
 }
 
 #[cfg(test)]

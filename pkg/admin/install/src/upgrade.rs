@@ -1,4 +1,4 @@
-//! `svcnet upgrade`: obtains a binary, and lets it install itself. The new version knows best what it needs.
+//! `svcnet upgrade`: obtains a binary, and runs its own installer, because only it knows its requirements.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use svcnet_programs::Server;
 
 use crate::host::record::Lock;
 use crate::host::services::Init;
-use crate::host::{Build, Environment, Host, Role, disk, is_packaged, require_root, say};
+use crate::host::{Build, Environment, Host, Role, disk, is_packaged, print_line, require_root};
 
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -64,14 +64,14 @@ async fn download(host: &Host) -> anyhow::Result<PathBuf> {
     let server = Server::with_kubeconfig(&kubeconfig).await?;
     let offer = server.binary(is_core).await?;
     if offer.sha256() == disk::sha256(installed.path())? {
-        say(format_args!(
+        print_line(format_args!(
             "this host has the server's binary ({})",
             offer.version()
         ));
         return Ok(installed.path().to_path_buf());
     }
 
-    say(format_args!(
+    print_line(format_args!(
         "download svcnet {} from the server",
         offer.version()
     ));

@@ -71,7 +71,7 @@ const AGENT: [(&[Role], Permission); 35] = [
     (&[Announcer], allow("metallb.io", &["bgpadvertisements", "bgppeers", "communities"], &[], WATCH)),
     (&[Announcer], allow("metallb.io", &["servicel2statuses"], &[], &["list", "create", "delete"])),
     (&[Announcer], allow("metallb.io", &["servicel2statuses/status"], &[], &["patch"])),
-    // The hosts that `--mdns` and `--lan-zone` publish, and who holds them.
+    // The host names that `--mdns` and `--lan-zone` publish, and their holders.
     (&[Announcer], allow("", &["configmaps"], &[CONFIG_MAP_NAMES], WATCH)),
     (&[Announcer], allow("networking.k8s.io", &["ingresses"], &[], WATCH)),
     (&[Announcer], allow(GATEWAY, &["gateways", "grpcroutes", "httproutes", "listenersets", "tlsroutes"], &[], WATCH)),

@@ -88,7 +88,7 @@ fn pod(settings: &Settings) -> PodSpec {
 
     PodSpec {
         containers: vec![agent],
-        // The host's resolver, not the cluster's.
+        // Use the host's resolver, because the agent itself serves the cluster DNS.
         dns_policy: Some("Default".to_string()),
         // A Service named svcnet would set SVCNET_PORT.
         enable_service_links: Some(false),

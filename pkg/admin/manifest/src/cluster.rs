@@ -27,8 +27,7 @@ use crate::replaced::Workload;
 #[derive(Debug, Clone, Default)]
 pub struct Cluster {
     pub(crate) distribution: Option<Distribution>,
-    /// The pod networks of each node.
-    pub(crate) nodes: Vec<(String, Vec<String>)>,
+    pub(crate) nodes: Vec<NodeNetworks>,
     pub(crate) services: Option<CidrList>,
     pub(crate) kubeadm: Option<Kubeadm>,
     /// The addresses of the cluster DNS.
@@ -40,6 +39,13 @@ pub struct Cluster {
     pub(crate) has_ingress_namespace: bool,
     pub(crate) has_ingress_class: bool,
     pub(crate) workloads: Vec<Workload>,
+}
+
+/// The pod networks of a node.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeNetworks {
+    pub(crate) name: String,
+    pub(crate) pod_cidrs: Vec<String>,
 }
 
 /// kubeadm's `ClusterConfiguration`.
@@ -67,9 +73,9 @@ impl Cluster {
         let nodes = Api::<Node>::all(client.clone()).list_leniently(&all).await?.items;
 
         let cidr = Api::<ServiceCIDR>::all(client.clone());
-        let services = unless_missing(cidr.get(DEFAULT_SERVICE_CIDR_NAME).await)?;
+        let services = ignore_not_found(cidr.get(DEFAULT_SERVICE_CIDR_NAME).await)?;
         let system: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE_SYSTEM);
-        let kubeadm = unless_missing(system.get("kubeadm-config").await)?;
+        let kubeadm = ignore_not_found(system.get("kubeadm-config").await)?;
 
         let system: Api<Service> = Api::namespaced(client.clone(), NAMESPACE_SYSTEM);
         let dns = system
@@ -78,13 +84,13 @@ impl Cluster {
             .items;
 
         let default: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
-        let of_servers = all.clone().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));
-        let servers = default.list_leniently(&of_servers).await?.items;
+        let server_selector = all.clone().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));
+        let servers = default.list_leniently(&server_selector).await?.items;
 
         let mut crds = Vec::new();
         for name in crds::names().chain(gateway_api::names()) {
             let path = format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}");
-            if unless_missing(get::<Value>(client, &path).await)?.is_some() {
+            if ignore_not_found(get::<Value>(client, &path).await)?.is_some() {
                 crds.push(name);
             }
         }
@@ -95,7 +101,7 @@ impl Cluster {
         let mut workloads = Vec::new();
         for (kind, plural) in [("DaemonSet", "daemonsets"), ("Deployment", "deployments")] {
             let path = format!("/apis/apps/v1/{plural}");
-            if let Some(list) = unless_missing(get::<Value>(client, &path).await)? {
+            if let Some(list) = ignore_not_found(get::<Value>(client, &path).await)? {
                 workloads.extend(Workload::of_list(kind, &list));
             }
         }
@@ -108,9 +114,9 @@ impl Cluster {
             dns: dns.iter().flat_map(service::cluster_ips).collect(),
             servers: servers.iter().flat_map(endpoints).collect(),
             crds,
-            has_metallb_namespace: unless_missing(namespaces.get(NAMESPACE_METALLB).await)?.is_some(),
-            has_ingress_namespace: unless_missing(namespaces.get(NAMESPACE_NGINX).await)?.is_some(),
-            has_ingress_class: unless_missing(classes.get(INGRESS_CLASS).await)?.is_some(),
+            has_metallb_namespace: ignore_not_found(namespaces.get(NAMESPACE_METALLB).await)?.is_some(),
+            has_ingress_namespace: ignore_not_found(namespaces.get(NAMESPACE_NGINX).await)?.is_some(),
+            has_ingress_class: ignore_not_found(classes.get(INGRESS_CLASS).await)?.is_some(),
             workloads,
         })
     }
@@ -123,10 +129,10 @@ async fn get<T: DeserializeOwned>(client: &kube::Client, path: &str) -> Result<T
     client.request(request).await
 }
 
-fn unless_missing<T>(answer: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
-    match answer {
+fn ignore_not_found<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
+    match result {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        answer => answer.map(Some),
+        result => result.map(Some),
     }
 }
 
@@ -146,13 +152,14 @@ fn distribution_of_node(node: &Node) -> Option<Distribution> {
     }
 }
 
-fn pod_networks(node: &Node) -> (String, Vec<String>) {
-    let name = node.metadata.name.clone().unwrap_or_default();
-    let networks = node::pod_cidrs(node)
-        .into_iter()
-        .map(|cidr| cidr.to_string())
-        .collect();
-    (name, networks)
+fn pod_networks(node: &Node) -> NodeNetworks {
+    NodeNetworks {
+        name: node.metadata.name.clone().unwrap_or_default(),
+        pod_cidrs: node::pod_cidrs(node)
+            .into_iter()
+            .map(|cidr| cidr.to_string())
+            .collect(),
+    }
 }
 
 fn service_networks(cidr: &ServiceCIDR) -> Option<CidrList> {

@@ -30,41 +30,41 @@ pub(crate) fn definitions(names: &[String]) -> impl Iterator<Item = CustomResour
     all().filter(|kind| names.contains(&name(kind))).map(definition)
 }
 
-/// What `kubectl get` shows, as with MetalLB's own definitions: name, type and path.
-fn columns(kind: &Kind) -> &'static [(&'static str, &'static str, &'static str)] {
+/// The columns of `kubectl get`, as in MetalLB's own definitions.
+fn columns(kind: &Kind) -> Vec<CustomResourceColumnDefinition> {
     match kind.kind {
-        "IPAddressPool" => &[
-            ("Auto Assign", "boolean", ".spec.autoAssign"),
-            ("Avoid Buggy IPs", "boolean", ".spec.avoidBuggyIPs"),
-            ("Addresses", "string", ".spec.addresses"),
+        "IPAddressPool" => vec![
+            column("Auto Assign", "boolean", ".spec.autoAssign"),
+            column("Avoid Buggy IPs", "boolean", ".spec.avoidBuggyIPs"),
+            column("Addresses", "string", ".spec.addresses"),
         ],
-        "L2Advertisement" => &[
-            ("IPAddressPools", "string", ".spec.ipAddressPools"),
-            (
+        "L2Advertisement" => vec![
+            column("IPAddressPools", "string", ".spec.ipAddressPools"),
+            column(
                 "IPAddressPool Selectors",
                 "string",
                 ".spec.ipAddressPoolSelectors",
             ),
-            ("Interfaces", "string", ".spec.interfaces"),
+            column("Interfaces", "string", ".spec.interfaces"),
         ],
-        "BGPPeer" => &[
-            ("Address", "string", ".spec.peerAddress"),
-            ("ASN", "string", ".spec.peerASN"),
+        "BGPPeer" => vec![
+            column("Address", "string", ".spec.peerAddress"),
+            column("ASN", "string", ".spec.peerASN"),
         ],
-        "BGPAdvertisement" => &[
-            ("IPAddressPools", "string", ".spec.ipAddressPools"),
-            ("Peers", "string", ".spec.peers"),
+        "BGPAdvertisement" => vec![
+            column("IPAddressPools", "string", ".spec.ipAddressPools"),
+            column("Peers", "string", ".spec.peers"),
         ],
-        "Community" => &[],
-        _ => &[
-            ("Allocated Node", "string", ".status.node"),
-            ("Service Name", "string", ".status.serviceName"),
-            ("Service Namespace", "string", ".status.serviceNamespace"),
+        "Community" => Vec::new(),
+        _ => vec![
+            column("Allocated Node", "string", ".status.node"),
+            column("Service Name", "string", ".status.serviceName"),
+            column("Service Namespace", "string", ".status.serviceNamespace"),
         ],
     }
 }
 
-fn column((name, type_, path): &(&str, &str, &str)) -> CustomResourceColumnDefinition {
+fn column(name: &str, type_: &str, path: &str) -> CustomResourceColumnDefinition {
     CustomResourceColumnDefinition {
         name: name.to_string(),
         type_: type_.to_string(),
@@ -76,7 +76,7 @@ fn column((name, type_, path): &(&str, &str, &str)) -> CustomResourceColumnDefin
 fn definition(kind: &Kind) -> CustomResourceDefinition {
     let schema = custom_schema(kind).and_then(|schema| serde_json::from_value(schema).ok());
     let version = CustomResourceDefinitionVersion {
-        additional_printer_columns: Some(columns(kind).iter().map(column).collect()),
+        additional_printer_columns: Some(columns(kind)),
         name: kind.version.to_string(),
         served: true,
         storage: true,

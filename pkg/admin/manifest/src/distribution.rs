@@ -21,6 +21,12 @@ pub(crate) struct CniDirs {
     pub bin: &'static str,
 }
 
+/// The address ranges that a distribution uses by default.
+pub(crate) struct DefaultNetworks {
+    pub(crate) pods: &'static str,
+    pub(crate) services: &'static str,
+}
+
 const ALL: [Distribution; 6] = [
     Distribution::Kubeadm,
     Distribution::K3s,
@@ -77,12 +83,20 @@ impl Distribution {
         }
     }
 
-    /// The default networks of pods and of Services.
-    pub(crate) fn networks(self) -> (&'static str, &'static str) {
+    pub(crate) fn networks(self) -> DefaultNetworks {
         match self {
-            Self::K3s | Self::Rke2 => ("10.42.0.0/16", "10.43.0.0/16"),
-            Self::Microk8s => ("10.1.0.0/16", "10.152.183.0/24"),
-            Self::Kubeadm | Self::K0s | Self::Talos => ("10.244.0.0/16", "10.96.0.0/12"),
+            Self::K3s | Self::Rke2 => DefaultNetworks {
+                pods: "10.42.0.0/16",
+                services: "10.43.0.0/16",
+            },
+            Self::Microk8s => DefaultNetworks {
+                pods: "10.1.0.0/16",
+                services: "10.152.183.0/24",
+            },
+            Self::Kubeadm | Self::K0s | Self::Talos => DefaultNetworks {
+                pods: "10.244.0.0/16",
+                services: "10.96.0.0/12",
+            },
         }
     }
 }

@@ -7,8 +7,9 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use crate::agent;
 use crate::meta::{INGRESS_CLASS, INGRESS_SERVICE, NAMESPACE, NAMESPACE_NGINX, labels, named};
 
-/// Name and port of the Service, and the agent's port.
-const PORTS: [(&str, i32, i32); 2] = [("http", 80, 10080), ("https", 443, 10443)];
+/// The ports on which the agents serve the ingress.
+const AGENT_HTTP_PORT: i32 = 10080;
+const AGENT_HTTPS_PORT: i32 = 10443;
 
 pub(crate) fn namespace() -> Namespace {
     Namespace {
@@ -27,7 +28,7 @@ pub(crate) fn class() -> IngressClass {
     }
 }
 
-fn service_port((name, port, target): (&str, i32, i32)) -> ServicePort {
+fn service_port(name: &str, port: i32, target: i32) -> ServicePort {
     ServicePort {
         name: Some(name.to_string()),
         app_protocol: Some(name.to_string()),
@@ -46,7 +47,10 @@ pub(crate) fn service() -> Service {
             external_traffic_policy: Some("Local".to_string()),
             ip_family_policy: Some("PreferDualStack".to_string()),
             selector: Some(labels(agent::NAME)),
-            ports: Some(PORTS.map(service_port).to_vec()),
+            ports: Some(vec![
+                service_port("http", 80, AGENT_HTTP_PORT),
+                service_port("https", 443, AGENT_HTTPS_PORT),
+            ]),
             ..ServiceSpec::default()
         }),
         status: None,

@@ -99,9 +99,9 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
         documents.add(&binding)?;
 
         if settings.roles.has(Role::Ingress) {
-            let of_pods = access::legacy_pod_role(agent::NAME, meta::NAMESPACE_NGINX);
-            let of_lease = access::lease_role(agent::NAME, NAMESPACE_SYSTEM, LEASE_INGRESS);
-            for (role, binding) in [of_pods, of_lease] {
+            let pod_access = access::legacy_pod_role(agent::NAME, meta::NAMESPACE_NGINX);
+            let lease_access = access::lease_role(agent::NAME, NAMESPACE_SYSTEM, LEASE_INGRESS);
+            for (role, binding) in [pod_access, lease_access] {
                 documents.add(&role)?;
                 documents.add(&binding)?;
             }
@@ -124,7 +124,7 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
     Ok(documents.0)
 }
 
-/// Agents are privileged, which clusters may forbid elsewhere.
+/// svcnet's own namespace. It admits privileged pods, which clusters may forbid elsewhere.
 fn namespace() -> Namespace {
     let privileged = (
         "pod-security.kubernetes.io/enforce".to_string(),

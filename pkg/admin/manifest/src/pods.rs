@@ -22,8 +22,8 @@ const KUBECONFIG: &str = "kubeconfig.yaml";
 /// Where a kubelet mounts the token and the CA certificate of a pod's service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The kubeconfig of all pods. The address in their environment is a ClusterIP, which svcnet itself
-/// implements.
+/// The kubeconfig of all pods. They cannot use the API address in their environment, because it is a
+/// ClusterIP, which svcnet itself implements.
 pub(crate) fn config_map(settings: &Settings) -> Result<ConfigMap, serde_saphyr::ser::Error> {
     let urls: Vec<String> = settings.servers.iter().map(ToString::to_string).collect();
     let mut cluster = servers::fields(&urls);
@@ -71,13 +71,13 @@ pub(crate) fn config() -> (Volume, VolumeMount) {
 
 /// A container that runs a svcnet role. Its settings are environment variables, so that commands run with
 /// `kubectl exec` inherit them.
-pub(crate) fn container(settings: &Settings, role: &str, port: u16, more: Vec<EnvVar>) -> Container {
+pub(crate) fn container(settings: &Settings, role: &str, port: u16, extra_env: Vec<EnvVar>) -> Container {
     let mut env = vec![
         field("SVCNET_NODE_NAME", "spec.nodeName"),
         variable("SVCNET_KUBECONFIG", format!("{CONFIG_DIR}/{KUBECONFIG}")),
         variable("SVCNET_METRICS_BIND_ADDRESS", format!("127.0.0.1:{port}")),
     ];
-    env.extend(more);
+    env.extend(extra_env);
 
     let requests = BTreeMap::from([
         ("cpu".to_string(), Quantity("20m".to_string())),

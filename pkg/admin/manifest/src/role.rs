@@ -85,7 +85,9 @@ impl FromStr for Roles {
         let mut roles = Self(BTreeSet::new());
         for name in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             match ALL.into_iter().find(|role| role.name() == name) {
-                Some(role) => _ = roles.0.insert(role),
+                Some(role) => {
+                    roles.0.insert(role);
+                }
                 None if name == DEFAULT => roles.0.extend(Self::default().0),
                 None => {
                     return Err(format!(

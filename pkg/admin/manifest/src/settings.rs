@@ -55,8 +55,8 @@ impl Settings {
     /// Reports all problems together. Without a cluster, only the request itself is checked.
     pub fn new(request: Request, cluster: Option<&Cluster>) -> Result<Self, Vec<Problem>> {
         let mut problems = Problems::default();
-        let nothing = Cluster::default();
-        let observed = cluster.unwrap_or(&nothing);
+        let unknown = Cluster::default();
+        let observed = cluster.unwrap_or(&unknown);
         let kubeadm = observed.kubeadm.clone().unwrap_or_default();
         let distribution = request
             .distribution
@@ -72,15 +72,15 @@ impl Settings {
             );
         }
 
-        let (default_pods, default_services) = distribution.networks();
+        let defaults = distribution.networks();
         let Networking {
             pod_subnet,
             service_subnet,
             dns_domain,
         } = &kubeadm.networking;
-        let pods = request.pods.or_else(|| first([pod_subnet, default_pods]));
+        let pods = request.pods.or_else(|| first_valid([pod_subnet, defaults.pods]));
         let services = services(request.services, observed, &mut problems)
-            .or_else(|| first([service_subnet, default_services]));
+            .or_else(|| first_valid([service_subnet, defaults.services]));
         let Some((pods, services)) = pods.zip(services) else {
             problems.add("cluster-cidr", "the cluster's own ranges are invalid");
             return Err(problems.0);
@@ -92,15 +92,15 @@ impl Settings {
             return Err(problems.0);
         }
 
-        let assigns = request.roles.has_any(&[Role::Announcer, Role::Controller]);
-        let routes = request.roles.has(Role::Ingress);
+        let has_load_balancer = request.roles.has_any(&[Role::Announcer, Role::Controller]);
+        let has_ingress = request.roles.has(Role::Ingress);
         let mut definitions = Vec::new();
-        if assigns {
+        if has_load_balancer {
             definitions.extend(crds::names().filter(|name| !observed.crds.contains(name)));
         }
         // Releases of the Gateway API define these kinds together; do not mix them.
         let has_gateways = gateway_api::names().any(|name| observed.crds.contains(&name));
-        if routes && !has_gateways {
+        if has_ingress && !has_gateways {
             definitions.extend(gateway_api::names());
         }
 
@@ -112,9 +112,9 @@ impl Settings {
 
         Ok(Self {
             crds: definitions,
-            creates_metallb_namespace: assigns && !observed.has_metallb_namespace,
-            creates_ingress_namespace: routes && !observed.has_ingress_namespace,
-            creates_ingress_class: routes && !observed.has_ingress_class,
+            creates_metallb_namespace: has_load_balancer && !observed.has_metallb_namespace,
+            creates_ingress_namespace: has_ingress && !observed.has_ingress_namespace,
+            creates_ingress_class: has_ingress && !observed.has_ingress_class,
             roles: request.roles,
             image: request.image,
             servers,
@@ -126,20 +126,20 @@ impl Settings {
         })
     }
 
-    /// What the user should do in the cluster before or after installing svcnet.
+    /// The steps that the user should take in the cluster before or after installing svcnet.
     pub fn advice(&self, cluster: &Cluster) -> Vec<String> {
         let mut advice = Vec::new();
-        let without: Vec<&str> = cluster
+        let nodes_without_cidr: Vec<&str> = cluster
             .nodes
             .iter()
-            .filter(|(_, networks)| networks.is_empty())
-            .map(|(name, _)| name.as_str())
+            .filter(|node| node.pod_cidrs.is_empty())
+            .map(|node| node.name.as_str())
             .collect();
-        if !without.is_empty() && self.roles.has_any(&[Role::Cni, Role::Overlay]) {
+        if !nodes_without_cidr.is_empty() && self.roles.has_any(&[Role::Cni, Role::Overlay]) {
             advice.push(format!(
                 "nodes without a pod network (spec.podCIDR): {}. Start kube-controller-manager with --allocate-node-cidrs \
                  --cluster-cidr {}",
-                without.join(", "),
+                nodes_without_cidr.join(", "),
                 self.pods
             ));
         }
@@ -193,7 +193,7 @@ fn control_plane_url(endpoint: &str) -> Option<ServerUrl> {
 }
 
 /// The first valid list of networks.
-fn first(texts: [&str; 2]) -> Option<CidrList> {
+fn first_valid(texts: [&str; 2]) -> Option<CidrList> {
     texts.into_iter().find_map(|text| text.parse().ok())
 }
 
@@ -240,13 +240,13 @@ fn check_pods(pods: &CidrList, services: &CidrList, cluster: &Cluster, problems:
         );
     }
 
-    let found = cluster.nodes.iter().find_map(|(node, networks)| {
-        let outside = networks.iter().find(|network| {
+    let found = cluster.nodes.iter().find_map(|node| {
+        let outside = node.pod_cidrs.iter().find(|network| {
             network
                 .parse::<PodCidr>()
                 .is_ok_and(|network| !pods.covers(network))
         })?;
-        Some((node, outside))
+        Some((&node.name, outside))
     });
     if let Some((node, network)) = found {
         problems.add(

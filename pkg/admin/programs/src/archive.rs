@@ -86,8 +86,8 @@ fn open(path: &Path) -> anyhow::Result<Archive<Stream>> {
     Ok(Archive::new(stream.take(UNPACKED_BYTES_MAX)))
 }
 
-/// In raw mode, extension headers are entries too. Otherwise, each would be read into memory, whatever its
-/// size. The expected names need none.
+/// Iterates in raw mode, in which extension headers are ordinary entries. Otherwise each would be read into
+/// memory, whatever its size. The expected file names need no extension headers.
 fn entries(archive: &mut Archive<Stream>) -> anyhow::Result<tar::Entries<'_, Stream>> {
     Ok(archive.entries().context(UNREADABLE)?.raw(true))
 }

@@ -41,7 +41,13 @@ pub struct SetId(String);
 pub struct Set {
     id: SetId,
     path: PathBuf,
-    releases: BTreeMap<Component, (Release, Checksum)>,
+    releases: BTreeMap<Component, InstalledRelease>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct InstalledRelease {
+    release: Release,
+    digest: Checksum,
 }
 
 impl Directory {
@@ -76,7 +82,7 @@ impl Directory {
         for component in Component::ALL {
             if let Some(release) = manifest.get(component) {
                 let digest = release.digest();
-                releases.insert(component, (release, digest));
+                releases.insert(component, InstalledRelease { release, digest });
             }
         }
         Ok(Set {
@@ -131,10 +137,10 @@ impl Directory {
 
     pub(crate) fn remove_set(&self, id: &SetId) -> anyhow::Result<()> {
         let path = self.set_path(id);
-        let aside = svcnet_files::draft(&path.with_extension("old"));
-        remove(&aside)?;
-        match fs::rename(&path, &aside) {
-            Ok(()) => remove(&aside),
+        let renamed = svcnet_files::draft(&path.with_extension("old"));
+        remove(&renamed)?;
+        match fs::rename(&path, &renamed) {
+            Ok(()) => remove(&renamed),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             Err(error) => Err(write_failed(&path, &error)),
         }
@@ -185,17 +191,17 @@ impl Set {
 
     /// The version that the program reported when it was installed, such as `1.36.3`.
     pub fn version(&self, component: Component) -> Option<&str> {
-        self.releases.get(&component)?.0.version.as_deref()
+        self.releases.get(&component)?.release.version.as_deref()
     }
 
     /// A hash that differs between two sets if the component's programs do.
     pub fn digest(&self, component: Component) -> Option<&str> {
-        Some(self.releases.get(&component)?.1.as_str())
+        Some(self.releases.get(&component)?.digest.as_str())
     }
 
     /// The release of a component, unless one of its files is missing or has another size.
     pub(crate) fn release(&self, component: Component) -> Option<&Release> {
-        let (release, _) = self.releases.get(&component)?;
+        let release = &self.releases.get(&component)?.release;
         for (name, expected) in &release.programs {
             if fs::metadata(self.path.join(name)).ok()?.len() != expected.size {
                 return None;
@@ -208,7 +214,7 @@ impl Set {
     pub(crate) fn is_intact(&self) -> bool {
         self.releases
             .values()
-            .flat_map(|(release, _)| &release.programs)
+            .flat_map(|installed| &installed.release.programs)
             .all(|(name, expected)| {
                 File::open(self.path.join(name))
                     .and_then(Fingerprint::read)

@@ -22,7 +22,7 @@ pub(crate) struct Release {
     /// The version, which a server does not know for the programs of its distribution.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
-    /// In a set, the version that the installing svcnet pinned, whatever it installed.
+    /// In a set, the version that was pinned by the svcnet that installed it. It may differ from `version`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pinned: Option<String>,
     pub(crate) programs: BTreeMap<String, Fingerprint>,

@@ -1,4 +1,4 @@
-//! What a server offers below `/svcnet/v1/install/`. All requests are GETs.
+//! The download API of a server, below `/svcnet/v1/install/`. All requests are GETs.
 //!
 //! | path | response |
 //! |---|---|
@@ -16,11 +16,11 @@ use crate::checksum::Fingerprint;
 use crate::component::Architecture;
 use crate::manifest::Manifest;
 
-/// What a new host needs to know before it can trust the server.
+/// The information that a new host needs before it can trust the server.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JoinOffer {
-    /// The URL of this very server: other servers, which share its virtual address, have other keys.
+    /// The URL of this particular server: other servers, which share its virtual address, have other keys.
     pub(crate) url: String,
     pub(crate) key_sha256: String,
     /// The flags of `svcnet install agent`.

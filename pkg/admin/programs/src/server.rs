@@ -19,7 +19,7 @@ use crate::component::Architecture;
 use crate::protocol::{BinaryOffer, JoinOffer, RuntimeOffer, binary_name};
 use crate::shell;
 use crate::sink::{EXECUTABLE, FILE_BYTES_MAX, Scratch, Sink, set_mode, write_failed};
-use crate::transfer::{self, Response, unless_stalled};
+use crate::transfer::{self, Response, with_stall_timeout};
 
 /// A server that is busy with other hosts is polled for ten minutes.
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ enum NotFound {
     Endpoint,
 }
 
-/// The body of a refusal.
+/// The body of an error response.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Status {
@@ -97,13 +97,13 @@ impl Server {
     /// The shell command that installs an agent on a new host, with a join token that may be restricted to a
     /// node. `None` if the server is too old to offer one.
     pub async fn join_command(&self, token: &str, node: Option<&str>) -> anyhow::Result<Option<String>> {
-        let offer: Option<JoinOffer> = unless_missing(self.get_json("join").await)?;
+        let offer: Option<JoinOffer> = ignore_not_found(self.get_json("join").await)?;
         Ok(offer.map(|offer| shell::command(&offer, token, node)))
     }
 
     /// `None` if the server is too old to offer programs.
     pub(crate) async fn runtime(&self, architecture: Architecture) -> anyhow::Result<Option<RuntimeOffer>> {
-        unless_missing(self.get_json(&format!("runtime/{architecture}")).await)
+        ignore_not_found(self.get_json(&format!("runtime/{architecture}")).await)
             .context("cannot get the list of programs from the server")
     }
 
@@ -167,7 +167,7 @@ impl Server {
 
     async fn send(&self, path: &str) -> anyhow::Result<Response> {
         let request = Request::get(format!("{PATH}{path}")).body(kube::client::Body::empty())?;
-        let response = unless_stalled(self.client.send(request))
+        let response = with_stall_timeout(self.client.send(request))
             .await?
             .map_err(|error| anyhow!(svcnet_runtime::reason(&error)))?;
         Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
@@ -180,7 +180,7 @@ impl fmt::Debug for Server {
     }
 }
 
-fn unless_missing<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+fn ignore_not_found<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
     match result {
         Err(error) if error.is::<NotFound>() => Ok(None),
         result => result.map(Some),

@@ -6,10 +6,10 @@ use crate::protocol::JoinOffer;
 
 const SCRIPT: &str = include_str!("join.sh");
 
-/// What the shell runs in place of the script if curl fails, so that the command fails too.
+/// The command that the shell runs in place of the script if curl fails, so that the pipeline fails too.
 const ON_FAILURE: &str = "echo \"Not installed. After error 401 or 90, create a new token.\" >&2; exit 1";
 
-/// Returns the command.
+/// Builds the join command.
 ///
 /// The token reaches curl through a pipe from a built-in command, so it is in no process list. curl checks
 /// the pinned key before it sends the request. `-k` turns off the other checks, which would need the CA and a

@@ -31,7 +31,7 @@ struct Progress {
 }
 
 /// Awaits one step of an exchange with a peer that may hang.
-pub(crate) async fn unless_stalled<T>(step: impl Future<Output = T>) -> anyhow::Result<T> {
+pub(crate) async fn with_stall_timeout<T>(step: impl Future<Output = T>) -> anyhow::Result<T> {
     let seconds = STALL_TIMEOUT.as_secs();
     timeout(STALL_TIMEOUT, step)
         .await
@@ -40,7 +40,7 @@ pub(crate) async fn unless_stalled<T>(step: impl Future<Output = T>) -> anyhow::
 
 pub(crate) async fn read_small(response: Response) -> anyhow::Result<Bytes> {
     let limited = Limited::new(response.into_body(), SMALL_BYTES_MAX);
-    let body = unless_stalled(limited.collect())
+    let body = with_stall_timeout(limited.collect())
         .await?
         .map_err(|error| anyhow!(error))
         .context("cannot read the response")?;
@@ -58,7 +58,7 @@ pub(crate) async fn save(response: Response, mut sink: Sink, name: &str) -> anyh
     let mut progress = Progress::start(name, size);
     let mut body = response.into_body();
     let mut received = 0;
-    while let Some(frame) = unless_stalled(body.frame()).await? {
+    while let Some(frame) = with_stall_timeout(body.frame()).await? {
         let frame = frame.map_err(|error| {
             let reason = svcnet_runtime::reason(&*error);
             anyhow!("the download was cut off after {received} bytes ({reason}); try again")

@@ -22,9 +22,9 @@ pub use config::{ClientConfig, Endpoint, qr_code};
 
 /// The maximum number of attempts at a write that keeps conflicting.
 const ATTEMPTS: u32 = 20;
-/// The number and interval of polls for the relay's VPN key.
+/// How many times to poll for the relay's VPN key.
 const KEY_POLLS: u32 = 300;
-const KEY_PAUSE: Duration = Duration::from_millis(100);
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
 pub struct NewClient {
@@ -35,6 +35,13 @@ pub struct NewClient {
     pub endpoint: Option<Endpoint>,
     /// The client's public key; `None` generates a key pair.
     pub key: Option<PublicKey>,
+}
+
+/// A relay that has started its VPN.
+struct ReadyRelay {
+    node: Node,
+    announced: Announcement,
+    key: PublicKey,
 }
 
 pub struct Vpn {
@@ -53,7 +60,12 @@ impl Vpn {
         let key = new.key.unwrap_or(generated.public());
         let (relay, client) = self.update(|nodes| clients::add(nodes, new, key)).await?;
 
-        let Some((node, announced, relay_key)) = self.wait_for_key(&relay).await else {
+        let Some(ReadyRelay {
+            node,
+            announced,
+            key: relay_key,
+        }) = self.wait_for_key(&relay).await
+        else {
             // Roll back, because the client's private key is about to be lost.
             self.remove(&new.name).await?;
             bail!("node {relay} has not started its VPN: see `svcnet status` and the log there");
@@ -122,15 +134,15 @@ impl Vpn {
         bail!("the Node kept changing during {ATTEMPTS} attempts to write its VPN clients: try again")
     }
 
-    async fn wait_for_key(&self, relay: &str) -> Option<(Node, Announcement, PublicKey)> {
+    async fn wait_for_key(&self, relay: &str) -> Option<ReadyRelay> {
         for _ in 0..KEY_POLLS {
             if let Ok(node) = self.nodes.get(relay).await
                 && let Some(announced) = Announcement::of(&node)
                 && let Some(key) = announced.vpn_key
             {
-                return Some((node, announced, key));
+                return Some(ReadyRelay { node, announced, key });
             }
-            tokio::time::sleep(KEY_PAUSE).await;
+            tokio::time::sleep(KEY_POLL_INTERVAL).await;
         }
         None
     }

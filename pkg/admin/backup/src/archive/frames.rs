@@ -11,7 +11,7 @@ use crate::space;
 
 const MAGIC: &[u8; 16] = b"svcnet-backup 1\n";
 const MAGIC_OF_ANY_VERSION: &[u8] = b"svcnet-backup ";
-/// Room for the contents of a host with tens of thousands of volumes.
+/// Large enough for the table of contents of a host with tens of thousands of volumes.
 const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 /// How much is written between two checks of the free space.
 const CHECK_INTERVAL_BYTES: u64 = 4 << 20;

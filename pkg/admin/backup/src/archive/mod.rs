@@ -17,9 +17,9 @@
 //! | `END` | the SHA-256 of everything before it |
 //!
 //! # Why not tar
-//! A tar header states the size of the data that follows, which a file of a running pod does not keep. And
-//! its entries have paths, which can leave the target. Here, an entry has only a name, and is created in the
-//! open directory that contains it.
+//! A tar header declares the size of the data that follows, but a running pod may resize a file while it is
+//! read. Also, tar entries have paths, which can escape the target directory. Here, an entry has only a name,
+//! and is created relative to the open directory that contains it.
 
 mod frames;
 mod pack;
@@ -63,7 +63,7 @@ pub(crate) enum Kind {
         /// Whether a later `HardLink` may refer to it.
         is_linked: bool,
     },
-    /// Another name of the tree's linked file with this number.
+    /// A hard link. The number is an index into the tree's files that have `is_linked` set.
     HardLink(usize),
     Symlink(Vec<u8>),
     Fifo,

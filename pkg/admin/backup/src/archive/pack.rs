@@ -21,50 +21,53 @@ use super::{DEPTH_MAX, Entry, Kind, Tag, Writer};
 const CHUNK_BYTES: usize = 256 << 10;
 /// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX` of Linux.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
-/// The policy of the target host assigns it.
+/// This attribute is not saved, because the SELinux policy of the target host assigns it.
 const SELINUX_LABEL: &[u8] = b"security.selinux";
 /// A hard link is created from a path, which must be shorter than `PATH_MAX`.
 const LINKED_PATH_BYTES_MAX: usize = 4000;
-/// The number of files that are named for each kind of warning.
-const NAMED_MAX: usize = 5;
+/// The maximum number of files that each kind of warning lists.
+const LISTED_FILES_MAX: usize = 5;
 
 /// How symbolic links in a tree are saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Links {
-    /// As the files that they point to, which another host lacks. Only for trees that root controls.
+    /// Saves the files that they point to, which another host lacks. Only safe for trees that root controls.
     Follow,
     Keep,
 }
 
-/// The device and inode.
-type FileId = (u64, u64);
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct FileId {
+    device: u64,
+    inode: u64,
+}
 
 pub(crate) struct Packer {
     writer: Writer,
     /// The backup itself, which may be in one of the trees.
-    own: FileId,
+    output: FileId,
     links: Links,
     ancestors: Vec<FileId>,
-    /// The number of each file of this tree that has several names.
+    /// The index of each file of this tree that has several hard links.
     linked: HashMap<FileId, usize>,
     buffer: Vec<u8>,
-    omitted: Examples,
-    changed: Examples,
+    omitted: FileSample,
+    changed: FileSample,
 }
 
 /// Counts files, and keeps the first few.
 #[derive(Default)]
-struct Examples {
+struct FileSample {
     count: usize,
     first: Vec<String>,
 }
 
-impl Examples {
-    fn add(&mut self, path: &Path, why: &str) {
+impl FileSample {
+    fn add(&mut self, path: &Path, suffix: &str) {
         self.count += 1;
-        if self.first.len() < NAMED_MAX {
-            // Tenants choose the names, which must not control the terminal.
-            self.first.push(format!("{path:?}{why}"));
+        if self.first.len() < LISTED_FILES_MAX {
+            // Escape the name: tenants choose it, and must not send control sequences to the terminal.
+            self.first.push(format!("{path:?}{suffix}"));
         }
     }
 
@@ -74,16 +77,16 @@ impl Examples {
 }
 
 impl Packer {
-    pub(crate) fn new(writer: Writer, own: &Metadata) -> Self {
+    pub(crate) fn new(writer: Writer, output: &Metadata) -> Self {
         Self {
             writer,
-            own: id(own),
+            output: id(output),
             links: Links::Keep,
             ancestors: Vec::new(),
             linked: HashMap::new(),
             buffer: vec![0; CHUNK_BYTES],
-            omitted: Examples::default(),
-            changed: Examples::default(),
+            omitted: FileSample::default(),
+            changed: FileSample::default(),
         }
     }
 
@@ -143,7 +146,8 @@ impl Packer {
         Ok((self.writer.finish()?, warnings))
     }
 
-    /// `O_PATH` has no effect on devices and FIFOs, and does not block.
+    /// The flags for opening an entry. With `O_PATH`, opening a device or FIFO has no side effects and does
+    /// not block.
     fn flags(&self) -> OFlags {
         match self.links {
             Links::Follow => OFlags::PATH | OFlags::CLOEXEC,
@@ -153,7 +157,7 @@ impl Packer {
 
     fn child(&mut self, parent: &File, name: &OsStr, path: &Path) -> anyhow::Result<()> {
         let handle = match at::openat(parent, name, self.flags(), Mode::empty()) {
-            // It has been deleted since the directory was listed.
+            // The entry was deleted after the directory was listed.
             Err(Errno::NOENT) if self.links == Links::Keep => return Ok(()),
             Err(Errno::NOENT | Errno::LOOP) => {
                 self.omitted.add(path, " (broken link)");
@@ -166,7 +170,7 @@ impl Packer {
         let file_type = metadata.file_type();
 
         // A socket is useless without its process.
-        if file_type.is_socket() || id(&metadata) == self.own || self.ancestors.contains(&id(&metadata)) {
+        if file_type.is_socket() || id(&metadata) == self.output || self.ancestors.contains(&id(&metadata)) {
             Ok(())
         } else if file_type.is_dir() && self.ancestors.len() >= DEPTH_MAX {
             self.omitted.add(path, " (nested too deeply)");
@@ -181,7 +185,7 @@ impl Packer {
         } else if file_type.is_fifo() {
             self.leaf(Kind::Fifo, &metadata, path)
         } else {
-            // Its number may mean another device on another host.
+            // A device number may refer to a different device on another host.
             self.omitted.add(path, " (device)");
             Ok(())
         }
@@ -204,7 +208,7 @@ impl Packer {
     }
 
     fn file(&mut self, handle: &File, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
-        // The inode of a deleted file may have been reused.
+        // Check the link count first, because the inode of a deleted file may have been reused.
         let has_other_names = metadata.nlink() > 1;
         if has_other_names && let Some(number) = self.linked.get(&id(metadata)) {
             return self.leaf(Kind::HardLink(*number), metadata, path);
@@ -220,7 +224,7 @@ impl Packer {
 
         let mut offset = 0;
         while let Some((start, end)) = next_data(&file, offset, size) {
-            offset = self.range(&file, start, end, path)?;
+            offset = self.write_range(&file, start, end, path)?;
             // The file has shrunk.
             if offset < end {
                 break;
@@ -236,13 +240,13 @@ impl Packer {
         self.writer.frame(Tag::Close, &[])
     }
 
-    /// Returns the offset after the last byte that could be read.
-    fn range(&mut self, file: &File, start: u64, end: u64, path: &Path) -> anyhow::Result<u64> {
+    /// Writes a range of a file. Returns the offset after the last byte that could be read.
+    fn write_range(&mut self, file: &File, start: u64, end: u64, path: &Path) -> anyhow::Result<u64> {
         let mut offset = start;
         while offset < end {
-            let wanted = usize::try_from((end - offset).min(CHUNK_BYTES as u64))?;
+            let chunk_length = usize::try_from((end - offset).min(CHUNK_BYTES as u64))?;
             let length = file
-                .read_at(&mut self.buffer[..wanted], offset)
+                .read_at(&mut self.buffer[..chunk_length], offset)
                 .with_context(|| format!("read {path:?}"))?;
             if length == 0 {
                 break;
@@ -301,7 +305,10 @@ impl Packer {
 }
 
 fn id(metadata: &Metadata) -> FileId {
-    (metadata.dev(), metadata.ino())
+    FileId {
+        device: metadata.dev(),
+        inode: metadata.ino(),
+    }
 }
 
 /// Opens the file behind an `O_PATH` descriptor for reading.
@@ -312,7 +319,7 @@ fn reopen(handle: &File) -> std::io::Result<File> {
 fn names(directory: &File) -> Result<BTreeSet<Vec<u8>>, Errno> {
     let mut names = BTreeSet::new();
     let entries = match Dir::read_from(directory) {
-        // It has been deleted.
+        // The directory was deleted after it was opened.
         Err(Errno::NOENT) => return Ok(names),
         entries => entries?,
     };

@@ -35,7 +35,7 @@ struct Level {
 
 impl Archive {
     pub(crate) fn open(path: &Path) -> anyhow::Result<(Self, Contents)> {
-        // It is read twice.
+        // A restore reads the file twice, so it cannot be a pipe.
         ensure!(path.metadata()?.is_file(), "it is not a regular file");
         let mut reader = Reader::new(File::open(path)?)?;
         ensure!(reader.next()? == Tag::Contents, MALFORMED);
@@ -110,9 +110,9 @@ impl Archive {
         ensure!(self.open.len() <= DEPTH_MAX, "it is corrupt (nested too deeply)");
 
         if let Some(parent) = self.open.last_mut() {
-            // Sorted names are unique.
-            let is_placed = parent.entry.kind == Kind::Directory && parent.last_child < entry.name;
-            ensure!(is_placed, "it is corrupt (misplaced entry {:?})", entry.name());
+            // Requiring ascending names also rules out duplicates.
+            let is_ordered = parent.entry.kind == Kind::Directory && parent.last_child < entry.name;
+            ensure!(is_ordered, "it is corrupt (misplaced entry {:?})", entry.name());
             parent.last_child.clone_from(&entry.name);
         } else {
             // Later steps open the root of a tree by its path, which must not follow a link.

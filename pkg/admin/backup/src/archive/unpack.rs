@@ -132,9 +132,10 @@ impl Unpacker {
             file: Some(file),
         }) = self.open.pop()
         {
+            let (seconds, nanoseconds) = entry.modified;
             let time = Timespec {
-                tv_sec: entry.modified.0,
-                tv_nsec: entry.modified.1.into(),
+                tv_sec: seconds,
+                tv_nsec: nanoseconds.into(),
             };
             let times = Timestamps {
                 last_access: time,

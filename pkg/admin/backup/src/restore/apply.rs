@@ -13,7 +13,7 @@ use super::{Action, MARKER, Plan, Step, settings};
 use crate::archive::{Archive, Unpacker};
 use crate::contents::{Class, is_volume};
 
-const ASIDE_SUFFIX: &str = ".before-restore";
+const REPLACED_SUFFIX: &str = ".before-restore";
 const PRIVATE_DIRECTORY: u32 = 0o700;
 const PUBLIC_DIRECTORY: u32 = 0o755;
 
@@ -49,8 +49,8 @@ impl Plan {
             Ok(()) => Ok(restore.notes),
             Err(error) => Err(match restore.undo() {
                 Ok(()) => error.context("nothing was restored; correct the cause, and repeat the command"),
-                Err(left) => error.context(format!(
-                    "the restore is incomplete ({left:#}); repeat the command"
+                Err(undo_error) => error.context(format!(
+                    "the restore is incomplete ({undo_error:#}); repeat the command"
                 )),
             }),
         }
@@ -86,7 +86,7 @@ impl Restore<'_> {
 
         self.write_marker()?;
         for step in &written {
-            self.put_in_place(step)?;
+            self.commit(step)?;
         }
 
         let has_config_file = written
@@ -107,7 +107,7 @@ impl Restore<'_> {
         };
         self.create_directories(step.target.parent().unwrap_or(&step.target), parent_mode)?;
 
-        // Another user may have created it, if the parent is shared.
+        // Never reuse an existing directory: in a shared parent, another user may have created it.
         let staging = step.staging();
         let is_own = self
             .changes
@@ -120,7 +120,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Without the parent of a recorded volume, the agent would wait for a disk to be mounted.
+    /// Creates the parents of volumes that are not restored. Otherwise the agent would wait for a disk to be
+    /// mounted there.
     fn create_volume_parents(&mut self) -> anyhow::Result<()> {
         let plan = self.plan;
         for volume in plan.unrestored_volumes().filter(|path| is_volume(path)) {
@@ -188,18 +189,18 @@ impl Restore<'_> {
             .with_context(|| format!("write {}", marker.display()))
     }
 
-    fn put_in_place(&mut self, step: &Step) -> anyhow::Result<()> {
+    fn commit(&mut self, step: &Step) -> anyhow::Result<()> {
         let target = &step.target;
         if step.action == Action::Replace {
             if has_same_content(&step.staged(), target) {
                 return Ok(());
             }
-            let aside = unused_name(target);
-            self.rename(target, &aside)?;
+            let renamed = unused_name(target);
+            self.rename(target, &renamed)?;
             self.notes.push(format!(
                 "the previous {} is now {}",
                 target.display(),
-                aside.display()
+                renamed.display()
             ));
         } else if let Ok(metadata) = target.symlink_metadata() {
             fs::remove_dir(target).with_context(|| format!("replace the empty {}", target.display()))?;
@@ -224,7 +225,8 @@ impl Restore<'_> {
         File::open(to.parent().unwrap_or(to))?.sync_all()
     }
 
-    /// Stops at the first error, so that the marker outlasts the items that are in place.
+    /// Rolls back the changes. Stops at the first error, so that the marker remains as long as any restored
+    /// item does.
     fn undo(&mut self) -> anyhow::Result<()> {
         while let Some(change) = self.changes.pop() {
             let (path, result) = match &change {
@@ -310,7 +312,7 @@ fn has_same_content(a: &Path, b: &Path) -> bool {
 fn unused_name(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_os_string();
     loop {
-        name.push(ASIDE_SUFFIX);
+        name.push(REPLACED_SUFFIX);
         if Path::new(&name).symlink_metadata().is_err() {
             return name.into();
         }

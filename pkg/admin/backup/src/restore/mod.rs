@@ -28,7 +28,7 @@ use crate::space;
 const STAGING: &str = ".svcnet-restore";
 const MARKER: &str = "restored";
 /// Directories that a server or an agent creates when it starts, and that no backup contains.
-const SIGNS_OF_A_START: [&str; 2] = ["cache", "controller"];
+const CREATED_AT_STARTUP: [&str; 2] = ["cache", "controller"];
 /// The disk space that an entry takes besides its data.
 const ENTRY_BYTES: u64 = 4096;
 /// The space for a new store, in multiples of its snapshot, which is unpacked too.
@@ -37,22 +37,30 @@ const STORE_FACTOR: u64 = 3;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// The directory that stands for `/`.
+    /// The directory that is treated as `/`.
     pub root: PathBuf,
     /// The role that the backup must have.
     pub role: Option<Role>,
     pub skips_volumes: bool,
 }
 
-/// What restoring a verified backup does to this host. It displays as a list of its steps.
+/// The steps that restore a verified backup to this host. It displays as a list of them.
 #[derive(Debug)]
 pub struct Plan {
     file: PathBuf,
     checksum: String,
     contents: Contents,
     root: PathBuf,
-    /// One for each item.
+    /// One step for each item.
     steps: Vec<Step>,
+}
+
+/// The result of reading a whole backup.
+struct VerifiedBackup {
+    contents: Contents,
+    /// The disk space for each item, in bytes.
+    sizes: Vec<u64>,
+    checksum: String,
 }
 
 #[derive(Debug)]
@@ -84,7 +92,11 @@ impl Default for RestoreOptions {
 
 impl Plan {
     pub fn new(file: &Path, options: &RestoreOptions) -> anyhow::Result<Self> {
-        let (contents, sizes, checksum) = verify(file).with_context(|| {
+        let VerifiedBackup {
+            contents,
+            sizes,
+            checksum,
+        } = verify(file).with_context(|| {
             format!(
                 "nothing was restored; use an intact copy of a backup instead of {}",
                 file.display()
@@ -107,8 +119,8 @@ impl Plan {
             root: std::path::absolute(&options.root)?,
             steps: Vec::new(),
         };
-        let is_repeated = plan.is_repeated();
-        if !is_repeated {
+        let is_retry = plan.is_retry();
+        if !is_retry {
             plan.require_no_cluster()?;
         }
 
@@ -117,7 +129,7 @@ impl Plan {
             let action = if item.class == Class::Volume && options.skips_volumes {
                 Action::Skip
             } else {
-                action(item.class, &target, is_repeated)?
+                action(item.class, &target, is_retry)?
             };
             plan.steps.push(Step {
                 item: item.clone(),
@@ -135,7 +147,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// What the user must know or do, besides starting svcnet.
+    /// Instructions for the user, besides starting svcnet.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         for path in self.unrestored_volumes() {
@@ -184,9 +196,9 @@ impl Plan {
     }
 
     /// Whether this backup has been restored here, perhaps partly, and svcnet has not used the data since.
-    fn is_repeated(&self) -> bool {
+    fn is_retry(&self) -> bool {
         let data_dir = self.data_dir();
-        self.has_marker() && !SIGNS_OF_A_START.iter().any(|name| data_dir.join(name).exists())
+        self.has_marker() && !CREATED_AT_STARTUP.iter().any(|name| data_dir.join(name).exists())
     }
 
     fn require_no_cluster(&self) -> anyhow::Result<()> {
@@ -250,8 +262,7 @@ impl Step {
     }
 }
 
-/// Reads a whole backup. Returns its contents, the disk space for each item, and its checksum.
-fn verify(file: &Path) -> anyhow::Result<(Contents, Vec<u64>, String)> {
+fn verify(file: &Path) -> anyhow::Result<VerifiedBackup> {
     let (mut archive, contents) = Archive::open(file)?;
     let mut sizes = vec![0; contents.items.len()];
     for (size, item) in sizes.iter_mut().zip(&contents.items) {
@@ -271,10 +282,14 @@ fn verify(file: &Path) -> anyhow::Result<(Contents, Vec<u64>, String)> {
         *size += entries * ENTRY_BYTES;
     }
 
-    Ok((contents, sizes, archive.finish()?))
+    Ok(VerifiedBackup {
+        contents,
+        sizes,
+        checksum: archive.finish()?,
+    })
 }
 
-fn action(class: Class, target: &Path, is_repeated: bool) -> anyhow::Result<Action> {
+fn action(class: Class, target: &Path, is_retry: bool) -> anyhow::Result<Action> {
     if is_vacant(target)? {
         return Ok(Action::Create);
     }
@@ -282,7 +297,7 @@ fn action(class: Class, target: &Path, is_repeated: bool) -> anyhow::Result<Acti
     match class {
         Class::Settings | Class::SnapshotForEtcd => Ok(Action::Replace),
         Class::Named => Ok(Action::Keep),
-        Class::Identity | Class::Store | Class::Volume if is_repeated => Ok(Action::Keep),
+        Class::Identity | Class::Store | Class::Volume if is_retry => Ok(Action::Keep),
         Class::Identity | Class::Store | Class::Volume => bail!(
             "nothing was restored, because {} already has data. Move it away, or keep this host's volumes \
              with `svcnet restore --skip-volumes`",

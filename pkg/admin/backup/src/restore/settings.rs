@@ -32,7 +32,7 @@ pub(super) fn adapt(file: &Path, contents: &Contents, host_name: &str) -> anyhow
         ));
     }
 
-    // Removing it would open the API on all addresses.
+    // Only warn: removing bind-address would expose the API on all addresses.
     if let Some(address) = foreign_address(&settings, "bind-address") {
         notes.push(format!(
             "this host does not have the address {address}: change bind-address in {}",

@@ -32,10 +32,11 @@ const SERVICES: [&str; 9] = [
 /// Suggests flags that replace the conflicting ranges. Returns `None` if no candidate is free.
 pub(super) fn suggest(ranges: &Ranges, conflicts: &[Conflict], host: &Host) -> Option<String> {
     let mut flags = Vec::new();
-    for (kind, range, candidates, other) in [
-        (RangeKind::Pods, &ranges.pods, PODS, &ranges.services),
-        (RangeKind::Services, &ranges.services, SERVICES, &ranges.pods),
-    ] {
+    for kind in [RangeKind::Pods, RangeKind::Services] {
+        let (range, other) = match kind {
+            RangeKind::Pods => (&ranges.pods, &ranges.services),
+            RangeKind::Services => (&ranges.services, &ranges.pods),
+        };
         if !range.iter().any(|net| is_in_conflict(conflicts, kind, net)) {
             continue;
         }
@@ -43,7 +44,7 @@ pub(super) fn suggest(ranges: &Ranges, conflicts: &[Conflict], host: &Host) -> O
         let mut replaced = Vec::new();
         for net in range.iter() {
             let replacement = if is_in_conflict(conflicts, kind, net) {
-                free(&net, &candidates, other, host)?
+                free(&net, candidates(kind), other, host)?
             } else {
                 net
             };
@@ -53,6 +54,13 @@ pub(super) fn suggest(ranges: &Ranges, conflicts: &[Conflict], host: &Host) -> O
     }
 
     Some(flags.join(" "))
+}
+
+fn candidates(kind: RangeKind) -> &'static [&'static str] {
+    match kind {
+        RangeKind::Pods => &PODS,
+        RangeKind::Services => &SERVICES,
+    }
 }
 
 fn is_in_conflict(conflicts: &[Conflict], kind: RangeKind, net: IpNet) -> bool {

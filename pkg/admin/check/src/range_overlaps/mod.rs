@@ -146,13 +146,13 @@ pub fn overlaps(ranges: &Ranges, host: &Host) -> Overlaps {
         for (address, role) in &host.needed {
             let own_dns = *role == AddressRole::Resolver && ranges.dns.contains(address);
             if range.contains(address) && !own_dns {
-                let towards = host.prefix_towards(*address);
+                let route_prefix = host.prefix_towards(*address);
                 conflicts.push(Conflict {
                     kind,
                     range,
                     address: *address,
                     role: role.clone(),
-                    cuts_off: towards.is_none_or(|prefix| prefix <= range.prefix_len()),
+                    cuts_off: route_prefix.is_none_or(|prefix| prefix <= range.prefix_len()),
                 });
             }
         }

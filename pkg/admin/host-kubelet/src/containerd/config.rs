@@ -44,7 +44,7 @@ pub(super) struct Config<'a> {
 
 impl Config<'_> {
     pub(super) fn render(&self) -> String {
-        let is_split = self.version >= Version(2, 0);
+        let is_split = self.version >= Version::new(2, 0);
         let mut file = Document::default();
         file.literal("version", if is_split { 3 } else { 2 });
         file.text("root", self.root);
@@ -62,7 +62,7 @@ impl Config<'_> {
 
             file.table(&["plugins", CRI_IMAGES]);
             file.text("snapshotter", self.snapshotter.name());
-            if self.version >= Version(2, 1) {
+            if self.version >= Version::new(2, 1) {
                 // The alternative, the transfer service, ignores the credentials in this file.
                 file.literal("use_local_image_pull", true);
             }
@@ -84,21 +84,22 @@ impl Config<'_> {
         file.finish()
     }
 
-    /// Moves or disables what would create /opt/containerd, or share a path with another containerd.
+    /// Relocates or disables the plugins that would create /opt/containerd, or share a path with another
+    /// containerd.
     fn avoid_shared_paths(&self, file: &mut Document) {
         file.table(&["plugins", "io.containerd.internal.v1.opt"]);
         file.text("path", &format!("{}/opt", self.root));
-        if self.version >= Version(1, 7) {
+        if self.version >= Version::new(1, 7) {
             file.table(&["plugins", "io.containerd.nri.v1.nri"]);
             file.literal("disable", true);
         }
-        if self.version >= Version(2, 3) {
+        if self.version >= Version::new(2, 3) {
             file.table(&["plugins", "io.containerd.shim.v1.manager"]);
             file.text("socket_dir", &format!("{STATE_DIR}/s"));
         }
     }
 
-    /// Continues the plugin's table.
+    /// Writes the runtime settings. The plugin's table must be the current one.
     fn runtime(&self, file: &mut Document, plugin: &str) {
         file.literal("restrict_oom_score_adj", !self.may_lower_oom_score);
         file.literal("disable_apparmor", !self.can_load_apparmor_profiles);
@@ -109,7 +110,7 @@ impl Config<'_> {
 
         file.table(&["plugins", plugin, "cni"]);
         file.text("conf_dir", self.cni_conf_dir);
-        if self.version >= Version(2, 1) {
+        if self.version >= Version::new(2, 1) {
             file.literal("bin_dirs", format_args!("[{}]", Quoted(self.cni_bin_dir)));
         } else {
             file.text("bin_dir", self.cni_bin_dir);
@@ -168,7 +169,7 @@ mod tests {
 
     #[test]
     fn each_major_version_gets_its_own_format() {
-        assert_eq!(render(Version(1, 6)), include_str!("golden/1.6.toml"));
-        assert_eq!(render(Version(2, 3)), include_str!("golden/2.3.toml"));
+        assert_eq!(render(Version::new(1, 6)), include_str!("golden/1.6.toml"));
+        assert_eq!(render(Version::new(2, 3)), include_str!("golden/2.3.toml"));
     }
 }

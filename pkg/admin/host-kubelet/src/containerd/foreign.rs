@@ -21,7 +21,7 @@ const SERVICES: [&str; 5] = [
 ];
 const DUMP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The settings that svcnet adapts to. Those that cannot be determined are `None`.
+/// The settings that svcnet adapts to. A field is `None` if it cannot be determined.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) sandbox_image: Option<String>,
@@ -115,21 +115,22 @@ async fn config_of_listener(socket: &Path) -> Option<String> {
 
 fn from_dump(dump: &str) -> Settings {
     Settings {
-        sandbox_image: dumped(dump, &["sandbox", "sandbox_image"]),
-        cni_conf_dir: dumped(dump, &["conf_dir"]).map(PathBuf::from),
+        sandbox_image: dump_value(dump, &["sandbox", "sandbox_image"]),
+        cni_conf_dir: dump_value(dump, &["conf_dir"]).map(PathBuf::from),
         cni_bin_dir: cni_table(dump)
-            .and_then(|table| dumped(table, &["bin_dir", "bin_dirs"]))
+            .and_then(|table| dump_value(table, &["bin_dir", "bin_dirs"]))
             .map(PathBuf::from),
     }
 }
 
-/// The dump from the CNI table on: the image verifier has a `bin_dir` too.
+/// The part of the dump after the header of the CNI table. The image verifier, which precedes it, has a
+/// `bin_dir` too.
 fn cni_table(dump: &str) -> Option<&str> {
     dump.split_once(".cni]").map(|(_, rest)| rest)
 }
 
-/// The first string that one of the keys has. A dump has one key on each line.
-fn dumped(dump: &str, keys: &[&str]) -> Option<String> {
+/// The first non-empty string value of any of these keys. A dump has one key on each line.
+fn dump_value(dump: &str, keys: &[&str]) -> Option<String> {
     dump.lines().find_map(|line| {
         let (key, value) = line.split_once(" = ")?;
         let value = value.split(['"', '\'']).nth(1)?;

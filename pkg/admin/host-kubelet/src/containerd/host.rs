@@ -13,7 +13,8 @@ use crate::search;
 /// The bit of CAP_SYS_RESOURCE (capabilities(7)).
 const CAP_SYS_RESOURCE: u64 = 1 << 24;
 
-/// systemd must be the only writer of the cgroup tree where it is the init system (sd_booted(3)).
+/// Selects the cgroup driver. Where systemd is the init system (sd_booted(3)), it must be the only writer of
+/// the cgroup tree.
 pub(super) fn cgroup_driver() -> CgroupDriver {
     if !Path::new("/run/systemd/system").is_dir() {
         return CgroupDriver::Cgroupfs;
@@ -41,7 +42,7 @@ pub(super) fn may_lower_oom_score() -> bool {
     has_capability(&status, CAP_SYS_RESOURCE) && !is_in_user_namespace()
 }
 
-/// Debian's kernel enables AppArmor even on hosts that lack its tools.
+/// Checks for the parser too, because Debian's kernel enables AppArmor even on hosts that lack its tools.
 pub(super) fn can_load_apparmor_profiles() -> bool {
     search::of_host("apparmor_parser").is_some() && !is_in_user_namespace()
 }
@@ -54,7 +55,7 @@ fn has_capability(status: &str, capability: u64) -> bool {
         .is_some_and(|bits| bits & capability != 0)
 }
 
-/// The initial namespace maps all IDs to themselves (user_namespaces(7)).
+/// Detects a user namespace by its ID map: the initial one maps all IDs to themselves (user_namespaces(7)).
 fn is_in_user_namespace() -> bool {
     fs::read_to_string("/proc/self/uid_map")
         .is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))

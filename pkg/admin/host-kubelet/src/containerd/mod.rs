@@ -91,9 +91,9 @@ impl Containerd {
         write_hosts(&registries).with_context(|| format!("write {HOSTS_DIR}"))?;
         let config = Config {
             version,
-            root: &text_of(&root)?,
-            cni_conf_dir: &text_of(cni_conf_dir)?,
-            cni_bin_dir: &text_of(cni_bin_dir)?,
+            root: &absolute_utf8(&root)?,
+            cni_conf_dir: &absolute_utf8(cni_conf_dir)?,
+            cni_bin_dir: &absolute_utf8(cni_bin_dir)?,
             sandbox_image: self
                 .pause_image
                 .as_ref()
@@ -134,12 +134,16 @@ impl Containerd {
         Registries::parse(&fs::read_to_string(self.last_valid_file()).ok()?).ok()
     }
 
-    /// Reads the registries file, or the last valid one: pods must start in spite of a typing error.
+    /// Reads the registries file, falling back to the last valid one: a typo must not keep pods from starting.
     fn registries(&self, warnings: &mut Vec<String>) -> Registries {
-        let shown = self.registries_file.display();
+        let path_text = self.registries_file.display();
         match registries::read(&self.registries_file) {
             Ok(file) => {
-                warnings.extend(file.warnings.iter().map(|warning| format!("{shown}: {warning}")));
+                warnings.extend(
+                    file.warnings
+                        .iter()
+                        .map(|warning| format!("{path_text}: {warning}")),
+                );
                 let copy = self.last_valid_file();
                 if let Err(error) = write_if_changed(&copy, &file.text) {
                     warnings.push(format!("write {}: {error}", copy.display()));
@@ -147,9 +151,9 @@ impl Containerd {
                 file.registries
             }
             Err(problems) => {
-                warnings.extend(problems.iter().map(|problem| format!("{shown}: {problem}")));
+                warnings.extend(problems.iter().map(|problem| format!("{path_text}: {problem}")));
                 warnings.push(format!(
-                    "{shown} is ignored; the last valid registry settings stay in effect"
+                    "{path_text} is ignored; the last valid registry settings stay in effect"
                 ));
                 self.last_valid().unwrap_or_default()
             }
@@ -159,23 +163,23 @@ impl Containerd {
     /// Checks the settings. `socket` is that of the runtime that the kubelet uses.
     pub fn check(&self, socket: Option<&Path>) -> Vec<Finding> {
         const WHAT: &str = "registries";
-        let shown = self.registries_file.display();
+        let path_text = self.registries_file.display();
         let mut findings = Vec::new();
         if let Some(socket) = socket
             && socket != Path::new(SOCKET)
         {
-            let why = format!(
+            let reason = format!(
                 "has no effect, because svcnet does not configure the runtime at {}; remedy: use that runtime's own settings",
                 socket.display()
             );
             if self.registries_file.exists() {
-                findings.push(finding(WHAT, Verdict::Optional, format!("{shown} {why}")));
+                findings.push(finding(WHAT, Verdict::Optional, format!("{path_text} {reason}")));
             }
             if self.pause_image.is_some() {
                 findings.push(finding(
                     "sandbox image",
                     Verdict::Optional,
-                    format!("--pause-image {why}"),
+                    format!("--pause-image {reason}"),
                 ));
             }
             return findings;
@@ -185,13 +189,17 @@ impl Containerd {
             Ok(file) => file,
             Err(problems) => {
                 for problem in &problems {
-                    findings.push(missing(WHAT, format!("{shown}: {problem}")));
+                    findings.push(missing(WHAT, format!("{path_text}: {problem}")));
                 }
                 return findings;
             }
         };
         for warning in &file.warnings {
-            findings.push(finding(WHAT, Verdict::Optional, format!("{shown}: {warning}")));
+            findings.push(finding(
+                WHAT,
+                Verdict::Optional,
+                format!("{path_text}: {warning}"),
+            ));
         }
 
         let has_changed = self
@@ -199,11 +207,11 @@ impl Containerd {
             .is_some_and(|in_effect| in_effect != file.registries);
         if has_changed {
             let detail = format!(
-                "{shown} has changed since containerd started; remedy: {RESTART} (pods keep running)"
+                "{path_text} has changed since containerd started; remedy: {RESTART} (pods keep running)"
             );
             findings.push(finding(WHAT, Verdict::Optional, detail));
         } else if !file.text.is_empty() {
-            findings.push(fine(WHAT, shown));
+            findings.push(fine(WHAT, path_text));
         }
 
         findings
@@ -227,8 +235,8 @@ pub async fn cadvisor_flag(kubelet: &Path, socket: &Path) -> Option<String> {
     Some(format!("--containerd={SOCKET}"))
 }
 
-/// The absolute path as text: TOML is always UTF-8.
-fn text_of(path: &Path) -> anyhow::Result<String> {
+/// Converts a path to an absolute UTF-8 string, as TOML requires.
+fn absolute_utf8(path: &Path) -> anyhow::Result<String> {
     let absolute = std::path::absolute(path).with_context(|| format!("resolve the path {path:?}"))?;
     let text = absolute
         .to_str()

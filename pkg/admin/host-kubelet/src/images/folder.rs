@@ -5,14 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use super::plan::{Folder, Stamp};
+use super::plan::{Fingerprint, Folder};
 
-/// The endings of unfinished downloads and of files that accompany an archive.
-const IGNORED_ENDINGS: [&str; 8] = [".tmp", ".part", ".partial", "~", ".sha256", ".sig", ".asc", ".md"];
-/// A file that was written to more recently is probably still being copied.
-const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// The suffixes of unfinished downloads and of files that accompany an archive.
+const IGNORED_SUFFIXES: [&str; 8] = [".tmp", ".part", ".partial", "~", ".sha256", ".sig", ".asc", ".md"];
+/// A file that was modified within this time is probably still being copied.
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
-/// A folder that does not exist is empty. Subfolders and hidden files are skipped.
+/// Lists the archives, skipping subfolders and hidden files. A missing folder counts as empty.
 pub(super) fn scan(dir: &Path) -> io::Result<Folder> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Folder::new()),
@@ -23,7 +23,7 @@ pub(super) fn scan(dir: &Path) -> io::Result<Folder> {
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with('.') || IGNORED_ENDINGS.iter().any(|ending| name.ends_with(ending)) {
+        if name.starts_with('.') || IGNORED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
             continue;
         }
 
@@ -32,7 +32,7 @@ pub(super) fn scan(dir: &Path) -> io::Result<Folder> {
             continue;
         };
         if file.is_file() || file.is_symlink() {
-            let stamp = Stamp {
+            let stamp = Fingerprint {
                 size: file.len(),
                 changed: (file.ctime(), file.ctime_nsec()),
             };
@@ -46,5 +46,5 @@ pub(super) fn scan(dir: &Path) -> io::Result<Folder> {
 pub(super) fn is_being_written(path: &Path) -> bool {
     fs::metadata(path)
         .and_then(|file| file.modified())
-        .is_ok_and(|time| time.elapsed().is_ok_and(|age| age < SETTLE_TIME))
+        .is_ok_and(|time| time.elapsed().is_ok_and(|age| age < QUIET_PERIOD))
 }

@@ -20,7 +20,7 @@ use svcnet_cni::cri::Error;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Context, Health, ticks};
 
-use self::plan::{Folder, Imported, Operation, Record, Stamp};
+use self::plan::{Fingerprint, Folder, Imported, Operation, Record};
 pub use self::sandbox::provide_sandbox_image;
 use self::store::{Listing, Protection, Store};
 pub use crate::image_name::ImageName;
@@ -49,7 +49,7 @@ pub struct Importer {
 /// The last import of an archive by this process.
 #[derive(Debug)]
 struct Attempt {
-    stamp: Stamp,
+    stamp: Fingerprint,
     finished: Instant,
     delay: Duration,
     error: Option<String>,
@@ -94,7 +94,7 @@ impl Importer {
         let mut feature = Feature::default();
         let kubelet_socket = self.files.runtime_socket();
         if let Some(socket) = &kubelet_socket
-            && let Err(error) = self.keep_sandbox_image(socket).await
+            && let Err(error) = self.ensure_sandbox_image(socket).await
         {
             let cause = format!("{} cannot import the sandbox image: {error:#}", self.node);
             feature
@@ -102,7 +102,7 @@ impl Importer {
                 .push(self.problem(cause, "run `svcnet check --with-kubelet` on the node"));
         }
 
-        if let Err(error) = self.keep_archives(kubelet_socket, &mut feature).await {
+        if let Err(error) = self.ensure_archives(kubelet_socket, &mut feature).await {
             let cause = format!("{} cannot import {}: {error:#}", self.node, self.dir.display());
             feature
                 .problems
@@ -112,7 +112,7 @@ impl Importer {
         feature
     }
 
-    async fn keep_sandbox_image(&mut self, socket: &Path) -> anyhow::Result<()> {
+    async fn ensure_sandbox_image(&mut self, socket: &Path) -> anyhow::Result<()> {
         let listing = match store::list(socket).await {
             Ok(listing) => listing,
             // The kubelet reports a runtime that is down. It may come back with another configuration.
@@ -130,7 +130,11 @@ impl Importer {
         sandbox::restore(socket, names, &listing).await
     }
 
-    async fn keep_archives(&mut self, socket: Option<PathBuf>, feature: &mut Feature) -> anyhow::Result<()> {
+    async fn ensure_archives(
+        &mut self,
+        socket: Option<PathBuf>,
+        feature: &mut Feature,
+    ) -> anyhow::Result<()> {
         let folder = folder::scan(&self.dir)?;
         self.attempts
             .retain(|file, attempt| folder.get(file) == Some(&attempt.stamp));
@@ -170,7 +174,9 @@ impl Importer {
 
     async fn apply(&mut self, operation: Operation, store: &Store, listing: &Listing) -> anyhow::Result<()> {
         match operation {
-            Operation::Forget(file) => _ = self.record.archives.remove(&file),
+            Operation::Forget(file) => {
+                self.record.archives.remove(&file);
+            }
             Operation::Unpin(image) => {
                 let is_sandbox = self.sandbox_names.iter().flatten().any(|name| *name == image);
                 if listing.contains_key(&image) && !is_sandbox {
@@ -203,7 +209,7 @@ impl Importer {
             .with_context(|| format!("write {}", path.display()))
     }
 
-    async fn import(&mut self, file: &str, stamp: Stamp, store: &Store) -> anyhow::Result<()> {
+    async fn import(&mut self, file: &str, stamp: Fingerprint, store: &Store) -> anyhow::Result<()> {
         let images = store.import(&self.dir.join(file)).await?;
         for image in &images {
             self.record.pinned.insert(image.clone());

@@ -10,28 +10,28 @@ use super::store::Listing;
 /// Identifies the content of a file without reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Stamp {
+pub(super) struct Fingerprint {
     pub(super) size: u64,
     /// The inode's change time in seconds and nanoseconds, which `cp -p` and rsync cannot preserve.
     pub(super) changed: (i64, i64),
 }
 
 /// The archives in the folder, by file name.
-pub(super) type Folder = BTreeMap<String, Stamp>;
+pub(super) type Folder = BTreeMap<String, Fingerprint>;
 
-/// What has been imported. It is stored, so that a restart imports nothing, and unpins the images of files
-/// that were removed meanwhile.
+/// The archives that were imported. It is stored, so that a restarted agent does not import them again, and
+/// unpins the images of files that were removed meanwhile.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
     pub(super) archives: BTreeMap<String, Imported>,
-    /// The images that were pinned for an archive. Those that others have pinned are never unpinned.
+    /// The images that svcnet pinned for an archive. Images that were pinned by others are never unpinned.
     pub(super) pinned: BTreeSet<ImageName>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Imported {
-    pub(super) stamp: Stamp,
+    pub(super) stamp: Fingerprint,
     pub(super) images: BTreeSet<ImageName>,
 }
 
@@ -40,7 +40,7 @@ pub(super) enum Operation {
     /// Drops the record of a file that is gone.
     Forget(String),
     Unpin(ImageName),
-    Import(String, Stamp),
+    Import(String, Fingerprint),
 }
 
 /// Plans the next step. An image that a changed archive no longer has is unpinned by the following plan.
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn archives_are_imported_when_they_change_or_lose_an_image_and_unpinned_when_they_go() {
-        let stamp = Stamp {
+        let stamp = Fingerprint {
             size: 1,
             changed: (2, 3),
         };
@@ -112,7 +112,7 @@ mod tests {
             [Operation::Import("b.tar".to_string(), stamp)]
         );
 
-        let changed = Stamp { size: 9, ..stamp };
+        let changed = Fingerprint { size: 9, ..stamp };
         folder = Folder::from([("a.tar".to_string(), changed)]);
         let expected = [
             Operation::Unpin(own),

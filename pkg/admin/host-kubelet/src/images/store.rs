@@ -234,14 +234,16 @@ impl Store {
         Ok(names)
     }
 
-    /// containerd does not sync what it unpacks by default. After a power failure, the files would stay empty.
+    /// Syncs the unpacked layers, which containerd does not do by default. Otherwise a power failure would
+    /// leave empty files.
     async fn sync(&self) -> anyhow::Result<()> {
         // The directory is not visible if containerd runs in another mount namespace.
         let Ok(directory) = File::open(&self.directory) else {
             return Ok(());
         };
 
-        // The system call cannot be interrupted. A stop waits for threads, but not for a child process.
+        // Prefer a child process: syncfs cannot be interrupted, and shutdown waits for threads, but not for
+        // children.
         let mut sync = Command::new("sync");
         sync.arg("-f").arg(&self.directory).stdin(Stdio::null());
         match subprocess::output(&mut sync, IMPORT_TIMEOUT).await {
@@ -254,10 +256,11 @@ impl Store {
             .with_context(|| format!("sync {}", self.directory.display()))
     }
 
-    /// Has containerd's transfer service decompress the file. Layers are unpacked for the first container.
+    /// Imports through containerd's transfer service, which decompresses zstd. The layers are unpacked when
+    /// the first container starts.
     async fn import_zstd(&self, file: File) -> anyhow::Result<Vec<String>> {
         ensure!(
-            self.version >= Version(2, 0),
+            self.version >= Version::new(2, 0),
             "zstd needs containerd 2: decompress the file, or use gzip"
         );
 
@@ -275,7 +278,7 @@ impl Store {
     /// A subcommand that does the work itself, as in containerd 1, instead of using the transfer service.
     fn local_command(&self, subcommand: &str) -> Command {
         let mut command = self.command(subcommand);
-        if self.version >= Version(2, 0) {
+        if self.version >= Version::new(2, 0) {
             command.arg("--local");
         }
         command

@@ -45,7 +45,7 @@ pub(crate) struct Registries {
     configs: BTreeMap<String, Config>,
 }
 
-/// A valid file. One that does not exist is empty.
+/// A validated registries file. A missing file counts as empty.
 #[derive(Debug, Default)]
 pub(crate) struct File {
     pub(crate) text: String,
@@ -118,8 +118,8 @@ pub(crate) fn read(path: &Path) -> Result<File, Vec<String>> {
         .get(WILDCARD)
         .is_some_and(|config| config.auth.is_some())
     {
-        let why = "containerd needs credentials by host; remedy: name each registry";
-        warnings.push(format!("configs.*.auth has no effect, because {why}"));
+        let reason = "containerd needs credentials by host; remedy: name each registry";
+        warnings.push(format!("configs.*.auth has no effect, because {reason}"));
     }
     if !registries.credentials().is_empty() && metadata.permissions().mode() & 0o004 != 0 {
         warnings.push(format!(
@@ -166,7 +166,8 @@ impl Registries {
         }
     }
 
-    /// containerd reads these files at each pull, and would report a problem only then.
+    /// Checks the certificate and key files. containerd reads them at each pull, and would report a problem
+    /// only then.
     fn unusable_files(&self) -> Vec<String> {
         let mut problems = Vec::new();
         for (host, config) in &self.configs {
@@ -178,9 +179,9 @@ impl Registries {
             ];
             for (field, path, label) in files {
                 if let Some(path) = path
-                    && let Err(why) = check_pem(Path::new(path), label)
+                    && let Err(reason) = check_pem(Path::new(path), label)
                 {
-                    problems.push(format!("configs.{host}.tls.{field}: {path:?} {why}"));
+                    problems.push(format!("configs.{host}.tls.{field}: {path:?} {reason}"));
                 }
             }
         }
@@ -203,7 +204,7 @@ impl Mirror {
         for (index, text) in self.endpoint.unwrap_or_default().into_iter().enumerate() {
             match Endpoint::parse(&text.unwrap_or_default()) {
                 Ok(endpoint) => endpoints.push(endpoint),
-                Err(why) => problems.push(format!("mirrors.{key}.endpoint[{index}] {why}")),
+                Err(reason) => problems.push(format!("mirrors.{key}.endpoint[{index}] {reason}")),
             }
         }
         endpoints
@@ -211,7 +212,7 @@ impl Mirror {
 }
 
 impl Config {
-    /// Also drops empty strings and sections, which templates for k3s often have.
+    /// Validates the settings, and drops empty strings and sections, which templates for k3s often have.
     fn validate(self, key: &str, problems: &mut Vec<String>) -> Self {
         let mut auth = self.auth.unwrap_or_default();
         let mut tls = self.tls.unwrap_or_default();
@@ -270,17 +271,17 @@ fn host_of<T>(
         return Some(key.to_string());
     }
 
-    let why = match Endpoint::parse(key) {
+    let reason = match Endpoint::parse(key) {
         // Docker's own key for Docker Hub is https://index.docker.io/v1/.
         Ok(endpoint) if endpoint.overrides_path() && !key.trim_end_matches('/').ends_with("/v1") => {
             "must not have a path: settings apply to a whole registry"
         }
         Ok(endpoint) if seen.contains_key(&endpoint.host) => "repeats the host of another key: merge them",
         Ok(endpoint) => return Some(endpoint.host),
-        Err(why) => why,
+        Err(reason) => reason,
     };
     let without_credentials = key.rsplit('@').next().unwrap_or_default();
-    problems.push(format!("the key {without_credentials:?} of {section} {why}"));
+    problems.push(format!("the key {without_credentials:?} of {section} {reason}"));
     None
 }
 
@@ -300,7 +301,7 @@ fn check_pem(path: &Path, label: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The error has the position, but no excerpt, which may show a password.
+/// Parses YAML. An error reports the position without an excerpt, which could show a password.
 fn from_yaml<T: DeserializeOwned + Default>(text: &str) -> Result<T, Vec<String>> {
     match serde_saphyr::from_str::<Option<T>>(text) {
         Ok(value) => Ok(value.unwrap_or_default()),

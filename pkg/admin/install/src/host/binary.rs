@@ -43,7 +43,7 @@ impl Binary {
         let mut command = Command::new(&self.path);
         command.arg0("svcnet").args(arguments).stdin(Stdio::null());
 
-        // A file that the variable names must exist.
+        // svcnet fails if the variable refers to a missing file.
         if self.config.exists() {
             command.env(CONFIG_VARIABLE, &self.config);
         } else {
@@ -103,7 +103,7 @@ impl Binary {
         self.output(&mut self.command(&[name, "--help"])).is_ok()
     }
 
-    /// Waits until svcnet on this host is ready. The error says what is not.
+    /// Waits until svcnet on this host is ready. The error lists the components that are not.
     pub(crate) fn wait(&self, timeout: Duration, with_kubelet: bool) -> anyhow::Result<()> {
         let mut command = self.command(&["wait", &format!("--timeout={}s", timeout.as_secs())]);
         if with_kubelet {

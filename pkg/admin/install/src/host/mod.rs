@@ -1,4 +1,4 @@
-//! What all commands know about the host: where svcnet's files are, and how to run its services.
+//! The host as all commands see it: the locations of svcnet's files, and the service manager.
 
 pub(crate) mod binary;
 pub(crate) mod disk;
@@ -29,7 +29,7 @@ const DEFAULT_BIN_DIR: &str = "/usr/local/bin";
 const FALLBACK_BIN_DIR: &str = "/opt/bin";
 const PACKAGE_UNIT: &str = "/usr/lib/systemd/system/svcnet-server.service";
 
-/// What a host runs as its main service.
+/// The main service of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -78,7 +78,7 @@ impl Display for Build {
 /// Parses a configuration file into the texts that its flags would accept. A missing file is empty.
 pub type SettingsReader = fn(&Path) -> anyhow::Result<BTreeMap<String, String>>;
 
-/// What the command line contributes to every command.
+/// The options that all commands share.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Environment {
@@ -251,7 +251,7 @@ fn unit_safe_path(path: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Prints a line. Errors are ignored, so that a closed terminal does not stop a command half-way.
-pub(crate) fn say(line: impl Display) {
+pub(crate) fn print_line(line: impl Display) {
     _ = writeln!(io::stdout(), "{line}");
 }
 

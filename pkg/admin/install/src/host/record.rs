@@ -64,7 +64,7 @@ pub(crate) enum SavedBinary {
     Unchanged,
     /// No binary was installed.
     Absent,
-    /// It is `svcnet.old`.
+    /// The replaced binary is kept as `svcnet.old`.
     Linked,
 }
 
@@ -86,7 +86,7 @@ impl Record {
         Ok(Some(record))
     }
 
-    /// The file is private, because a checkpoint contains the settings.
+    /// Writes the record. The file is private, because a checkpoint contains the settings.
     pub(crate) fn save(&self) -> anyhow::Result<()> {
         DesiredFile::new(FILE, serde_json::to_vec(self)?, PRIVATE).write()
     }

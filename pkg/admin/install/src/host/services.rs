@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
-use super::{disk, say, user_files};
+use super::{disk, print_line, user_files};
 
 const LOG_LINES: &str = "20";
 
-/// A service. The order is that in which they start.
+/// A service. The variants are in start order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Unit {
@@ -39,12 +39,12 @@ impl Unit {
         matches!(self, Self::Server | Self::Agent)
     }
 
-    /// OpenRC only.
+    /// The service's log file under OpenRC.
     pub(crate) fn log_file(self) -> String {
         format!("/var/log/{self}.log")
     }
 
-    /// OpenRC only.
+    /// The logrotate configuration for [`Self::log_file`].
     pub(crate) fn logrotate_file(self) -> PathBuf {
         PathBuf::from(format!("/etc/logrotate.d/{self}"))
     }
@@ -177,7 +177,7 @@ impl Init {
         };
 
         if let Ok(output) = output {
-            say(format_args!(
+            print_line(format_args!(
                 "\nThe log of {unit}:\n{}",
                 String::from_utf8_lossy(&output.stdout)
             ));

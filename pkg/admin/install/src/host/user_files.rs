@@ -99,7 +99,7 @@ fn local_address(settings: &Settings) -> IpAddr {
     }
 }
 
-/// A JSON string is also a YAML string.
+/// Quotes a path for YAML, as a JSON string, which is valid YAML too.
 fn quoted(path: &Path) -> Value {
     Value::from(path.to_string_lossy())
 }

@@ -13,7 +13,7 @@ use super::plan::{FileOperation, ServiceOperation};
 use super::{InstallRequest, Prepared, checkpoint, runtime};
 use crate::host::record::{self, Checkpoint, Record, SavedBinary};
 use crate::host::services::{Unit, Verb};
-use crate::host::{Host, disk, say, warn};
+use crate::host::{Host, disk, print_line, warn};
 use crate::remove::{OWN_DIRECTORIES, is_runtime_tree, shared_directories};
 use crate::test_pod::{self, Route, TestError};
 
@@ -23,7 +23,7 @@ enum Failure {
         unit: Unit,
         error: anyhow::Error,
     },
-    /// They are ready, but could not be tested.
+    /// The services are ready, but the test pod could not be created.
     Untested(anyhow::Error),
 }
 
@@ -46,7 +46,7 @@ pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prep
     };
 
     for operation in &plan.files {
-        say(operation);
+        print_line(operation);
         if let Err(error) = apply_to_files(host, request, operation) {
             return Err(undo_files(host, prepared, &mut record, &checkpoint, error));
         }
@@ -122,7 +122,7 @@ fn preexisting(host: &Host, desired: &Desired) -> BTreeSet<PathBuf> {
     let mut directories = shared_directories(&host.paths, &desired.settings);
     directories.retain(|dir| disk::exists(dir));
 
-    // A release without a record has created these, if they were missing.
+    // If a release without a record is installed, assume that it created the following directories.
     if host.installed_role().is_some() {
         let settings = &desired.settings;
         directories.retain(|dir| {
@@ -142,7 +142,7 @@ pub(super) async fn fetch_runtime(host: &Host, offer: Option<&Offer>) -> anyhow:
         return Ok(());
     };
 
-    say(format_args!("fetch {offer}"));
+    print_line(format_args!("fetch {offer}"));
     if let Err(error) = offer.stage(&Directory::standard()).await {
         remove_own_directories(host);
         return Err(error.context("nothing was changed"));
@@ -155,7 +155,7 @@ fn begin(host: &Host, prepared: &Prepared, record: &mut Record) -> anyhow::Resul
     if prepared.plan.snapshot
         && let Err(error) = snapshot(host)
     {
-        // The upgrade may be what repairs the server.
+        // If the server is broken, continue without a snapshot: the upgrade may repair it.
         if prepared.observed.is_ready {
             return Err(error);
         }
@@ -190,7 +190,7 @@ fn snapshot(host: &Host) -> anyhow::Result<()> {
         .context("cannot write a snapshot of the server's data before the upgrade")?;
     svcnet_files::rename(&draft, &file).map_err(|error| disk::write_error(error, &file))?;
 
-    say(format_args!(
+    print_line(format_args!(
         "saved the data before the upgrade in {}",
         file.display()
     ));
@@ -218,17 +218,17 @@ async fn run_services(host: &Host, request: &InstallRequest, prepared: &Prepared
         let unit = operation.unit();
         let outcome = match operation {
             ServiceOperation::Start(_) => {
-                say(format_args!("starting {unit}"));
+                print_line(format_args!("starting {unit}"));
                 host.init.control(Verb::Start, unit)
             }
             ServiceOperation::Restart(_) => {
-                say(format_args!("restarting {unit}"));
+                print_line(format_args!("restarting {unit}"));
                 host.init.control(Verb::Restart, unit)
             }
             ServiceOperation::AwaitReady(_) => host
                 .own_binary()
                 .wait(request.ready_timeout, unit == Unit::Kubelet)
-                .inspect(|()| say(format_args!("{unit} is ready"))),
+                .inspect(|()| print_line(format_args!("{unit} is ready"))),
             ServiceOperation::RunTestPod => return run_test_pod(request, &prepared.desired).await,
         };
         outcome.map_err(|error| Failure::Service { unit, error })?;
@@ -251,8 +251,8 @@ async fn run_test_pod(request: &InstallRequest, desired: &Desired) -> Result<(),
     };
 
     match test_pod::run(&desired.settings.node_kubeconfig(), route, request.ready_timeout).await {
-        Ok(()) if has_proxy => say("a test pod answered through a Service: this host runs containers"),
-        Ok(()) => say("a test pod answered: this host runs containers"),
+        Ok(()) if has_proxy => print_line("a test pod answered through a Service: this host runs containers"),
+        Ok(()) => print_line("a test pod answered: this host runs containers"),
         Err(error @ TestError::Unsupported) => warn(format_args!("no pod was tried: {error}")),
         Err(error @ TestError::Rejected(_)) => return Err(Failure::Untested(error.into())),
         Err(error @ TestError::Failed(_)) => {
@@ -287,7 +287,7 @@ fn undo_files(
     }
 
     if let Err(undo_error) =
-        checkpoint::restore_files(host, checkpoint).and_then(|()| forget(host, checkpoint))
+        checkpoint::restore_files(host, checkpoint).and_then(|()| restore_record(host, checkpoint))
     {
         return anyhow!("{error:#}\nThe changes could not be undone: {undo_error:#}");
     }
@@ -298,7 +298,7 @@ fn undo_files(
 
 /// Returns to the checkpoint, and returns the error for the user.
 fn roll_back(host: &Host, record: &mut Record, checkpoint: &Checkpoint, failure: &str) -> anyhow::Error {
-    say("rolling back");
+    print_line("rolling back");
     if let Err(error) = checkpoint::restore_files(host, checkpoint) {
         return anyhow!("{failure}\nThe rollback failed: {error:#}");
     }
@@ -320,8 +320,8 @@ fn roll_back(host: &Host, record: &mut Record, checkpoint: &Checkpoint, failure:
     }
 }
 
-/// Puts back the record as it was before this run.
-fn forget(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
+/// Restores the record from before this run, and removes the saved binary.
+fn restore_record(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
     match &host.record {
         Some(record) => record.save()?,
         None => disk::remove_all(Path::new(record::DIRECTORY))?,

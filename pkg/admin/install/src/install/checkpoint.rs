@@ -82,7 +82,7 @@ pub(super) fn covers(checkpoint: &Checkpoint, unit: Unit) -> bool {
     }
 }
 
-/// Puts back the binary, the runtime and the files, and removes the services that are new.
+/// Restores the binary, the runtime and the files, and removes the services that are new.
 pub(super) fn restore_files(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
     for unit in Unit::ALL.into_iter().rev() {
         if is_new(host, checkpoint, unit) && host.init.is_installed(unit) {
@@ -135,15 +135,16 @@ fn restore_runtime(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Restarts the services of the checkpoint, and waits for them. They get the usual time, however little the
-/// failed version had.
+/// Restarts the services of the checkpoint, and waits for them. They get the default timeout, even if the
+/// failed installation had a shorter one.
 pub(super) fn restart_services(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
     let own = host.own_binary();
     let has_keeper = host.binary_at(&host.paths.binary()).has_command("stop-keeper");
 
     for &unit in &checkpoint.running {
         if unit.is_main() && !has_keeper {
-            // That version cannot take over from a keeper, whose ports it needs.
+            // The restored version cannot take over from a keeper (the process that serves clients during a
+            // restart), and needs its ports.
             host.init.control(Verb::Stop, unit)?;
             _ = own.output(&mut own.command(&["stop-keeper"]));
         }

@@ -1,4 +1,4 @@
-//! The files and services that a request asks for.
+//! The desired files and services of an installation.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use crate::host::{Host, Role, unit_files, user_files};
 #[derive(Debug, Clone)]
 pub(super) struct Desired {
     pub(super) role: Role,
-    /// In the order of their start.
+    /// The services, in start order.
     pub(super) units: Vec<Unit>,
     pub(super) binary: PathBuf,
     pub(super) settings: Settings,
@@ -40,7 +40,7 @@ pub(super) struct Desired {
 #[derive(Debug, Clone)]
 pub(super) struct Kubeconfig {
     pub(super) file: DesiredFile,
-    /// What the current settings generate.
+    /// The content that the current settings generate. A file with this content is still svcnet's.
     pub(super) replaceable: Vec<u8>,
 }
 

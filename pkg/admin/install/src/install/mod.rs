@@ -25,7 +25,7 @@ use self::settings_draft::Draft;
 use crate::host::binary::Binary;
 use crate::host::record::Lock;
 use crate::host::services::{Init, Unit};
-use crate::host::{Build, Environment, Host, Role, disk, require_root, say, user_files};
+use crate::host::{Build, Environment, Host, Role, disk, print_line, require_root, user_files};
 
 pub(crate) const DEFAULT_READY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -35,7 +35,7 @@ pub struct InstallRequest {
     pub role: Role,
     /// The binary to install.
     pub binary: PathBuf,
-    /// The build that it must be. By default, that of the installed binary.
+    /// The expected build of the binary. The default is the build that is installed.
     pub build: Option<Build>,
     /// Flags of the role, which are merged into the configuration file.
     pub flags: Vec<OsString>,
@@ -93,7 +93,7 @@ pub async fn install(environment: &Environment, request: &InstallRequest) -> any
         return run(&mut host, environment, request).await;
     }
 
-    // The installed binary is about to take that name.
+    // Link the source under another name, because the installed binary is about to become svcnet.old.
     let mut request = request.clone();
     request.binary = host.paths.downloaded_binary();
     disk::replace_with_link(&old_binary, &request.binary)?;
@@ -108,14 +108,14 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
 
     let mut prepared = prepare(host, request, &binary, environment.dry_run).await?;
     if let Some(backup) = backup {
-        let contents = run_restore(&binary, request.role, backup, true)?;
+        let contents = run_restore(&binary, request.role, backup, RestoreMode::DryRun)?;
         if environment.dry_run {
-            say(contents.trim_end());
+            print_line(contents.trim_end());
         }
     }
 
     if environment.dry_run {
-        say(prepared.plan.to_string().trim_end());
+        print_line(prepared.plan.to_string().trim_end());
         return Ok(());
     }
 
@@ -124,11 +124,11 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
         apply::fetch_runtime(host, prepared.offer.as_ref()).await?;
         let mut record = apply::record(host, request, &prepared.desired);
         record.save()?;
-        say(run_restore(&binary, request.role, backup, false)?.trim_end());
+        print_line(run_restore(&binary, request.role, backup, RestoreMode::Apply)?.trim_end());
         record.restored = Some(backup.to_path_buf());
         record.save()?;
 
-        // The backup has brought its own settings.
+        // Plan again, because the backup contains settings.
         host.record = Some(record);
         prepared = prepare(host, request, &binary, false).await?;
     }
@@ -190,35 +190,41 @@ fn pending_backup<'a>(host: &Host, request: &'a InstallRequest) -> Option<&'a Pa
     let backup = request.backup.as_deref()?;
     let restored = host.record.as_ref().and_then(|record| record.restored.as_deref());
     if restored == Some(backup) {
-        say(format_args!("{} is restored already", backup.display()));
+        print_line(format_args!("{} is restored already", backup.display()));
         return None;
     }
     Some(backup)
 }
 
-fn run_restore(binary: &Binary, role: Role, backup: &Path, dry_run: bool) -> anyhow::Result<String> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RestoreMode {
+    DryRun,
+    Apply,
+}
+
+fn run_restore(binary: &Binary, role: Role, backup: &Path, mode: RestoreMode) -> anyhow::Result<String> {
     let mut command = binary.command(&["restore", "--role", role.name()]);
     command.arg(backup);
-    if dry_run {
+    if mode == RestoreMode::DryRun {
         command.arg("--dry-run");
     }
     binary.output(&mut command).context("cannot restore the backup")
 }
 
-/// Says what the user can do now.
+/// Prints the next steps for the user.
 fn report(host: &Host, request: &InstallRequest, prepared: &Prepared) {
     let desired = &prepared.desired;
     if host.init == Init::None {
-        say("This host has neither systemd nor OpenRC. Start svcnet by hand:");
+        print_line("This host has neither systemd nor OpenRC. Start svcnet by hand:");
         for unit in &desired.units {
-            say(format_args!(
+            print_line(format_args!(
                 "  {} {}",
                 host.paths.binary().display(),
                 unit.command()
             ));
         }
     } else if !request.start {
-        say(format_args!(
+        print_line(format_args!(
             "{} is installed and not started",
             request.role.unit()
         ));
@@ -228,32 +234,34 @@ fn report(host: &Host, request: &InstallRequest, prepared: &Prepared) {
         return;
     }
 
-    say("\nNext:");
+    print_line("\nNext:");
     let kubeconfig = user_files::kubeconfig(&desired.settings);
     if disk::read(&kubeconfig.path).ok().flatten() != Some(kubeconfig.content) {
-        say(format_args!(
+        print_line(format_args!(
             "  export KUBECONFIG={}",
             desired.settings.admin_kubeconfig().display()
         ));
     }
 
     if user_files::has_program("kubectl") {
-        say("  kubectl get nodes,svc -o wide");
+        print_line("  kubectl get nodes,svc -o wide");
     } else if host.paths.kubectl().exists() {
-        say(format_args!(
+        print_line(format_args!(
             "  export PATH=$PATH:{}",
             host.paths.bin_dir.display()
         ));
     } else {
-        say(
+        print_line(
             "  svcnet status                                   # kubectl is not installed; --with-kubelet provides it",
         );
     }
 
     if desired.units.contains(&Unit::Kubelet) {
-        say("  kubectl run web --image=nginx                   # runs a container here");
+        print_line("  kubectl run web --image=nginx                   # runs a container here");
     }
-    say("  svcnet token create --role join --node NAME     # prints the line that joins the host NAME");
+    print_line(
+        "  svcnet token create --role join --node NAME     # prints the line that joins the host NAME",
+    );
 }
 
 /// Installs only the binary and its completion, for labs.
@@ -265,9 +273,9 @@ pub fn install_binary(environment: &Environment, source: &Path) -> anyhow::Resul
 
     let target = host.paths.binary();
     if target.exists() && disk::have_same_content(source, &target)? {
-        say(format_args!("{} is up to date", target.display()));
+        print_line(format_args!("{} is up to date", target.display()));
     } else {
-        say(format_args!("install {}", target.display()));
+        print_line(format_args!("install {}", target.display()));
         if environment.dry_run {
             return Ok(());
         }

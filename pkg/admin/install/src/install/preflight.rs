@@ -12,7 +12,7 @@ use super::InstallRequest;
 use super::settings_draft::Draft;
 use crate::host::binary::Binary;
 use crate::host::settings::Settings;
-use crate::host::{Host, Role, is_packaged, say, warn};
+use crate::host::{Host, Role, is_packaged, print_line, warn};
 
 /// Variables of k3s's installer, and their equivalents.
 const K3S_VARIABLES: [(&str, &str); 5] = [
@@ -22,18 +22,26 @@ const K3S_VARIABLES: [(&str, &str); 5] = [
     ("K3S_NODE_NAME", "SVCNET_NODE_NAME"),
     ("INSTALL_K3S_BIN_DIR", "SVCNET_BIN_DIR"),
 ];
-/// The settings for address ranges, their defaults, and what breaks if a cluster loses its range.
-const RANGE_SETTINGS: [(&str, &str, &str); 2] = [
-    (
-        "cluster-cidr",
-        DEFAULT_CLUSTER_CIDR,
-        "existing nodes keep their pod CIDRs, and pods on different nodes cannot connect until each node is deleted and joins again",
-    ),
-    (
-        "service-cluster-ip-range",
-        DEFAULT_SERVICE_CIDR,
-        "running pods keep the old addresses of DNS and the API until they are recreated, and agents must join again",
-    ),
+
+/// A setting with an address range of the cluster.
+struct RangeSetting {
+    key: &'static str,
+    default: &'static str,
+    /// The consequence if the setting no longer contains the cluster's range.
+    effect: &'static str,
+}
+
+const RANGE_SETTINGS: [RangeSetting; 2] = [
+    RangeSetting {
+        key: "cluster-cidr",
+        default: DEFAULT_CLUSTER_CIDR,
+        effect: "existing nodes keep their pod CIDRs, and pods on different nodes cannot connect until each node is deleted and joins again",
+    },
+    RangeSetting {
+        key: "service-cluster-ip-range",
+        default: DEFAULT_SERVICE_CIDR,
+        effect: "running pods keep the old addresses of DNS and the API until they are recreated, and agents must join again",
+    },
 ];
 /// The status with which a server refuses a node name that another host uses.
 const CONFLICT: u16 = 409;
@@ -47,7 +55,7 @@ pub(super) enum Ranges {
     Unknown,
 }
 
-/// Checks that the role and the binary fit what is installed.
+/// Checks that the role and the binary are compatible with the existing installation.
 pub(super) fn check_installation(
     host: &Host,
     request: &InstallRequest,
@@ -82,7 +90,7 @@ pub(super) fn check_installation(
     }
 
     let installed = host.installed_binary().and_then(|binary| binary.version().ok());
-    let (wanted, because) = match (request.build, installed) {
+    let (wanted, source) = match (request.build, installed) {
         (Some(build), _) => (build, format!("--{build} selects")),
         (None, Some(installed)) => (installed.build, "this host has".to_string()),
         (None, None) => return Ok(()),
@@ -90,7 +98,7 @@ pub(super) fn check_installation(
     let found = version.build;
     if found != wanted {
         bail!(
-            "{} is the {found} build, but {because} the {wanted} build: nothing was changed.\n  \
+            "{} is the {found} build, but {source} the {wanted} build: nothing was changed.\n  \
              Supply a binary of the {wanted} build, or install the {found} build with --{found}",
             binary.path().display()
         );
@@ -162,7 +170,7 @@ pub(super) fn check_existing_cluster(draft: &Draft) -> anyhow::Result<()> {
         );
     }
 
-    for (key, default, effect) in RANGE_SETTINGS {
+    for RangeSetting { key, default, effect } in RANGE_SETTINGS {
         let old = draft.current.get(key).unwrap_or(default);
         let new = draft.settings.get(key).unwrap_or(default);
         if !covers(new, old) {
@@ -246,10 +254,11 @@ pub(super) async fn check_membership(
 
     match join(server, &token, &node).await {
         Ok(joined) => Ok(Ranges::Server(joined.facts)),
-        // Only the agent knows the address by which the server recognizes a host that returns.
+        // The name may be this host's own. The server recognizes a rejoining host by its address, which only the
+        // agent knows.
         Err(JoinError::Refused { code: CONFLICT, .. }) => Ok(Ranges::Unknown),
         Err(error) if error.is_passing() => {
-            say(format_args!("{}; the agent will keep trying", reason(&error)));
+            print_line(format_args!("{}; the agent will keep trying", reason(&error)));
             Ok(Ranges::Unknown)
         }
         Err(error) => Err(error).context("nothing was changed"),

@@ -81,7 +81,7 @@ fn keep(current: Option<&Set>) -> Selection {
 pub(super) fn mirror(host: &Host, request: &InstallRequest) -> Option<String> {
     let recorded = host.record.as_ref().and_then(|record| record.mirror.clone());
     let mirror = request.mirror.clone().or(recorded)?;
-    // An empty value returns to upstream.
+    // An empty value selects the upstream sources again.
     if mirror.is_empty() { None } else { Some(mirror) }
 }
 

@@ -97,7 +97,7 @@ async fn cni_defaults(given: &Settings, with_kubelet: bool) -> Vec<OsString> {
     let mut conf_dir = CNI_CONF_DIR.into();
     let mut bin_dir = CNI_BIN_DIR.into();
 
-    // The configuration of the host's own containerd may name others, as that of Debian's package does.
+    // The host's own containerd may use other directories, as Debian's package does.
     if with_kubelet
         && !super::runtime::has_managed_containerd()
         && let Some(directories) = host_programs::cni_directories(given.path("cri-socket")).await
@@ -119,7 +119,7 @@ async fn cni_defaults(given: &Settings, with_kubelet: bool) -> Vec<OsString> {
     flags
 }
 
-/// Only a new server gets a schedule: an upgrade must not start to fill a disk.
+/// Whether to add the default schedule. Only a new server gets it: an upgrade must not start to fill a disk.
 fn needs_snapshot_schedule(role: Role, given: &Settings) -> bool {
     let has_run = given.data_dir().join("pki").exists();
     role == Role::Server && !has_run && given.get("snapshot-schedule").is_none()

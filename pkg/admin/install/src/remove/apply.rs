@@ -11,7 +11,7 @@ use svcnet_host_kubelet::containerd;
 use super::plan::Operation;
 use super::{is_runtime_tree, leftovers};
 use crate::host::services::{Unit, Verb};
-use crate::host::{Host, disk, say, warn};
+use crate::host::{Host, disk, print_line, warn};
 
 const CONTAINERD_START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -21,10 +21,10 @@ pub(super) fn print(host: &Host, plan: &[Operation]) -> anyhow::Result<()> {
         match operation {
             Operation::CleanUp { data } => {
                 let listed = host.own_binary().output(cleanup(host, *data).arg("--dry-run"))?;
-                say(listed.trim_end());
+                print_line(listed.trim_end());
             }
             Operation::RemoveIfEmpty(dir) if !dir.exists() => {}
-            _ => say(operation),
+            _ => print_line(operation),
         }
     }
     Ok(())
@@ -34,7 +34,7 @@ pub(super) fn apply(host: &Host, plan: &[Operation], force: bool) -> anyhow::Res
     let mut stopped = Vec::new();
     for operation in plan {
         if !matches!(operation, Operation::RemoveIfEmpty(_)) {
-            say(operation);
+            print_line(operation);
         }
 
         match operation {
@@ -55,7 +55,10 @@ pub(super) fn apply(host: &Host, plan: &[Operation], force: bool) -> anyhow::Res
             }
             Operation::Remove(path) => disk::remove_all(path)?,
             Operation::RemoveIfEmpty(dir) if is_runtime_tree(dir) => disk::remove_empty_directories(dir),
-            Operation::RemoveIfEmpty(dir) => _ = std::fs::remove_dir(dir),
+            Operation::RemoveIfEmpty(dir) => {
+                // Fails, as intended, if the directory is not empty.
+                _ = std::fs::remove_dir(dir);
+            }
         }
     }
 
@@ -86,7 +89,7 @@ fn clean_up(host: &Host, data: bool, force: bool, stopped: &[Unit]) -> anyhow::R
 
     for &unit in stopped.iter().rev() {
         host.init.control(Verb::Start, unit)?;
-        say(format_args!("{unit} runs again"));
+        print_line(format_args!("{unit} runs again"));
     }
     bail!("nothing was removed")
 }

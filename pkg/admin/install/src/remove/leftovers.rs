@@ -1,4 +1,4 @@
-//! Releases what svcnet's containerd has left: processes and mounts. After a successful cleanup, these belong
+//! Removes the processes and mounts that svcnet's containerd has left. After a successful cleanup, they belong
 //! to containers that were not the kubelet's, or to a containerd that was started by hand.
 
 use std::fs;
@@ -30,7 +30,7 @@ pub(super) fn release(directories: &[PathBuf]) -> anyhow::Result<()> {
         let Ok(dir) = fs::canonicalize(dir) else { continue };
         for mount in mounts_below(&table, &dir).iter().rev() {
             match umount2(mount, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-                // It has gone with its parent.
+                // The mount may have been detached together with its parent.
                 Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
                 Err(error) => return Err(error).with_context(|| format!("unmount {}", mount.display())),
             }
@@ -64,7 +64,7 @@ fn runtime_processes() -> Vec<Pid> {
     pids
 }
 
-/// A container may have an installation of its own, with the same paths.
+/// Whether a process is in this PID namespace. A container may have its own installation at the same paths.
 fn shares_pid_namespace(process: &Path) -> bool {
     fs::read_link(process.join("ns/pid")).ok() == fs::read_link("/proc/self/ns/pid").ok()
 }

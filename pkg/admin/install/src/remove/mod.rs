@@ -19,7 +19,9 @@ use self::plan::{Observed, Scope};
 use crate::host::record::{self, Lock};
 use crate::host::services::Unit;
 use crate::host::settings::Settings;
-use crate::host::{CONFIG_DIR, Environment, Host, Paths, disk, is_packaged, require_root, say, user_files};
+use crate::host::{
+    CONFIG_DIR, Environment, Host, Paths, disk, is_packaged, print_line, require_root, user_files,
+};
 
 const RUNTIME_ROOT: &str = "/opt/svcnet";
 /// Directories that an installation creates before its services have run.
@@ -41,7 +43,7 @@ pub struct RemoveRequest {
 /// Stops the services and the kubelet's pods, and removes their kernel state.
 pub fn stop(environment: &Environment, request: RemoveRequest) -> anyhow::Result<()> {
     if run(environment, request, Scope::Stop)? {
-        say("svcnet is stopped, and no traces of it remain in the kernel; data and settings stay");
+        print_line("svcnet is stopped, and no traces of it remain in the kernel; data and settings stay");
     }
     Ok(())
 }
@@ -61,9 +63,9 @@ pub fn uninstall(environment: &Environment, request: RemoveRequest) -> anyhow::R
     }
 
     if request.keep_data {
-        say("svcnet is removed; its data, volumes and settings stay");
+        print_line("svcnet is removed; its data, volumes and settings stay");
     } else {
-        say("svcnet is removed: no traces of it remain on this host");
+        print_line("svcnet is removed: no traces of it remain on this host");
     }
     Ok(())
 }
@@ -84,7 +86,7 @@ fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyho
 
     let data_dir = settings.data_dir();
     if scope == Scope::Everything && data_dir.exists() && !disk::is_empty_directory(data_dir) {
-        say(format_args!(
+        print_line(format_args!(
             "svcnet is removed. {} is kept, because it has mounts or files that may not be svcnet's",
             data_dir.display()
         ));

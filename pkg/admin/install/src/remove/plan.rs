@@ -16,7 +16,7 @@ pub(super) enum Scope {
     Everything,
 }
 
-/// What exists within the scope.
+/// The services and files that exist within the scope.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Observed {
     pub(super) running: BTreeSet<Unit>,
@@ -26,7 +26,7 @@ pub(super) struct Observed {
     pub(super) has_containerd: bool,
     /// The directories below which that containerd mounts file systems.
     pub(super) runtime_directories: Vec<PathBuf>,
-    /// In the order of their removal.
+    /// The files to remove, in order.
     pub(super) files: Vec<PathBuf>,
     /// Directories to remove if no files are left in them.
     pub(super) empty_directories: Vec<PathBuf>,
@@ -40,7 +40,7 @@ pub(super) enum Operation {
     CleanUp {
         data: bool,
     },
-    /// Kills what still runs from svcnet's runtime, and unmounts everything below the directories.
+    /// Kills the remaining processes of svcnet's runtime, and unmounts everything below the directories.
     ReleaseRuntime(Vec<PathBuf>),
     RemoveService(Unit, PathBuf),
     Remove(PathBuf),

@@ -1,4 +1,5 @@
 use super::*;
+use crate::cluster::NodeNetworks;
 
 fn request(distribution: Option<Distribution>) -> Request {
     Request {
@@ -43,7 +44,10 @@ fn kubeadm() -> Cluster {
     Cluster {
         kubeadm: Some(kubeadm),
         services: Some("10.60.0.0/16".parse().unwrap()),
-        nodes: vec![("n1".to_string(), vec!["10.50.1.0/24".to_string()])],
+        nodes: vec![NodeNetworks {
+            name: "n1".to_string(),
+            pod_cidrs: vec!["10.50.1.0/24".to_string()],
+        }],
         servers: vec!["10.0.0.1:6443".parse().unwrap(), "10.0.0.2:6443".parse().unwrap()],
         crds: crds::names().collect(),
         ..Cluster::default()
@@ -91,7 +95,10 @@ fn advice_names_what_is_missing_and_what_does_the_same() {
         {"metadata": {"namespace": "default", "name": "web"}},
     ]});
     let cluster = Cluster {
-        nodes: vec![("n1".to_string(), Vec::new())],
+        nodes: vec![NodeNetworks {
+            name: "n1".to_string(),
+            pod_cidrs: Vec::new(),
+        }],
         workloads: crate::replaced::Workload::of_list("DaemonSet", &list),
         ..kubeadm()
     };

@@ -17,7 +17,7 @@ use svcnet_http_client::{Body, ConnectError, Stream, http1, start_tls};
 
 pub(crate) use self::proxy::Proxies;
 use self::proxy::Proxy;
-use crate::transfer::{Response, unless_stalled};
+use crate::transfer::{Response, with_stall_timeout};
 
 const REDIRECTS_MAX: usize = 10;
 const CLIENT_NAME: &str = concat!("svcnet/", env!("CARGO_PKG_VERSION"));
@@ -48,14 +48,16 @@ impl Downloader {
     pub(crate) async fn get(&self, url: &str) -> anyhow::Result<Response> {
         let mut url = parse_url(url)?;
         for _ in 0..=REDIRECTS_MAX {
-            let response = unless_stalled(self.send(&url)).await??;
+            let response = with_stall_timeout(self.send(&url)).await??;
             let status = response.status();
             if status.is_success() {
                 return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()));
             }
 
             match response.headers().get(LOCATION) {
-                Some(location) if status.is_redirection() => url = follow(&url, location.to_str()?)?,
+                Some(location) if status.is_redirection() => {
+                    url = resolve_redirect(&url, location.to_str()?)?
+                }
                 _ => bail!("{} answered {status}", host(&url)),
             }
         }
@@ -113,7 +115,7 @@ pub(crate) fn parse_url(text: &str) -> anyhow::Result<Uri> {
 }
 
 /// Resolves a `Location` header (RFC 9110, section 10.2.2).
-fn follow(from: &Uri, location: &str) -> anyhow::Result<Uri> {
+fn resolve_redirect(from: &Uri, location: &str) -> anyhow::Result<Uri> {
     let scheme = from.scheme_str().unwrap_or_default();
     let authority = from.authority().map_or("", |authority| authority.as_str());
     let first_segment = location.split(['/', '?']).next().unwrap_or_default();
@@ -217,11 +219,11 @@ mod tests {
             ("/y?next=http://c", "https://a.example/y?next=http://c"),
             ("y", "https://a.example/dir/y"),
         ] {
-            assert_eq!(follow(&from, location).unwrap(), expected);
+            assert_eq!(resolve_redirect(&from, location).unwrap(), expected);
         }
 
-        let error = follow(&from, "http://a.example/y").unwrap_err();
+        let error = resolve_redirect(&from, "http://a.example/y").unwrap_err();
         assert!(error.to_string().contains("from https to http"), "{error}");
-        assert!(follow(&from, "file:///y").is_err());
+        assert!(resolve_redirect(&from, "file:///y").is_err());
     }
 }

@@ -31,8 +31,15 @@ const USUAL_DIRECTORIES: [&str; 5] = [
     "/opt/bin",
 ];
 
-/// The device, inode, size and change time (seconds and nanoseconds) of a file. A write changes them.
-type Stamp = (u64, u64, u64, i64, i64);
+/// The metadata that changes when a file is written or replaced.
+#[derive(PartialEq, Eq)]
+struct Stamp {
+    device: u64,
+    inode: u64,
+    size: u64,
+    ctime_seconds: i64,
+    ctime_nanoseconds: i64,
+}
 
 pub(super) enum Item {
     Binary(BinaryOffer),
@@ -79,11 +86,11 @@ impl Catalog {
             && let Ok(list) = fs::read(self.releases.join("SHA256SUMS"))
             && Checksum::listed(&list, name).is_some_and(|listed| listed != file.sha256)
         {
-            let why = format!(
+            let message = format!(
                 "{} on the server does not match SHA256SUMS; copy it again",
                 path.display()
             );
-            return Err(ApiError::new(Reason::Conflict, why));
+            return Err(ApiError::new(Reason::Conflict, message));
         }
 
         Ok(BinaryOffer {
@@ -104,8 +111,8 @@ impl Catalog {
         let mut in_bundle = Manifest::new(architecture);
         if bundle_path.exists() {
             in_bundle = bundle::read_manifest(&bundle_path, architecture).map_err(|error| {
-                let why = format!("cannot use {} on the server: {error:#}", bundle_path.display());
-                ApiError::new(Reason::Conflict, why)
+                let message = format!("cannot use {} on the server: {error:#}", bundle_path.display());
+                ApiError::new(Reason::Conflict, message)
             })?;
         }
 
@@ -120,7 +127,7 @@ impl Catalog {
             } else if let Some(release) = in_bundle.get(component) {
                 offer.bundled.insert(component, release);
             } else if has_kubelet
-                && is_own(architecture)
+                && is_native(architecture)
                 && let Some(release) = self.host_release(component)?
             {
                 offer.programs.insert(component, release);
@@ -147,7 +154,7 @@ impl Catalog {
             return open(name, &set.path().join(name));
         }
         match self.host_program(name) {
-            Some(path) if has_kubelet && is_own(architecture) => open(name, &path),
+            Some(path) if has_kubelet && is_native(architecture) => open(name, &path),
             _ => Err(missing),
         }
     }
@@ -157,14 +164,15 @@ impl Catalog {
         open(&name, &self.releases.join(&name))
     }
 
-    /// Only the names of release files are accepted, so a request cannot name another path.
+    /// Resolves the name of a binary. Only release file names are accepted, so a request cannot reach another
+    /// path.
     fn binary_path(&self, name: &str) -> Result<PathBuf, ApiError> {
         for architecture in [Architecture::Amd64, Architecture::Arm64] {
             for is_core in [false, true] {
                 if name != binary_name(architecture, is_core) {
                     continue;
                 }
-                if is_own(architecture) && is_core == self.is_core {
+                if is_native(architecture) && is_core == self.is_core {
                     return Ok(self.running_binary.clone());
                 }
                 return Ok(self.releases.join(name));
@@ -174,7 +182,7 @@ impl Catalog {
     }
 
     fn set_for(&self, architecture: Architecture) -> Result<Option<Set>, ApiError> {
-        if !is_own(architecture) {
+        if !is_native(architecture) {
             return Ok(None);
         }
         self.installed
@@ -219,13 +227,13 @@ impl Catalog {
     fn fingerprint(&self, name: &str, path: &Path) -> Result<Fingerprint, ApiError> {
         let file = open(name, path)?;
         let metadata = file.metadata().map_err(|error| unreadable(path, &error))?;
-        let stamp = (
-            metadata.dev(),
-            metadata.ino(),
-            metadata.len(),
-            metadata.ctime(),
-            metadata.ctime_nsec(),
-        );
+        let stamp = Stamp {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            size: metadata.len(),
+            ctime_seconds: metadata.ctime(),
+            ctime_nanoseconds: metadata.ctime_nsec(),
+        };
 
         let mut known = self.fingerprints.lock();
         if let Some((hashed, fingerprint)) = known.get(path)
@@ -240,14 +248,14 @@ impl Catalog {
     }
 }
 
-/// The name in the details tells clients that the endpoint exists.
-pub(super) fn not_found(name: &str, why: String) -> ApiError {
-    let mut error = ApiError::new(Reason::NotFound, why);
+/// A 404 error with the name in its details, which distinguishes a missing file from a missing endpoint.
+pub(super) fn not_found(name: &str, message: String) -> ApiError {
+    let mut error = ApiError::new(Reason::NotFound, message);
     error.details = Some(json!({ "name": name }));
     error
 }
 
-fn is_own(architecture: Architecture) -> bool {
+fn is_native(architecture: Architecture) -> bool {
     Architecture::host().is_ok_and(|host| host == architecture)
 }
 
@@ -257,10 +265,10 @@ fn open(name: &str, path: &Path) -> Result<File, ApiError> {
             return unreadable(path, &error);
         }
         let directory = path.parent().unwrap_or(path).display();
-        let why = format!(
+        let message = format!(
             "the server has no {name}: copy that file of release {VERSION} to {directory}/ on the server"
         );
-        not_found(name, why)
+        not_found(name, message)
     })
 }
 

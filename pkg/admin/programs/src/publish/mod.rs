@@ -114,8 +114,8 @@ impl Publisher {
 
     fn script(&self, request: &Request) -> Result<Response, ApiError> {
         let Some(token) = &request.token else {
-            let why = "the script needs a join token, which `svcnet token create --role join` creates";
-            return Err(ApiError::new(Reason::Forbidden, why));
+            let message = "the script needs a join token, which `svcnet token create --role join` creates";
+            return Err(ApiError::new(Reason::Forbidden, message));
         };
 
         // A host behind NAT reaches the server at another address than the advertised one, and so will its

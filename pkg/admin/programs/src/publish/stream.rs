@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::response;
 
 const SLOTS_MAX: usize = 16;
-/// One token or node cannot take all slots.
+/// Keeps a single token or node from taking all slots.
 const SLOTS_PER_USER_MAX: usize = 4;
 const CHUNK_BYTES: usize = 128 << 10;
 /// A client that reads no chunk for this time loses its slot.
@@ -40,8 +40,8 @@ impl Slots {
         let mut users = self.0.lock();
         let held = users.iter().filter(|holder| *holder == user).count();
         if users.len() >= SLOTS_MAX || held >= SLOTS_PER_USER_MAX {
-            let why = "too many hosts are downloading from this server; try again later";
-            return Err(ApiError::new(Reason::TooManyRequests, why));
+            let message = "too many hosts are downloading from this server; try again later";
+            return Err(ApiError::new(Reason::TooManyRequests, message));
         }
 
         users.push(user.to_string());
@@ -80,12 +80,12 @@ pub(super) fn respond(file: File, slot: Slot) -> io::Result<Response> {
 }
 
 async fn send(mut file: tokio::io::Take<tokio::fs::File>, sender: mpsc::Sender<io::Result<Bytes>>) {
-    while let Ok(Ok(place)) = timeout(STALL_TIMEOUT, sender.reserve()).await {
+    while let Ok(Ok(permit)) = timeout(STALL_TIMEOUT, sender.reserve()).await {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         match file.read_buf(&mut chunk).await {
             Ok(0) => return,
-            Ok(_) => place.send(Ok(chunk.into())),
-            Err(error) => return place.send(Err(error)),
+            Ok(_) => permit.send(Ok(chunk.into())),
+            Err(error) => return permit.send(Err(error)),
         }
     }
 }

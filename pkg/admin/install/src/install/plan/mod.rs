@@ -18,9 +18,9 @@ pub(super) struct Plan {
     pub(super) download: Option<String>,
     /// Whether to save the server's data, because another version is about to open it.
     pub(super) snapshot: bool,
-    /// Running services do not notice these. If one fails, all are undone.
+    /// Changes that do not affect running services. If one fails, all are undone.
     pub(super) files: Vec<FileOperation>,
-    /// Their failure is ignored.
+    /// Files whose write errors are ignored.
     pub(super) optional_files: Vec<DesiredFile>,
     pub(super) services: Vec<ServiceOperation>,
 }
