@@ -14,8 +14,8 @@ use svcnet_netlink::wireguard::{Change, Device};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Other releases must understand `Identity`. They try `Read` and `HandOver`, and send changes only to a
-/// process of their own program.
+/// A control request. All releases must understand `Identity`. An agent of another release may try `Read` and
+/// `HandOver`, but sends changes only to a process of its own binary.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
     Identity,

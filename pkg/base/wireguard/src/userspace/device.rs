@@ -33,7 +33,7 @@ const PACKET_BYTES: usize = (1 << 16) + 256;
 const TICK: Duration = Duration::from_millis(500);
 /// The number of bind attempts, and the delay between them, while the replaced process still holds the port.
 const BIND_ATTEMPTS: u32 = 50;
-const BIND_PAUSE: Duration = Duration::from_millis(10);
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A device whose link and sockets exist.
 pub struct Server {
@@ -140,12 +140,12 @@ impl Server {
         })
     }
 
-    /// Drops the packet while the link is down.
+    /// Writes a packet to the tun device. It is dropped while the link is down.
     fn write_to_tun(&self, packet: &[u8]) {
         _ = (&self.tun).write(packet);
     }
 
-    /// Decrypts what peers still send in the sessions of this process.
+    /// Decrypts the datagrams that peers still send in the sessions of this process.
     fn drain(&self, successor: &Successor) {
         let mut buffer = vec![0; PACKET_BYTES];
         let mut opened = vec![0; PACKET_BYTES];
@@ -157,7 +157,7 @@ impl Server {
         };
 
         while let Some(datagram) = successor.receive(&mut buffer) {
-            if let Some(packet) = self.open_datagram(&self.table.read(), (datagram, from), &mut opened) {
+            if let Some(packet) = self.open_datagram(&self.table.read(), datagram, from, &mut opened) {
                 coalescer.push(packet, |packet| self.write_to_tun(packet));
             }
             coalescer.flush(|packet| self.write_to_tun(packet));
@@ -168,15 +168,16 @@ impl Server {
     fn open_datagram<'a>(
         &self,
         table: &Table,
-        datagram: (&[u8], Endpoint),
+        datagram: &[u8],
+        from: Endpoint,
         buffer: &'a mut [u8],
     ) -> Option<&'a [u8]> {
-        let packet = table.open(datagram, buffer, &self.socket);
+        let packet = table.open(datagram, from, buffer, &self.socket);
         if packet.is_none()
             && let Some(predecessor) = &self.predecessor
-            && table.is_for_unknown_session(datagram.0)
+            && table.is_for_unknown_session(datagram)
         {
-            predecessor.forward(datagram.0);
+            predecessor.forward(datagram);
         }
         packet
     }
@@ -222,13 +223,13 @@ impl Server {
         let mut coalescer = Coalescer::default();
 
         while !self.is_replaced() {
-            let Some(run) = self.socket.receive(&mut buffer, &mut cmsg_buffer) else {
+            let Some(batch) = self.socket.receive(&mut buffer, &mut cmsg_buffer) else {
                 continue;
             };
 
             let table = self.table.read();
-            for datagram in buffer[..run.length].chunks(run.size) {
-                if let Some(packet) = self.open_datagram(&table, (datagram, run.from), &mut opened) {
+            for datagram in buffer[..batch.length].chunks(batch.size) {
+                if let Some(packet) = self.open_datagram(&table, datagram, batch.from, &mut opened) {
                     coalescer.push(packet, |packet| self.write_to_tun(packet));
                 }
             }
@@ -256,7 +257,7 @@ impl Server {
     }
 
     fn serve(&self) -> Option<Stop> {
-        // The agent reports a request that fails.
+        // Errors are ignored here, because the agent reports its failed requests.
         for stream in self.control.incoming().flatten() {
             if let Ok(Some(stop)) = self.answer(stream) {
                 return Some(stop);
@@ -266,7 +267,7 @@ impl Server {
     }
 
     fn answer(&self, stream: UnixStream) -> io::Result<Option<Stop>> {
-        // The mode of the socket depends on the umask.
+        // Check the peer's UID, because the mode of the socket depends on the umask.
         if getsockopt(&stream, PeerCredentials)?.uid() != geteuid().as_raw() {
             return Err(ErrorKind::PermissionDenied.into());
         }
@@ -300,7 +301,7 @@ fn listen(control: &Path) -> anyhow::Result<UnixListener> {
 fn bind(port: u16) -> anyhow::Result<Socket> {
     for _ in 0..BIND_ATTEMPTS {
         match Socket::bind(port) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse => std::thread::sleep(BIND_PAUSE),
+            Err(error) if error.kind() == ErrorKind::AddrInUse => std::thread::sleep(BIND_RETRY_DELAY),
             bound => return bound.with_context(|| format!("open UDP port {port}")),
         }
     }

@@ -91,9 +91,11 @@ pub(super) struct Coalescer {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Segment {
-    /// Where the TCP header begins, and the payload.
+    /// The offset of the TCP header.
     start: usize,
+    /// The length of the IP and TCP headers.
     headers: usize,
+    /// The length of the payload.
     payload: usize,
 }
 

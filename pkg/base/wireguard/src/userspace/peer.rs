@@ -19,8 +19,8 @@ const TYPE_COOKIE: u8 = 3;
 const TYPE_DATA: u8 = 4;
 /// Limits of the packets that wait for a handshake. They cover the replacement of a key at the full rate of a
 /// TCP connection.
-const HELD_BYTES_MAX: usize = 4 << 20;
-const HELD_TIMEOUT: Duration = Duration::from_secs(10);
+const QUEUED_BYTES_MAX: usize = 4 << 20;
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// boringtun's state for one pair of keys.
 pub(super) struct Tunnel {
@@ -42,8 +42,8 @@ pub(super) struct Peer {
     /// The session index in the last response or packet.
     last_session: Option<[u8; 4]>,
     last_sent: Instant,
-    held: VecDeque<(Instant, Vec<u8>)>,
-    held_bytes: usize,
+    queued: VecDeque<(Instant, Vec<u8>)>,
+    queued_bytes: usize,
 }
 
 /// Encrypted packets, back to back.
@@ -60,7 +60,7 @@ impl EncryptedBatch {
         if let Some(to) = to
             && self.length > 0
         {
-            socket.send_run(&self.buffer[..self.length], self.size, to);
+            socket.send_batch(&self.buffer[..self.length], self.size, to);
         }
         self.length = 0;
     }
@@ -78,8 +78,8 @@ impl Peer {
             last_handshake: None,
             last_session: None,
             last_sent: Instant::now(),
-            held: VecDeque::new(),
-            held_bytes: 0,
+            queued: VecDeque::new(),
+            queued_bytes: 0,
         }
     }
 
@@ -93,9 +93,9 @@ impl Peer {
     /// for one.
     pub(super) fn seal(&mut self, packet: &[u8], sealed: &mut EncryptedBatch, socket: &Socket) {
         let Some(session) = self.session() else {
-            if self.held_bytes + packet.len() <= HELD_BYTES_MAX {
-                self.held_bytes += packet.len();
-                self.held.push_back((Instant::now(), packet.to_vec()));
+            if self.queued_bytes + packet.len() <= QUEUED_BYTES_MAX {
+                self.queued_bytes += packet.len();
+                self.queued.push_back((Instant::now(), packet.to_vec()));
             }
             return self.initiate(socket);
         };
@@ -149,7 +149,8 @@ impl Peer {
     pub(super) fn open<'a>(
         &mut self,
         index: Option<u32>,
-        (datagram, from): (&[u8], Endpoint),
+        datagram: &[u8],
+        from: Endpoint,
         buffer: &'a mut [u8],
         socket: &Socket,
     ) -> Option<(&'a [u8], IpAddr)> {
@@ -185,13 +186,14 @@ impl Peer {
         let session = datagram
             .get(session_at..)
             .and_then(|rest| rest.first_chunk().copied());
-        if kind != TYPE_INITIATION && std::mem::replace(&mut self.last_session, session) != session {
+        if kind != TYPE_INITIATION && self.last_session != session {
+            self.last_session = session;
             self.last_handshake = Some(SystemTime::now());
         }
 
         self.endpoint = Some(from);
         self.received_bytes += datagram.len() as u64;
-        if !self.held.is_empty() && self.session().is_some() {
+        if !self.queued.is_empty() && self.session().is_some() {
             self.release(socket);
         }
 
@@ -200,8 +202,8 @@ impl Peer {
 
     fn release(&mut self, socket: &Socket) {
         let mut sealed = EncryptedBatch::default();
-        self.held_bytes = 0;
-        for (_, packet) in std::mem::take(&mut self.held) {
+        self.queued_bytes = 0;
+        for (_, packet) in std::mem::take(&mut self.queued) {
             self.seal(&packet, &mut sealed, socket);
             sealed.send(socket, self.endpoint);
         }
@@ -222,11 +224,11 @@ impl Peer {
             self.keep_alive(socket);
         }
 
-        while let Some((since, packet)) = self.held.front()
-            && since.elapsed() > HELD_TIMEOUT
+        while let Some((since, packet)) = self.queued.front()
+            && since.elapsed() > QUEUE_TIMEOUT
         {
-            self.held_bytes -= packet.len();
-            self.held.pop_front();
+            self.queued_bytes -= packet.len();
+            self.queued.pop_front();
         }
 
         let expired = self.retired.take_if(|retired| {

@@ -61,12 +61,12 @@ pub(crate) fn take_over(name: &str, port: u16, socket: &Path) -> anyhow::Result<
     spawn(name, port, socket, &[TAKE_OVER])
 }
 
-fn spawn(name: &str, port: u16, socket: &Path, more: &[&str]) -> anyhow::Result<()> {
+fn spawn(name: &str, port: u16, socket: &Path, extra_args: &[&str]) -> anyhow::Result<()> {
     let mut child = Command::new("/proc/self/exe")
         .arg0("svcnet")
         .args([COMMAND, name, &port.to_string()])
         .arg(std::path::absolute(socket)?)
-        .args(more)
+        .args(extra_args)
         .env_clear()
         .current_dir("/")
         .stdin(Stdio::null())
@@ -90,8 +90,8 @@ fn spawn(name: &str, port: u16, socket: &Path, more: &[&str]) -> anyhow::Result<
     }
 }
 
-/// Reaps the earlier processes that have exited, and keeps this one for the next call. A thread that waited
-/// for it would prevent the fork of the keeper.
+/// Reaps the earlier processes that have exited, and keeps this one for the next call. No thread may wait for
+/// it, because that would prevent the agent from forking its keeper process.
 fn reap_later(child: Child) {
     static CHILDREN: Mutex<Vec<Child>> = Mutex::new(Vec::new());
 

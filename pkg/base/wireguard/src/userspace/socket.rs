@@ -1,5 +1,5 @@
-//! The UDP socket of a device. It sends and receives batches (runs) of equally sized datagrams in one system
-//! call (`UDP_SEGMENT`, `UDP_GRO`).
+//! The UDP socket of a device. It sends and receives batches of equally sized datagrams in one system call
+//! (`UDP_SEGMENT`, `UDP_GRO`).
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,9 +13,9 @@ use socket2::{Domain, Type};
 
 /// The socket buffer size, which holds 20 ms at 1.6 Gbit/s.
 pub(super) const BUFFER_BYTES: usize = 4 << 20;
-/// The limits of one run: `UDP_MAX_SEGMENTS`, and the size of an IP packet less its headers.
+/// The limits of one batch: `UDP_MAX_SEGMENTS`, and the size of an IP packet less its headers.
 const SEGMENTS_MAX: usize = 64;
-const RUN_BYTES_MAX: usize = 65_000;
+const BATCH_BYTES_MAX: usize = 65_000;
 
 /// The local and remote address of the path to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(super) struct Endpoint {
 }
 
 /// Datagrams of one sender, back to back.
-pub(super) struct Run {
+pub(super) struct ReceivedBatch {
     pub(super) length: usize,
     /// The size of each datagram except the last.
     pub(super) size: usize,
@@ -64,7 +64,8 @@ impl Socket {
             socket.set_send_buffer_size(BUFFER_BYTES)?;
         }
 
-        // Kernels before 5.0 lack it, and the older ones of them would send a run as one datagram.
+        // Kernels before 5.0 lack UDP_GRO. The older ones also lack UDP_SEGMENT, and would send a batch as one
+        // datagram.
         let has_segmentation = setsockopt(&socket, sockopt::UdpGroSegment, &true).is_ok();
         Ok(Self {
             socket,
@@ -88,7 +89,7 @@ impl Socket {
     }
 
     /// Waits for datagrams. `control` is the buffer for control messages (cmsg).
-    pub(super) fn receive(&self, buffer: &mut [u8], control: &mut [u8]) -> Option<Run> {
+    pub(super) fn receive(&self, buffer: &mut [u8], control: &mut [u8]) -> Option<ReceivedBatch> {
         let mut parts = [IoSliceMut::new(buffer)];
         let descriptor = self.socket.as_raw_fd();
         let message =
@@ -115,7 +116,7 @@ impl Socket {
             return None;
         }
 
-        Some(Run {
+        Some(ReceivedBatch {
             length: message.bytes,
             size,
             from: Endpoint { remote, local },
@@ -124,19 +125,20 @@ impl Socket {
 
     /// Sends contiguous datagrams, all but the last of `size` bytes. Drops any that the kernel rejects, as a
     /// router would.
-    pub(super) fn send_run(&self, datagrams: &[u8], size: usize, to: Endpoint) {
-        let count = (RUN_BYTES_MAX / size).clamp(1, SEGMENTS_MAX);
-        for run in datagrams.chunks(size * count) {
-            // The kernel refuses a run whose datagrams need fragments, or whose link computes no checksums.
+    pub(super) fn send_batch(&self, datagrams: &[u8], size: usize, to: Endpoint) {
+        let count = (BATCH_BYTES_MAX / size).clamp(1, SEGMENTS_MAX);
+        for batch in datagrams.chunks(size * count) {
+            // The kernel rejects a batch whose datagrams need fragmentation, or whose link has no checksum
+            // offload.
             if self.has_segmentation
-                && run.len() > size
+                && batch.len() > size
                 && let Ok(segment) = u16::try_from(size)
-                && self.send_message(run, Some(segment), to).is_ok()
+                && self.send_message(batch, Some(segment), to).is_ok()
             {
                 continue;
             }
 
-            for datagram in run.chunks(size) {
+            for datagram in batch.chunks(size) {
                 self.send(datagram, to);
             }
         }

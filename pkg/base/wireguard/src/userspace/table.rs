@@ -32,7 +32,7 @@ pub(super) struct Table {
     peers: BTreeMap<Key, Mutex<Peer>>,
     tunnels: HashMap<u32, Key>,
     allowed: BTreeMap<IpNet, Key>,
-    /// The prefix lengths that `allowed` has had: a handful.
+    /// The prefix lengths that `allowed` has ever contained, for longest-prefix lookups. There are only a few.
     lengths: BTreeSet<u8>,
 }
 
@@ -53,14 +53,15 @@ impl Table {
     /// response.
     pub(super) fn open<'a>(
         &self,
-        (datagram, from): (&[u8], Endpoint),
+        datagram: &[u8],
+        from: Endpoint,
         buffer: &'a mut [u8],
         socket: &Socket,
     ) -> Option<&'a [u8]> {
         let identity = self.identity.as_ref()?;
         let (key, index) = match Tunn::parse_incoming_packet(datagram).ok()? {
             Packet::HandshakeInit(initiation) => {
-                // The cheap check comes first.
+                // Verify the MAC and the rate limit before the expensive decryption.
                 if let Err(refusal) = identity
                     .limiter
                     .verify_packet(Some(from.remote.ip()), datagram, buffer)
@@ -78,7 +79,7 @@ impl Table {
             Packet::PacketData(message) => self.tunnel_of(message.receiver_idx)?,
         };
 
-        let (packet, source) = self.peer(&key)?.open(index, (datagram, from), buffer, socket)?;
+        let (packet, source) = self.peer(&key)?.open(index, datagram, from, buffer, socket)?;
         if self.owner(source) != Some(&key) {
             return None;
         }

@@ -26,9 +26,9 @@ use super::control::{self, Request};
 use super::socket::{BUFFER_BYTES, Socket};
 
 /// How long the old process decrypts. A lost handshake initiation is repeated after 5 s.
-const DRAIN: Duration = Duration::from_secs(20);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The configuration of a device, and what it has learned about its peers.
+/// The configuration of a device, and the state of its peers.
 #[derive(Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) private_key: Option<Key>,
@@ -89,20 +89,20 @@ pub(super) fn hand_over(
     [tun, socket]: [BorrowedFd<'_>; 2],
     state: &State,
 ) -> io::Result<Successor> {
-    let (here, there) = socket2::Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
-    // Not permitted in a user namespace, where the default size remains.
-    _ = setsockopt(&there, sockopt::SndBufForce, &BUFFER_BYTES);
-    descriptors::send(stream, &[tun, socket, there.as_fd()])?;
+    let (ours, theirs) = socket2::Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
+    // This fails in a user namespace, where the default buffer size remains.
+    _ = setsockopt(&theirs, sockopt::SndBufForce, &BUFFER_BYTES);
+    descriptors::send(stream, &[tun, socket, theirs.as_fd()])?;
     control::send(stream, state)?;
 
     Ok(Successor {
-        socket: here,
-        deadline: Instant::now() + DRAIN,
+        socket: ours,
+        deadline: Instant::now() + DRAIN_TIMEOUT,
     })
 }
 
 impl Predecessor {
-    /// Drops the datagram if the old process is slow or has exited.
+    /// Forwards a datagram. It is dropped if the old process is slow or has exited.
     pub(super) fn forward(&self, datagram: &[u8]) {
         _ = self
             .0
@@ -113,9 +113,9 @@ impl Predecessor {
 impl Successor {
     /// The next forwarded datagram. `None` after the drain, or when the new process has exited.
     pub(super) fn receive<'a>(&self, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
-        let left = self.deadline.checked_duration_since(Instant::now())?;
+        let remaining = self.deadline.checked_duration_since(Instant::now())?;
         self.socket
-            .set_read_timeout(Some(left.max(Duration::from_millis(1))))
+            .set_read_timeout(Some(remaining.max(Duration::from_millis(1))))
             .ok()?;
 
         let length = io::Read::read(&mut &self.socket, buffer).ok()?;
