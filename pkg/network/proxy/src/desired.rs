@@ -1,5 +1,4 @@
-//! Computes the frontends of a Service from its slices. Pure: equal input gives equal output, in the same
-//! order.
+//! Computes the frontends of a Service from its slices. The result is deterministic, including its order.
 //!
 //! The rules are those of kube-proxy: `internalTrafficPolicy` applies to clients of a ClusterIP,
 //! `externalTrafficPolicy` to clients outside the cluster (pods and this node count as clients of a load
@@ -72,7 +71,7 @@ pub fn frontends(name: &str, view: &View, settings: &Settings) -> Vec<Frontend> 
 
             let weights = service.weights.as_deref();
             let pools = Pools::new(family, port, view.slices(name), weights, view.node());
-            let port = PortOfFamily {
+            let port = FrontendBuilder {
                 name,
                 service,
                 port,
@@ -102,7 +101,7 @@ fn addresses(service: &Service) -> impl Iterator<Item = IpAddr> + '_ {
 }
 
 /// A port of a Service in one address family.
-struct PortOfFamily<'a> {
+struct FrontendBuilder<'a> {
     name: &'a str,
     service: &'a Service,
     port: &'a ServicePort,
@@ -113,36 +112,36 @@ struct PortOfFamily<'a> {
     settings: &'a Settings,
 }
 
-impl PortOfFamily<'_> {
+impl FrontendBuilder<'_> {
     fn frontends(&self, frontends: &mut Vec<Frontend>) {
-        for ip in self.service.cluster_ips.iter().filter(|ip| self.wants(**ip)) {
-            frontends.push(self.inside(*ip));
+        for ip in self.service.cluster_ips.iter().filter(|ip| self.serves(**ip)) {
+            frontends.push(self.cluster_ip_frontend(*ip));
         }
 
         for ip in self
             .service
             .load_balancer_ips
             .iter()
-            .filter(|ip| self.wants(**ip))
+            .filter(|ip| self.serves(**ip))
         {
             frontends.push(Frontend {
                 sources: self.sources(),
-                ..self.announced(self.at(*ip))
+                ..self.load_balancer_frontend(self.address_key(*ip))
             });
         }
 
         let own_port = Port(self.port.port, self.port.protocol);
         let granted = self.view.granted_addresses(self.name, own_port);
-        for ip in granted.iter().filter(|ip| self.wants(**ip)) {
+        for ip in granted.iter().filter(|ip| self.serves(**ip)) {
             frontends.push(Frontend {
                 sources: self.sources(),
-                ..self.outside(self.at(*ip))
+                ..self.external_frontend(self.address_key(*ip))
             });
         }
 
         for &ip in &self.service.external_ips {
-            if self.wants(ip) && self.settings.accepts_external(ip) {
-                frontends.push(self.outside(self.at(ip)));
+            if self.serves(ip) && self.settings.accepts_external(ip) {
+                frontends.push(self.external_frontend(self.address_key(ip)));
             }
         }
 
@@ -156,7 +155,7 @@ impl PortOfFamily<'_> {
             && has_cluster_ip
             && !self.view.is_closed_to_node_ports(Port(port, protocol))
         {
-            frontends.push(self.outside(FrontendKey::NodePort {
+            frontends.push(self.external_frontend(FrontendKey::NodePort {
                 family: self.family,
                 protocol,
                 port,
@@ -164,7 +163,7 @@ impl PortOfFamily<'_> {
         }
 
         if has_cluster_ip && self.view.is_forwarded(self.name, own_port) {
-            frontends.push(self.outside(FrontendKey::NodePort {
+            frontends.push(self.external_frontend(FrontendKey::NodePort {
                 family: self.family,
                 protocol,
                 port: self.port.port,
@@ -201,11 +200,11 @@ impl PortOfFamily<'_> {
         Some(IpNet::aggregate(&sources).into())
     }
 
-    fn wants(&self, ip: IpAddr) -> bool {
+    fn serves(&self, ip: IpAddr) -> bool {
         Family::of(ip) == self.family && !self.settings.node_local.contains(&ip)
     }
 
-    fn at(&self, ip: IpAddr) -> FrontendKey {
+    fn address_key(&self, ip: IpAddr) -> FrontendKey {
         FrontendKey::Address {
             ip,
             protocol: self.port.protocol,
@@ -213,7 +212,7 @@ impl PortOfFamily<'_> {
         }
     }
 
-    fn inside(&self, ip: IpAddr) -> Frontend {
+    fn cluster_ip_frontend(&self, ip: IpAddr) -> Frontend {
         let known = self.settings.service_cidrs.iter().any(|net| net.contains(&ip));
         let action = if self.service.internal_local {
             self.pools.local()
@@ -227,19 +226,19 @@ impl PortOfFamily<'_> {
             } else {
                 Masquerade::AllButPods
             },
-            ..self.frontend(self.at(ip), true, action, None)
+            ..self.frontend(self.address_key(ip), true, action, None)
         }
     }
 
     /// A LoadBalancer address.
-    fn announced(&self, key: FrontendKey) -> Frontend {
+    fn load_balancer_frontend(&self, key: FrontendKey) -> Frontend {
         let local = self.is_external_local() && !self.pools.are_better_elsewhere();
         self.balanced(key, local)
     }
 
     /// Builds a frontend that clients outside the cluster can reach. Policy `Local` applies only to them;
     /// pods and this node use any endpoint.
-    fn outside(&self, key: FrontendKey) -> Frontend {
+    fn external_frontend(&self, key: FrontendKey) -> Frontend {
         self.balanced(key, self.is_external_local())
     }
 
@@ -268,8 +267,8 @@ impl PortOfFamily<'_> {
     /// The common part of all frontends of the port.
     fn frontend(&self, key: FrontendKey, inside: bool, action: Action, outside: Option<Action>) -> Frontend {
         let draining = if key.protocol().outlives_endpoints() {
-            let local_alone = inside && self.service.internal_local;
-            self.pools.draining(&action, outside.as_ref(), local_alone)
+            let is_local_only = inside && self.service.internal_local;
+            self.pools.draining(&action, outside.as_ref(), is_local_only)
         } else {
             Box::default()
         };

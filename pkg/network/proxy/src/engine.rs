@@ -58,7 +58,7 @@ pub struct Engine {
     warnings: Warnings,
     node_ports: NodePortAddresses,
     /// The node port CIDRs that [`Self::take_checks`] last returned.
-    checked_at: Option<Vec<IpNet>>,
+    checked_node_ports: Option<Vec<IpNet>>,
     tuning: Tuning,
     backend: Box<dyn Backend>,
     sync_state: SyncState,
@@ -86,7 +86,7 @@ impl Engine {
             locals: LocalEndpoints::default(),
             warnings: Warnings::default(),
             node_ports: NodePortAddresses::default(),
-            checked_at: None,
+            checked_node_ports: None,
             tuning: Tuning::default(),
             backend,
             sync_state: SyncState::Unknown,
@@ -157,13 +157,13 @@ impl Engine {
             return Ok(Report::default());
         }
 
-        let first = self.owners.owners.is_empty();
+        let is_first_sync = self.owners.owners.is_empty();
         let changes = self.changes();
         let result = match self.sync_state {
             SyncState::Synced if changes.is_empty() => return Ok(Report::default()),
             SyncState::Synced => self.backend.change(changes),
             // On the first sync, the changes contain every frontend.
-            SyncState::Unknown if first => {
+            SyncState::Unknown if is_first_sync => {
                 let mut desired = changes.into_iter().filter_map(|(_, frontend)| frontend);
                 self.backend.converge(&mut desired, false)
             }
@@ -192,10 +192,10 @@ impl Engine {
     pub fn switch(&mut self, mut backend: Box<dyn Backend>) -> Result<Box<dyn Backend>, Error> {
         backend.configure(&self.host());
         if self.is_complete() {
-            let missed = !self.changes().is_empty();
+            let has_unapplied_changes = !self.changes().is_empty();
             let mut desired = desired(&self.view, &self.settings, &self.owners);
             if let Err(error) = backend.converge(&mut desired, false) {
-                if missed && self.sync_state == SyncState::Synced {
+                if has_unapplied_changes && self.sync_state == SyncState::Synced {
                     self.sync_state = SyncState::Unknown;
                 }
                 return Err(error);
@@ -295,13 +295,13 @@ impl Engine {
     /// The results of the Services' health checks, if they have changed since the last call.
     pub(crate) fn take_checks(&mut self) -> Option<Checks> {
         let node_ports = self.host().node_ports;
-        let moved = self.checked_at != node_ports;
+        let have_addresses_changed = self.checked_node_ports != node_ports;
         let by_port = match self.locals.take_checks() {
-            None if moved => self.locals.checks(),
+            None if have_addresses_changed => self.locals.checks(),
             changed => changed?,
         };
 
-        self.checked_at.clone_from(&node_ports);
+        self.checked_node_ports.clone_from(&node_ports);
         Some(Checks::new(HealthChecks { by_port, node_ports }))
     }
 
@@ -357,15 +357,21 @@ impl Engine {
             self.locals.update(&name, &self.view, &wanted);
             for key in self.owners.release(&name, &wanted) {
                 match self.owners.next_owner(&key) {
-                    Some(successor) => _ = self.dirty.insert(successor),
-                    None => _ = changes.insert(key, None),
+                    Some(successor) => {
+                        self.dirty.insert(successor);
+                    }
+                    None => {
+                        changes.insert(key, None);
+                    }
                 }
             }
 
             let mut warnings = self.warnings_about(&name);
             for frontend in wanted {
                 match self.owners.claim(frontend.key, &name) {
-                    None => _ = changes.insert(frontend.key, Some(frontend)),
+                    None => {
+                        changes.insert(frontend.key, Some(frontend));
+                    }
                     Some(owner) => warnings.push(format!("{} belongs to the Service {owner}", frontend.key)),
                 }
             }

@@ -45,7 +45,9 @@ impl RefusedExternalIps {
                 let before = self.reported.remove(uid(service));
                 self.report(service, before);
             }
-            Change::Delete(service) => _ = self.reported.remove(uid(service)),
+            Change::Delete(service) => {
+                self.reported.remove(uid(service));
+            }
             Change::Reset(services) => {
                 let mut before = std::mem::take(&mut self.reported);
                 for service in services {

@@ -34,9 +34,15 @@ impl<K: Ord> GracePeriod<K> {
 
     /// The keys that have been unused since the last call, in order.
     pub(crate) fn expire(&mut self) -> Vec<K> {
-        let all = std::mem::take(&mut self.0);
-        let (old, fresh): (BTreeMap<_, _>, BTreeMap<_, _>) = all.into_iter().partition(|(_, old)| *old);
-        self.0 = fresh.into_keys().map(|key| (key, true)).collect();
-        old.into_keys().collect()
+        let mut expired = Vec::new();
+        for (key, was_unused) in std::mem::take(&mut self.0) {
+            if was_unused {
+                expired.push(key);
+            } else {
+                self.0.insert(key, true);
+            }
+        }
+
+        expired
     }
 }

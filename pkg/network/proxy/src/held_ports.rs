@@ -1,5 +1,5 @@
-//! The ports of this node that the proxy may serve, as the node's arbiter has decided, and the addresses of the
-//! host.
+//! Watches which ports of this node the proxy may serve, and the addresses of the host. The node's port arbiter
+//! (`svcnet_ports`) decides between the roles that request the same port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::ipvs;
 
 /// Addresses often change in bursts.
-const SETTLE: Duration = Duration::from_millis(20);
+const DEBOUNCE: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct HeldPorts {
@@ -41,7 +41,7 @@ pub(crate) struct HeldPortsWatch {
     /// The link on which ipvs mode keeps the addresses of Services.
     ipvs_link: Option<u32>,
     addresses: BTreeSet<IpAddr>,
-    failures: Backoff,
+    backoff: Backoff,
     retry: Option<Duration>,
     /// Whether `addresses` must be read again.
     is_stale: bool,
@@ -89,7 +89,7 @@ impl HeldPortsWatch {
             monitor: None,
             ipvs_link: None,
             addresses: BTreeSet::new(),
-            failures: Backoff::default(),
+            backoff: Backoff::default(),
             retry: None,
             is_stale: true,
         }
@@ -107,10 +107,12 @@ impl HeldPortsWatch {
         }
 
         match self.update_addresses().await {
-            Ok(()) => _ = self.failures.reset(),
+            Ok(()) => {
+                self.backoff.reset();
+            }
             Err(error) => {
-                let what = "cannot follow the host's addresses for LoadBalancer Services, retrying";
-                self.retry = Some(self.failures.failed(what, &format!("{error:#}")));
+                let message = "cannot follow the host's addresses for LoadBalancer Services, retrying";
+                self.retry = Some(self.backoff.failed(message, &format!("{error:#}")));
             }
         }
 
@@ -134,7 +136,7 @@ impl HeldPortsWatch {
             }
 
             self.is_stale = true;
-            return tokio::time::sleep(SETTLE).await;
+            return tokio::time::sleep(DEBOUNCE).await;
         }
     }
 
@@ -157,7 +159,9 @@ impl HeldPortsWatch {
             self.monitor = Some(Monitor::open(&[Group::Address])?);
         }
 
-        (self.ipvs_link, self.addresses) = svcnet_runtime::task::spawn_blocking(read_addresses).await??;
+        let (ipvs_link, addresses) = svcnet_runtime::task::spawn_blocking(read_addresses).await??;
+        self.ipvs_link = ipvs_link;
+        self.addresses = addresses;
         self.is_stale = false;
         Ok(())
     }

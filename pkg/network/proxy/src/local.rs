@@ -13,10 +13,17 @@ use crate::view::{Name, SliceEndpoint, View};
 /// Services with a health check, and Services that lack local endpoints.
 #[derive(Debug, Default)]
 pub(crate) struct LocalEndpoints {
-    checks: BTreeMap<Name, (u16, usize)>,
+    checks: BTreeMap<Name, ServiceCheck>,
     changed: bool,
     lacking: HashMap<Name, PortsWithoutLocalEndpoints>,
     total: PortsWithoutLocalEndpoints,
+}
+
+/// The `healthCheckNodePort` of a Service, and its result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ServiceCheck {
+    port: u16,
+    local_endpoints: usize,
 }
 
 /// Number of ports with policy `Local` whose endpoints are all on other nodes.
@@ -34,7 +41,10 @@ impl LocalEndpoints {
         let check = view
             .service(name)
             .and_then(|service| service.health_port)
-            .map(|port| (port, ready_here(name, view)));
+            .map(|port| ServiceCheck {
+                port,
+                local_endpoints: count_ready_local(name, view),
+            });
         let before = match check {
             Some(check) => self.checks.insert(name.clone(), check),
             None => self.checks.remove(name),
@@ -70,13 +80,21 @@ impl LocalEndpoints {
     pub(crate) fn checks(&self) -> BTreeMap<u16, Check> {
         self.checks
             .iter()
-            .map(|(service, (port, local_endpoints))| {
-                let check = Check {
-                    service: service.clone(),
-                    local_endpoints: *local_endpoints,
-                };
-                (*port, check)
-            })
+            .map(
+                |(
+                    service,
+                    ServiceCheck {
+                        port,
+                        local_endpoints,
+                    },
+                )| {
+                    let check = Check {
+                        service: service.clone(),
+                        local_endpoints: *local_endpoints,
+                    };
+                    (*port, check)
+                },
+            )
             .collect()
     }
 
@@ -86,9 +104,9 @@ impl LocalEndpoints {
 }
 
 impl PortsWithoutLocalEndpoints {
-    /// Counts the affected ports. `none_here` means that policy `Local` applies to external clients and this
+    /// Counts the affected ports. `lacks_local` means that policy `Local` applies to external clients and this
     /// node has no endpoint for them. An announced address then uses endpoints on other nodes.
-    fn of(frontends: &[Frontend], none_here: bool) -> Self {
+    fn of(frontends: &[Frontend], lacks_local: bool) -> Self {
         let mut internal = BTreeSet::new();
         let mut external = BTreeSet::new();
         for frontend in frontends {
@@ -96,7 +114,7 @@ impl PortsWithoutLocalEndpoints {
                 internal.insert(&*frontend.name);
             }
 
-            let uses_other_nodes = none_here
+            let uses_other_nodes = lacks_local
                 && !frontend.inside
                 && frontend.outside.is_none()
                 && frontend.action != Action::Reject;
@@ -124,7 +142,7 @@ fn lacks_local_endpoints(name: &str, view: &View) -> bool {
 }
 
 /// The number of ready pods of a Service on this node. A dual-stack pod has an endpoint in each family.
-fn ready_here(name: &str, view: &View) -> usize {
+fn count_ready_local(name: &str, view: &View) -> usize {
     let ready: BTreeSet<IpAddr> = local(name, view).filter(|e| e.ready).map(|e| e.ip).collect();
     let ipv4 = ready.iter().filter(|ip| ip.is_ipv4()).count();
     let ipv6 = ready.len() - ipv4;

@@ -16,9 +16,9 @@ pub(crate) struct Pools {
     local: Vec<Endpoint>,
     /// All serving endpoints, including those that get no new connections.
     serving: Vec<Endpoint>,
-    /// Whether any endpoint is ready, and whether a local one is. If not, terminating endpoints that still
-    /// serve are used instead.
+    /// Whether any endpoint is ready. If not, terminating endpoints that still serve are used instead.
     is_ready: bool,
+    /// Whether a local endpoint is ready.
     is_ready_here: bool,
 }
 
@@ -67,7 +67,7 @@ impl Pools {
                     )
                 });
             }
-            // Treated as missing, so that others replace it by the usual rules.
+            // An endpoint of weight zero counts as missing, so that others replace it by the usual rules.
             all.retain(|_, candidate| candidate.weight > 0);
         }
 
@@ -111,21 +111,22 @@ impl Pools {
         &self,
         action: &Action,
         outside: Option<&Action>,
-        local_alone: bool,
+        is_local_only: bool,
     ) -> Box<[Endpoint]> {
         let outside = outside.map_or(&[][..], Action::endpoints);
         let active = action.endpoints().iter().chain(outside);
 
         self.serving
             .iter()
-            .filter(|endpoint| endpoint.local || !local_alone)
+            .filter(|endpoint| endpoint.local || !is_local_only)
             .filter(|endpoint| !active.clone().any(|other| other.at == endpoint.at))
             .copied()
             .collect()
     }
 }
 
-/// Two slices may briefly list the same endpoint. It is ready if it is ready in either.
+/// Collects the endpoints of a port. Two slices may briefly list the same endpoint, which is ready if either
+/// says so.
 fn candidates<'a>(
     family: Family,
     port: &ServicePort,
@@ -133,11 +134,13 @@ fn candidates<'a>(
 ) -> Candidates<'a> {
     let mut all = Candidates::new();
     for slice in slices {
-        let number = slice
+        let Some((_, _, number)) = slice
             .ports
             .iter()
-            .find(|(n, p, _)| **n == *port.name && *p == port.protocol);
-        let Some((_, _, number)) = number else { continue };
+            .find(|(name, protocol, _)| **name == *port.name && *protocol == port.protocol)
+        else {
+            continue;
+        };
 
         for endpoint in slice.endpoints.iter().filter(|e| Family::of(e.ip) == family) {
             let new = Candidate {
@@ -167,7 +170,7 @@ fn usable(
     let eligible = all.iter().filter(|(_, candidate)| is_eligible(candidate));
     let ready: Vec<Endpoint> = eligible
         .clone()
-        .filter(|(_, candidate)| candidate.ready && topology.holds(candidate.slice))
+        .filter(|(_, candidate)| candidate.ready && topology.allows(candidate.slice))
         .map(|(at, candidate)| candidate.endpoint(*at))
         .collect();
     if !ready.is_empty() {
@@ -201,12 +204,12 @@ impl<'a> TopologyFilter<'a> {
 
         let every_zone = ready.clone().all(|e| !e.for_zones.is_empty());
         match zone {
-            Some(zone) if every_zone && ready.clone().any(|e| Self::Zone(zone).holds(e)) => Self::Zone(zone),
+            Some(zone) if every_zone && ready.clone().any(|e| Self::Zone(zone).allows(e)) => Self::Zone(zone),
             _ => Self::Anywhere,
         }
     }
 
-    fn holds(self, endpoint: &SliceEndpoint) -> bool {
+    fn allows(self, endpoint: &SliceEndpoint) -> bool {
         match self {
             Self::Anywhere => true,
             Self::ThisNode => endpoint.for_nodes == NodeHint::Here,

@@ -1,3 +1,5 @@
+//! The proxy modes and their names.
+
 use std::fmt;
 use std::str::FromStr;
 

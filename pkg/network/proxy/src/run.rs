@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::telemetry::count_changes;
-use self::worker::{Message, Outputs, RETRY, START, Switching, Worker, spawn};
+use self::worker::{Message, Outputs, RETRY_MIN, START, Switching, Worker, spawn};
 use crate::config::Config;
 use crate::engine::{Engine, Update};
 use crate::external_ips::RefusedExternalIps;
@@ -126,10 +126,9 @@ impl Proxy {
     pub async fn run(mut self) -> anyhow::Result<()> {
         // Aborted when this function returns.
         let mut tasks = JoinSet::new();
-        let (recorder, notices) = Recorder::new("svcnet-proxy");
+        let (recorder, events) = Recorder::new("svcnet-proxy");
         let client = self.ctx.client.clone();
-        let Some(mut configs) = follow_config_map(&self.ctx, &self.health, &mut tasks, &recorder).await
-        else {
+        let Some(mut configs) = watch_config_map(&self.ctx, &self.health, &mut tasks, &recorder).await else {
             return Ok(());
         };
         let first = configs.borrow_and_update().clone().unwrap_or_default();
@@ -138,14 +137,14 @@ impl Proxy {
         let (relayed, ingress) = uplinks::start(&mut tasks, &self.ctx.run_dir);
         let (condition, observed) = watch::channel(None);
         let node = self.ctx.node_name.clone();
-        tasks.spawn(notices.write(client.clone(), Some(node.clone())));
+        tasks.spawn(events.write(client.clone(), Some(node.clone())));
         tasks.spawn(keep_condition(client, node.clone(), desired, observed));
 
         let proxy_health = ProxyHealth::default();
         let checks = self.serve_health(&mut tasks, &proxy_health);
 
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-        follow_arbiter(self.arbiter.as_ref(), &mut tasks, &sender).await;
+        watch_arbiter(self.arbiter.as_ref(), &mut tasks, &sender).await;
         let mut refused = RefusedExternalIps::new(&self.config.external_ranges, &node, &recorder);
         let out = Outputs {
             health: self.health.clone(),
@@ -160,7 +159,7 @@ impl Proxy {
 
         let mut affinity_checks = svcnet_runtime::ticks::every(AFFINITY_CHECK_INTERVAL);
         loop {
-            let work = tokio::select! {
+            let message = tokio::select! {
                 () = self.ctx.shutdown.cancelled() => break,
                 _ = affinity_checks.tick() => {
                     // If the queue is full, the next tick retries.
@@ -188,10 +187,10 @@ impl Proxy {
                 else => break,
             };
 
-            if !matches!(work, Message::Inspect(_)) {
+            if !matches!(message, Message::Inspect(_)) {
                 proxy_health.queued(Timestamp::now());
             }
-            if sender.send(work).await.is_err() {
+            if sender.send(message).await.is_err() {
                 bail!(THREAD_EXITED);
             }
         }
@@ -234,7 +233,7 @@ impl Proxy {
         engine.set_node_ports(config.node_ports.clone());
         engine.set_tuning(config.tuning());
 
-        let mut worker = Worker::new(engine, out, RETRY.0).context(START)?;
+        let mut worker = Worker::new(engine, out, RETRY_MIN).context(START)?;
         worker.facts = Facts {
             node: self.ctx.node_name.clone(),
             data_dir: self.ctx.data_dir.clone(),
@@ -262,7 +261,7 @@ impl Proxy {
 }
 
 /// Queues the arbiter's decision ahead of all objects, and then each new one.
-async fn follow_arbiter(arbiter: Option<&Arbiter>, tasks: &mut JoinSet<()>, sender: &mpsc::Sender<Message>) {
+async fn watch_arbiter(arbiter: Option<&Arbiter>, tasks: &mut JoinSet<()>, sender: &mpsc::Sender<Message>) {
     let Some(arbiter) = arbiter else {
         return;
     };
@@ -304,7 +303,7 @@ fn current(change: &Change<Node>) -> Option<&Arc<Node>> {
 
 /// Starts the watch, and waits for the first version: a start in another mode would replace the kernel's
 /// rules. Returns `None` at shutdown.
-async fn follow_config_map(
+async fn watch_config_map(
     ctx: &Context,
     health: &svcnet_runtime::Component,
     tasks: &mut JoinSet<()>,

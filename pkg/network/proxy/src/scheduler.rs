@@ -1,3 +1,5 @@
+//! The load balancing algorithms and their names.
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -23,6 +25,7 @@ pub enum Scheduler {
     Dh,
     /// Source hashing: a client keeps its endpoint until the endpoints change.
     Sh,
+    /// Shortest expected delay.
     Sed,
     /// Never queue: an idle endpoint, or else the shortest expected delay.
     Nq,

@@ -1,9 +1,10 @@
 //! Counts how many frontends use each shared object, such as a chain.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 #[derive(Debug)]
-pub(crate) struct UseCounts<K>(pub(crate) BTreeMap<K, u32>);
+pub(crate) struct UseCounts<K>(BTreeMap<K, u32>);
 
 impl<K> Default for UseCounts<K> {
     fn default() -> Self {
@@ -14,6 +15,14 @@ impl<K> Default for UseCounts<K> {
 impl<K: Ord + Copy> UseCounts<K> {
     pub(crate) fn contains(&self, key: &K) -> bool {
         self.0.contains_key(key)
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.0.keys()
+    }
+
+    pub(crate) fn range(&self, range: RangeInclusive<K>) -> impl Iterator<Item = &K> {
+        self.0.range(range).map(|(key, _)| key)
     }
 
     pub(crate) fn add(&mut self, key: K) {
@@ -32,7 +41,9 @@ impl<K: Ord + Copy> UseCounts<K> {
             was_used.entry(*key).or_insert(true);
             match self.0.get_mut(key) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => _ = self.0.remove(key),
+                _ => {
+                    self.0.remove(key);
+                }
             }
         }
 

@@ -14,7 +14,7 @@ use svcnet_model::node_addresses::{self, Grants};
 use svcnet_runtime::Change;
 use svcnet_runtime::ops::shrink::Shrink as _;
 
-use self::ports::Decided;
+use self::ports::PortDecision;
 use crate::node_ports::NodePortAddresses;
 
 pub use service::{Service, ServicePort, Skipped};
@@ -35,7 +35,7 @@ pub struct View {
     node: NodeFacts,
     /// The ports that forward to LoadBalancer Services, according to the Node's annotation.
     grants: Grants,
-    decided: Option<Decided>,
+    decision: Option<PortDecision>,
     /// `--nodeport-addresses`
     address_limit: NodePortAddresses,
     services_listed: bool,
@@ -244,8 +244,8 @@ impl View {
             Ok(at) if slices[at].slice == slice => {}
             Ok(at) => {
                 dirty.insert(slice.service.clone());
-                self.names
-                    .release(&std::mem::replace(&mut slices[at].slice, slice));
+                let previous = std::mem::replace(&mut slices[at].slice, slice);
+                self.names.release(&previous);
                 self.names.forget_unused_if_due();
             }
             Err(at) => {

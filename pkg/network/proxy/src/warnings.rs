@@ -37,16 +37,16 @@ impl Warnings {
     }
 
     /// Logs if the default scheduler is replaced by another one.
-    pub(crate) fn default_scheduler(&mut self, wanted: Scheduler, used: Scheduler) {
-        if wanted == used {
+    pub(crate) fn default_scheduler(&mut self, requested: Scheduler, used: Scheduler) {
+        if requested == used {
             self.scheduler = None;
             return;
         }
 
-        if self.scheduler != Some((wanted, used)) {
-            tracing::warn!(scheduler = %wanted, %used, "this proxy mode does not support the scheduler: \
+        if self.scheduler != Some((requested, used)) {
+            tracing::warn!(scheduler = %requested, %used, "this proxy mode does not support the scheduler: \
                 using the closest one (--scheduler)");
         }
-        self.scheduler = Some((wanted, used));
+        self.scheduler = Some((requested, used));
     }
 }

@@ -57,8 +57,12 @@ impl Weights {
         }
 
         shares.sort();
-        if let Some(pair) = shares.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            return Err(BadWeights::Twice(pair[0].0.to_string()));
+        for pair in shares.windows(2) {
+            if let [(scope, _), (next, _)] = pair
+                && scope == next
+            {
+                return Err(BadWeights::Twice(scope.to_string()));
+            }
         }
 
         Ok(Self {
@@ -86,7 +90,8 @@ impl Weights {
             .shares
             .binary_search_by(|(scope, _)| scope.cmp(&wanted))
             .ok()?;
-        Some(self.shares[index].1)
+        let (_, share) = &self.shares[index];
+        Some(*share)
     }
 
     pub fn of(&self, pod: Option<&str>, address: &str, node: Option<&str>, zone: Option<&str>) -> u16 {

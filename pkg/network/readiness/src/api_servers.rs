@@ -63,7 +63,7 @@ pub(crate) async fn is_any_down(client: &kube::Client) -> bool {
         .filter(|connected| matches!(connected, Ok(Ok(_))))
         .count();
     // The API has responded, so if no server accepts, the fault is on the path to them.
-    (1..connections.len()).contains(&accepted)
+    accepted > 0 && accepted < connections.len()
 }
 
 #[cfg(test)]

@@ -179,7 +179,7 @@ impl ProbeContext {
     }
 }
 
-/// What drops packets of these flows on this host while a probe is sent.
+/// Sends a probe and finds out what on this host drops the packets of these flows.
 async fn trace<T>(flows: &[Flow], probe: impl Future<Output = T>) -> Option<Obstacle> {
     let trace = Trace::start(flows);
     probe.await;

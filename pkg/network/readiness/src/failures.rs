@@ -36,7 +36,9 @@ impl FailureStreak {
 impl Failures {
     pub(crate) fn record(&mut self, target: ProbeTarget, outcome: Result<(), ProbeError>, now: Instant) {
         match outcome {
-            Ok(()) => _ = self.failing.remove(&target),
+            Ok(()) => {
+                self.failing.remove(&target);
+            }
             Err(error) => {
                 let failing = self.failing.entry(target).or_insert_with(|| FailureStreak {
                     since: now,

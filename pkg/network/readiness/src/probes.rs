@@ -40,6 +40,13 @@ impl fmt::Display for ProbeError {
     }
 }
 
+struct PingTarget<'a> {
+    /// The node's position among the peers, which the reply echoes.
+    number: u64,
+    node: &'a String,
+    address: IpAddr,
+}
+
 /// Pings nodes at all their addresses. Returns the names of the nodes that replied at any address.
 pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<String> {
     let mut answered = BTreeSet::new();
@@ -47,7 +54,11 @@ pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<
         let mut targets = Vec::new();
         for (number, (name, addresses)) in peers.iter().enumerate() {
             for to in addresses.iter().filter(|address| address.is_ipv6() == v6) {
-                targets.push((number as u64, name, *to));
+                targets.push(PingTarget {
+                    number: number as u64,
+                    node: name,
+                    address: *to,
+                });
             }
         }
         if targets.is_empty() {
@@ -67,13 +78,14 @@ pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<
             .addresses()
             .iter()
             .find(|address| address.is_ipv6() == v6);
-        for (number, _, to) in &targets {
-            let ends = (own.copied().unwrap_or(*to), *to);
+        for target in &targets {
+            let ends = (own.copied().unwrap_or(target.address), target.address);
+            let request = echo::request(id, target.number.to_be_bytes(), ECHO_LENGTH, ends);
             // Sending fails without a route, which counts as no reply.
-            _ = socket.send(&echo::request(id, number.to_be_bytes(), ECHO_LENGTH, ends), *to);
+            _ = socket.send(&request, target.address);
         }
 
-        let mut waiting: BTreeSet<&String> = targets.iter().map(|(_, name, _)| *name).collect();
+        let mut waiting: BTreeSet<&String> = targets.iter().map(|target| target.node).collect();
         let answers = async {
             while !waiting.is_empty() {
                 let Ok(token) = socket.receive().await else { return };

@@ -68,13 +68,11 @@ struct State {
     failures: Failures,
     /// The last peer of the previous round.
     cursor: String,
-    /// The address of the Service `kubernetes`, if it has one; `None` until the API server has responded.
-    service: Option<Option<SocketAddr>>,
+    service: ApiService,
     /// The addresses of the API servers, as of the last failed probe of that Service.
     servers: Vec<IpAddr>,
     causes: BTreeMap<ProbeTarget, Cause>,
-    /// The failures that were last diagnosed, and when.
-    searched: Option<(Vec<ProbeTarget>, Instant)>,
+    last_diagnosis: Option<Diagnosis>,
     leftovers: Vec<Leftover>,
     /// This node's address, if another node had it too at the last evaluation.
     shared: Option<SharedAddress>,
@@ -82,6 +80,31 @@ struct State {
     unready_since: Option<Instant>,
     reported: Facts,
     condition: watch::Sender<Option<NodeCondition>>,
+}
+
+/// The result of looking up the Service `kubernetes`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ApiService {
+    /// The API server has not responded yet.
+    Unknown,
+    /// There is no address to probe.
+    Absent,
+    Found(SocketAddr),
+}
+
+impl ApiService {
+    fn address(self) -> Option<SocketAddr> {
+        match self {
+            Self::Found(address) => Some(address),
+            Self::Unknown | Self::Absent => None,
+        }
+    }
+}
+
+/// A search for the causes of failed probes.
+struct Diagnosis {
+    targets: Vec<ProbeTarget>,
+    at: Instant,
 }
 
 /// Which probes a round sends.
@@ -130,10 +153,10 @@ impl Prober {
                 view: Arc::new(Mutex::new(View::new(&ctx.node_name))),
                 failures: Failures::default(),
                 cursor: ctx.node_name.clone(),
-                service: None,
+                service: ApiService::Unknown,
                 servers: Vec::new(),
                 causes: BTreeMap::new(),
-                searched: None,
+                last_diagnosis: None,
                 leftovers: Vec::new(),
                 shared: None,
                 unready_since: None,
@@ -154,7 +177,7 @@ impl Prober {
         let shutdown = state.shutdown.clone();
 
         let (sender, observed) = watch::channel(None);
-        let follow = follow(node_changes, node.clone(), state.view.clone(), sender);
+        let nodes = watch_nodes(node_changes, node.clone(), state.view.clone(), sender);
         let part = NodePart {
             name: "condition PodNetworkReady",
             desired: state.condition.subscribe(),
@@ -164,7 +187,7 @@ impl Prober {
             desired.plan(CONDITION_POD_NETWORK, observed.as_ref())
         });
 
-        let work = async { tokio::join!(follow, condition, state.probe()) };
+        let work = async { tokio::join!(nodes, condition, state.probe()) };
         shutdown.run_until_cancelled(work).await;
         Ok(())
     }
@@ -208,7 +231,7 @@ impl State {
 
             if now >= next_round {
                 next_round = now + INTERVAL;
-                if self.service.is_none() {
+                if self.service == ApiService::Unknown {
                     self.service = self.find_service().await;
                 }
                 self.run_round(ProbeSelection::Regular).await;
@@ -244,18 +267,22 @@ impl State {
         }
     }
 
-    /// The address of the Service `kubernetes`, which every cluster has. `None` if the API server does not
-    /// respond.
-    async fn find_service(&self) -> Option<Option<SocketAddr>> {
+    /// Looks up the Service `kubernetes`, which every cluster has.
+    async fn find_service(&self) -> ApiService {
         if !self.config.services {
-            return Some(None);
+            return ApiService::Absent;
         }
 
         let services = Api::<Service>::namespaced(self.client.clone(), "default");
         match timeout(API_TIMEOUT, services.get_leniently("kubernetes")).await {
-            Ok(Ok(service)) => Some(service.as_ref().and_then(address)),
-            Ok(Err(kube::Error::Api(status))) if status.code < 500 && status.code != 429 => Some(None),
-            Ok(Err(_)) | Err(_) => None,
+            Ok(Ok(service)) => match service.as_ref().and_then(address) {
+                Some(address) => ApiService::Found(address),
+                None => ApiService::Absent,
+            },
+            Ok(Err(kube::Error::Api(status))) if status.code < 500 && status.code != 429 => {
+                ApiService::Absent
+            }
+            Ok(Err(_)) | Err(_) => ApiService::Unknown,
         }
     }
 
@@ -286,7 +313,7 @@ impl State {
         };
 
         let probe_source = self.config.probe_source.borrow().clone().unwrap_or_default();
-        let service = self.service.flatten().filter(|address| {
+        let service = self.service.address().filter(|address| {
             can_probe(&probe_source, address.ip())
                 && self.is_due(selection, &ProbeTarget::Service { address: *address })
         });
@@ -361,7 +388,7 @@ impl State {
     }
 }
 
-async fn follow(
+async fn watch_nodes(
     mut changes: mpsc::Receiver<Change<Node>>,
     own: String,
     view: Arc<Mutex<View>>,
@@ -371,7 +398,7 @@ async fn follow(
         if let Some(node) = one_node(&change, &own) {
             condition.send_replace(node.map(|node| NodeCondition::of(node, CONDITION_POD_NETWORK)));
         }
-        view.lock().take(change);
+        view.lock().observe(change);
     }
 }
 

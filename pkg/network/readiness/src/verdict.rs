@@ -41,7 +41,7 @@ impl NodeReadiness {
 
     /// The verdict on a node that shares its address with another one. The first one keeps the address, and
     /// is ready as long as its packets pass.
-    pub(crate) fn with(self, shared: Option<&SharedAddress>, node: &str) -> Self {
+    pub(crate) fn with_shared_address(self, shared: Option<&SharedAddress>, node: &str) -> Self {
         match (self, shared) {
             (_, Some(shared)) if shared.is_taken_from(node) => Self::AddressTaken(shared.to_string()),
             (Self::PeersSilent(why), Some(shared)) => Self::PeersSilent(format!("{why}: {shared}")),
@@ -220,10 +220,11 @@ mod tests {
         let both = [peer("n2"), peer("n3")];
         let causes = both.clone().map(|peer| (peer, cause.clone()));
         let healthy = judge(&both, &causes, 3600, &[]);
-        assert_eq!(healthy.with(None, "n1"), NodeReadiness::Passing);
+        assert_eq!(healthy.with_shared_address(None, "n1"), NodeReadiness::Passing);
         // The first one is ready while others answer, the second one never.
-        let of =
-            |node: &str, silent: &[ProbeTarget]| judge(silent, &[], 3600, &["n1"]).with(Some(&shared), node);
+        let of = |node: &str, silent: &[ProbeTarget]| {
+            judge(silent, &[], 3600, &["n1"]).with_shared_address(Some(&shared), node)
+        };
         assert_eq!(of("n2", &[]), NodeReadiness::Passing);
         assert!(
             matches!(of("n2", &[peer("n1")]), NodeReadiness::PeersSilent(why) if why.contains("10.0.2.15"))

@@ -42,7 +42,7 @@ impl View {
         }
     }
 
-    pub(crate) fn take(&mut self, change: Change<Node>) {
+    pub(crate) fn observe(&mut self, change: Change<Node>) {
         self.holders.take(&change);
         self.peers.take(change, |node| {
             if node.metadata.name.as_ref() == Some(&self.own) {
@@ -107,7 +107,8 @@ fn peer(node: &Node, range: Option<&CidrList>) -> Option<Peer> {
     let network_fault =
         node::condition(node, CONDITION_POD_NETWORK).filter(|network| network.status == "False");
     let ready = node::ready(node).filter(|ready| ready.status != "Unknown")?;
-    // If two nodes cannot reach each other, neither may blame only the other one and become ready again.
+    // A peer that is unready only because its own peers are silent still counts as healthy. Otherwise, two
+    // nodes that cannot reach each other would each blame the other and become ready again.
     let healthy = match network_fault {
         Some(fault) => fault.reason.as_deref() == Some(REASON_PEERS_SILENT),
         None => ready.status == "True",
@@ -154,7 +155,7 @@ pub(crate) mod tests {
             Arc::new(serde_json::from_value::<Node>(node).unwrap())
         });
         let mut view = View::new("n0000");
-        view.take(Change::Reset(nodes.collect()));
+        view.observe(Change::Reset(nodes.collect()));
         view
     }
 
@@ -175,7 +176,7 @@ pub(crate) mod tests {
         let of = |reason: &str| json!({ "type": "PodNetworkReady", "status": "False", "reason": reason });
         let peer = |conditions| {
             let mut view = View::new("n1");
-            view.take(Change::Reset(vec![
+            view.observe(Change::Reset(vec![
                 node("n1", json!([ready])),
                 node("n2", conditions),
             ]));
@@ -194,7 +195,7 @@ pub(crate) mod tests {
     fn peers_are_probed_at_the_agents_address_and_the_bridge() {
         let mut view = View::new("n1");
         let ready = json!([{ "type": "Ready", "status": "True" }]);
-        view.take(Change::Apply(node("n2", ready.clone())));
+        view.observe(Change::Apply(node("n2", ready.clone())));
         let addresses: Vec<String> = view
             .peer("n2")
             .unwrap()
@@ -218,13 +219,13 @@ pub(crate) mod tests {
         let annotations = announced.annotations().into_iter();
         let annotations = annotations.filter_map(|(name, text)| Some((name.to_string(), text?)));
         with_flannel.metadata.annotations = Some(annotations.collect());
-        view.take(Change::Apply(Arc::new(with_flannel)));
+        view.observe(Change::Apply(Arc::new(with_flannel)));
         let addresses = &view.peer("n2").unwrap().addresses;
         assert_eq!(addresses.last(), Some(&[10, 244, 2, 0].into()));
-        view.take(Change::Delete(node("n2", ready.clone())));
+        view.observe(Change::Delete(node("n2", ready.clone())));
         assert!(view.peer("n2").is_none());
         view.range = Some("10.250.0.0/16".parse().unwrap());
-        view.take(Change::Apply(node("n2", ready)));
+        view.observe(Change::Apply(node("n2", ready)));
         assert!(view.peer("n2").is_none(), "its pod network lies outside");
     }
 }

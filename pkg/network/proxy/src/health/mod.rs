@@ -43,7 +43,8 @@ pub(crate) async fn serve_proxy(at: SocketAddr, proxy_health: ProxyHealth) {
         match listen_dual_stack(at) {
             Ok(listener) => break listener,
             Err(error) => {
-                if !std::mem::replace(&mut reported, true) {
+                if !reported {
+                    reported = true;
                     tracing::warn!(address = %at, %error, "cannot listen for health checks \
                         (--healthz-bind-address), retrying");
                 }
@@ -64,10 +65,10 @@ pub(crate) async fn serve_proxy(at: SocketAddr, proxy_health: ProxyHealth) {
 }
 
 fn route(probe: Probe, proxy_health: ProxyHealth) -> MethodRouter {
-    any(async move || answer(probe, &proxy_health, Timestamp::now()))
+    any(async move || respond(probe, &proxy_health, Timestamp::now()))
 }
 
-fn answer(probe: Probe, proxy_health: &ProxyHealth, now: Timestamp) -> Response {
+fn respond(probe: Probe, proxy_health: &ProxyHealth, now: Timestamp) -> Response {
     let state = proxy_health.status(now);
     let (counter, healthy) = match probe {
         Probe::Healthz => ("kubeproxy_proxy_healthz_total", state.healthy && state.eligible),
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     fn ask(proxy_health: &ProxyHealth, probe: Probe, now: Timestamp) -> (u16, serde_json::Value) {
-        let response = answer(probe, proxy_health, now);
+        let response = respond(probe, proxy_health, now);
         let status = response.status().as_u16();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let body = runtime

@@ -49,17 +49,17 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
     loop {
         let wanted = checks.borrow_and_update().clone();
         let addresses = addresses(&wanted).await;
-        let mut places: HashMap<SocketAddr, &Check> = HashMap::new();
+        let mut listeners: HashMap<SocketAddr, &Check> = HashMap::new();
         for (port, check) in &wanted.by_port {
             for ip in &addresses {
-                places.insert(SocketAddr::new(*ip, *port), check);
+                listeners.insert(SocketAddr::new(*ip, *port), check);
             }
         }
 
-        open.retain(|at, _| places.contains_key(at));
-        failed.retain(|at, _| places.contains_key(at));
+        open.retain(|at, _| listeners.contains_key(at));
+        failed.retain(|at, _| listeners.contains_key(at));
 
-        for (at, check) in places {
+        for (at, check) in listeners {
             if open.contains_key(&at) {
                 continue;
             }
@@ -68,14 +68,15 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
                     let checks = checks.clone();
                     let proxy_health = proxy_health.clone();
                     let router = Router::new()
-                        .fallback(async move || answer(at.port(), &checks.borrow(), &proxy_health));
+                        .fallback(async move || respond(at.port(), &checks.borrow(), &proxy_health));
                     let task = svcnet_runtime::task::spawn(serve(listener, router));
                     open.insert(at, Listener(task.abort_handle()));
                     failed.remove(&at);
                 }
                 Err(error) => {
                     let reason = error.to_string();
-                    if failed.insert(at, reason.clone()).as_ref() != Some(&reason) {
+                    let previous = failed.insert(at, reason.clone());
+                    if previous.as_ref() != Some(&reason) {
                         tracing::warn!(
                             object.kind = "Service", object.name = %check.service, address = %at, reason,
                             "cannot listen on the healthCheckNodePort, retrying"
@@ -85,7 +86,7 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
             }
         }
 
-        let again = async {
+        let retry = async {
             match (failed.is_empty(), &wanted.node_ports) {
                 (false, _) => tokio::time::sleep(RETRY).await,
                 (true, Some(_)) if !wanted.by_port.is_empty() => tokio::time::sleep(ADDRESSES_INTERVAL).await,
@@ -94,7 +95,7 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
         };
         tokio::select! {
             changed = checks.changed() => if changed.is_err() { return },
-            () = again => {}
+            () = retry => {}
         }
     }
 }
@@ -127,7 +128,7 @@ impl Drop for Listener {
     }
 }
 
-fn answer(port: u16, checks: &Checks, proxy_health: &ProxyHealth) -> Response {
+fn respond(port: u16, checks: &Checks, proxy_health: &ProxyHealth) -> Response {
     let Some(check) = checks.by_port.get(&port) else {
         // The health check was just removed.
         return StatusCode::NOT_FOUND.into_response();

@@ -29,7 +29,7 @@ pub struct Services {
     pub services: Vec<ServiceShown>,
     /// Number of operations needed to correct the kernel, if the comparison succeeded.
     pub missing_operations: Option<usize>,
-    /// What could not be determined, and why.
+    /// Explains which parts of the result could not be determined.
     pub warnings: Vec<String>,
 }
 

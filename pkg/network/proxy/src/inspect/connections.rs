@@ -42,6 +42,20 @@ pub struct EndpointConnections {
     pub recent: usize,
 }
 
+/// Identifies the connections through one frontend to one endpoint. Sorts by the name of the Service port.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Path<'a> {
+    name: &'a str,
+    key: FrontendKey,
+    endpoint: SocketAddr,
+}
+
+#[derive(Default)]
+struct Counts {
+    live: usize,
+    recent: usize,
+}
+
 impl Connections {
     pub fn to(&self, key: FrontendKey, endpoint: SocketAddr) -> usize {
         self.by_endpoint
@@ -54,22 +68,20 @@ impl Connections {
     pub(super) fn by_endpoint(&self, frontends: &[Frontend]) -> Vec<EndpointConnections> {
         let names: HashMap<FrontendKey, &str> = frontends.iter().map(|f| (f.key, &*f.name)).collect();
 
-        let mut sums: BTreeMap<(&str, FrontendKey, SocketAddr), (usize, usize)> = BTreeMap::new();
+        let mut sums: BTreeMap<Path<'_>, Counts> = BTreeMap::new();
         for (&(key, endpoint), count) in &self.by_endpoint {
             if let Some(name) = names.get(&key) {
-                let (live, _) = sums.entry((name, key, endpoint)).or_default();
-                *live += count;
+                sums.entry(Path { name, key, endpoint }).or_default().live += count;
             }
         }
         for (&(key, endpoint), count) in &self.recent {
             if let Some(name) = names.get(&key) {
-                let (_, recent) = sums.entry((name, key, endpoint)).or_default();
-                *recent += count;
+                sums.entry(Path { name, key, endpoint }).or_default().recent += count;
             }
         }
 
         sums.into_iter()
-            .map(|((name, key, endpoint), (live, recent))| {
+            .map(|(Path { name, key, endpoint }, Counts { live, recent })| {
                 let (service, port) = name.split_once(':').unwrap_or((name, ""));
                 EndpointConnections {
                     service: service.to_string(),
@@ -105,6 +117,7 @@ pub fn count(frontends: &[Frontend]) -> Result<Connections, Error> {
                 continue;
             }
 
+            // The filter counts the entries and rejects them all, so that none is stored.
             conntrack::list(&mut socket, family, protocol.number(), |entry| {
                 let to = entry.original.destination;
                 let found = FrontendKey::find(

@@ -24,7 +24,7 @@ pub struct Ruleset {
 impl Ruleset {
     pub fn read() -> Result<Self, Error> {
         let tables = match read_tables() {
-            // A host that only supports relays.
+            // Without nf_tables, the host can only run userspace mode.
             Err(error) if error.is_unsupported() => Vec::new(),
             tables => tables?,
         };

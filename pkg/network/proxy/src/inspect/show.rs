@@ -127,8 +127,8 @@ pub struct EndpointShown {
     pub connections: Option<usize>,
 }
 
-/// Expects frontends sorted by name. `holds` returns whether a frontend is up to date in the kernel, if
-/// known.
+/// Groups frontends by Service port. They must be sorted by name. `holds` returns whether a frontend is up to
+/// date in the kernel, if known.
 pub fn show(
     frontends: &[Frontend],
     services: &[Arc<core::Service>],
@@ -307,10 +307,10 @@ impl fmt::Display for ServiceShown {
             writeln!(f, "{}", line.trim_end())?;
         }
 
-        let places: Vec<String> = self.endpoints.iter().map(EndpointShown::place).collect();
-        let place_width = places.iter().map(String::len).max().unwrap_or_default();
-        for (endpoint, place) in self.endpoints.iter().zip(&places) {
-            endpoint.write(f, width, &format!("{place:place_width$}"))?;
+        let locations: Vec<String> = self.endpoints.iter().map(EndpointShown::location).collect();
+        let location_width = locations.iter().map(String::len).max().unwrap_or_default();
+        for (endpoint, location) in self.endpoints.iter().zip(&locations) {
+            endpoint.write(f, width, &format!("{location:location_width$}"))?;
         }
 
         Ok(())
@@ -329,7 +329,7 @@ impl ServiceShown {
 }
 
 impl EndpointShown {
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         let here = if self.local { " (here)" } else { "" };
         match (&self.pod, &self.node) {
             (Some(pod), Some(node)) => format!("{pod} on {node}{here}"),
@@ -339,8 +339,8 @@ impl EndpointShown {
         }
     }
 
-    fn write(&self, f: &mut fmt::Formatter<'_>, width: usize, place: &str) -> fmt::Result {
-        write!(f, "  -> {:w$}   {place}", self.at.to_string(), w = width - 3)?;
+    fn write(&self, f: &mut fmt::Formatter<'_>, width: usize, location: &str) -> fmt::Result {
+        write!(f, "  -> {:w$}   {location}", self.at.to_string(), w = width - 3)?;
         if self.weight != 1 {
             write!(f, "   weight {}", self.weight)?;
         }

@@ -122,7 +122,7 @@ fn manual_slices_do_not_hide_pods() {
             "status": {"podIP": "10.244.0.3"}});
         name_pods(&mut shown, &[serde_json::from_value(pod).unwrap()]);
         let endpoints = shown.iter().flat_map(|service| &service.endpoints);
-        let mut places: Vec<String> = endpoints.map(EndpointShown::place).collect();
+        let mut places: Vec<String> = endpoints.map(EndpointShown::location).collect();
         places.sort();
         places.dedup();
         assert_eq!(places, ["web1 on n1", "web2 on n3"]);

@@ -1,4 +1,4 @@
-//! Applies a plan. Makes no decisions.
+//! Applies a plan to IPVS, the dummy link, the tables and the sysctls.
 
 use std::net::IpAddr;
 
@@ -33,7 +33,9 @@ impl Kernel {
         for (name, value) in &plan.sysctls {
             match sysctls {
                 Some(sysctls) => sysctls.set(Mode::Ipvs, name, value)?,
-                None => _ = sysctl::set(name, value)?,
+                None => {
+                    sysctl::set(name, value)?;
+                }
             }
         }
         if let Some(sysctls) = sysctls

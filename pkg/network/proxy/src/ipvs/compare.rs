@@ -1,4 +1,4 @@
-//! Compares two states of one virtual service. Pure.
+//! Computes the operations between two states of one virtual service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,40 +9,51 @@ use svcnet_netlink::ipvs::{Connections, Destination, Identity, Operation, Servic
 use super::desired::{DesiredService, ElementKey};
 use super::plan::ObservedService;
 
-/// The keys of either the shared or the exclusive elements of a virtual service.
-pub(super) fn element_keys(wanted: Option<&DesiredService>, shared: bool) -> BTreeSet<ElementKey> {
-    let Some(wanted) = wanted else {
-        return BTreeSet::new();
-    };
-
-    wanted
-        .element_keys
-        .iter()
-        .copied()
-        .filter(|element_key| element_key.frontend().is_none() == shared)
+/// The keys of the elements that several virtual services may share.
+pub(super) fn shared_element_keys(desired: Option<&DesiredService>) -> BTreeSet<ElementKey> {
+    element_keys(desired)
+        .filter(|key| key.frontend().is_none())
         .collect()
+}
+
+/// The keys of the elements that belong to this virtual service alone.
+pub(super) fn exclusive_element_keys(desired: Option<&DesiredService>) -> BTreeSet<ElementKey> {
+    element_keys(desired)
+        .filter(|key| key.frontend().is_some())
+        .collect()
+}
+
+fn element_keys(desired: Option<&DesiredService>) -> impl Iterator<Item = ElementKey> {
+    desired
+        .into_iter()
+        .flat_map(|service| &service.element_keys)
+        .copied()
 }
 
 pub(super) fn is_idle(connections: &Connections) -> bool {
     connections.active == 0 && connections.inactive == 0
 }
 
-fn service(at: Virtual, wanted: &DesiredService) -> Service {
+fn service(at: Virtual, desired: &DesiredService) -> Service {
     Service {
         identity: Identity::Address(at),
-        scheduler: wanted.scheduler.into(),
-        flags: wanted.flags,
-        persistence: wanted.persistence,
+        scheduler: desired.scheduler.into(),
+        flags: desired.flags,
+        persistence: desired.persistence,
     }
 }
 
 /// The state of a virtual service in the kernel after a plan is applied.
-pub(super) fn held(at: Virtual, wanted: &DesiredService, draining: &BTreeSet<SocketAddr>) -> ObservedService {
-    let active = wanted.destinations.iter().map(|(at, weight)| (*at, *weight));
+pub(super) fn expected_service(
+    at: Virtual,
+    desired: &DesiredService,
+    draining: &BTreeSet<SocketAddr>,
+) -> ObservedService {
+    let active = desired.destinations.iter().map(|(at, weight)| (*at, *weight));
     let draining = draining.iter().map(|at| (*at, 0));
 
     ObservedService {
-        service: service(at, wanted),
+        service: service(at, desired),
         destinations: active
             .chain(draining)
             .map(|(at, weight)| (at, (Destination::masquerade(at, weight), None)))
@@ -54,54 +65,54 @@ pub(super) fn held(at: Virtual, wanted: &DesiredService, draining: &BTreeSet<Soc
 /// on.
 pub(super) fn compare(
     at: Virtual,
-    held: Option<&ObservedService>,
-    wanted: Option<&DesiredService>,
+    observed: Option<&ObservedService>,
+    desired: Option<&DesiredService>,
     ops: &mut Vec<Operation>,
 ) -> BTreeSet<SocketAddr> {
     let identity = Identity::Address(at);
     let mut draining = BTreeSet::new();
-    let Some(wanted) = wanted else {
-        if held.is_some() {
+    let Some(desired) = desired else {
+        if observed.is_some() {
             ops.push(Operation::DeleteService(identity));
         }
         return draining;
     };
 
-    let service = service(at, wanted);
-    match held {
+    let service = service(at, desired);
+    match observed {
         None => ops.push(Operation::AddService(service)),
-        Some(held) if held.service != service => ops.push(Operation::SetService(service)),
+        Some(observed) if observed.service != service => ops.push(Operation::SetService(service)),
         Some(_) => {}
     }
 
     let none = BTreeMap::new();
-    let observed = held.map_or(&none, |held| &held.destinations);
-    for (endpoint, weight) in &wanted.destinations {
-        let desired = Destination::masquerade(*endpoint, *weight);
-        match observed.get(endpoint) {
-            None => ops.push(Operation::AddDestination(identity, desired)),
-            Some((destination, _)) if *destination != desired => {
-                ops.push(Operation::SetDestination(identity, desired))
+    let current = observed.map_or(&none, |observed| &observed.destinations);
+    for (endpoint, weight) in &desired.destinations {
+        let target = Destination::masquerade(*endpoint, *weight);
+        match current.get(endpoint) {
+            None => ops.push(Operation::AddDestination(identity, target)),
+            Some((destination, _)) if *destination != target => {
+                ops.push(Operation::SetDestination(identity, target))
             }
             Some(_) => {}
         }
     }
 
-    for (endpoint, (destination, connections)) in observed {
-        if wanted.destinations.contains_key(endpoint) {
+    for (endpoint, (destination, connections)) in current {
+        if desired.destinations.contains_key(endpoint) {
             continue;
         }
 
-        let takes_new = destination.weight != 0;
+        let accepts_new = destination.weight != 0;
         // The counters lag, so trust them only if the endpoint received no new connections.
-        let is_idle = !takes_new && connections.as_ref().is_some_and(is_idle);
-        if !wanted.drains || is_idle {
+        let is_idle = !accepts_new && connections.as_ref().is_some_and(is_idle);
+        if !desired.drains || is_idle {
             ops.push(Operation::DeleteDestination(identity, *endpoint));
             continue;
         }
 
         draining.insert(*endpoint);
-        if takes_new {
+        if accepts_new {
             let destination = Destination {
                 weight: 0,
                 ..*destination
@@ -121,8 +132,8 @@ pub(super) fn compare_elements(
     adds: &mut Vec<(ElementKey, Arc<str>)>,
 ) {
     let name_changed = before.map(|w| &w.name) != after.map(|w| &w.name);
-    let old = element_keys(before, false);
-    let new = element_keys(after, false);
+    let old = exclusive_element_keys(before);
+    let new = exclusive_element_keys(after);
 
     for element_key in &old {
         if name_changed || !new.contains(element_key) {

@@ -1,4 +1,4 @@
-//! Converts frontends to virtual services. Pure.
+//! Converts frontends to IPVS virtual services.
 //!
 //! A frontend at an address is one virtual service, and a node port one for each address of the node. All
 //! clients share the destinations of a virtual service, so policy `Local` works as in kube-proxy: if there
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use svcnet_netlink::ipvs::{Flags, Persistence, Virtual};
 use svcnet_netlink::nft::{Concat, Family, Fields};
 
-use super::schedule::{self, Lacking};
+use super::schedule::{self, MissingSchedulers};
 use crate::model::{Action, Endpoint, Frontend, FrontendKey, Masquerade, Protocol};
 use crate::nftables::elements::{self, FrontendKind, Key, List};
 
@@ -32,7 +32,7 @@ impl Key for Virtual {
         Concat::new().ip(self.ip).proto(self.protocol).port(self.port)
     }
 
-    fn read(fields: &mut Fields<'_>, family: Family, _place: FrontendKind) -> Option<Self> {
+    fn read(fields: &mut Fields<'_>, family: Family, _kind: FrontendKind) -> Option<Self> {
         Some(Self {
             ip: fields.ip(family == Family::Ip6)?,
             protocol: fields.proto()?,
@@ -50,7 +50,7 @@ pub struct Host {
     pub addresses: BTreeSet<IpAddr>,
     /// The addresses of the Node object.
     pub node: BTreeSet<IpAddr>,
-    pub lacking: Lacking,
+    pub lacking: MissingSchedulers,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -168,8 +168,12 @@ fn element_keys(
     }
 
     match (&frontend.action, &frontend.outside) {
-        (Action::Reject, _) => _ = element_keys.insert(ElementKey::Frontend(List::Refused, at)),
-        (Action::Drop, _) => _ = element_keys.insert(ElementKey::Frontend(List::Dropped, at)),
+        (Action::Reject, _) => {
+            element_keys.insert(ElementKey::Frontend(List::Refused, at));
+        }
+        (Action::Drop, _) => {
+            element_keys.insert(ElementKey::Frontend(List::Dropped, at));
+        }
         (Action::Balance(_), Some(Action::Reject | Action::Drop)) => {
             element_keys.insert(ElementKey::Frontend(List::DroppedOutside, at));
         }

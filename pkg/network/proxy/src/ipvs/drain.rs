@@ -50,7 +50,7 @@ pub struct DrainResult {
 /// The operations, applied in field order, and the services to keep.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Plan {
-    stay: BTreeSet<Virtual>,
+    retained: BTreeSet<Virtual>,
     bound: BTreeSet<IpAddr>,
     unbind: BTreeSet<IpAddr>,
     ops: Vec<Operation>,
@@ -60,7 +60,7 @@ struct Plan {
 /// connections.
 fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual>) -> Plan {
     let mut plan = Plan::default();
-    for (at, held) in &balancer.services {
+    for (at, observed) in &balancer.services {
         let is_ours = balancer.bound.contains(&at.ip) || listed.contains(at);
         if !is_ours {
             continue;
@@ -73,8 +73,8 @@ fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual
             continue;
         }
 
-        plan.stay.insert(*at);
-        for (destination, _) in held.destinations.values() {
+        plan.retained.insert(*at);
+        for (destination, _) in observed.destinations.values() {
             if destination.weight != 0 {
                 let draining = Destination {
                     weight: 0,
@@ -85,7 +85,7 @@ fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual
         }
     }
 
-    let needed: BTreeSet<IpAddr> = plan.stay.iter().map(|at| at.ip).collect();
+    let needed: BTreeSet<IpAddr> = plan.retained.iter().map(|at| at.ip).collect();
     (plan.bound, plan.unbind) = balancer.bound.iter().partition(|ip| needed.contains(ip));
     plan
 }
@@ -109,13 +109,13 @@ pub fn drain() -> Result<DrainResult, Error> {
     let open = open(&balancer.services)?;
 
     let plan = plan(&balancer, &listed, &open);
-    tracing::debug!(stay = plan.stay.len(), operations = plan.ops.len(), "drain");
+    tracing::debug!(stay = plan.retained.len(), operations = plan.ops.len(), "drain");
     let lost_datagrams = plan.ops.iter().any(|op| match op {
         Operation::DeleteService(Identity::Address(at)) => is_udp_or_sctp(at),
         _ => false,
     });
 
-    if plan.stay.is_empty() {
+    if plan.retained.is_empty() {
         return Ok(DrainResult {
             drained: support::cleanup()?.into(),
             lost_datagrams,
@@ -131,7 +131,7 @@ pub fn drain() -> Result<DrainResult, Error> {
     socket.apply(&plan.ops)?;
 
     Ok(DrainResult {
-        drained: Drained::Pending(plan.stay.len()),
+        drained: Drained::Pending(plan.retained.len()),
         lost_datagrams,
     })
 }
@@ -140,22 +140,22 @@ fn is_udp_or_sctp(at: &Virtual) -> bool {
     Protocol::from_number(at.protocol).is_none_or(Protocol::outlives_endpoints)
 }
 
-/// Reduces our tables to the rules and services that stay.
+/// Reduces our tables to the rules and services that are retained.
 fn guard(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -> Result<(), Error> {
     for family in [Family::Ip, Family::Ip6] {
         let element_keys: BTreeSet<ElementKey> = plan
-            .stay
+            .retained
             .iter()
             .map(|at| ElementKey::Frontend(List::Frontends, *at))
             .chain(plan.bound.iter().map(|ip| ElementKey::Bound(*ip)))
             .filter(|element_key| element_key.family() == family)
             .collect();
         let ruleset = layout::draining(family);
-        let stay = plan.stay.iter().filter(|at| Family::of(at.ip) == family);
+        let retained = plan.retained.iter().filter(|at| Family::of(at.ip) == family);
         let listed = listed.iter().filter(|at| Family::of(at.ip) == family);
 
         match ruleset.holds(socket, |_| false) {
-            Ok(true) if listed.eq(stay) => continue,
+            Ok(true) if listed.eq(retained) => continue,
             Ok(_) => {}
             Err(error) if is_family_unsupported(&error) => continue,
             Err(error) => return Err(error.into()),
@@ -182,20 +182,20 @@ fn guard(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -> Result
 /// The services with connections that are open, opening or closing.
 fn open(services: &BTreeMap<Virtual, ObservedService>) -> Result<BTreeSet<Virtual>, Error> {
     let mut open = BTreeSet::new();
-    let mut unclear = false;
-    for (at, held) in services {
-        let counts = held
+    let mut has_inactive = false;
+    for (at, observed) in services {
+        let counts = observed
             .destinations
             .values()
             .filter_map(|(_, connections)| *connections);
         if counts.clone().any(|connections| connections.active > 0) {
             open.insert(*at);
         } else if counts.clone().any(|connections| connections.inactive > 0) {
-            unclear = true;
+            has_inactive = true;
         }
     }
 
-    if unclear {
+    if has_inactive {
         // Inactive connections may be closed, or half-closed with data pending; check the connection table.
         open.extend(connections::with_open_connections()?);
     }
@@ -267,7 +267,7 @@ mod tests {
             &listed,
             &all.into_iter().filter(|at| *at != idle).collect(),
         );
-        assert_eq!(done.stay, [busy, node_port].into());
+        assert_eq!(done.retained, [busy, node_port].into());
         assert_eq!(done.bound, [busy.ip].into());
         assert_eq!(done.unbind, [idle.ip].into());
         let quiet = |at| {

@@ -12,7 +12,7 @@ use svcnet_sort::CompactSort as _;
 
 use super::desired::{self, Host};
 use super::plan::{Balancer, Plan};
-use super::support::PROBE_MARK_BESIDE;
+use super::support::PROBE_MARK_INSPECT;
 use super::{Config, Error, Ipvs, LINK, State, Unavailable, layout, observe};
 use crate::backend::Difference;
 use crate::model::{Frontend, FrontendKey};
@@ -28,8 +28,8 @@ impl Ipvs {
     /// Opens IPVS for inspection alongside a running proxy, without probing the kernel.
     pub fn beside(config: &Config) -> Result<Self, Error> {
         let balancer = kernel::Socket::open()?.ok_or(Unavailable::NoIpvs)?;
-        let mut ipvs = Self::over(config, balancer)?;
-        ipvs.probe_mark = PROBE_MARK_BESIDE;
+        let mut ipvs = Self::with_socket(config, balancer)?;
+        ipvs.probe_mark = PROBE_MARK_INSPECT;
         Ok(ipvs)
     }
 
@@ -47,7 +47,7 @@ impl Ipvs {
         let used: BTreeSet<&str> = balancer
             .services
             .values()
-            .map(|held| held.service.scheduler.as_ref())
+            .map(|current| current.service.scheduler.as_ref())
             .collect();
         let unseen = frontends.iter().filter(|f| !used.contains(f.scheduler.name()));
         self.probe_schedulers(unseen)?;
@@ -55,25 +55,25 @@ impl Ipvs {
         let (observed, tables, host) = self.observe()?;
         let mut state = State::new(frontends.into_iter(), host.clone());
         let (mut plan, _) = state.converge(&observed, tables, &State::default());
-        plan.sysctls = self.wrong_sysctls()?;
-        plan.timeouts = self.wrong_timeouts()?;
-        plan.ops.retain(|op| !is_tidying(op, &observed));
+        plan.sysctls = self.plan_sysctls()?;
+        plan.timeouts = self.plan_timeouts()?;
+        plan.ops.retain(|op| !deletes_drained(op, &observed));
 
         Ok(Differences { plan, host, observed })
     }
 }
 
 /// Whether the operation deletes a drained destination, which the proxy does once a second anyway.
-fn is_tidying(op: &Operation, observed: &Balancer) -> bool {
+fn deletes_drained(op: &Operation, observed: &Balancer) -> bool {
     let Operation::DeleteDestination(Identity::Address(at), to) = op else {
         return false;
     };
 
-    let held = observed
+    let current = observed
         .services
         .get(at)
-        .and_then(|held| held.destinations.get(to));
-    held.is_some_and(|(destination, _)| destination.weight == 0)
+        .and_then(|current| current.destinations.get(to));
+    current.is_some_and(|(destination, _)| destination.weight == 0)
 }
 
 impl fmt::Display for Differences {
@@ -114,14 +114,14 @@ impl Difference for Differences {
         let at = desired::virtuals(key, &self.host)
             .into_iter()
             .find(|at| self.observed.services.contains_key(at))?;
-        let held = self.observed.services.get(&at)?;
+        let current = self.observed.services.get(&at)?;
 
-        let all: Vec<String> = held
+        let all: Vec<String> = current
             .destinations
             .iter()
             .map(|(to, (destination, _))| format!("{to} (weight {})", destination.weight))
             .collect();
-        let scheduler = &held.service.scheduler;
+        let scheduler = &current.service.scheduler;
         let mut text = if all.is_empty() {
             format!("IPVS service {at} ({scheduler}) has no destinations")
         } else {

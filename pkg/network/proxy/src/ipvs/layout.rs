@@ -1,4 +1,4 @@
-//! The tables `ip svcnet-ipvs` and `ip6 svcnet-ipvs`: rules for what IPVS does not support. IPVS does not
+//! The tables `ip svcnet-ipvs` and `ip6 svcnet-ipvs`, which add the features that IPVS lacks. IPVS does not
 //! masquerade, reject or restrict clients, and the service addresses on a link would expose the host's own
 //! ports.
 //!
@@ -8,7 +8,7 @@
 //! postrouting (before srcnat):       masquerade hairpins, this node's own, and connections whose replies must return here
 //! ```
 //!
-//! IPVS tells conntrack where it sends a connection (`net.ipv4.vs.conntrack`), so `ct original` holds the
+//! IPVS records its destinations in conntrack (`net.ipv4.vs.conntrack`), so `ct original` holds the
 //! frontend in postrouting, as it does after a translation by nf_tables.
 
 use svcnet_netlink::nft::{

@@ -17,42 +17,51 @@ use crate::nftables::elements::List;
 use crate::nftables::loopback::{self, OUTPUT};
 
 /// Replaces 127.0.0.1 as a source: the dummy address of RFC 7600, which is reserved for such uses.
-const STAND_IN: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+const SUBSTITUTE: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// Replaces `::1`: a unique local address ("svcne" in its prefix).
-const STAND_IN6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x7663, 0x6e65, 0, 0, 0, 0, 3);
+const SUBSTITUTE_V6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x7663, 0x6e65, 0, 0, 0, 0, 3);
 
 /// Whether that address can serve node ports. Only two of the loopback addresses can.
 pub(super) fn can_answer(ip: IpAddr) -> bool {
     !ip.is_loopback() || ip == IpAddr::from(Ipv4Addr::LOCALHOST) || ip == IpAddr::from(Ipv6Addr::LOCALHOST)
 }
 
-fn addresses(family: Family) -> (IpAddr, IpAddr) {
+fn localhost(family: Family) -> IpAddr {
     match family {
-        Family::Ip => (Ipv4Addr::LOCALHOST.into(), STAND_IN.into()),
-        Family::Ip6 => (Ipv6Addr::LOCALHOST.into(), STAND_IN6.into()),
+        Family::Ip => Ipv4Addr::LOCALHOST.into(),
+        Family::Ip6 => Ipv6Addr::LOCALHOST.into(),
     }
 }
 
-pub(super) const STAND_INS: [IpAddr; 2] = [IpAddr::V4(STAND_IN), IpAddr::V6(STAND_IN6)];
+/// The address that replaces [`localhost`] as a source.
+fn substitute_address(family: Family) -> IpAddr {
+    match family {
+        Family::Ip => SUBSTITUTE.into(),
+        Family::Ip6 => SUBSTITUTE_V6.into(),
+    }
+}
+
+pub(super) const SUBSTITUTES: [IpAddr; 2] = [IpAddr::V4(SUBSTITUTE), IpAddr::V6(SUBSTITUTE_V6)];
 
 /// Adds the substitute addresses to this host.
 pub(super) fn prepare(links: &mut Rtnl, families: &[Family]) {
     for family in families {
-        loopback::prepare(links, LocalFor::LoopbackByIpvs, addresses(*family).1);
+        loopback::prepare(links, LocalFor::LoopbackByIpvs, substitute_address(*family));
     }
 }
 
 pub(super) fn clean_up(links: &mut Rtnl) {
     for family in [Family::Ip, Family::Ip6] {
-        loopback::clean_up(links, LocalFor::LoopbackByIpvs, addresses(family).1);
+        loopback::clean_up(links, LocalFor::LoopbackByIpvs, substitute_address(family));
     }
 }
 
 pub(super) fn rules(ruleset: Ruleset, family: Family) -> Ruleset {
-    let (local, stand_in) = addresses(family);
+    let local = localhost(family);
+    let substitute = substitute_address(family);
     let own = Rule::new(OUTPUT).saddr(local.into()).daddr(local.into());
 
-    let mut ruleset = loopback::chains(ruleset, local, stand_in);
+    let mut ruleset = loopback::chains(ruleset, local, substitute);
     for protocol in Protocol::ALL.into_iter().filter(|p| *p != Protocol::Tcp) {
         // The ICMP error for a rejected datagram quotes its source, and no socket is bound to the substitute
         // address.
@@ -60,16 +69,15 @@ pub(super) fn rules(ruleset: Ruleset, family: Family) -> Ruleset {
         ruleset = ruleset.rule(rule.accept().comment("refused"));
     }
 
-    let replace = listed(own, family, List::Frontends).set_saddr(stand_in);
+    let replace = listed(own, family, List::Frontends).set_saddr(substitute);
     ruleset.rule(replace.comment("node ports on loopback"))
 }
 
 /// Prevents other hosts from reaching loopback addresses where the kernel routes them (`route_localnet`).
 pub(super) fn guard(ruleset: Ruleset, family: Family) -> Ruleset {
-    let (local, _) = addresses(family);
     let rule = Rule::new("prerouting")
         .in_link_not("lo")
-        .daddr(IpNet::from(local));
+        .daddr(IpNet::from(localhost(family)));
     ruleset.rule(
         listed(rule, family, List::Frontends)
             .drop()

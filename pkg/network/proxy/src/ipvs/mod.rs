@@ -3,7 +3,7 @@
 //! A dummy link (`kube-ipvs0`, down and without ARP, as in kube-proxy) holds all service addresses, so that
 //! packets to them are delivered locally and pass through IPVS. Each frontend is a virtual service that
 //! forwards to its destinations by NAT; a node port is one virtual service per node address. `layout.rs`
-//! declares the tables for what IPVS cannot do, `loopback.rs` makes node ports work on 127.0.0.1,
+//! declares the tables for features that IPVS lacks, `loopback.rs` makes node ports work on 127.0.0.1,
 //! `desired.rs` turns frontends into virtual services, `support.rs` probes the kernel, `plan.rs` computes
 //! operations, `observe.rs` and `apply.rs` talk to the kernel, and `stale.rs` clears conntrack entries after
 //! a change.
@@ -62,7 +62,7 @@ use crate::nftables::loopback::RouteWatch;
 use crate::scheduler::Scheduler;
 use crate::sysctls::Sysctls;
 use apply::Kernel;
-use schedule::Lacking;
+use schedule::MissingSchedulers;
 use stale::StaleConnections;
 use support::{families, has_scheduler};
 
@@ -70,6 +70,7 @@ use support::{families, has_scheduler};
 pub const LINK: &str = "kube-ipvs0";
 /// The polling interval, since IPVS sends no change notifications. Polling takes at most 1% of the time.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum ratio of the polling interval to the duration of a poll.
 const VERIFY_SHARE: u32 = 100;
 /// Conntrack is needed for masquerading. The other two expire connections and affinity to removed endpoints
 /// without waiting for their timeout.
@@ -118,7 +119,7 @@ pub struct Ipvs {
 #[derive(Debug, Default)]
 struct Schedulers {
     known: BTreeSet<&'static str>,
-    lacking: Lacking,
+    lacking: MissingSchedulers,
 }
 
 impl Ipvs {
@@ -126,10 +127,10 @@ impl Ipvs {
     pub fn open(config: &Config) -> Result<Self, Error> {
         probe()?;
         let balancer = kernel::Socket::open()?.ok_or(Unavailable::NoIpvs)?;
-        Self::over(config, balancer)
+        Self::with_socket(config, balancer)
     }
 
-    fn over(config: &Config, balancer: kernel::Socket) -> Result<Self, Error> {
+    fn with_socket(config: &Config, balancer: kernel::Socket) -> Result<Self, Error> {
         let mut tables = Socket::open()?;
         let families = families(&mut tables)?;
         if !families.contains(&Family::Ip6) {
@@ -250,15 +251,16 @@ impl Ipvs {
     fn probe_schedulers<'a>(&mut self, frontends: impl Iterator<Item = &'a Frontend>) -> Result<bool, Error> {
         let before = self.schedulers.lacking.len();
         for frontend in frontends {
-            let wanted = frontend.scheduler;
-            if wanted == Scheduler::Random || !self.schedulers.known.insert(wanted.name()) {
+            let requested = frontend.scheduler;
+            if requested == Scheduler::Random || self.schedulers.known.contains(requested.name()) {
                 continue;
             }
 
-            if !has_scheduler(&mut self.kernel.balancer, wanted.name(), self.probe_mark)? {
-                self.schedulers.lacking.insert(wanted.name());
+            self.schedulers.known.insert(requested.name());
+            if !has_scheduler(&mut self.kernel.balancer, requested.name(), self.probe_mark)? {
+                self.schedulers.lacking.insert(requested.name());
                 tracing::warn!(
-                    object.name = %frontend.name, scheduler = %wanted,
+                    object.name = %frontend.name, scheduler = %requested,
                     "this kernel lacks the scheduler (module ip_vs_NAME), using round-robin"
                 );
             }
@@ -271,7 +273,7 @@ impl Ipvs {
         use monitor::Event;
         match event {
             Event::Link(ChangeKind::Deleted, link) => link.name == LINK,
-            Event::Address(happened, address) => {
+            Event::Address(change, address) => {
                 let ip = address.net.addr();
                 if is_link_local(ip) {
                     return false;
@@ -283,7 +285,7 @@ impl Ipvs {
                     self.state.host().addresses.contains(&ip)
                 };
                 // Our own changes result in the known state.
-                known != (*happened == ChangeKind::Set)
+                known != (*change == ChangeKind::Set)
             }
             Event::Lost => true,
             _ => false,
@@ -316,9 +318,9 @@ impl Backend for Ipvs {
         let mut state = State::new(frontends.into_iter(), host);
         let (mut plan, stale) = state.converge(&balancer, tables, &self.state);
         self.claim_sysctls();
-        plan.sysctls = self.wrong_sysctls()?;
+        plan.sysctls = self.plan_sysctls()?;
         plan.restore = self.unneeded_sysctls();
-        plan.timeouts = self.wrong_timeouts()?;
+        plan.timeouts = self.plan_timeouts()?;
 
         self.state = state;
         tracing::trace!(%plan, "converge");
@@ -332,7 +334,7 @@ impl Backend for Ipvs {
     fn change(&mut self, mut changes: Vec<(FrontendKey, Option<Frontend>)>) -> Result<Report, BackendError> {
         changes.retain(|(key, _)| self.families.contains(&key.family()));
         if self.probe_schedulers(changes.iter().filter_map(|(_, frontend)| frontend.as_ref()))? {
-            self.state.learn(&self.schedulers.lacking);
+            self.state.set_missing_schedulers(&self.schedulers.lacking);
         }
 
         let (plan, stale) = self.state.change(changes);
@@ -364,8 +366,8 @@ impl Backend for Ipvs {
     fn tidy(&mut self) -> Result<Report, BackendError> {
         match self.verify_at {
             Some(at) if at <= Instant::now() => {
-                let left = self.state.tidy();
-                self.apply(&left, &StaleConnections::default())?;
+                let plan = self.state.tidy();
+                self.apply(&plan, &StaleConnections::default())?;
                 Ok(self.verify()?)
             }
             _ => Ok(self.remove_drained()?),
@@ -374,7 +376,7 @@ impl Backend for Ipvs {
 
     fn touched(&mut self) -> Result<bool, BackendError> {
         let port = self.kernel.tables.port();
-        let mut touched = self.routes.has_lost(&loopback::STAND_INS);
+        let mut touched = self.routes.has_lost(&loopback::SUBSTITUTES);
         self.watch
             .drain(|event| match event {
                 nft::Event::Changed { table, port: by } => {

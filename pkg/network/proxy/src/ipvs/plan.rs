@@ -20,9 +20,11 @@ use svcnet_netlink::ipvs::{Connections, Destination, Identity, Operation, Servic
 use svcnet_netlink::nft::{Family, comment_kept};
 use svcnet_runtime::ops::shrink::Shrink as _;
 
-use super::compare::{compare, compare_elements, element_keys, held, is_idle};
+use super::compare::{
+    compare, compare_elements, exclusive_element_keys, expected_service, is_idle, shared_element_keys,
+};
 use super::desired::{self, DesiredService, ElementKey, Host};
-use super::schedule::Lacking;
+use super::schedule::MissingSchedulers;
 use super::stale::StaleConnections;
 use super::tuning::SetTimeouts;
 use crate::grace_period::GracePeriod;
@@ -65,16 +67,22 @@ impl Plan {
     }
 
     pub fn len(&self) -> usize {
-        self.sysctls.len()
+        let mut count = self.sysctls.len()
             + self.restore.len()
-            + usize::from(self.timeouts.is_some())
             + self.rebuild.len()
             + self.before.len()
-            + usize::from(self.add_link)
             + self.unbind.len()
             + self.ops.len()
             + self.bind.len()
-            + self.after.len()
+            + self.after.len();
+
+        if self.timeouts.is_some() {
+            count += 1;
+        }
+        if self.add_link {
+            count += 1;
+        }
+        count
     }
 
     /// Assigns elements to the two transactions, after links and addresses were planned.
@@ -257,8 +265,8 @@ impl State {
         state.frontends = frontends.map(|frontend| (frontend.key, frontend)).collect();
 
         let mut shared = UseCounts::default();
-        for (_, wanted) in state.all() {
-            for element_key in element_keys(Some(&wanted), true) {
+        for (_, desired) in state.all() {
+            for element_key in shared_element_keys(Some(&desired)) {
                 shared.add(element_key);
             }
         }
@@ -271,7 +279,7 @@ impl State {
     }
 
     /// Records which of the required schedulers the kernel lacks.
-    pub(crate) fn learn(&mut self, lacking: &Lacking) {
+    pub(crate) fn set_missing_schedulers(&mut self, lacking: &MissingSchedulers) {
         self.host.lacking.clone_from(lacking);
     }
 
@@ -294,8 +302,8 @@ impl State {
     }
 
     fn restricts(&self, at: Virtual) -> bool {
-        self.wanted(at).is_some_and(|wanted| {
-            wanted
+        self.wanted(at).is_some_and(|desired| {
+            desired
                 .element_keys
                 .contains(&ElementKey::Frontend(List::Restricted, at))
         })
@@ -325,19 +333,19 @@ impl State {
         let mut stale = StaleConnections::default();
         let mut draining = BTreeMap::new();
 
-        for (at, wanted) in self.all() {
-            let held = observed.services.get(&at);
-            stale.add(at, held, Some(&wanted));
-            let drains = compare(at, held, Some(&wanted), &mut plan.ops);
+        for (at, desired) in self.all() {
+            let current = observed.services.get(&at);
+            stale.add(at, current, Some(&desired));
+            let drains = compare(at, current, Some(&desired), &mut plan.ops);
             if !drains.is_empty() {
                 draining.insert(at, drains);
             }
         }
 
-        for (at, held) in &observed.services {
+        for (at, current) in &observed.services {
             if self.wanted(*at).is_none() && is_ours(*at) {
-                stale.add(*at, Some(held), None);
-                compare(*at, Some(held), None, &mut plan.ops);
+                stale.add(*at, Some(current), None);
+                compare(*at, Some(current), None, &mut plan.ops);
             }
         }
 
@@ -348,7 +356,7 @@ impl State {
             .copied()
             .filter(|ip| !self.binds(*ip))
             .collect();
-        for element_key in self.shared.0.keys() {
+        for element_key in self.shared.keys() {
             if let ElementKey::Bound(ip) = element_key
                 && !observed.bound.contains(ip)
             {
@@ -376,13 +384,13 @@ impl State {
 
         let mut deletes = Vec::new();
         let mut adds = Vec::new();
-        for (_, wanted) in self.all() {
-            for element_key in element_keys(Some(&wanted), false) {
-                tables.plan_element(element_key, &wanted.name, &mut deletes, &mut adds);
+        for (_, desired) in self.all() {
+            for element_key in exclusive_element_keys(Some(&desired)) {
+                tables.plan_element(element_key, &desired.name, &mut deletes, &mut adds);
             }
         }
         let nameless: Arc<str> = "".into();
-        for element_key in self.shared.0.keys() {
+        for element_key in self.shared.keys() {
             tables.plan_element(*element_key, &nameless, &mut deletes, &mut adds);
         }
 
@@ -408,9 +416,9 @@ impl State {
 
         for (key, frontend) in changes {
             match frontend {
-                Some(frontend) => _ = self.frontends.insert(key, frontend),
-                None => _ = self.frontends.remove(&key),
-            }
+                Some(frontend) => self.frontends.insert(key, frontend),
+                None => self.frontends.remove(&key),
+            };
         }
         self.frontends.shrink_if_sparse();
 
@@ -419,7 +427,7 @@ impl State {
         let mut deletes = Vec::new();
         let mut adds = Vec::new();
         let mut shared = BTreeMap::new();
-        let mut gone = Vec::new();
+        let mut deletions = Vec::new();
 
         for (at, before) in before {
             let after = self.wanted(at);
@@ -428,35 +436,49 @@ impl State {
             }
 
             let drains = self.draining.remove(&at).unwrap_or_default();
-            let held = before.as_ref().map(|before| held(at, before, &drains));
-            stale.add(at, held.as_ref(), after.as_ref());
-            let ops = if after.is_none() { &mut gone } else { &mut plan.ops };
-            let drains = compare(at, held.as_ref(), after.as_ref(), ops);
+            let current = before
+                .as_ref()
+                .map(|before| expected_service(at, before, &drains));
+            stale.add(at, current.as_ref(), after.as_ref());
+            let ops = if after.is_none() {
+                &mut deletions
+            } else {
+                &mut plan.ops
+            };
+            let drains = compare(at, current.as_ref(), after.as_ref(), ops);
             if !drains.is_empty() {
                 self.draining.insert(at, drains);
             }
 
             self.shared.replace(
-                &element_keys(before.as_ref(), true),
-                &element_keys(after.as_ref(), true),
+                &shared_element_keys(before.as_ref()),
+                &shared_element_keys(after.as_ref()),
                 &mut shared,
             );
             compare_elements(before.as_ref(), after.as_ref(), &mut deletes, &mut adds);
         }
 
-        plan.ops.append(&mut gone);
+        plan.ops.append(&mut deletions);
 
-        for (element_key, was) in shared {
-            match (was, self.shared.contains(&element_key), element_key) {
-                (false, true, ElementKey::Hairpin(_)) if self.unused_hairpins.cancel(&element_key) => {}
-                (true, false, ElementKey::Hairpin(_)) => self.unused_hairpins.start(element_key),
-                (false, true, _) => adds.push((element_key, "".into())),
-                (true, false, _) => deletes.push(element_key),
-                _ => continue,
-            }
-            if let ElementKey::Bound(ip) = element_key {
-                let list = if was { &mut plan.unbind } else { &mut plan.bind };
-                list.push(ip);
+        for (element_key, was_used) in shared {
+            let is_used = self.shared.contains(&element_key);
+            if is_used && !was_used {
+                // A hairpin element in its grace period still exists.
+                let exists = self.unused_hairpins.cancel(&element_key);
+                if !exists {
+                    adds.push((element_key, "".into()));
+                }
+                if let ElementKey::Bound(ip) = element_key {
+                    plan.bind.push(ip);
+                }
+            } else if was_used && !is_used {
+                match element_key {
+                    ElementKey::Hairpin(_) => self.unused_hairpins.start(element_key),
+                    _ => deletes.push(element_key),
+                }
+                if let ElementKey::Bound(ip) = element_key {
+                    plan.unbind.push(ip);
+                }
             }
         }
 

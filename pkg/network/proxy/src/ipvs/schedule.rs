@@ -8,17 +8,17 @@ use crate::model::Endpoint;
 use crate::scheduler::Scheduler;
 
 /// Names of schedulers that the kernel lacks.
-pub(crate) type Lacking = BTreeSet<&'static str>;
+pub(crate) type MissingSchedulers = BTreeSet<&'static str>;
 
 /// The requested scheduler if the kernel has it, otherwise round-robin, weighted if weights differ. IPVS has
 /// no `random`.
 pub(crate) fn nearest<'a>(
-    wanted: Scheduler,
+    requested: Scheduler,
     endpoints: impl IntoIterator<Item = &'a Endpoint>,
-    lacking: &Lacking,
+    lacking: &MissingSchedulers,
 ) -> &'static str {
-    let name = wanted.name();
-    if wanted != Scheduler::Random && !lacking.contains(name) {
+    let name = requested.name();
+    if requested != Scheduler::Random && !lacking.contains(name) {
         return name;
     }
 
@@ -62,14 +62,14 @@ mod tests {
 
     #[test]
     fn schedulers_that_ipvs_lacks_become_round_robin() {
-        let none = Lacking::new();
+        let none = MissingSchedulers::new();
         assert_eq!(nearest(Scheduler::Random, &endpoints(&[1, 1, 1]), &none), "rr");
         assert_eq!(nearest(Scheduler::Random, &endpoints(&[1, 1, 2]), &none), "wrr");
         assert_eq!(nearest(Scheduler::Random, &endpoints(&[]), &none), "rr");
         for scheduler in Scheduler::ALL.into_iter().filter(|s| *s != Scheduler::Random) {
             assert_eq!(nearest(scheduler, &endpoints(&[1, 2]), &none), scheduler.name());
         }
-        let lacking = Lacking::from(["lblc"]);
+        let lacking = MissingSchedulers::from(["lblc"]);
         assert_eq!(nearest(Scheduler::Lblc, &endpoints(&[2, 2]), &lacking), "rr");
         assert_eq!(nearest(Scheduler::Lblc, &endpoints(&[2, 3]), &lacking), "wrr");
         assert_eq!(nearest(Scheduler::Lblcr, &endpoints(&[2, 3]), &lacking), "lblcr");

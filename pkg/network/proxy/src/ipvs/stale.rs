@@ -37,18 +37,19 @@ impl StaleConnections {
             return;
         }
 
-        let old: BTreeSet<SocketAddr> =
-            before.map_or_else(BTreeSet::new, |held| held.destinations.keys().copied().collect());
-        let new: BTreeSet<SocketAddr> = after.map_or_else(BTreeSet::new, |wanted| {
-            wanted.destinations.keys().copied().collect()
+        let old: BTreeSet<SocketAddr> = before.map_or_else(BTreeSet::new, |observed| {
+            observed.destinations.keys().copied().collect()
+        });
+        let new: BTreeSet<SocketAddr> = after.map_or_else(BTreeSet::new, |desired| {
+            desired.destinations.keys().copied().collect()
         });
 
         if new.is_empty() {
             if !old.is_empty() {
                 self.0.insert(at, StaleEndpoints::To(old));
             }
-        // Connections from before the first endpoint have no destination.
         } else if old.is_empty() || !old.is_subset(&new) {
+            // This includes connections from before the first endpoint, which have no destination.
             self.0.insert(at, StaleEndpoints::NotTo(new));
         }
     }
@@ -61,7 +62,9 @@ impl StaleConnections {
         for (family, protocol) in tables {
             let entries = conntrack::list(socket, family, protocol, |entry| self.is_stale(entry))?;
             for entry in entries {
-                cleared += usize::from(conntrack::delete(socket, &entry)?);
+                if conntrack::delete(socket, &entry)? {
+                    cleared += 1;
+                }
             }
         }
 
@@ -77,8 +80,8 @@ impl StaleConnections {
         };
 
         match self.0.get(&at) {
-            Some(StaleEndpoints::NotTo(right)) => !right.contains(&entry.reply.source),
-            Some(StaleEndpoints::To(wrong)) => wrong.contains(&entry.reply.source),
+            Some(StaleEndpoints::NotTo(valid)) => !valid.contains(&entry.reply.source),
+            Some(StaleEndpoints::To(removed)) => removed.contains(&entry.reply.source),
             None => false,
         }
     }

@@ -15,7 +15,7 @@ const PROBE_LINK: &str = "svcnet-dummy";
 pub(super) const PROBE_MARK: u32 = 0x7376_6e70;
 /// The probe fwmark for other processes, such as `svcnet why`, so that they do not delete the proxy's probe
 /// service.
-pub(super) const PROBE_MARK_BESIDE: u32 = PROBE_MARK + 1;
+pub(super) const PROBE_MARK_INSPECT: u32 = PROBE_MARK + 1;
 
 /// Whether this host can use IPVS. Creates a temporary link.
 pub fn probe() -> Result<(), Unavailable> {
@@ -24,7 +24,8 @@ pub fn probe() -> Result<(), Unavailable> {
         .ok_or(Unavailable::NoIpvs)?;
     socket.info().map_err(unavailable)?;
 
-    match sysctl::read(SYSCTLS[0].0) {
+    let [(conntrack, _), ..] = SYSCTLS;
+    match sysctl::read(conntrack) {
         Ok(_) => {}
         Err(error) if error.is_gone() => return Err(Unavailable::NoConntrack),
         Err(error) => return Err(unavailable(error)),
@@ -79,7 +80,7 @@ pub fn cleanup() -> Result<bool, Error> {
             .map(|service| service.identity)
             .filter(|identity| match identity {
                 Identity::Address(at) => bound.contains(&at.ip) || listed.contains(at),
-                Identity::Mark { mark, .. } => [PROBE_MARK, PROBE_MARK_BESIDE].contains(mark),
+                Identity::Mark { mark, .. } => [PROBE_MARK, PROBE_MARK_INSPECT].contains(mark),
             })
             .map(Operation::DeleteService)
             .collect();

@@ -32,18 +32,22 @@ impl fmt::Display for SetTimeouts {
 }
 
 impl SetTimeouts {
-    /// Plans the timeouts, given the recorded original values in `noted`. Returns `None` if nothing needs to
+    /// Plans the timeouts, given the recorded original values in `recorded`. Returns `None` if nothing needs to
     /// change.
-    fn plan(wanted: Timeouts, current: kernel::Timeouts, noted: Option<kernel::Timeouts>) -> Option<Self> {
-        let before = noted.unwrap_or(current);
-        let to = wanted.or(before);
-        let previous = if wanted == Timeouts::default() {
+    fn plan(
+        desired: Timeouts,
+        current: kernel::Timeouts,
+        recorded: Option<kernel::Timeouts>,
+    ) -> Option<Self> {
+        let before = recorded.unwrap_or(current);
+        let to = desired.or(before);
+        let previous = if desired == Timeouts::default() {
             None
         } else {
             Some(before)
         };
 
-        let has_obsolete_record = noted.is_some() && previous.is_none();
+        let has_obsolete_record = recorded.is_some() && previous.is_none();
         if to == current && !has_obsolete_record {
             return None;
         }
@@ -72,12 +76,12 @@ fn format_record(timeouts: kernel::Timeouts) -> String {
     format!("{} {} {}", timeouts.tcp, timeouts.tcp_fin, timeouts.udp)
 }
 
-fn noted(sysctls: &Sysctls) -> Option<kernel::Timeouts> {
+fn recorded(sysctls: &Sysctls) -> Option<kernel::Timeouts> {
     parse_record(sysctls.former().get(NOTE)?)
 }
 
-fn parse_record(words: &str) -> Option<kernel::Timeouts> {
-    let mut numbers = words.split(' ').map(str::parse);
+fn parse_record(record: &str) -> Option<kernel::Timeouts> {
+    let mut numbers = record.split(' ').map(str::parse);
     Some(kernel::Timeouts {
         tcp: numbers.next()?.ok()?,
         tcp_fin: numbers.next()?.ok()?,
@@ -90,7 +94,7 @@ pub(crate) fn restore(sysctls: &Sysctls) -> Result<bool, Error> {
     let Some(mut socket) = kernel::Socket::open()? else {
         return Ok(false);
     };
-    let Some(previous) = noted(sysctls) else {
+    let Some(previous) = recorded(sysctls) else {
         return Ok(false);
     };
 
@@ -102,9 +106,9 @@ pub(crate) fn restore(sysctls: &Sysctls) -> Result<bool, Error> {
 }
 
 /// Sets the timeouts recorded under [`NOTE`]. Ignores invalid records, and does nothing without IPVS.
-pub fn put_back_timeouts(words: &str) -> Result<(), Error> {
+pub fn put_back_timeouts(record: &str) -> Result<(), Error> {
     if let Some(mut socket) = kernel::Socket::open()?
-        && let Some(previous) = parse_record(words)
+        && let Some(previous) = parse_record(record)
     {
         socket.set_timeouts(previous)?;
     }
@@ -113,7 +117,7 @@ pub fn put_back_timeouts(words: &str) -> Result<(), Error> {
 
 impl Ipvs {
     /// The kernel parameters to set.
-    pub(super) fn wrong_sysctls(&self) -> Result<Vec<(&'static str, &'static str)>, Error> {
+    pub(super) fn plan_sysctls(&self) -> Result<Vec<(&'static str, &'static str)>, Error> {
         let strict = if self.tuning.strict_arp {
             &STRICT_ARP[..]
         } else {
@@ -151,10 +155,10 @@ impl Ipvs {
     }
 
     /// The timeouts to set, if they differ.
-    pub(super) fn wrong_timeouts(&mut self) -> Result<Option<SetTimeouts>, Error> {
+    pub(super) fn plan_timeouts(&mut self) -> Result<Option<SetTimeouts>, Error> {
         let current = self.kernel.balancer.timeouts()?;
-        let noted = self.sysctls.as_ref().and_then(noted);
-        Ok(SetTimeouts::plan(self.tuning.timeouts, current, noted))
+        let recorded = self.sysctls.as_ref().and_then(recorded);
+        Ok(SetTimeouts::plan(self.tuning.timeouts, current, recorded))
     }
 }
 
@@ -170,8 +174,8 @@ mod tests {
             udp: 300,
         };
         assert_eq!(parse_record(&format_record(timeouts)), Some(timeouts));
-        for words in ["", "900 120", "900 120 x", "900s 120s 300s"] {
-            assert_eq!(parse_record(words), None, "{words}");
+        for record in ["", "900 120", "900 120 x", "900s 120s 300s"] {
+            assert_eq!(parse_record(record), None, "{record}");
         }
     }
 
@@ -184,11 +188,15 @@ mod tests {
         };
         let nothing = Timeouts::default();
         assert_eq!(SetTimeouts::plan(nothing, before, None), None);
-        let wanted = Timeouts { udp: 60, ..nothing };
+        let desired = Timeouts { udp: 60, ..nothing };
         let changed = kernel::Timeouts { udp: 60, ..before };
-        let set = SetTimeouts::plan(wanted, before, None).unwrap();
+        let set = SetTimeouts::plan(desired, before, None).unwrap();
         assert_eq!((set.to, set.previous), (changed, Some(before)));
-        assert_eq!(SetTimeouts::plan(wanted, changed, Some(before)), None, "it is so");
+        assert_eq!(
+            SetTimeouts::plan(desired, changed, Some(before)),
+            None,
+            "it is so"
+        );
         let other = Timeouts { tcp: 60, ..nothing };
         let set = SetTimeouts::plan(other, changed, Some(before)).unwrap();
         assert_eq!(

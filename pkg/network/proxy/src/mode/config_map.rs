@@ -72,7 +72,8 @@ impl ConfigMapWatch {
                     if matches!(error, kube::Error::Api(_)) {
                         self.stop_waiting();
                     }
-                    if !std::mem::replace(&mut reported, true) {
+                    if !reported {
+                        reported = true;
                         tracing::info!(
                             reason = %error,
                             "cannot read the ConfigMap {NAMESPACE_SYSTEM}/{CONFIG_MAP}: only flags apply"
@@ -136,9 +137,9 @@ impl ConfigMapWatch {
                 self.error = None;
                 self.file.store(text.into_bytes());
 
-                let changed = self.configs.send_if_modified(|now| {
-                    let changed = now.as_ref() != Some(&config);
-                    *now = Some(config);
+                let changed = self.configs.send_if_modified(|current| {
+                    let changed = current.as_ref() != Some(&config);
+                    *current = Some(config);
                     changed
                 });
                 if changed && iptables {

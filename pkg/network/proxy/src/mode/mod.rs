@@ -78,7 +78,8 @@ impl fmt::Display for Choice {
         } else {
             write!(f, "asked for {}, using {}", self.asked, self.used)?;
             for (index, (mode, why)) in self.refused.iter().enumerate() {
-                write!(f, "{} no {mode}: {why}", if index == 0 { ":" } else { ";" })?;
+                let separator = if index == 0 { ":" } else { ";" };
+                write!(f, "{separator} no {mode}: {why}")?;
             }
         }
 

@@ -179,7 +179,8 @@ impl Modes {
 
                 self.leftovers.retain(|leftover| leftover != mode);
                 self.leftovers.push(previous);
-                if self.draining.take().is_some() && *mode != Mode::Ipvs {
+                let was_draining = self.draining.take().is_some();
+                if was_draining && *mode != Mode::Ipvs {
                     self.leftovers.push(Mode::Ipvs);
                 }
                 tracing::info!(from = %previous, to = %mode, "proxy mode changed");
@@ -293,8 +294,8 @@ impl Modes {
                     mode")
             }
             Err(error) => {
-                let what = "cannot drain the connections of the previous proxy mode, retrying";
-                backoff.failed(what, &error.to_string());
+                let message = "cannot drain the connections of the previous proxy mode, retrying";
+                backoff.failed(message, &error.to_string());
                 self.draining = Some(backoff);
             }
         }

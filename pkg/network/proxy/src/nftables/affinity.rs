@@ -15,8 +15,8 @@
 //!                    dnat to FRONTEND . meta priority map @endpoints
 //! ```
 //!
-//! The rules that know CLIENT exist only while a frontend has affinity: those for IPv6 need `jhash`, which a
-//! kernel may lack.
+//! The rules that use CLIENT exist only while a frontend has affinity, because the IPv6 rules need `jhash`,
+//! which a kernel may lack.
 //!
 //! An upgrade may recreate the tables. The clients in the map `affinity` are carried over ([`clients`]).
 
@@ -61,10 +61,13 @@ pub(super) fn ids(endpoints: impl Iterator<Item = SocketAddr>) -> BTreeMap<Socke
     let mut ids = BTreeMap::new();
     for at in endpoints {
         let mut salt = 0;
-        while !taken.insert(id(at, salt)) {
+        while taken.contains(&id(at, salt)) {
             salt += 1;
         }
-        ids.insert(at, id(at, salt));
+
+        let id = id(at, salt);
+        taken.insert(id);
+        ids.insert(at, id);
     }
 
     ids
@@ -129,8 +132,8 @@ impl FrontendKind {
     }
 }
 
-/// All combinations, each with its own chains.
-fn everywhere() -> impl Iterator<Item = (FrontendKind, Pool)> {
+/// All combinations of frontend kind and pool. Each has its own chains.
+fn kinds_and_pools() -> impl Iterator<Item = (FrontendKind, Pool)> {
     FrontendKind::ALL
         .into_iter()
         .flat_map(|kind| Pool::ALL.map(|pool| (kind, pool)))
@@ -158,7 +161,7 @@ pub(super) fn declare(mut ruleset: Ruleset, family: Family) -> Ruleset {
         ruleset = ruleset.open_chain(Chain::regular(kind.record_chain()));
     }
 
-    for (kind, pool) in everywhere() {
+    for (kind, pool) in kinds_and_pools() {
         let ids = SetId::Ids(kind, pool);
         let chain = kind.sticky_endpoint_chain(pool);
         ruleset = ruleset
@@ -187,7 +190,7 @@ fn to_id(rule: Rule, kind: FrontendKind, family: Family, pool: Pool) -> Rule {
 
 /// The rules of all chains `sticky`, used while any frontend has affinity.
 pub(super) fn sticky_rules(family: Family) -> impl Iterator<Item = Rule> {
-    everywhere().flat_map(move |(kind, pool)| {
+    kinds_and_pools().flat_map(move |(kind, pool)| {
         let chain = kind.sticky_chain(pool);
         [
             Rule::new(chain)
@@ -205,7 +208,7 @@ pub(super) fn sticky_rules(family: Family) -> impl Iterator<Item = Rule> {
 
 /// The chains of [`sticky_rules`].
 pub(super) fn sticky_chains() -> impl Iterator<Item = &'static str> {
-    everywhere().map(|(kind, pool)| kind.sticky_chain(pool))
+    kinds_and_pools().map(|(kind, pool)| kind.sticky_chain(pool))
 }
 
 /// The chain, sets and rules for a session affinity timeout.
@@ -303,8 +306,13 @@ impl KnownClient {
 
 /// The clients in a table that is about to be recreated; none if there is no such map.
 pub(super) fn clients(socket: &mut Socket, family: Family) -> Result<Vec<KnownClient>, Error> {
+    struct Entry {
+        id: [u8; 4],
+        expires_ms: u64,
+    }
+
     // If the dump restarts, duplicate elements overwrite the earlier ones.
-    let mut clients: HashMap<Box<[u8]>, ([u8; 4], u64)> = HashMap::new();
+    let mut clients: HashMap<Box<[u8]>, Entry> = HashMap::new();
     let read = socket.elements(
         &table(family),
         AFFINITY_MAP,
@@ -312,12 +320,12 @@ pub(super) fn clients(socket: &mut Socket, family: Family) -> Result<Vec<KnownCl
         |element| {
             let known = element.value.and_then(|value| match value.try_into() {
                 Ok(id) => Some((element.key.into(), id)),
-                Err(_) => of_address(element.key, value, family),
+                Err(_) => read_legacy_element(element.key, value, family),
             });
             if let Some((key, id)) = known
                 && let Some(expires_ms) = element.expires_ms
             {
-                clients.insert(key, (id, expires_ms));
+                clients.insert(key, Entry { id, expires_ms });
             }
         },
     );
@@ -326,7 +334,7 @@ pub(super) fn clients(socket: &mut Socket, family: Family) -> Result<Vec<KnownCl
         Err(error) if error.errno() != Some(Errno::ENOENT) => Err(error),
         _ => Ok(clients
             .into_iter()
-            .map(|(key, (id, expires_ms))| KnownClient {
+            .map(|(key, Entry { id, expires_ms })| KnownClient {
                 family,
                 key,
                 id,
@@ -337,7 +345,7 @@ pub(super) fn clients(socket: &mut Socket, family: Family) -> Result<Vec<KnownCl
 }
 
 /// Reads an element of earlier releases, whose map had the addresses of clients, frontends and endpoints.
-fn of_address(key: &[u8], value: &[u8], family: Family) -> Option<(Box<[u8]>, [u8; 4])> {
+fn read_legacy_element(key: &[u8], value: &[u8], family: Family) -> Option<(Box<[u8]>, [u8; 4])> {
     let v6 = family == Family::Ip6;
     let mut fields = Fields(key);
     let from = fields.ip(v6)?;

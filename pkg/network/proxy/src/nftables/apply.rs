@@ -1,4 +1,4 @@
-//! Converts a plan to batches. Makes no decisions.
+//! Converts a plan to nftables batches.
 
 use svcnet_netlink::nft::{Batch, Chain, Data, Element, Family, Table};
 
@@ -27,8 +27,8 @@ pub(crate) fn batches(plan: &Plan, networks: &Networks) -> impl Iterator<Item = 
         client.add(tables.of(client.family), &mut change);
     }
 
-    for shared_chain in &plan.new_chains {
-        let batch = preparation_batch(shared_chain.0, plan, &mut before, &mut change);
+    for shared_chain @ (family, _, _) in &plan.new_chains {
+        let batch = preparation_batch(*family, plan, &mut before, &mut change);
         add_shared_chain(batch, &tables, *shared_chain, networks);
     }
     for (family, affinity_timeouts) in &plan.affinity_timeouts {

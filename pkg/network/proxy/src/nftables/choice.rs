@@ -18,9 +18,9 @@ use crate::scheduler::{Scheduler, mix};
 
 /// Maximum number of indexes for a weighted frontend, unless it has more endpoints than that.
 const SLOTS_MAX: u32 = 1024;
-/// Frontends with the same chain share a rule and its round-robin counter. So they are distributed over this
-/// many lanes; two in the same lane still share a counter.
-pub(crate) const LANES: u8 = 128;
+/// The number of round-robin counters. Frontends with the same chain share a rule and its counter, so they are
+/// hashed into this many shards. Two frontends in the same shard still share a counter.
+pub(crate) const COUNTER_SHARDS: u8 = 128;
 
 /// The method to choose an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -28,7 +28,7 @@ pub enum Choice {
     Random,
     /// Round-robin.
     Turn {
-        /// The counter's number, below [`LANES`].
+        /// The counter's number, below [`COUNTER_SHARDS`].
         lane: u8,
     },
     /// By a hash of the source address.
@@ -38,7 +38,9 @@ pub enum Choice {
 impl Choice {
     pub(crate) fn of(scheduler: Scheduler, key: FrontendKey) -> Self {
         match nearest(scheduler) {
-            Scheduler::Rr | Scheduler::Wrr => Self::Turn { lane: lane(key) },
+            Scheduler::Rr | Scheduler::Wrr => Self::Turn {
+                lane: counter_shard(key),
+            },
             Scheduler::Sh | Scheduler::Mh => Self::Source,
             _ => Self::Random,
         }
@@ -74,13 +76,13 @@ pub(crate) fn nearest(scheduler: Scheduler) -> Scheduler {
     }
 }
 
-fn lane(key: FrontendKey) -> u8 {
+fn counter_shard(key: FrontendKey) -> u8 {
     let ip = match key {
         FrontendKey::Address { ip, .. } => ip,
         FrontendKey::NodePort { .. } => IpAddr::from([0; 4]),
     };
     let hash = hash(ip, key.port(), u64::from(key.protocol().number()));
-    u8::try_from(hash % u64::from(LANES)).unwrap_or_default()
+    u8::try_from(hash % u64::from(COUNTER_SHARDS)).unwrap_or_default()
 }
 
 /// A hash that is the same on every node and in every build: FNV-1a with the finalizer of SplitMix64.
@@ -130,7 +132,7 @@ pub(crate) fn table(scheduler: Scheduler, endpoints: &[Endpoint]) -> Vec<SocketA
 
     let order = match nearest(scheduler) {
         Scheduler::Mh => maglev::table(&at, &shares),
-        _ => turns(&shares),
+        _ => interleave(&shares),
     };
     order
         .into_iter()
@@ -167,19 +169,32 @@ fn gcd(a: u32, b: u32) -> u32 {
 
 /// Gives each endpoint as many slots as its share, spread evenly: slot n of m is in the middle of the nth of
 /// m parts.
-fn turns(shares: &[u32]) -> Vec<usize> {
-    let mut turns = Vec::new();
-    for (index, &share) in shares.iter().enumerate() {
+fn interleave(shares: &[u32]) -> Vec<usize> {
+    /// A slot at the relative position `numerator / (2 * share)`.
+    struct Slot {
+        numerator: u64,
+        share: u64,
+        endpoint: usize,
+    }
+
+    let mut slots = Vec::new();
+    for (endpoint, &share) in shares.iter().enumerate() {
         let share = u64::from(share);
-        for turn in 0..share {
-            turns.push((2 * turn + 1, share, index));
+        for n in 0..share {
+            slots.push(Slot {
+                numerator: 2 * n + 1,
+                share,
+                endpoint,
+            });
         }
     }
 
-    turns.sort_by(|(a, a_share, a_index), (b, b_share, b_index)| {
-        (a * b_share, a_index).cmp(&(b * a_share, b_index))
+    // Cross-multiply to compare the fractions exactly.
+    slots.sort_by(|a, b| {
+        let by_position = (a.numerator * b.share).cmp(&(b.numerator * a.share));
+        by_position.then(a.endpoint.cmp(&b.endpoint))
     });
-    turns.into_iter().map(|(_, _, index)| index).collect()
+    slots.into_iter().map(|slot| slot.endpoint).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Converts a frontend to the elements and chains that implement it. Pure.
+//! Converts a frontend to the set elements and chains that implement it.
 
 use std::collections::BTreeMap;
 

@@ -17,8 +17,8 @@
 //! mark` is left to the operator.
 //!
 //! All chains are of type nat, so that only the first packet of a connection passes them. That includes the
-//! chains that refuse: nf_tables allows drop and reject there, and what reaches them after dstnat was not
-//! translated.
+//! chains that refuse: nf_tables allows drop and reject there, and a packet that reaches them after dstnat was
+//! not translated.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -30,7 +30,7 @@ use svcnet_netlink::nft::{
 };
 
 use super::elements::{FrontendKind, List, SetId};
-use super::shared_chain::{Pool, clear, policy_gone, to_endpoint};
+use super::shared_chain::{Pool, clear, policy_removed_rule, to_endpoint};
 use super::{affinity, loopback};
 use crate::backend::HostSettings;
 use crate::model::Protocol;
@@ -142,30 +142,19 @@ pub(crate) const fn table(family: Family) -> Table {
     Table::new(family, TABLE)
 }
 
-const BASE_CHAINS: [(&str, ChainKind, Hook, i32); 6] = [
-    ("prerouting", ChainKind::Nat, Hook::Prerouting, PRIORITY_DSTNAT),
-    ("output", ChainKind::Nat, Hook::Output, PRIORITY_DSTNAT),
-    // Run before other tables masquerade: once a chain translates a connection, later chains do not see it.
-    (
-        "postrouting",
-        ChainKind::Nat,
-        Hook::Postrouting,
-        PRIORITY_SRCNAT - 1,
-    ),
-    ("input", ChainKind::Nat, Hook::Input, PRIORITY_SRCNAT),
-    (
-        "refuse-prerouting",
-        ChainKind::Nat,
-        Hook::Prerouting,
-        PRIORITY_DSTNAT + 10,
-    ),
-    (
-        "refuse-output",
-        ChainKind::Nat,
-        Hook::Output,
-        PRIORITY_DSTNAT + 10,
-    ),
-];
+fn base_chains() -> [Chain; 6] {
+    use ChainKind::Nat;
+
+    [
+        Chain::base("prerouting", Nat, Hook::Prerouting, PRIORITY_DSTNAT),
+        Chain::base("output", Nat, Hook::Output, PRIORITY_DSTNAT),
+        // Run before other tables masquerade: once a chain translates a connection, later chains do not see it.
+        Chain::base("postrouting", Nat, Hook::Postrouting, PRIORITY_SRCNAT - 1),
+        Chain::base("input", Nat, Hook::Input, PRIORITY_SRCNAT),
+        Chain::base("refuse-prerouting", Nat, Hook::Prerouting, PRIORITY_DSTNAT + 10),
+        Chain::base("refuse-output", Nat, Hook::Output, PRIORITY_DSTNAT + 10),
+    ]
+}
 
 /// Whether a rule must be added after the DNAT rules. The rules of a transaction take effect atomically, but
 /// a packet in flight may have passed the DNAT chains while they were empty, and must not be rejected for
@@ -176,8 +165,8 @@ pub(crate) fn is_refusal(rule: &Rule) -> bool {
 
 pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
     let mut ruleset = Ruleset::new(table(family), "svcnet proxy");
-    for (name, kind, hook, priority) in BASE_CHAINS {
-        ruleset = ruleset.chain(Chain::base(name, kind, hook, priority));
+    for chain in base_chains() {
+        ruleset = ruleset.chain(chain);
     }
     for chain in [REJECT_CHAIN, REFUSE, "services", "node-ports"] {
         ruleset = ruleset.chain(Chain::regular(chain));
@@ -252,7 +241,7 @@ fn translate(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Rules
                     .priority_vmap(kind.external_dispatch())
                     .comment("go to the frontend's chain"),
             )
-            .rule(policy_gone(kind, family));
+            .rule(policy_removed_rule(kind, family));
 
         for pool in Pool::ALL {
             for rule in to_endpoint(kind.endpoint_chain(pool), kind, family, pool) {

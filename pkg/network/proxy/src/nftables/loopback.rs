@@ -19,11 +19,11 @@ use svcnet_netlink::{Rtnl, rt};
 use super::elements::{FrontendKind, List};
 
 /// Replaces `::1` as a source: a unique local address ("svcne" in its prefix).
-pub(crate) const STAND_IN: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd73, 0x7663, 0x6e65, 0, 0, 0, 0, 1));
+pub(crate) const SUBSTITUTE: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd73, 0x7663, 0x6e65, 0, 0, 0, 0, 1));
 
 /// Adds a substitute address to this host.
-pub(crate) fn prepare(links: &mut Rtnl, purpose: LocalFor, stand_in: IpAddr) {
-    if let Err(error) = links.add_local_address(purpose, stand_in, None) {
+pub(crate) fn prepare(links: &mut Rtnl, purpose: LocalFor, substitute: IpAddr) {
+    if let Err(error) = links.add_local_address(purpose, substitute, None) {
         // A host without IPv6 on loopback has no ::1 either.
         tracing::debug!(%error, "node ports will not be reachable on loopback");
     }
@@ -38,13 +38,15 @@ impl RouteWatch {
     }
 
     /// Whether the route of one of these addresses may have been deleted since the last call. Does not block.
-    pub(crate) fn has_lost(&mut self, stand_ins: &[IpAddr]) -> bool {
+    pub(crate) fn has_lost(&mut self, substitutes: &[IpAddr]) -> bool {
         let Ok(notifications) = self.0.drain() else {
             return true;
         };
 
         notifications.iter().any(|notification| match notification {
-            Notification::Route(ChangeKind::Deleted, route) => stand_ins.contains(&route.destination.addr()),
+            Notification::Route(ChangeKind::Deleted, route) => {
+                substitutes.contains(&route.destination.addr())
+            }
             other => *other == Notification::Event(Event::Lost),
         })
     }
@@ -56,17 +58,17 @@ impl AsFd for RouteWatch {
     }
 }
 
-pub(crate) fn clean_up(links: &mut Rtnl, purpose: LocalFor, stand_in: IpAddr) {
-    if let Err(error) = links.delete_local_address(purpose, stand_in) {
-        tracing::warn!(%error, "cannot delete the local route to {stand_in}");
+pub(crate) fn clean_up(links: &mut Rtnl, purpose: LocalFor, substitute: IpAddr) {
+    if let Err(error) = links.delete_local_address(purpose, substitute) {
+        tracing::warn!(%error, "cannot delete the local route to {substitute}");
     }
 }
 
 /// The chains that replace a loopback address and restore it. The caller adds the rules of the first.
-pub(crate) fn chains(ruleset: Ruleset, local: IpAddr, stand_in: IpAddr) -> Ruleset {
+pub(crate) fn chains(ruleset: Ruleset, local: IpAddr, substitute: IpAddr) -> Ruleset {
     let restore = Rule::new("loopback-input")
         .saddr(local.into())
-        .daddr(stand_in.into())
+        .daddr(substitute.into())
         .set_daddr(local);
 
     ruleset
@@ -86,12 +88,12 @@ pub(crate) fn rules(ruleset: Ruleset) -> Ruleset {
     let local = IpAddr::from(Ipv6Addr::LOCALHOST);
     let kind = FrontendKind::NodePort;
 
-    chains(ruleset, local, STAND_IN).rule(
+    chains(ruleset, local, SUBSTITUTE).rule(
         Rule::new(OUTPUT)
             .saddr(local.into())
             .daddr(local.into())
             .priority_from_map(Family::Ip6, kind.key(), &kind.set(List::Services))
-            .set_saddr(STAND_IN)
+            .set_saddr(SUBSTITUTE)
             .clear_priority()
             .comment("node ports on ::1"),
     )

@@ -18,37 +18,41 @@ pub(crate) fn table_len(shares: &[u32]) -> usize {
     // Uneven weights need several slots for each share.
     let total: usize = shares.iter().map(|share| *share as usize).sum();
     let even = shares.windows(2).all(|pair| pair[0] == pair[1]);
-    let wanted = (shares.len() * SLOTS_PER_ENDPOINT_MIN).max(if even { 0 } else { total * 8 });
+    let mut minimum = shares.len() * SLOTS_PER_ENDPOINT_MIN;
+    if !even {
+        minimum = minimum.max(total * 8);
+    }
 
     let longest = LENGTHS[LENGTHS.len() - 1];
     LENGTHS
         .into_iter()
-        .find(|length| *length >= wanted)
+        .find(|length| *length >= minimum)
         .unwrap_or(longest)
 }
 
 /// The endpoint in each slot, by its index. There must be at least as many slots as endpoints.
 pub(crate) fn table(endpoints: &[SocketAddr], shares: &[u32]) -> Vec<usize> {
     let length = table_len(shares);
-    let mut walks: Vec<Permutation> = endpoints.iter().map(|at| Permutation::new(*at, length)).collect();
+    let mut permutations: Vec<Permutation> =
+        endpoints.iter().map(|at| Permutation::new(*at, length)).collect();
     let mut table: Vec<Option<usize>> = vec![None; length];
-    let mut left = length;
+    let mut free = length;
 
     // In each round, an endpoint takes as many free slots of its permutation as its share, until the table is
     // full.
-    while left > 0 && !walks.is_empty() {
-        for (index, walk) in walks.iter_mut().enumerate() {
+    while free > 0 && !permutations.is_empty() {
+        for (index, permutation) in permutations.iter_mut().enumerate() {
             for _ in 0..shares.get(index).copied().unwrap_or(1) {
-                if left == 0 {
+                if free == 0 {
                     break;
                 }
 
-                let mut slot = walk.next(length);
+                let mut slot = permutation.next(length);
                 while table[slot].is_some() {
-                    slot = walk.next(length);
+                    slot = permutation.next(length);
                 }
                 table[slot] = Some(index);
-                left -= 1;
+                free -= 1;
             }
         }
     }

@@ -9,7 +9,7 @@
 //! Each lookup of a packet sees the newest generation of the sets, so a packet may find the number of
 //! endpoints from before a change and the endpoints from after it. Therefore each `dnat` rule is followed by
 //! one that takes the first index, and unused chains and hairpins are kept for a second or two
-//! (`Backend::tidy`). The test `churn` fails without the two.
+//! (`Backend::tidy`). The test `churn` fails without these two measures.
 
 pub(crate) mod affinity;
 mod apply;
@@ -110,7 +110,7 @@ impl Nftables {
 
     /// Reads the kernel's state.
     pub fn observe(&mut self) -> Result<Observed, Error> {
-        observe::observe_at_once(&mut self.socket, &self.families, &self.networks)
+        observe::observe_consistent(&mut self.socket, &self.families, &self.networks)
     }
 
     /// The plan that would replace all frontends in the kernel with these. Changes nothing.
@@ -151,7 +151,7 @@ impl Nftables {
 
     fn prepare_loopback(&mut self) {
         if self.families.contains(&Family::Ip6) && self.networks.answers_on_loopback6() {
-            loopback::prepare(&mut self.links, LocalFor::Loopback, loopback::STAND_IN);
+            loopback::prepare(&mut self.links, LocalFor::Loopback, loopback::SUBSTITUTE);
         }
     }
 
@@ -249,7 +249,8 @@ impl Backend for Nftables {
 
     fn tidy(&mut self) -> Result<Report, BackendError> {
         let plan = plan::tidy(&mut self.state);
-        let stale = std::mem::replace(&mut self.stale_due, std::mem::take(&mut self.stale_pending));
+        let stale = std::mem::take(&mut self.stale_due);
+        self.stale_due = std::mem::take(&mut self.stale_pending);
         Ok(self.apply(&plan, &stale)?)
     }
 
@@ -273,7 +274,7 @@ impl Backend for Nftables {
     }
 
     fn touched(&mut self) -> Result<bool, BackendError> {
-        if self.routes.has_lost(&[loopback::STAND_IN]) {
+        if self.routes.has_lost(&[loopback::SUBSTITUTE]) {
             self.prepare_loopback();
         }
 
@@ -352,6 +353,6 @@ pub fn cleanup() -> Result<bool, Error> {
     let v6 = socket.remove(&layout::table(Family::Ip6))?;
 
     let mut links = Rtnl::open().map_err(|error| Error::Open(error.source))?;
-    loopback::clean_up(&mut links, LocalFor::Loopback, loopback::STAND_IN);
+    loopback::clean_up(&mut links, LocalFor::Loopback, loopback::SUBSTITUTE);
     Ok(v6 || v4)
 }

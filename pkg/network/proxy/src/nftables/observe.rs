@@ -18,7 +18,7 @@ const ATTEMPTS_MAX: usize = 10;
 ///
 /// Reading takes many requests, and each returns the latest state. The ruleset generation must therefore be
 /// the same before and after them.
-pub(crate) fn observe_at_once(
+pub(crate) fn observe_consistent(
     socket: &mut Socket,
     families: &[Family],
     networks: &Networks,
@@ -38,7 +38,7 @@ pub(crate) fn observe_at_once(
 
 /// Reads the tables. A table that differs from its declaration counts as missing, and is recreated.
 ///
-/// Skips the check of [`observe_at_once`]: the proxy is notified of changes by other programs, and reads
+/// Skips the check of [`observe_consistent`]: the proxy is notified of changes by other programs, and reads
 /// again.
 pub(crate) fn observe(
     socket: &mut Socket,
@@ -168,26 +168,26 @@ fn chains_as_expected(
     affinity_timeouts: &BTreeSet<u32>,
 ) -> Result<bool, Error> {
     let table = layout::table(family);
-    let mut wanted: BTreeMap<String, usize> = BTreeMap::new();
+    let mut expected: BTreeMap<String, usize> = BTreeMap::new();
     for (_, kind, shared_chain) in shared_chains {
         if let Some(chain) = shared_chain.chain(*kind) {
-            wanted.insert(chain, shared_chain.rules(*kind, family, &networks.pods).len());
+            expected.insert(chain, shared_chain.rules(*kind, family, &networks.pods).len());
         }
     }
     for seconds in affinity_timeouts {
         let affinity = AffinityTimeout::new(*seconds);
-        wanted.insert(affinity.chain.clone(), affinity.rules(family).len());
+        expected.insert(affinity.chain.clone(), affinity.rules(family).len());
     }
 
     for kind in FrontendKind::ALL {
-        wanted.insert(kind.record_chain().to_string(), affinity_timeouts.len());
+        expected.insert(kind.record_chain().to_string(), affinity_timeouts.len());
     }
     for chain in affinity::sticky_chains() {
-        wanted.insert(chain.to_string(), 0);
+        expected.insert(chain.to_string(), 0);
     }
     if !affinity_timeouts.is_empty() {
         for rule in affinity::sticky_rules(family) {
-            *wanted.entry(rule.chain.into_owned()).or_default() += 1;
+            *expected.entry(rule.chain.into_owned()).or_default() += 1;
         }
     }
 
@@ -204,5 +204,5 @@ fn chains_as_expected(
         }
     }
 
-    Ok(wanted == found)
+    Ok(expected == found)
 }

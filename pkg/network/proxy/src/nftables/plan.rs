@@ -21,7 +21,7 @@ use super::affinity::KnownClient;
 use super::choice;
 use super::desired::{chain_pair, elements};
 use super::elements::{ElementKey, FrontendKind, Key, Value};
-use super::shared_chain::{ENDPOINTS_MAX, LOCAL_POOL, SharedChain};
+use super::shared_chain::{ENDPOINTS_MAX, Pool, SharedChain};
 use crate::backend::Difference;
 use crate::grace_period::GracePeriod;
 use crate::model::{Action, Endpoint, Frontend, FrontendKey};
@@ -188,7 +188,7 @@ pub struct Observed {
 #[derive(Debug, Default)]
 pub struct State {
     /// Boxed to keep rehashing fast: at 100,000 frontends, it would delay a change.
-    held: HashMap<FrontendKey, Box<Frontend>>,
+    frontends: HashMap<FrontendKey, Box<Frontend>>,
     uses: UseCounts<Shared>,
     unused: GracePeriod<Shared>,
 }
@@ -206,7 +206,7 @@ enum Shared {
 impl State {
     /// The frontend, with its endpoints in the order of their indexes.
     pub fn frontend(&self, key: &FrontendKey) -> Option<&Frontend> {
-        self.held.get(key).map(|frontend| &**frontend)
+        self.frontends.get(key).map(|frontend| &**frontend)
     }
 
     fn has_endpoint(&self, key: &FrontendKey, at: SocketAddr) -> bool {
@@ -227,29 +227,36 @@ pub(crate) fn change(
 ) -> Plan {
     let mut plan = Plan::default();
     let mut was_used = BTreeMap::new();
-    for (key, wanted) in changes {
-        let held = state.held.get(&key).map(|frontend| &**frontend);
-        let wanted = wanted.map(|frontend| arrange(frontend, |pool, index| endpoint_at(held?, pool, index)));
-        if held == wanted.as_ref() {
+    for (key, desired) in changes {
+        let previous = state.frontends.get(&key).map(|frontend| &**frontend);
+        let desired =
+            desired.map(|frontend| arrange(frontend, |pool, index| endpoint_at(previous?, pool, index)));
+        if previous == desired.as_ref() {
             continue;
         }
 
-        compare(held, wanted.as_ref(), &mut plan);
-        let before = held.map(shared).unwrap_or_default();
-        let after = wanted.as_ref().map(shared).unwrap_or_default();
+        compare(previous, desired.as_ref(), &mut plan);
+        let before = previous.map(shared).unwrap_or_default();
+        let after = desired.as_ref().map(shared).unwrap_or_default();
         state.uses.replace(&before, &after, &mut was_used);
 
         // Replaced in place: removing and inserting again would fill the hash table with tombstones.
-        match wanted {
-            Some(wanted) => _ = state.held.insert(key, Box::new(wanted)),
-            None => _ = state.held.remove(&key),
-        }
+        match desired {
+            Some(desired) => state.frontends.insert(key, Box::new(desired)),
+            None => state.frontends.remove(&key),
+        };
     }
-    state.held.shrink_if_sparse();
+    state.frontends.shrink_if_sparse();
 
     for (shared, was_used) in was_used {
         match (was_used, state.uses.contains(&shared)) {
-            (false, true) if !state.unused.cancel(&shared) => plan.create(shared),
+            (false, true) => {
+                // An object in its grace period still exists.
+                let exists = state.unused.cancel(&shared);
+                if !exists {
+                    plan.create(shared);
+                }
+            }
             (true, false) => plan.retire(shared, &mut state.unused),
             _ => {}
         }
@@ -269,7 +276,9 @@ impl Plan {
                     .new
                     .insert(seconds);
             }
-            Shared::Chain(shared_chain) => _ = self.new_chains.insert(shared_chain),
+            Shared::Chain(shared_chain) => {
+                self.new_chains.insert(shared_chain);
+            }
             Shared::Element(element_key) => self.adds.push((element_key, Value::Member, "".into())),
         }
     }
@@ -308,7 +317,10 @@ pub(crate) fn converge(
     for frontend in frontends {
         let key = frontend.key;
         let frontend = arrange(frontend, |pool, index| {
-            match observed.elements.get(&ElementKey::Endpoint(key, pool + index)) {
+            match observed
+                .elements
+                .get(&ElementKey::Endpoint(key, pool.first() + index))
+            {
                 Some((Value::Endpoint(at), _)) => Some(*at),
                 _ => None,
             }
@@ -320,11 +332,11 @@ pub(crate) fn converge(
         for (element_key, value) in elements(&frontend) {
             plan_element(&mut observed, &mut plan, element_key, value, &frontend.name);
         }
-        state.held.insert(key, Box::new(frontend));
+        state.frontends.insert(key, Box::new(frontend));
     }
 
     let nameless: Arc<str> = "".into();
-    for shared in state.uses.0.keys() {
+    for shared in state.uses.keys() {
         let exists = match shared {
             Shared::Affinity(family, seconds) => observed.affinity_timeouts.remove(&(*family, *seconds)),
             Shared::Chain(shared_chain) => observed.shared_chains.remove(shared_chain),
@@ -353,27 +365,29 @@ pub(crate) fn converge(
     plan.clients
         .retain(|client| plan.affinity_timeouts.contains_key(&client.family));
 
-    let mut gone = Vec::new();
+    let mut removed = Vec::new();
     for element_key in &plan.deletes {
         if let ElementKey::Endpoint(key, _) = element_key
             && let Some(at) = before.get(element_key)
             && !state.has_endpoint(key, *at)
         {
-            gone.push((*key, *at));
+            removed.push((*key, *at));
         }
     }
 
-    (state, plan, gone)
+    (state, plan, removed)
 }
 
-/// The plan that deletes objects that were unused for the whole grace period. A packet may have looked up a
-/// chain just before its last frontend was deleted; and a packet that returns to the pod that sent it is
-/// masqueraded only at the very end.
+/// The plan that deletes objects that were unused for the whole grace period. The period exists because a packet
+/// may have looked up a chain just before its last frontend was deleted, and because a hairpin packet is
+/// masqueraded only in postrouting.
 pub(crate) fn tidy(state: &mut State) -> Plan {
     let mut plan = Plan::default();
     for shared in state.unused.expire() {
         match shared {
-            Shared::Chain(shared_chain) => _ = plan.old_chains.insert(shared_chain),
+            Shared::Chain(shared_chain) => {
+                plan.old_chains.insert(shared_chain);
+            }
             Shared::Element(element_key) => plan.deletes.push(element_key),
             // These have no grace period.
             Shared::Affinity(..) => {}
@@ -401,9 +415,8 @@ fn finish(state: &State, plan: &mut Plan) {
     for (family, affinity_timeouts) in &mut plan.affinity_timeouts {
         affinity_timeouts.all = state
             .uses
-            .0
             .range(Shared::Affinity(*family, 0)..=Shared::Affinity(*family, u32::MAX))
-            .filter_map(|(shared, _)| match shared {
+            .filter_map(|shared| match shared {
                 Shared::Affinity(_, seconds) => Some(*seconds),
                 _ => None,
             })
@@ -434,19 +447,19 @@ fn plan_element(
 }
 
 /// The difference between two states of a frontend.
-fn compare(held: Option<&Frontend>, wanted: Option<&Frontend>, plan: &mut Plan) {
-    let name_changed = held.map(|f| &f.name) != wanted.map(|f| &f.name);
+fn compare(previous: Option<&Frontend>, desired: Option<&Frontend>, plan: &mut Plan) {
+    let name_changed = previous.map(|f| &f.name) != desired.map(|f| &f.name);
     let mut before: BTreeMap<ElementKey, Value> =
-        held.map(elements).unwrap_or_default().into_iter().collect();
+        previous.map(elements).unwrap_or_default().into_iter().collect();
 
-    if let Some(wanted) = wanted {
-        for (element_key, value) in elements(wanted) {
+    if let Some(desired) = desired {
+        for (element_key, value) in elements(desired) {
             match before.remove(&element_key) {
                 Some(current) if current == value && !name_changed => continue,
                 Some(_) => plan.deletes.push(element_key),
                 None => {}
             }
-            plan.adds.push((element_key, value, wanted.name.clone()));
+            plan.adds.push((element_key, value, desired.name.clone()));
         }
     }
 
@@ -482,40 +495,47 @@ fn shared(frontend: &Frontend) -> BTreeSet<Shared> {
     shared
 }
 
-fn endpoint_at(frontend: &Frontend, pool: u32, index: u32) -> Option<SocketAddr> {
-    let action = if pool == 0 {
-        Some(&frontend.action)
-    } else {
-        frontend.outside.as_ref()
+fn endpoint_at(frontend: &Frontend, pool: Pool, index: u32) -> Option<SocketAddr> {
+    let action = match pool {
+        Pool::All => Some(&frontend.action),
+        Pool::Local => frontend.outside.as_ref(),
     };
     action?.endpoints().get(index as usize).map(|e| e.at)
 }
 
 /// Gives each endpoint the index that it has in the kernel, if that is still valid. Scheduler tables define
 /// their own order.
-fn arrange(mut frontend: Frontend, holds: impl Fn(u32, u32) -> Option<SocketAddr>) -> Frontend {
+fn arrange(mut frontend: Frontend, current_endpoint: impl Fn(Pool, u32) -> Option<SocketAddr>) -> Frontend {
     if let Action::Balance(endpoints) = &mut frontend.action {
-        order(endpoints, frontend.scheduler, |index| holds(0, index));
+        order(endpoints, frontend.scheduler, |index| {
+            current_endpoint(Pool::All, index)
+        });
     }
     if let Some(Action::Balance(endpoints)) = &mut frontend.outside {
-        order(endpoints, frontend.scheduler, |index| holds(LOCAL_POOL, index));
+        order(endpoints, frontend.scheduler, |index| {
+            current_endpoint(Pool::Local, index)
+        });
     }
     frontend
 }
 
-fn order(endpoints: &mut Vec<Endpoint>, scheduler: Scheduler, holds: impl Fn(u32) -> Option<SocketAddr>) {
+fn order(
+    endpoints: &mut Vec<Endpoint>,
+    scheduler: Scheduler,
+    current_endpoint: impl Fn(u32) -> Option<SocketAddr>,
+) {
     endpoints.truncate(ENDPOINTS_MAX);
     if !choice::is_plain(scheduler, endpoints) {
         return;
     }
 
-    let mut waiting: BTreeMap<SocketAddr, Endpoint> = endpoints.iter().map(|e| (e.at, *e)).collect();
+    let mut unassigned: BTreeMap<SocketAddr, Endpoint> = endpoints.iter().map(|e| (e.at, *e)).collect();
     let keep: Vec<Option<Endpoint>> = (0u32..)
         .take(endpoints.len())
-        .map(|index| waiting.remove(&holds(index)?))
+        .map(|index| unassigned.remove(&current_endpoint(index)?))
         .collect();
 
-    let mut rest = waiting.into_values();
+    let mut rest = unassigned.into_values();
     *endpoints = keep
         .into_iter()
         .filter_map(|kept| kept.or_else(|| rest.next()))

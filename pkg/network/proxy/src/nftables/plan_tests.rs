@@ -303,7 +303,7 @@ impl Model {
             .filter(|(element_key, _)| !is_idle(element_key));
         let words = used.map(|(element_key, (value, name))| match element_key {
             ElementKey::Endpoint(key, index) | ElementKey::Id(key, _, index) => {
-                format!("{key} {} {value} {name}", index / LOCAL_POOL)
+                format!("{key} {} {value} {name}", index / Pool::Local.first())
             }
             element_key => format!("{element_key} {value} {name}"),
         });

@@ -15,7 +15,7 @@ use std::fmt;
 use ipnet::IpNet;
 use svcnet_netlink::nft::{Family, Field, Rule, Verdict};
 
-use super::choice::{Choice, LANES};
+use super::choice::{COUNTER_SHARDS, Choice};
 use super::elements::{FrontendKind, List, SetId, name_at};
 use super::layout::of_family;
 
@@ -28,10 +28,10 @@ const POLICY: u32 = 1 << 16;
 const LOCAL: u32 = 1 << 17;
 const DROP: u32 = 1 << 18;
 const LOCAL_DROP: u32 = LOCAL | DROP;
-const TURN: u32 = 1 << 19;
+const ROUND_ROBIN: u32 = 1 << 19;
 const SOURCE: u32 = 1 << 20;
-const LANE_SHIFT: u32 = 21;
-const _: () = assert!((LANES as u32) << LANE_SHIFT == 1 << 28);
+const SHARD_SHIFT: u32 = 21;
+const _: () = assert!((COUNTER_SHARDS as u32) << SHARD_SHIFT == 1 << 28);
 
 /// Index of the first endpoint for clients outside the cluster under policy `Local`. Lower indexes serve all
 /// others.
@@ -104,7 +104,7 @@ impl Spread {
         let affinity = if self.affinity { AFFINITY } else { 0 };
         let choice = match self.choice {
             Choice::Random => 0,
-            Choice::Turn { lane } => TURN | u32::from(lane) << LANE_SHIFT,
+            Choice::Turn { lane } => ROUND_ROBIN | u32::from(lane) << SHARD_SHIFT,
             Choice::Source => SOURCE,
         };
         u32::from(self.count) | affinity | choice
@@ -142,7 +142,7 @@ impl Spread {
     }
 }
 
-/// What happens to a connection, regardless of the individual endpoints.
+/// The action for a connection, regardless of the individual endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SharedChain {
     Balance(Spread),
@@ -172,10 +172,10 @@ impl SharedChain {
         let spread = Spread {
             count: u16::try_from(code & COUNT_MASK).ok()?,
             affinity: code & AFFINITY != 0,
-            choice: match code & (TURN | SOURCE) {
+            choice: match code & (ROUND_ROBIN | SOURCE) {
                 0 => Choice::Random,
-                TURN => Choice::Turn {
-                    lane: u8::try_from((code & !MAGIC_MASK) >> LANE_SHIFT).ok()?,
+                ROUND_ROBIN => Choice::Turn {
+                    lane: u8::try_from((code & !MAGIC_MASK) >> SHARD_SHIFT).ok()?,
                 },
                 SOURCE => Choice::Source,
                 _ => return None,
@@ -282,7 +282,7 @@ pub(crate) fn clear(rule: Rule) -> Rule {
 
 /// The rule for a packet that matched policy `Local` just before a change removed the policy; see
 /// [`to_endpoint`].
-pub(crate) fn policy_gone(kind: FrontendKind, family: Family) -> Rule {
+pub(crate) fn policy_removed_rule(kind: FrontendKind, family: Family) -> Rule {
     to_first(Rule::new(kind.outside_chain()), kind, family, Pool::All)
         .comment("the policy was just removed: use any endpoint")
 }
@@ -359,7 +359,9 @@ mod tests {
         let choices = [
             Choice::Random,
             Choice::Turn { lane: 0 },
-            Choice::Turn { lane: LANES - 1 },
+            Choice::Turn {
+                lane: COUNTER_SHARDS - 1,
+            },
             Choice::Source,
         ];
         let mut codes = std::collections::BTreeSet::new();

@@ -47,12 +47,12 @@ impl CheckContext<'_> {
 }
 
 /// The endpoints for clients outside the cluster.
-fn for_outside(frontend: Option<&Frontend>) -> &[Endpoint] {
+fn external_endpoints(frontend: Option<&Frontend>) -> &[Endpoint] {
     frontend.map_or(&[], |f| f.outside.as_ref().unwrap_or(&f.action).endpoints())
 }
 
 /// The endpoints for all other clients.
-fn for_inside(frontend: Option<&Frontend>) -> &[Endpoint] {
+fn internal_endpoints(frontend: Option<&Frontend>) -> &[Endpoint] {
     frontend.map_or(&[], |f| f.action.endpoints())
 }
 
@@ -72,26 +72,27 @@ fn lost(before: &[Endpoint], after: &[Endpoint]) -> BTreeSet<SocketAddr> {
 impl StaleConnections {
     /// Adds the connections that the change of a frontend may make stale.
     pub(crate) fn add(&mut self, key: FrontendKey, before: Option<&Frontend>, after: Option<&Frontend>) {
-        let mut gone = lost(for_inside(before), for_inside(after));
-        gone.extend(lost(for_outside(before), for_outside(after)));
+        let mut removed = lost(internal_endpoints(before), internal_endpoints(after));
+        removed.extend(lost(external_endpoints(before), external_endpoints(after)));
         let drained = before.map_or(&[][..], |f| &f.draining);
         let drained = lost(drained, after.map_or(&[], |f| &f.draining));
 
         // Connections from before the first endpoint, or before the frontend, are not translated.
         let is_new = before.is_none() && after.is_some();
-        if !gone.is_empty() || !drained.is_empty() || is_new || (balances(after) && !balances(before)) {
-            self.changed.insert(key, gone.union(&drained).copied().collect());
+        if !removed.is_empty() || !drained.is_empty() || is_new || (balances(after) && !balances(before)) {
+            self.changed
+                .insert(key, removed.union(&drained).copied().collect());
         }
     }
 
     /// Checks all connections after a full comparison, given the endpoints that the plan removes. Changes
     /// made while the proxy was not running are otherwise unknown.
-    pub(crate) fn of_everything(gone: Vec<RemovedEndpoint>) -> Self {
+    pub(crate) fn of_everything(removed: Vec<RemovedEndpoint>) -> Self {
         let mut stale = Self {
             everything: true,
             ..Self::default()
         };
-        for (key, at) in gone {
+        for (key, at) in removed {
             stale.changed.entry(key).or_default().insert(at);
         }
         stale
@@ -151,7 +152,9 @@ impl StaleConnections {
             };
 
             for entry in entries {
-                cleared += usize::from(conntrack::delete(socket, &entry)?);
+                if conntrack::delete(socket, &entry)? {
+                    cleared += 1;
+                }
             }
         }
 
@@ -197,9 +200,9 @@ impl StaleConnections {
             context.pods.iter().any(|net| net.contains(&client)) || context.is_node_address(client);
         let is_local_only = frontend.outside.is_some() && !is_inside;
         let active = if is_local_only {
-            for_outside(Some(frontend))
+            external_endpoints(Some(frontend))
         } else {
-            for_inside(Some(frontend))
+            internal_endpoints(Some(frontend))
         };
         let draining = frontend.draining.iter().filter(|e| e.local || !is_local_only);
 
@@ -231,7 +234,9 @@ pub(crate) fn forget(
             })?;
 
             for entry in entries {
-                cleared += usize::from(conntrack::delete(socket, &entry)?);
+                if conntrack::delete(socket, &entry)? {
+                    cleared += 1;
+                }
             }
         }
     }

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::worker::Message;
 
 /// Debounce delay for changes by other programs, which often come in bursts, as when a firewall reloads.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// Notifies the worker when another program may have changed our objects in the kernel, until the worker
 /// reads the sockets. Returns when the other end of `stop` is closed.
@@ -24,7 +24,7 @@ pub(super) fn watch_for_changes(sockets: &[OwnedFd], sender: &mpsc::WeakSender<M
             return;
         }
 
-        std::thread::sleep(SETTLE);
+        std::thread::sleep(DEBOUNCE);
         // The worker exits when the last strong sender is dropped, so do not hold one while waiting.
         if let Some(sender) = sender.upgrade() {
             // If the queue is full, the next round tries again.

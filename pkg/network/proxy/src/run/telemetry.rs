@@ -7,13 +7,13 @@ use crate::engine::Engine;
 use crate::inspect::Facts;
 
 /// Updates kube-proxy's metrics for received and pending changes.
-pub(super) fn count_changes<K>(of: &'static str, change: &Change<K>) {
+pub(super) fn count_changes<K>(kind: &'static str, change: &Change<K>) {
     let count = match change {
         Change::Reset(all) => all.len(),
         Change::Apply(_) | Change::Delete(_) => 1,
     };
-    metrics::counter!(format!("kubeproxy_sync_proxy_rules_{of}_changes_total")).increment(count as u64);
-    metrics::gauge!(format!("kubeproxy_sync_proxy_rules_{of}_changes_pending")).increment(gauge(count));
+    metrics::counter!(format!("kubeproxy_sync_proxy_rules_{kind}_changes_total")).increment(count as u64);
+    metrics::gauge!(format!("kubeproxy_sync_proxy_rules_{kind}_changes_pending")).increment(gauge(count));
     metrics::gauge!("kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds")
         .set(seconds(Timestamp::now()));
 }

@@ -26,9 +26,10 @@ use crate::sysctls::Sysctls;
 use crate::{tracking, uplinks};
 
 /// Initial and maximum backoff after the kernel rejects a change.
-pub(super) const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
+pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(5);
 /// Interval of [`Engine::tidy`] while there is something to delete.
-const TIDY_INTERVAL: Duration = Duration::from_secs(1);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const START: &str = "start the proxy's thread";
 
 /// Messages to the worker thread.
@@ -79,7 +80,7 @@ pub(super) struct Worker {
     /// Inspectors wait for the next sync, because the owners of frontends are known only then.
     inspections: Vec<Reply>,
     retry: Duration,
-    tidied: Instant,
+    last_cleanup: Instant,
     /// A runtime that provides the timer for receiving with a timeout.
     clock: Runtime,
 }
@@ -95,7 +96,7 @@ impl Worker {
             affinity_full: BTreeSet::new(),
             inspections: Vec::new(),
             retry,
-            tidied: Instant::now(),
+            last_cleanup: Instant::now(),
             clock: tokio::runtime::Builder::new_current_thread()
                 .enable_time()
                 .build()?,
@@ -105,17 +106,17 @@ impl Worker {
     pub(super) fn work(mut self, mut receiver: mpsc::Receiver<Message>) {
         while let Some(first) = self.next(&mut receiver) {
             let begin = Instant::now();
-            self.take(first);
-            while let Ok(more) = receiver.try_recv() {
-                self.take(more);
+            self.handle(first);
+            while let Ok(message) = receiver.try_recv() {
+                self.handle(message);
             }
 
             while self.engine.is_pending() && !self.sync(begin) {
                 self.answer_inspections();
                 std::thread::sleep(self.retry);
-                self.retry = (self.retry * 2).min(RETRY.1);
-                while let Ok(more) = receiver.try_recv() {
-                    self.take(more);
+                self.retry = (self.retry * 2).min(RETRY_MAX);
+                while let Ok(message) = receiver.try_recv() {
+                    self.handle(message);
                 }
                 if receiver.is_closed() && receiver.is_empty() {
                     return;
@@ -125,8 +126,8 @@ impl Worker {
             self.answer_inspections();
             if self.engine.is_complete() && !self.engine.is_pending() {
                 self.out.proxy_health.updated(Timestamp::now());
-                for of in ["service", "endpoint"] {
-                    metrics::gauge!(format!("kubeproxy_sync_proxy_rules_{of}_changes_pending")).set(0.0);
+                for kind in ["service", "endpoint"] {
+                    metrics::gauge!(format!("kubeproxy_sync_proxy_rules_{kind}_changes_pending")).set(0.0);
                 }
             }
         }
@@ -149,16 +150,16 @@ impl Worker {
     /// Waits for the next message, and runs periodic cleanup in the meantime.
     fn next(&mut self, receiver: &mut mpsc::Receiver<Message>) -> Option<Message> {
         while self.needs_cleanup() {
-            let left = TIDY_INTERVAL.saturating_sub(self.tidied.elapsed());
-            if !left.is_zero()
-                && let Ok(work) = self
+            let remaining = CLEANUP_INTERVAL.saturating_sub(self.last_cleanup.elapsed());
+            if !remaining.is_zero()
+                && let Ok(message) = self
                     .clock
-                    .block_on(async { timeout(left, receiver.recv()).await })
+                    .block_on(async { timeout(remaining, receiver.recv()).await })
             {
-                return work;
+                return message;
             }
 
-            self.tidied = Instant::now();
+            self.last_cleanup = Instant::now();
             if let Some(switching) = &mut self.switching {
                 switching.modes.tidy(&self.engine);
             }
@@ -179,8 +180,8 @@ impl Worker {
         receiver.blocking_recv()
     }
 
-    fn take(&mut self, work: Message) {
-        match work {
+    fn handle(&mut self, message: Message) {
+        match message {
             Message::Update(update) => {
                 metrics::counter!("svcnet_proxy_changes_total").increment(1);
                 self.engine.apply_change(update);
@@ -281,12 +282,10 @@ impl Worker {
             return Ok(());
         }
 
-        let (needed, watched) = UnixStream::pair().context(START)?;
+        let (guard, stop) = UnixStream::pair().context(START)?;
         let sender = switching.sender.clone();
-        switching.watcher = Some(needed);
-        spawn("proxy-watch", move || {
-            watch_for_changes(&sockets, &sender, &watched)
-        })
+        switching.watcher = Some(guard);
+        spawn("proxy-watch", move || watch_for_changes(&sockets, &sender, &stop))
     }
 
     /// Reports the state after a sync: status, health checks and metrics.
@@ -326,7 +325,7 @@ impl Worker {
             }
         };
 
-        self.retry = RETRY.0;
+        self.retry = RETRY_MIN;
         if let Some(sysctls) = self.tracking.take() {
             tracking::raise(&sysctls);
         }

@@ -1,4 +1,4 @@
-//! Computes the routes and rules for replies from the host's routes. Pure.
+//! Computes the routes and rules for replies from the host's routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -30,17 +30,24 @@ pub(super) struct Uplink {
 
 /// The uplinks by family, because IPv4 and IPv6 routes and rules are independent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Desired(pub(super) BTreeMap<Family, BTreeSet<Uplink>>);
+pub(super) struct Desired {
+    pub(super) by_family: BTreeMap<Family, BTreeSet<Uplink>>,
+}
 
 impl Desired {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_family.is_empty()
     }
 }
 
 impl fmt::Display for Desired {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: BTreeSet<&str> = self.0.values().flatten().map(|uplink| &*uplink.name).collect();
+        let names: BTreeSet<&str> = self
+            .by_family
+            .values()
+            .flatten()
+            .map(|uplink| &*uplink.name)
+            .collect();
         let names: Vec<&str> = names.into_iter().collect();
         f.write_str(&names.join(" "))
     }
@@ -73,7 +80,7 @@ pub(super) fn desired(routes: &[(u32, Route)], links: &[Link]) -> Desired {
 
         let uplinks = uplinks(family, &routes, links);
         if !uplinks.is_empty() {
-            desired.0.insert(family, uplinks);
+            desired.by_family.insert(family, uplinks);
         }
     }
 
@@ -133,10 +140,10 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
         let has_lost_default = is_diverted || first.is_some_and(|first| tunnels.contains(&first));
         let default = default_route(&own, has_lost_default);
 
-        let is_second = default.is_some() && first.is_some_and(|first| first != link.index);
+        let is_secondary = default.is_some() && first.is_some_and(|first| first != link.index);
         let has_network = own.iter().any(|(_, route)| is_connected_network(route));
         let has_clients = default.is_some() || has_network && !link.is_inner_bridge(links);
-        if is_second || is_diverted && has_clients {
+        if is_secondary || is_diverted && has_clients {
             uplinks.insert(Uplink {
                 link: link.index,
                 name: link.name.clone(),
@@ -274,7 +281,7 @@ mod tests {
             format!("{}: {}", uplink.name, routes.collect::<Vec<_>>().join(", "))
         };
         desired(&routes, &links())
-            .0
+            .by_family
             .values()
             .flatten()
             .map(text)

@@ -52,18 +52,18 @@ pub(super) fn converge(
         uplinks = Desired::default();
     }
 
-    let accepted = if uplinks.0.contains_key(&Family::Ip) {
+    let accepted = if uplinks.by_family.contains_key(&Family::Ip) {
         accept_asymmetric_paths(&mut rtnl, &links, sysctls)
     } else {
         Ok(())
     };
     if accepted.is_err() {
-        uplinks.0.remove(&Family::Ip);
+        uplinks.by_family.remove(&Family::Ip);
     }
 
     let changed = apply(&mut rtnl, socket.as_mut(), &routes, &uplinks, served)?;
     if let Some(sysctls) = sysctls
-        && !uplinks.0.contains_key(&Family::Ip)
+        && !uplinks.by_family.contains_key(&Family::Ip)
     {
         sysctls.restore(&[RP_FILTER])?;
     }
@@ -154,7 +154,7 @@ fn observe(rtnl: &mut Rtnl, routes: &[(u32, Route)]) -> Result<Routing, rt::Erro
 
 fn routing(rtnl: &mut Rtnl, desired: &Desired) -> Result<Routing, rt::Error> {
     let mut routing = Routing::default();
-    for (family, uplinks) in &desired.0 {
+    for (family, uplinks) in &desired.by_family {
         let priority = priority(rtnl.first_foreign_rule(*family == Family::Ip6)?);
         for uplink in uplinks {
             routing
@@ -173,11 +173,11 @@ fn apply(
     rtnl: &mut Rtnl,
     socket: Option<&mut Socket>,
     routes: &[(u32, Route)],
-    wanted: &Desired,
+    desired_uplinks: &Desired,
     served: &BTreeSet<FrontendKey>,
 ) -> anyhow::Result<bool> {
     let observed = observe(rtnl, routes)?;
-    let desired = routing(rtnl, wanted)?;
+    let desired = routing(rtnl, desired_uplinks)?;
     let mut changed = observed != desired;
 
     for (table, route) in desired.routes.difference(&observed.routes) {
@@ -189,7 +189,7 @@ fn apply(
 
     if let Some(socket) = socket {
         for family in [Family::Ip, Family::Ip6] {
-            changed |= apply_table(socket, family, wanted, served)?;
+            changed |= apply_table(socket, family, desired_uplinks, served)?;
         }
     }
 
@@ -214,11 +214,11 @@ fn apply(
 fn apply_table(
     socket: &mut Socket,
     family: Family,
-    wanted: &Desired,
+    desired_uplinks: &Desired,
     served: &BTreeSet<FrontendKey>,
 ) -> anyhow::Result<bool> {
     let table = table(family);
-    let Some(uplinks) = wanted.0.get(&family) else {
+    let Some(uplinks) = desired_uplinks.by_family.get(&family) else {
         return match socket.remove(&table) {
             Err(error) if error.is_unsupported() => Ok(false),
             removed => Ok(removed?),

@@ -2,11 +2,11 @@
 //! link on which the request arrived.
 //!
 //! The kernel routes a reply by its destination. The reply to a client behind the router of one link may take
-//! the default route of another, where it is lost. So clients are remembered by link, and replies to them
+//! the default route of another, where it is lost. So a set records the link of each client, and replies to it
 //! have a source address that represents that link while they are routed: a routing rule, ahead of all
-//! others, sends them to a table with the link's own routes. The translation of the connection then replaces
-//! that source by the Service's address, as always; for connections without translation a rule does. Neither
-//! `meta mark` nor `ct mark` is used, because VPN clients do.
+//! others, sends them to a table with the link's own routes. NAT then replaces that source with the Service's
+//! address as usual; for connections without NAT, a rule does that. Neither `meta mark` nor `ct mark` is used,
+//! because VPN clients use them.
 //!
 //! ```text
 //! prerouting: iifname eth1, to a Service:  update @from-3 { client . address timeout 1d }
@@ -45,7 +45,7 @@ pub use kernel::{cleanup, is_there};
 use crate::model::{FrontendKey, Protocol};
 
 /// Links and routes often change in bursts.
-const SETTLE: Duration = Duration::from_millis(200);
+const DEBOUNCE: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The frontends that sockets of this process serve; `None` until they are known.
@@ -80,7 +80,7 @@ pub(crate) fn ingress_ports(node: &Node) -> BTreeSet<FrontendKey> {
     frontends
 }
 
-/// Passes frontends to [`keep`], and wakes it only if they have changed.
+/// Passes frontends to [`reconcile`], and wakes it only if they have changed.
 pub(crate) fn publish(sender: &watch::Sender<Served>, frontends: BTreeSet<FrontendKey>) {
     if sender.borrow().as_deref() != Some(&frontends) {
         sender.send_replace(Some(Arc::new(frontends)));
@@ -104,13 +104,21 @@ pub(crate) fn start(
 ) -> (watch::Sender<Served>, watch::Sender<Served>) {
     let relays = watch::Sender::default();
     let ingress = watch::Sender::default();
-    tasks.spawn(keep(relays.subscribe(), ingress.subscribe(), sysctls(run_dir)));
+    tasks.spawn(reconcile(
+        relays.subscribe(),
+        ingress.subscribe(),
+        sysctls(run_dir),
+    ));
     (relays, ingress)
 }
 
 /// Maintains the kernel's state. State left by an earlier process is kept until the served frontends are
 /// known.
-async fn keep(mut relays: watch::Receiver<Served>, mut ingress: watch::Receiver<Served>, sysctls: Sysctls) {
+async fn reconcile(
+    mut relays: watch::Receiver<Served>,
+    mut ingress: watch::Receiver<Served>,
+    sysctls: Sysctls,
+) {
     let topics = [
         Topic::Of(Group::Link),
         Topic::Of(Group::Address),
@@ -141,7 +149,7 @@ async fn keep(mut relays: watch::Receiver<Served>, mut ingress: watch::Receiver<
         let Ok(result) = converged.await else { return };
         report(&result, &mut reported);
 
-        let has_tables = !matches!(&result, Ok(found) if found.uplinks.is_empty());
+        let has_tables = !matches!(&result, Ok(state) if state.uplinks.is_empty());
         if !has_tables {
             tables = None;
         } else if tables.is_none()
@@ -154,7 +162,7 @@ async fn keep(mut relays: watch::Receiver<Served>, mut ingress: watch::Receiver<
 
         let change = async {
             match (monitor, &result) {
-                (Ok(monitor), Ok(found)) => next_change(monitor, found).await,
+                (Ok(monitor), Ok(state)) => next_change(monitor, state).await,
                 _ => tokio::time::sleep(RETRY).await,
             }
         };
@@ -171,8 +179,8 @@ async fn keep(mut relays: watch::Receiver<Served>, mut ingress: watch::Receiver<
 fn report(result: &anyhow::Result<UplinkState>, reported: &mut Option<String>) {
     let reason = result.as_ref().err().map(ToString::to_string);
     match result {
-        Ok(found) if found.changed && !found.uplinks.is_empty() => {
-            tracing::info!(uplinks = %found.uplinks, "replies leave through the link on which the requests arrive");
+        Ok(state) if state.changed && !state.uplinks.is_empty() => {
+            tracing::info!(uplinks = %state.uplinks, "replies leave through the link on which the requests arrive");
         }
         Err(error) if reason != *reported => {
             tracing::warn!(%error, "replies to clients may be lost on this host with multiple uplinks or a VPN, retrying");
@@ -183,22 +191,22 @@ fn report(result: &anyhow::Result<UplinkState>, reported: &mut Option<String>) {
 }
 
 /// Waits for a change that may alter the uplinks, or that has removed one of our objects.
-async fn next_change(mut monitor: ChangeMonitor, found: &UplinkState) {
+async fn next_change(mut monitor: ChangeMonitor, state: &UplinkState) {
     // If the subscription ends, the caller opens another one.
     while let Ok(notifications) = monitor.next().await {
         if notifications
             .iter()
-            .any(|notification| is_relevant(notification, found))
+            .any(|notification| is_relevant(notification, state))
         {
             break;
         }
     }
 
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(DEBOUNCE).await;
 }
 
-fn is_relevant(notification: &Notification, found: &UplinkState) -> bool {
-    let has_uplinks = !found.uplinks.is_empty();
+fn is_relevant(notification: &Notification, state: &UplinkState) -> bool {
+    let has_uplinks = !state.uplinks.is_empty();
 
     match notification {
         Notification::Route(_, route) if route.table == LOCAL || !route.is_unicast() => false,
@@ -207,17 +215,17 @@ fn is_relevant(notification: &Notification, found: &UplinkState) -> bool {
                 || *change == ChangeKind::Deleted && desired::is_own_table(route.table)
         }
         Notification::Route(_, route) => {
-            let has_tunnel_default = !found.links.is_disjoint(&found.tunnels);
+            let has_tunnel_default = !state.links.is_disjoint(&state.tunnels);
             has_uplinks
                 || has_tunnel_default
                 || route.destination.prefix_len() <= 1
-                || found.tunnels.contains(&route.link)
+                || state.tunnels.contains(&route.link)
         }
         // The kernel deletes the IPv4 routes of a link or an address without a notification.
         Notification::Event(Event::Link(_, link)) => {
-            found.links.contains(&link.index) || desired::is_tunnel(link)
+            state.links.contains(&link.index) || desired::is_tunnel(link)
         }
-        Notification::Event(Event::Address(_, address)) => has_uplinks && found.links.contains(&address.link),
+        Notification::Event(Event::Address(_, address)) => has_uplinks && state.links.contains(&address.link),
         Notification::Rule(..) | Notification::Ipv4Settings => has_uplinks,
         Notification::Event(Event::Lost) => true,
         _ => false,

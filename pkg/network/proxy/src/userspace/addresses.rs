@@ -21,8 +21,10 @@ use crate::sysctls::Sysctls;
 
 #[derive(Debug, Default)]
 struct LocalAddress {
-    wanted: bool,
-    holds: usize,
+    /// Whether a frontend has the address.
+    is_desired: bool,
+    /// The number of live [`AddressGuard`]s.
+    guards: usize,
 }
 
 struct Inner {
@@ -70,7 +72,7 @@ impl Addresses {
     }
 
     /// Makes an address local, if it is not.
-    pub(crate) fn place(&self, ip: IpAddr) -> Result<(), rt::Error> {
+    pub(crate) fn add_address(&self, ip: IpAddr) -> Result<(), rt::Error> {
         let mut inner = self.0.lock();
         if inner.local.is_empty() {
             // Set before any host can send an ARP request for the first address.
@@ -88,16 +90,16 @@ impl Addresses {
             .and_then(|route| route.source)
             .filter(|source| *source != ip);
         inner.rtnl.add_local_address(LocalFor::Relays, ip, source)?;
-        inner.local.entry(ip).or_default().wanted = true;
+        inner.local.entry(ip).or_default().is_desired = true;
         Ok(())
     }
 
     pub(crate) fn release(&self, ip: IpAddr) -> Result<(), rt::Error> {
         let mut inner = self.0.lock();
         if let Some(address) = inner.local.get_mut(&ip)
-            && address.holds > 0
+            && address.guards > 0
         {
-            address.wanted = false;
+            address.is_desired = false;
             return Ok(());
         }
         inner.remove(ip)
@@ -105,7 +107,7 @@ impl Addresses {
 
     /// Returns a guard for the address, or `None` if this process did not make it local.
     pub(crate) fn hold(&self, ip: IpAddr) -> Option<AddressGuard> {
-        self.0.lock().local.get_mut(&ip)?.holds += 1;
+        self.0.lock().local.get_mut(&ip)?.guards += 1;
         Some(AddressGuard {
             addresses: self.clone(),
             ip,
@@ -121,7 +123,7 @@ impl Addresses {
             .local_addresses(LocalFor::Relays)?
             .into_iter()
             .collect();
-        observed.retain(|ip| inner.local.get(ip).is_none_or(|address| address.wanted));
+        observed.retain(|ip| inner.local.get(ip).is_none_or(|address| address.is_desired));
         Ok(observed)
     }
 }
@@ -133,8 +135,8 @@ impl Drop for AddressGuard {
             return;
         };
 
-        address.holds -= 1;
-        if address.holds > 0 || address.wanted {
+        address.guards -= 1;
+        if address.guards > 0 || address.is_desired {
             return;
         }
 

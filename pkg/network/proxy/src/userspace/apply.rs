@@ -25,14 +25,14 @@ use crate::model::{FrontendKey, Protocol};
 /// Maximum number of frontends listed in a log line.
 const NAMED_MAX: usize = 5;
 
-/// The open sockets, and what could not be opened.
+/// The open sockets, and the errors of the addresses and frontends that could not be set up.
 pub(crate) struct OpenSockets {
     shared: Arc<Shared>,
     /// The sockets of the previous process, during the first convergence.
     inherited: Inherited,
     sockets: BTreeMap<FrontendKey, Socket>,
     addresses: BTreeSet<IpAddr>,
-    unplaced: BTreeMap<IpAddr, String>,
+    failed_addresses: BTreeMap<IpAddr, String>,
     unserved: BTreeMap<FrontendKey, String>,
 }
 
@@ -66,7 +66,7 @@ impl OpenSockets {
             inherited: Inherited::default(),
             sockets: BTreeMap::new(),
             addresses: BTreeSet::new(),
-            unplaced: BTreeMap::new(),
+            failed_addresses: BTreeMap::new(),
             unserved: BTreeMap::new(),
         }
     }
@@ -96,27 +96,27 @@ impl OpenSockets {
     }
 
     pub(crate) fn has_unserved(&self) -> bool {
-        !self.unserved.is_empty() || !self.unplaced.is_empty()
+        !self.unserved.is_empty() || !self.failed_addresses.is_empty()
     }
 
     /// Reads the state, including the kernel's.
     pub(crate) fn observe(&mut self) -> Result<Observed, rt::Error> {
         self.addresses = self.shared.addresses.observe()?;
-        self.unplaced.clear();
+        self.failed_addresses.clear();
         Ok(self.known())
     }
 
     /// The last known state, without reading the kernel.
     pub(crate) fn known(&self) -> Observed {
         // Include failed addresses, so that they are not retried on every change.
-        let unplaced = self.unplaced.keys().copied();
+        let failed_addresses = self.failed_addresses.keys().copied();
         Observed {
             sockets: self
                 .sockets
                 .iter()
-                .map(|(key, held)| (*key, (held.filter.clone(), held.rules.clone())))
+                .map(|(key, socket)| (*key, (socket.filter.clone(), socket.rules.clone())))
                 .collect(),
-            addresses: self.addresses.iter().copied().chain(unplaced).collect(),
+            addresses: self.addresses.iter().copied().chain(failed_addresses).collect(),
         }
     }
 
@@ -125,10 +125,10 @@ impl OpenSockets {
         let mut failed = BTreeMap::new();
         let mut touched: BTreeSet<FrontendKey> = BTreeSet::new();
 
-        for operation in &plan.0 {
+        for operation in &plan.operations {
             let (key, result) = match operation {
                 Operation::Place(ip) => {
-                    self.place(*ip);
+                    self.add_address(*ip);
                     continue;
                 }
                 Operation::Release(ip) => {
@@ -136,9 +136,9 @@ impl OpenSockets {
                     continue;
                 }
                 Operation::Open(key, filter, rules) => (key, self.open(*key, filter, rules)),
-                Operation::Guard(key, filter) => (key, self.guard(*key, filter)),
-                Operation::Direct(key, rules) => {
-                    self.direct(*key, rules);
+                Operation::SetFilter(key, filter) => (key, self.set_filter(*key, filter)),
+                Operation::SetRules(key, rules) => {
+                    self.set_rules(*key, rules);
                     (key, Ok(()))
                 }
                 Operation::Close(key) => {
@@ -153,8 +153,8 @@ impl OpenSockets {
             }
         }
 
-        for (key, wanted) in &desired.wanted {
-            if let DesiredFrontend::Impossible(why) = wanted {
+        for (key, frontend) in &desired.frontends {
+            if let DesiredFrontend::Impossible(why) = frontend {
                 failed.insert(*key, (*why).to_string());
             }
         }
@@ -183,7 +183,7 @@ impl OpenSockets {
         let had_unserved = !before.is_empty();
         self.unserved = before;
         self.unserved
-            .retain(|key, _| desired.wanted.contains_key(key) && !touched.contains(key));
+            .retain(|key, _| desired.frontends.contains_key(key) && !touched.contains(key));
         self.unserved.extend(failed);
         if had_unserved && self.unserved.is_empty() {
             tracing::info!("all frontends are served");
@@ -193,23 +193,22 @@ impl OpenSockets {
         metrics::gauge!("svcnet_proxy_unserved_frontends").set(self.unserved.len() as f64);
     }
 
-    fn place(&mut self, ip: IpAddr) {
-        match self.shared.addresses.place(ip) {
+    fn add_address(&mut self, ip: IpAddr) {
+        match self.shared.addresses.add_address(ip) {
             Ok(()) => {
-                self.unplaced.remove(&ip);
+                self.failed_addresses.remove(&ip);
                 self.addresses.insert(ip);
             }
             Err(error) => {
                 self.addresses.remove(&ip);
-                self.unplaced.insert(ip, error.to_string());
+                self.failed_addresses.insert(ip, error.to_string());
             }
         }
     }
 
     fn release(&mut self, ip: IpAddr) {
-        if self.unplaced.remove(&ip).is_none()
-            && let Err(error) = self.shared.addresses.release(ip)
-        {
+        let is_local = self.failed_addresses.remove(&ip).is_none();
+        if is_local && let Err(error) = self.shared.addresses.release(ip) {
             tracing::warn!(%error, "cannot release an unused address");
             return;
         }
@@ -227,8 +226,8 @@ impl OpenSockets {
         let ip = key.ip();
         let placed = ip.is_some_and(|ip| self.addresses.contains(&ip));
         self.try_open(key, filter, rules, ip, placed).map_err(|error| {
-            let unplaced = ip.and_then(|ip| self.unplaced.get(&ip));
-            match (unplaced, error.kind()) {
+            let failed_addresses = ip.and_then(|ip| self.failed_addresses.get(&ip));
+            match (failed_addresses, error.kind()) {
                 (Some(why), io::ErrorKind::AddrNotAvailable) => {
                     anyhow!(
                         "{why}; the host does not have the address, and CAP_NET_ADMIN is needed to add it"
@@ -263,10 +262,10 @@ impl OpenSockets {
 
         let (closing, closed) = watch::channel(None);
         let mut listening = Vec::new();
-        for at in sockets::places(key, filter) {
+        for at in sockets::bind_addresses(key, filter) {
             let socket = match self.inherited.claim(sockets::kind(key), at).pop() {
                 Some(socket) => {
-                    sockets::guard(&socket, filter, at.is_ipv6())?;
+                    sockets::set_filter(&socket, filter, at.is_ipv6())?;
                     socket.into()
                 }
                 // The node may get the address later.
@@ -291,48 +290,48 @@ impl OpenSockets {
             }
         }
 
-        let held = Socket {
+        let socket = Socket {
             filter: filter.clone(),
             rules: rules.clone(),
             choice,
             listening,
             closing,
         };
-        self.sockets.insert(key, held);
+        self.sockets.insert(key, socket);
         Ok(())
     }
 
-    fn guard(&mut self, key: FrontendKey, filter: &SocketFilter) -> anyhow::Result<()> {
-        let Some(held) = self.sockets.get_mut(&key) else {
+    fn set_filter(&mut self, key: FrontendKey, filter: &SocketFilter) -> anyhow::Result<()> {
+        let Some(socket) = self.sockets.get_mut(&key) else {
             return Ok(());
         };
 
-        for listening in &held.listening {
-            sockets::guard(&listening.descriptor(), filter, key.family() == Family::Ip6)?;
+        for listening in &socket.listening {
+            sockets::set_filter(&listening.descriptor(), filter, key.family() == Family::Ip6)?;
         }
 
-        held.filter = filter.clone();
+        socket.filter = filter.clone();
         Ok(())
     }
 
-    fn direct(&mut self, key: FrontendKey, rules: &Arc<Rules>) {
-        let Some(held) = self.sockets.get_mut(&key) else {
+    fn set_rules(&mut self, key: FrontendKey, rules: &Arc<Rules>) {
+        let Some(socket) = self.sockets.get_mut(&key) else {
             return;
         };
 
-        held.choice.direct(rules.clone());
-        for listening in &held.listening {
+        socket.choice.set_rules(rules.clone());
+        for listening in &socket.listening {
             if let Listening::Udp(relay) = listening {
-                relay.direct(rules);
+                relay.set_rules(rules);
             }
         }
-        held.rules = rules.clone();
+        socket.rules = rules.clone();
     }
 
-    /// The serving task keeps the socket a little longer, for connections in its queue.
+    /// Closes a frontend. Its task keeps the socket for `grace`, to accept queued connections.
     fn close(&mut self, key: FrontendKey, grace: Duration) {
-        if let Some(held) = self.sockets.remove(&key) {
-            held.closing.send_replace(Some(grace));
+        if let Some(socket) = self.sockets.remove(&key) {
+            socket.closing.send_replace(Some(grace));
         }
     }
 

@@ -15,10 +15,20 @@ const CLIENTS_MAX: usize = 65_536;
 /// The state of schedulers and session affinity of a frontend.
 #[derive(Debug, Default)]
 pub(crate) struct Balancer {
-    turn: usize,
-    credit: HashMap<SocketAddr, i64>,
+    /// The round-robin position.
+    cursor: usize,
+    /// The current weights of smooth weighted round-robin.
+    current_weights: HashMap<SocketAddr, i64>,
+    /// The number of open connections to each endpoint.
     active: HashMap<SocketAddr, u64>,
-    clients: HashMap<IpAddr, (SocketAddr, Instant)>,
+    clients: HashMap<IpAddr, Affinity>,
+}
+
+/// The endpoint of a client with session affinity.
+#[derive(Debug)]
+struct Affinity {
+    endpoint: SocketAddr,
+    last_used: Instant,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -29,8 +39,8 @@ pub(crate) struct ChoiceContext<'a> {
     pub(crate) client: IpAddr,
     /// The address and port that the client connected to.
     pub(crate) destination: SocketAddr,
-    /// Endpoints that did not respond.
-    pub(crate) not: &'a [SocketAddr],
+    /// Endpoints that must not be chosen, such as those that did not respond.
+    pub(crate) excluded: &'a [SocketAddr],
     pub(crate) random: u64,
     pub(crate) now: Instant,
 }
@@ -41,27 +51,34 @@ impl Balancer {
         let eligible: Vec<Endpoint> = context
             .endpoints
             .iter()
-            .filter(|endpoint| endpoint.weight > 0 && !context.not.contains(&endpoint.at))
+            .filter(|endpoint| endpoint.weight > 0 && !context.excluded.contains(&endpoint.at))
             .copied()
             .collect();
         let Some(affinity) = context.affinity else {
             return self.schedule(&eligible, context);
         };
 
-        let kept = self.clients.get(&context.client).filter(|(at, last)| {
-            context.now.duration_since(*last) < affinity && eligible.iter().any(|endpoint| endpoint.at == *at)
+        let pinned = self.clients.get(&context.client).filter(|pinned| {
+            context.now.duration_since(pinned.last_used) < affinity
+                && eligible.iter().any(|endpoint| endpoint.at == pinned.endpoint)
         });
-        let chosen = match kept {
-            Some((at, _)) => *at,
+        let chosen = match pinned {
+            Some(pinned) => pinned.endpoint,
             None => self.schedule(&eligible, context)?,
         };
 
         if self.clients.len() >= CLIENTS_MAX && !self.clients.contains_key(&context.client) {
             self.clients
-                .retain(|_, (_, last)| context.now.duration_since(*last) < affinity);
+                .retain(|_, pinned| context.now.duration_since(pinned.last_used) < affinity);
         }
         if self.clients.len() < CLIENTS_MAX || self.clients.contains_key(&context.client) {
-            self.clients.insert(context.client, (chosen, context.now));
+            self.clients.insert(
+                context.client,
+                Affinity {
+                    endpoint: chosen,
+                    last_used: context.now,
+                },
+            );
         }
 
         Some(chosen)
@@ -73,17 +90,17 @@ impl Balancer {
             return None;
         }
 
-        self.turn = self.turn.wrapping_add(1);
-        // Rotates, so that equal endpoints take turns.
-        let mut rotated = eligible.iter().cycle().skip(self.turn % count).take(count);
+        self.cursor = self.cursor.wrapping_add(1);
+        // Rotate the list, so that ties are broken round-robin.
+        let mut rotated = eligible.iter().cycle().skip(self.cursor % count).take(count);
 
         let chosen = match context.scheduler {
             Scheduler::Random => by_weight(eligible, context.random),
             Scheduler::Rr => rotated.next(),
-            Scheduler::Wrr => return self.smooth(eligible),
+            Scheduler::Wrr => return self.smooth_weighted(eligible),
             Scheduler::Lc => rotated.min_by_key(|e| self.active(e.at)),
-            // The destination is the same for all connections of a frontend, so the last two are equivalent
-            // to the first.
+            // The destination is the same for all connections of a frontend, so the locality-based schedulers
+            // are equivalent to `wlc`.
             Scheduler::Wlc | Scheduler::Lblc | Scheduler::Lblcr => {
                 rotated.min_by(|a, b| self.compare_load(a, b))
             }
@@ -98,20 +115,21 @@ impl Balancer {
         chosen.map(|endpoint| endpoint.at)
     }
 
-    /// Smooth weighted round-robin: turns in proportion to weights, spread evenly.
-    fn smooth(&mut self, eligible: &[Endpoint]) -> Option<SocketAddr> {
-        self.credit.retain(|at, _| eligible.iter().any(|e| e.at == *at));
+    /// Smooth weighted round-robin, as in nginx: picks are proportional to the weights, and spread evenly.
+    fn smooth_weighted(&mut self, eligible: &[Endpoint]) -> Option<SocketAddr> {
+        self.current_weights
+            .retain(|at, _| eligible.iter().any(|e| e.at == *at));
         let total: i64 = eligible.iter().map(|e| i64::from(e.weight)).sum();
         for endpoint in eligible {
-            *self.credit.entry(endpoint.at).or_default() += i64::from(endpoint.weight);
+            *self.current_weights.entry(endpoint.at).or_default() += i64::from(endpoint.weight);
         }
 
         let best = eligible
             .iter()
             .rev()
-            .max_by_key(|e| self.credit.get(&e.at).copied())?;
-        if let Some(credit) = self.credit.get_mut(&best.at) {
-            *credit -= total;
+            .max_by_key(|e| self.current_weights.get(&e.at).copied())?;
+        if let Some(current_weights) = self.current_weights.get_mut(&best.at) {
+            *current_weights -= total;
         }
         Some(best.at)
     }
@@ -219,7 +237,7 @@ mod tests {
             affinity: None,
             client: [192, 0, 2, client].into(),
             destination: ([10, 96, 0, 1], 80).into(),
-            not: &[],
+            excluded: &[],
             random,
             now: Instant::now(),
         }
@@ -322,9 +340,9 @@ mod tests {
             "each connection restarts the timeout"
         );
         assert_eq!(last(balancer.choose(&at(28, 1))), 2);
-        let not = [of[1].at];
+        let excluded = [of[1].at];
         let retry = ChoiceContext {
-            not: &not,
+            excluded: &excluded,
             ..at(29, 1)
         };
         assert_eq!(

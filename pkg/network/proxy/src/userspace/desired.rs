@@ -67,7 +67,7 @@ impl fmt::Display for DesiredFrontend {
 /// All frontends, and the addresses that they need.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Desired {
-    pub(crate) wanted: BTreeMap<FrontendKey, DesiredFrontend>,
+    pub(crate) frontends: BTreeMap<FrontendKey, DesiredFrontend>,
     /// The number of frontends at each address.
     pub(crate) addresses: BTreeMap<IpAddr, usize>,
 }
@@ -76,7 +76,7 @@ impl Desired {
     /// Sets the addresses for node ports (`None` for all). Returns whether any changed.
     pub(crate) fn listen_at(&mut self, at: Option<&[IpAddr]>) -> bool {
         let mut changed = false;
-        for (key, wanted) in &mut self.wanted {
+        for (key, wanted) in &mut self.frontends {
             if let FrontendKey::NodePort { .. } = key
                 && let DesiredFrontend::Relay { filter, .. } = wanted
                 && filter.at.as_deref() != at
@@ -92,8 +92,8 @@ impl Desired {
     pub(crate) fn set(&mut self, key: FrontendKey, wanted: Option<DesiredFrontend>) {
         let exists = wanted.is_some();
         let existed = match wanted {
-            Some(wanted) => self.wanted.insert(key, wanted).is_some(),
-            None => self.wanted.remove(&key).is_some(),
+            Some(wanted) => self.frontends.insert(key, wanted).is_some(),
+            None => self.frontends.remove(&key).is_some(),
         };
 
         let FrontendKey::Address { ip, .. } = key else {

@@ -116,17 +116,17 @@ impl EndpointChoice {
     }
 
     /// Sets the rules for new connections.
-    pub(crate) fn direct(&self, rules: Arc<Rules>) {
+    pub(crate) fn set_rules(&self, rules: Arc<Rules>) {
         self.state.lock().rules = rules;
     }
 
-    /// Selects an endpoint for a connection to `local` that the client may reach, except for those in `not`,
+    /// Selects an endpoint for a connection to `local` that the client may reach, except for those in `excluded`,
     /// which were already tried.
     pub(crate) fn choose(
         self: &Arc<Self>,
         client: IpAddr,
         local: SocketAddr,
-        not: &[SocketAddr],
+        excluded: &[SocketAddr],
     ) -> Result<SelectedEndpoint, NoEndpointReason> {
         let mut state = self.state.lock();
         let rules = state.rules.clone();
@@ -149,7 +149,7 @@ impl EndpointChoice {
             affinity: rules.affinity,
             client,
             destination: local,
-            not,
+            excluded,
             random: rand::random(),
             now: Instant::now(),
         };
@@ -159,7 +159,7 @@ impl EndpointChoice {
             .choose(&context)
             .ok_or(NoEndpointReason::NoEndpoint)?;
         let mut decision = self.shared.decide(origin, at, self.protocol);
-        let mut excluded = Vec::new();
+        let mut denied = Vec::new();
         if !decision.is_allowed() {
             // Most clients may reach all endpoints or none, so the others are checked only now.
             for endpoint in endpoints {
@@ -168,13 +168,13 @@ impl EndpointChoice {
                     .decide(origin, endpoint.at, self.protocol)
                     .is_allowed()
                 {
-                    excluded.push(endpoint.at);
+                    denied.push(endpoint.at);
                 }
             }
-            excluded.push(at);
-            excluded.extend_from_slice(not);
+            denied.push(at);
+            denied.extend_from_slice(excluded);
 
-            context.not = &excluded;
+            context.excluded = &denied;
             at = state.balancer.choose(&context).ok_or(NoEndpointReason::Denied)?;
             decision = self.shared.decide(origin, at, self.protocol);
         }

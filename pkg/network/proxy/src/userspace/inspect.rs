@@ -16,14 +16,34 @@ use super::sockets;
 use crate::backend::Difference;
 use crate::model::{Frontend, FrontendKey, Protocol};
 
-/// The sockets in the network namespace of the thread: path, protocol, and the state of listening sockets
-/// (`TCP_LISTEN`, and `TCP_CLOSE` for an unconnected UDP socket).
-const LISTS: [(&str, Protocol, &str); 4] = [
-    ("/proc/thread-self/net/tcp", Protocol::Tcp, "0A"),
-    ("/proc/thread-self/net/tcp6", Protocol::Tcp, "0A"),
-    ("/proc/thread-self/net/udp", Protocol::Udp, "07"),
-    ("/proc/thread-self/net/udp6", Protocol::Udp, "07"),
+/// A socket table in the network namespace of the calling thread.
+struct SocketTable {
+    path: &'static str,
+    protocol: Protocol,
+}
+
+const SOCKET_TABLES: [SocketTable; 4] = [
+    SocketTable {
+        path: "/proc/thread-self/net/tcp",
+        protocol: Protocol::Tcp,
+    },
+    SocketTable {
+        path: "/proc/thread-self/net/tcp6",
+        protocol: Protocol::Tcp,
+    },
+    SocketTable {
+        path: "/proc/thread-self/net/udp",
+        protocol: Protocol::Udp,
+    },
+    SocketTable {
+        path: "/proc/thread-self/net/udp6",
+        protocol: Protocol::Udp,
+    },
 ];
+/// The state of a listening TCP socket in these tables.
+const TCP_LISTEN: &str = "0A";
+/// The state of an unconnected UDP socket in these tables.
+const TCP_CLOSE: &str = "07";
 
 /// The address of a listening socket.
 pub type Listening = (Protocol, SocketAddr);
@@ -49,7 +69,12 @@ pub fn observe() -> Result<Observed, Error> {
         ..Observed::default()
     };
 
-    for (path, protocol, listening_state) in LISTS {
+    for SocketTable { path, protocol } in SOCKET_TABLES {
+        let listening_state = if protocol == Protocol::Tcp {
+            TCP_LISTEN
+        } else {
+            TCP_CLOSE
+        };
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
             // The kernel may lack IPv6.
@@ -195,17 +220,20 @@ pub fn diff(
 
     let mut listen = BTreeSet::new();
 
-    for (key, wanted) in &desired.wanted {
+    for (key, wanted) in &desired.frontends {
         match wanted {
             DesiredFrontend::Relay { filter, .. } => {
-                let places: Vec<Listening> = sockets::places(*key, filter)
+                let bind_addresses: Vec<Listening> = sockets::bind_addresses(*key, filter)
                     .into_iter()
                     .map(|at| (key.protocol(), at))
                     .collect();
-                if !places.iter().all(|place| observed.listening.contains(place)) {
+                if !bind_addresses
+                    .iter()
+                    .all(|place| observed.listening.contains(place))
+                {
                     difference.operations.push(Operation::Open(*key));
                 }
-                listen.extend(places);
+                listen.extend(bind_addresses);
             }
             DesiredFrontend::Refuse => {}
             DesiredFrontend::Impossible(why) => difference.impossible.push((*key, *why)),

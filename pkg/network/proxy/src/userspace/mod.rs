@@ -136,7 +136,7 @@ pub struct Userspace {
 
 struct Inner {
     desired: Desired,
-    held: OpenSockets,
+    sockets: OpenSockets,
     /// CIDRs of the addresses that serve node ports; all addresses if unset.
     node_port_networks: Option<Vec<IpNet>>,
     /// This host's addresses in those CIDRs.
@@ -152,16 +152,16 @@ impl Userspace {
                 this node's address instead of the client's, and a restart closes connections after --drain-timeout"
         );
 
-        relays.shared.sources.begin();
+        relays.shared.sources.register_backend();
         let inner = Arc::new(Mutex::new(Inner {
             desired: Desired::default(),
-            held: OpenSockets::new(relays.shared.clone()),
+            sockets: OpenSockets::new(relays.shared.clone()),
             node_port_networks: None,
             node_port_addresses: None,
             rtnl,
         }));
 
-        let restoring = keep(Arc::downgrade(&inner), relays.shared.sources.clone());
+        let restoring = repair(Arc::downgrade(&inner), relays.shared.sources.clone());
         relays.shared.threads.first().spawn(restoring);
         Ok(Self {
             relays: relays.clone(),
@@ -202,7 +202,7 @@ impl Inner {
 
     fn plan(&mut self) -> Result<plan::Plan, Error> {
         self.update_addresses()?;
-        let observed = self.held.observe()?;
+        let observed = self.sockets.observe()?;
         Ok(plan::all(&self.desired, &observed))
     }
 
@@ -213,12 +213,12 @@ impl Inner {
 
     fn apply(&mut self, plan: &plan::Plan) -> Report {
         let begin = Instant::now();
-        tracing::debug!(operations = plan.0.len(), "plan");
+        tracing::debug!(operations = plan.operations.len(), "plan");
         tracing::trace!(%plan);
 
-        self.held.apply(plan, &self.desired);
+        self.sockets.apply(plan, &self.desired);
         Report {
-            operations: plan.0.len(),
+            operations: plan.operations.len(),
             commit: begin.elapsed(),
             ..Report::default()
         }
@@ -238,7 +238,7 @@ impl Backend for Userspace {
         let pods = &self.relays.shared.pods;
         self.run(|inner| {
             if from_scratch {
-                inner.held.close_all(Duration::ZERO);
+                inner.sockets.close_all(Duration::ZERO);
             }
 
             inner.desired = Desired::default();
@@ -249,9 +249,9 @@ impl Backend for Userspace {
             let plan = inner.plan()?;
 
             // Nothing can fail from here on, so the previous process's sockets are not lost.
-            inner.held.inherit(self.relays.restart.handover.take());
+            inner.sockets.inherit(self.relays.restart.handover.take());
             let report = inner.apply(&plan);
-            inner.held.inherit(None);
+            inner.sockets.inherit(None);
             Ok(report)
         })
     }
@@ -264,7 +264,7 @@ impl Backend for Userspace {
             }
 
             let keys = changes.into_iter().map(|(key, _)| key).collect();
-            let plan = plan::some(&inner.desired, &inner.held.known(), keys);
+            let plan = plan::some(&inner.desired, &inner.sockets.known(), keys);
             Ok(inner.apply(&plan))
         })
     }
@@ -296,12 +296,12 @@ impl Drop for Userspace {
         self.run(|inner| {
             if self.relays.restart.hands_over() {
                 let none = OpenSockets::new(self.relays.shared.clone());
-                restart::hand_over(self.relays.clone(), std::mem::replace(&mut inner.held, none));
+                restart::hand_over(self.relays.clone(), std::mem::replace(&mut inner.sockets, none));
                 return;
             }
 
-            inner.held.close_all(GRACE);
-            self.relays.shared.sources.end();
+            inner.sockets.close_all(GRACE);
+            self.relays.shared.sources.unregister_backend();
             inner.desired = Desired::default();
             if let Err(error) = inner.converge() {
                 tracing::warn!(%error, "cannot release service addresses");
@@ -310,8 +310,8 @@ impl Drop for Userspace {
     }
 }
 
-/// Restores addresses that other programs delete, and retries what failed, until the backend is dropped.
-async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
+/// Restores addresses that other programs delete, and retries failed operations, until the backend is dropped.
+async fn repair(inner: Weak<Mutex<Inner>>, sources: Sources) {
     let mut monitor = ChangeMonitor::open(&[Group::Route, Group::Address].map(Topic::Of))
         .inspect_err(
             |error| tracing::warn!(%error, "cannot watch addresses: deleted ones will not be restored"),
@@ -319,7 +319,7 @@ async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
         .ok();
 
     loop {
-        let disturbed = match &mut monitor {
+        let notifications = match &mut monitor {
             Some(monitor) => tokio::time::timeout(RETRY, monitor.next()).await.ok(),
             None => {
                 tokio::time::sleep(RETRY).await;
@@ -330,8 +330,8 @@ async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
         sources.repair();
 
         let mut inner = inner.lock();
-        let needed = match &disturbed {
-            None => inner.held.has_unserved(),
+        let needed = match &notifications {
+            None => inner.sockets.has_unserved(),
             Some(Err(_)) => true,
             Some(Ok(events)) => events.iter().any(|event| match event {
                 Notification::Event(Event::LocalDeleted(ip)) => inner.desired.addresses.contains_key(ip),

@@ -1,4 +1,4 @@
-//! The difference between the desired and the open sockets, as operations. Pure.
+//! Computes the operations that turn the open sockets into the desired ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,9 +23,9 @@ pub(crate) enum Operation {
     Release(IpAddr),
     Open(FrontendKey, SocketFilter, Arc<Rules>),
     /// Changes the clients that are allowed.
-    Guard(FrontendKey, SocketFilter),
+    SetFilter(FrontendKey, SocketFilter),
     /// Changes the endpoints of new connections.
-    Direct(FrontendKey, Arc<Rules>),
+    SetRules(FrontendKey, Arc<Rules>),
     /// Closes a socket but not its connections.
     Close(FrontendKey),
 }
@@ -38,8 +38,8 @@ impl fmt::Display for Operation {
             Self::Open(key, filter, rules) => {
                 write!(f, "open {key} {filter} to {} endpoints", rules.inside.len())
             }
-            Self::Guard(key, filter) => write!(f, "guard {key} {filter}"),
-            Self::Direct(key, rules) => write!(f, "direct {key} to {} endpoints", rules.inside.len()),
+            Self::SetFilter(key, filter) => write!(f, "guard {key} {filter}"),
+            Self::SetRules(key, rules) => write!(f, "direct {key} to {} endpoints", rules.inside.len()),
             Self::Close(key) => write!(f, "close {key}"),
         }
     }
@@ -47,17 +47,21 @@ impl fmt::Display for Operation {
 
 /// The operations in order: an address is added before its sockets and released after them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Plan(pub(crate) Vec<Operation>);
+pub(crate) struct Plan {
+    pub(crate) operations: Vec<Operation>,
+}
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|operation| writeln!(f, "{operation}"))
+        self.operations
+            .iter()
+            .try_for_each(|operation| writeln!(f, "{operation}"))
     }
 }
 
 pub(crate) fn all(desired: &Desired, observed: &Observed) -> Plan {
     let keys: BTreeSet<FrontendKey> = desired
-        .wanted
+        .frontends
         .keys()
         .chain(observed.sockets.keys())
         .copied()
@@ -91,7 +95,7 @@ fn plan(
     }
 
     for key in keys {
-        let wanted = match desired.wanted.get(&key) {
+        let wanted = match desired.frontends.get(&key) {
             Some(DesiredFrontend::Relay { filter, rules }) => Some((filter, rules)),
             Some(DesiredFrontend::Refuse | DesiredFrontend::Impossible(_)) | None => None,
         };
@@ -109,10 +113,10 @@ fn plan(
             (Some((filter, rules)), Some((old_filter, old_rules))) => {
                 // Update the filter first, so that no client reaches endpoints meant for other clients.
                 if filter != old_filter {
-                    operations.push(Operation::Guard(key, filter.clone()));
+                    operations.push(Operation::SetFilter(key, filter.clone()));
                 }
                 if rules != old_rules {
-                    operations.push(Operation::Direct(key, rules.clone()));
+                    operations.push(Operation::SetRules(key, rules.clone()));
                 }
             }
             (None, None) => {}
@@ -120,7 +124,7 @@ fn plan(
     }
 
     operations.append(&mut releases);
-    Plan(operations)
+    Plan { operations }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::userspace::socket_filter::AllowedClients;
 
 /// Applies a plan to the observed state.
 fn carry_out(plan: &Plan, observed: &mut Observed) {
-    for operation in plan.0.clone() {
+    for operation in plan.operations.clone() {
         match operation {
             Operation::Place(ip) => assert!(observed.addresses.insert(ip), "{ip} is there"),
             Operation::Release(ip) => {
@@ -28,12 +28,12 @@ fn carry_out(plan: &Plan, observed: &mut Observed) {
                     "{key} is open"
                 );
             }
-            Operation::Guard(key, filter) => {
+            Operation::SetFilter(key, filter) => {
                 let held = observed.sockets.get_mut(&key).unwrap();
                 assert_eq!(held.0.at, filter.at, "{key} listens elsewhere");
                 held.0 = filter;
             }
-            Operation::Direct(key, rules) => observed.sockets.get_mut(&key).unwrap().1 = rules,
+            Operation::SetRules(key, rules) => observed.sockets.get_mut(&key).unwrap().1 = rules,
             Operation::Close(key) => assert!(observed.sockets.remove(&key).is_some(), "{key} is closed"),
         }
     }

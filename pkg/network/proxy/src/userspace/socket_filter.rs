@@ -58,7 +58,7 @@ impl SocketFilter {
     /// long (`BPF_MAXINSNS`) instead of truncating them.
     pub(crate) fn filter(&self, ipv6: bool) -> Option<Vec<SockFilter>> {
         if self.from == AllowedClients::NoClient {
-            return Some(vec![instruction(RETURN, 0, 0, NOTHING)]);
+            return Some(vec![instruction(RETURN, 0, 0, DROP)]);
         }
 
         let mut filter = Vec::new();
@@ -69,18 +69,18 @@ impl SocketFilter {
         match &self.from {
             AllowedClients::AllClients | AllowedClients::NoClient if filter.is_empty() => return None,
             AllowedClients::AllClients | AllowedClients::NoClient => {
-                filter.push(instruction(RETURN, 0, 0, EVERYTHING))
+                filter.push(instruction(RETURN, 0, 0, ACCEPT))
             }
             AllowedClients::Inside(networks) => {
                 filter.extend([
                     instruction(LOAD_WORD, 0, 0, INTERFACE),
                     instruction(JUMP_IF_EQUAL, 0, 1, svcnet_netlink::local::LOOPBACK),
-                    instruction(RETURN, 0, 0, EVERYTHING),
+                    instruction(RETURN, 0, 0, ACCEPT),
                 ]);
                 for net in networks.iter().filter(|net| net.addr().is_ipv6() == ipv6) {
-                    compare(net, instruction(RETURN, 0, 0, EVERYTHING), &mut filter);
+                    compare(net, instruction(RETURN, 0, 0, ACCEPT), &mut filter);
                 }
-                filter.push(instruction(RETURN, 0, 0, NOTHING));
+                filter.push(instruction(RETURN, 0, 0, DROP));
             }
         }
 
@@ -91,15 +91,15 @@ impl SocketFilter {
 /// Drops packets from outside these networks. Other packets continue after the last instruction.
 fn only_from(networks: &[IpNet], ipv6: bool) -> Vec<SockFilter> {
     // Built from the end, since each match jumps over the following ones.
-    let mut behind = vec![instruction(RETURN, 0, 0, NOTHING)];
+    let mut tail = vec![instruction(RETURN, 0, 0, DROP)];
     for net in networks.iter().rev().filter(|net| net.addr().is_ipv6() == ipv6) {
-        let over = u32::try_from(behind.len()).unwrap_or(u32::MAX);
-        let mut these = Vec::new();
-        compare(net, instruction(JUMP, 0, 0, over), &mut these);
-        these.append(&mut behind);
-        behind = these;
+        let skip = u32::try_from(tail.len()).unwrap_or(u32::MAX);
+        let mut instructions = Vec::new();
+        compare(net, instruction(JUMP, 0, 0, skip), &mut instructions);
+        instructions.append(&mut tail);
+        tail = instructions;
     }
-    behind
+    tail
 }
 
 // Numbers from `include/uapi/linux/filter.h` and `bpf_common.h`.
@@ -118,16 +118,23 @@ const INTERFACE: u32 = (-0x1000_i32 + 8).cast_unsigned();
 /// `SKF_NET_OFF`: start of the IP header.
 const NETWORK_HEADER: u32 = (-0x10_0000_i32).cast_unsigned();
 /// Length of the packet to keep.
-const EVERYTHING: u32 = u32::MAX;
-const NOTHING: u32 = 0;
+const ACCEPT: u32 = u32::MAX;
+const DROP: u32 = 0;
 
-fn instruction(code: u16, if_so: u8, if_not: u8, value: u32) -> SockFilter {
-    SockFilter::new(code, if_so, if_not, value)
+fn instruction(code: u16, jump_true: u8, jump_false: u8, value: u32) -> SockFilter {
+    SockFilter::new(code, jump_true, jump_false, value)
 }
 
 /// Offset of the source address in the IP header.
 fn source_offset(ipv6: bool) -> u32 {
     if ipv6 { 8 } else { 12 }
+}
+
+/// A 32-bit word of the source address that a prefix covers.
+struct MaskedWord {
+    offset: u32,
+    value: u32,
+    mask: u32,
 }
 
 /// Runs `then` if the source address is in the network, and continues after it otherwise.
@@ -139,20 +146,23 @@ fn compare(net: &IpNet, then: SockFilter, filter: &mut Vec<SockFilter>) {
         _ => return,
     };
 
-    // The offset, value and mask of each 32-bit word that the prefix covers.
     let mut parts = Vec::new();
-    for (word, (address, mask)) in (0..).zip(words(&address).zip(words(&mask))) {
+    for (word, (value, mask)) in (0..).zip(words(&address).zip(words(&mask))) {
         if mask != 0 {
-            parts.push((NETWORK_HEADER + offset + word * 4, address, mask));
+            parts.push(MaskedWord {
+                offset: NETWORK_HEADER + offset + word * 4,
+                value,
+                mask,
+            });
         }
     }
 
-    for (index, (word_offset, address, mask)) in parts.iter().enumerate() {
+    for (index, part) in parts.iter().enumerate() {
         // Three instructions for each of the following words, and one for `then`.
         let rest = u8::try_from((parts.len() - index - 1) * 3 + 1).unwrap_or(u8::MAX);
-        filter.push(instruction(LOAD_WORD, 0, 0, *word_offset));
-        filter.push(instruction(AND, 0, 0, *mask));
-        filter.push(instruction(JUMP_IF_EQUAL, 0, rest, *address));
+        filter.push(instruction(LOAD_WORD, 0, 0, part.offset));
+        filter.push(instruction(AND, 0, 0, part.mask));
+        filter.push(instruction(JUMP_IF_EQUAL, 0, rest, part.value));
     }
 
     filter.push(then);

@@ -18,7 +18,7 @@ const RESERVED_FILES: u64 = 512;
 
 /// The addresses of a frontend's sockets. Empty if the node has none of the addresses that are configured for
 /// node ports.
-pub(crate) fn places(key: FrontendKey, filter: &SocketFilter) -> Vec<SocketAddr> {
+pub(crate) fn bind_addresses(key: FrontendKey, filter: &SocketFilter) -> Vec<SocketAddr> {
     let family = key.family();
     let at: Vec<IpAddr> = match (key, &filter.at) {
         (FrontendKey::Address { ip, .. }, _) => vec![ip],
@@ -42,26 +42,26 @@ pub(crate) fn kind(key: FrontendKey) -> Type {
     }
 }
 
-/// A bound socket, listening if it is TCP. With `anywhere` the address need not exist.
+/// A bound socket, listening if it is TCP. With `freebind` the address need not exist.
 pub(crate) fn open(
     key: FrontendKey,
     at: SocketAddr,
     filter: &SocketFilter,
-    anywhere: bool,
+    freebind: bool,
 ) -> io::Result<Socket> {
     let kind = kind(key);
     let socket = Socket::new(Domain::for_address(at), kind.nonblocking(), None)?;
     if at.is_ipv6() {
         socket.set_only_v6(true)?;
-        socket.set_freebind_v6(anywhere)?;
+        socket.set_freebind_v6(freebind)?;
     } else {
-        socket.set_freebind_v4(anywhere)?;
+        socket.set_freebind_v4(freebind)?;
     }
 
     socket.set_reuse_address(true)?;
     // Needed if a node port equals the port of an address, and for a new socket while the old one is closing.
     socket.set_reuse_port(true)?;
-    guard(&socket, filter, at.is_ipv6())?;
+    set_filter(&socket, filter, at.is_ipv6())?;
     socket.bind(&at.into())?;
 
     if kind == Type::DGRAM {
@@ -78,7 +78,11 @@ pub(crate) fn open(
     Ok(socket)
 }
 
-pub(crate) fn guard<'a>(socket: impl Into<SockRef<'a>>, filter: &SocketFilter, ipv6: bool) -> io::Result<()> {
+pub(crate) fn set_filter<'a>(
+    socket: impl Into<SockRef<'a>>,
+    filter: &SocketFilter,
+    ipv6: bool,
+) -> io::Result<()> {
     let socket = socket.into();
     match filter.filter(ipv6) {
         Some(filter) => socket.attach_filter(&filter),
@@ -119,11 +123,11 @@ impl Limits {
     pub(crate) fn raise() -> Self {
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
         // More sockets would need more memory than such a host has.
-        let most = hard.min(1 << 20);
-        if soft < most && setrlimit(Resource::RLIMIT_NOFILE, most, hard).is_ok() {
-            return Self::of(most);
+        let limit = hard.min(1 << 20);
+        if soft < limit && setrlimit(Resource::RLIMIT_NOFILE, limit, hard).is_ok() {
+            return Self::of(limit);
         }
-        Self::of(soft.min(most))
+        Self::of(soft.min(limit))
     }
 }
 

@@ -20,7 +20,7 @@ use svcnet_sync::Mutex;
 struct Inner {
     rtnl: Rtnl,
     /// Number of connections from each address.
-    held: HashMap<IpAddr, usize>,
+    connections: HashMap<IpAddr, usize>,
     /// Number of backends. Addresses stay while there is one.
     backends: usize,
 }
@@ -39,7 +39,7 @@ impl Sources {
     pub(crate) fn open() -> Result<Self, rt::Error> {
         let inner = Inner {
             rtnl: Rtnl::open()?,
-            held: HashMap::new(),
+            connections: HashMap::new(),
             backends: 0,
         };
         Ok(Self(Arc::new(Mutex::new(inner))))
@@ -48,16 +48,16 @@ impl Sources {
     /// Makes the address local and returns a guard, or `None` on failure. Requires CAP_NET_ADMIN.
     pub(crate) fn hold(&self, ip: IpAddr) -> Option<Source> {
         let mut inner = self.0.lock();
-        if !inner.held.contains_key(&ip) {
+        if !inner.connections.contains_key(&ip) {
             if let Err(error) = inner.rtnl.claim_local_address(LocalFor::RelaySource, ip) {
                 tracing::debug!(%error, "cannot add a source address for relays");
                 return None;
             }
             tracing::info!(src.addr = %ip, "relays connect from this address to pods of other nodes");
-            inner.held.insert(ip, 0);
+            inner.connections.insert(ip, 0);
         }
 
-        *inner.held.entry(ip).or_default() += 1;
+        *inner.connections.entry(ip).or_default() += 1;
         Some(Source {
             sources: self.clone(),
             ip,
@@ -66,25 +66,25 @@ impl Sources {
 
     /// Whether a backend or a connection still needs source addresses.
     pub(crate) fn are_held(&self) -> bool {
-        !self.0.lock().held.is_empty()
+        !self.0.lock().connections.is_empty()
     }
 
     /// Records that a backend was opened.
-    pub(crate) fn begin(&self) {
+    pub(crate) fn register_backend(&self) {
         self.0.lock().backends += 1;
     }
 
     /// Records that a backend was closed. After the last one, addresses are kept only for open connections.
-    pub(crate) fn end(&self) {
+    pub(crate) fn unregister_backend(&self) {
         let mut inner = self.0.lock();
         inner.backends = inner.backends.saturating_sub(1);
-        inner.tidy();
+        inner.release_unused();
     }
 
     /// Restores addresses that other programs deleted.
     pub(crate) fn repair(&self) {
         let mut inner = self.0.lock();
-        for ip in inner.held.keys().copied().collect::<Vec<_>>() {
+        for ip in inner.connections.keys().copied().collect::<Vec<_>>() {
             if let Err(error) = inner.rtnl.claim_local_address(LocalFor::RelaySource, ip) {
                 tracing::warn!(%error, "cannot restore the source address that other nodes expect from relays");
             }
@@ -93,13 +93,13 @@ impl Sources {
 }
 
 impl Inner {
-    fn tidy(&mut self) {
+    fn release_unused(&mut self) {
         if self.backends > 0 {
             return;
         }
 
         let rtnl = &mut self.rtnl;
-        self.held.retain(|ip, count| {
+        self.connections.retain(|ip, count| {
             if *count > 0 {
                 return true;
             }
@@ -114,19 +114,19 @@ impl Inner {
 impl Drop for Source {
     fn drop(&mut self) {
         let mut inner = self.sources.0.lock();
-        if let Some(count) = inner.held.get_mut(&self.ip) {
+        if let Some(count) = inner.connections.get_mut(&self.ip) {
             *count -= 1;
         }
-        inner.tidy();
+        inner.release_unused();
     }
 }
 
 /// Deletes the addresses of an earlier process, and returns whether there were any. Must not be called while
 /// relays are running.
 pub(crate) fn cleanup(rtnl: &mut Rtnl) -> Result<bool, rt::Error> {
-    let left = rtnl.local_addresses(LocalFor::RelaySource)?;
-    for ip in &left {
+    let addresses = rtnl.local_addresses(LocalFor::RelaySource)?;
+    for ip in &addresses {
         rtnl.delete_local_address(LocalFor::RelaySource, *ip)?;
     }
-    Ok(!left.is_empty())
+    Ok(!addresses.is_empty())
 }

@@ -23,8 +23,9 @@ const CONNECT_TIMEOUTS: [Duration; 4] = [
     Duration::from_secs(4),
     Duration::from_secs(8),
 ];
-/// Idle time before the first keepalive probe, and interval between probes.
-const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(15));
+/// The idle time before the first keepalive probe.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Delay after a failed accept, for instance with too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a denied client gets no response: the time for which the kernel retransmits a SYN
@@ -35,7 +36,7 @@ const CLOSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval of a waiting connection, in case endpoints change while policies do not.
 const WAIT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Size of the buffer for each direction.
-const CHUNK: usize = 8 * 1024;
+const BUFFER_SIZE: usize = 8 * 1024;
 
 /// Accepts connections until stopped, and then also the queued ones and those that arrive within the given
 /// time.
@@ -49,19 +50,19 @@ pub(crate) async fn serve(
         tokio::select! {
             biased;
             _ = closing.wait_for(Option::is_some) => break,
-            () = take_one(&listener, &choice) => {}
+            () = accept_one(&listener, &choice) => {}
         }
     }
 
     let grace = (*closing.borrow()).unwrap_or_default();
     let deadline = tokio::time::Instant::now() + grace;
-    while tokio::time::timeout_at(deadline, take_one(&listener, &choice))
+    while tokio::time::timeout_at(deadline, accept_one(&listener, &choice))
         .await
         .is_ok()
     {}
 }
 
-async fn take_one(listener: &TcpListener, choice: &Arc<EndpointChoice>) {
+async fn accept_one(listener: &TcpListener, choice: &Arc<EndpointChoice>) {
     // Acquire the permit before accept, so that connections above the limit wait in the kernel's queue.
     let Ok(permit) = choice.shared.connections.clone().acquire_owned().await else {
         return std::future::pending().await;
@@ -112,13 +113,16 @@ async fn relay(
     for stream in [&client, &server] {
         // These options are only optimisations, so ignore failures.
         let keepalive = TcpKeepalive::new()
-            .with_time(KEEPALIVE.0)
-            .with_interval(KEEPALIVE.1);
+            .with_time(KEEPALIVE_TIME)
+            .with_interval(KEEPALIVE_INTERVAL);
         _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
         _ = stream.set_nodelay(true);
     }
 
-    if exchange(&client, &server, &chosen, changes).await.is_err() {
+    if copy_bidirectional(&client, &server, &chosen, changes)
+        .await
+        .is_err()
+    {
         reset(&client);
         reset(&server);
     }
@@ -126,13 +130,13 @@ async fn relay(
 
 /// Copies in both directions until both sides have closed; half-close is supported. While policies deny the
 /// connection, data is held back as in the kernel, so that a mistake in a policy does not break connections.
-async fn exchange(
+async fn copy_bidirectional(
     client: &TcpStream,
     server: &TcpStream,
     chosen: &SelectedEndpoint,
     mut changes: Option<watch::Receiver<u64>>,
 ) -> io::Result<()> {
-    let both = async { tokio::try_join!(pump(client, server), pump(server, client)) };
+    let both = async { tokio::try_join!(copy(client, server), copy(server, client)) };
     tokio::pin!(both);
     loop {
         if let Some(changes) = &mut changes {
@@ -141,7 +145,7 @@ async fn exchange(
 
         let allowed = chosen.is_allowed();
         tokio::select! {
-            ended = &mut both, if allowed => return ended.map(drop),
+            result = &mut both, if allowed => return result.map(drop),
             () = next(&mut changes) => {}
             () = peer_closed(client), if !allowed => return Err(io::ErrorKind::ConnectionReset.into()),
             () = peer_closed(server), if !allowed => return Err(io::ErrorKind::ConnectionReset.into()),
@@ -150,8 +154,8 @@ async fn exchange(
 }
 
 /// Copies in one direction until the sender closes.
-async fn pump(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
-    let mut buffer = vec![0; CHUNK];
+async fn copy(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         from.readable().await?;
         let length = match from.try_read(&mut buffer) {
@@ -235,10 +239,10 @@ async fn connect(
     choice: &Arc<EndpointChoice>,
 ) -> Result<(TcpStream, SelectedEndpoint), NoEndpointReason> {
     let mut refused = Vec::new();
-    let mut silent = Vec::new();
+    let mut timed_out = Vec::new();
 
     for limit in CONNECT_TIMEOUTS {
-        let untried = choice.choose(peer.ip(), local, &[&refused[..], &silent[..]].concat());
+        let untried = choice.choose(peer.ip(), local, &[&refused[..], &timed_out[..]].concat());
         // An endpoint that timed out may still respond; one that refused will not.
         let chosen = match untried {
             Ok(chosen) => chosen,
@@ -259,7 +263,7 @@ async fn connect(
                 error
             }
             Err(_) => {
-                silent.push(chosen.at);
+                timed_out.push(chosen.at);
                 io::ErrorKind::TimedOut.into()
             }
         };

@@ -1,4 +1,5 @@
-//! The threads of the relays. They continue in the keeper while the process restarts.
+//! The threads of the relays. During a restart they continue in the keeper, the process that holds the sockets
+//! until the next agent takes them over.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ const COUNT: usize = 2;
 #[derive(Clone)]
 pub(crate) struct Threads {
     runtimes: Arc<[Handle]>,
-    turn: Arc<AtomicUsize>,
+    cursor: Arc<AtomicUsize>,
 }
 
 impl Threads {
@@ -25,7 +26,7 @@ impl Threads {
             .collect::<io::Result<_>>()?;
         Ok(Self {
             runtimes,
-            turn: Arc::default(),
+            cursor: Arc::default(),
         })
     }
 
@@ -36,6 +37,6 @@ impl Threads {
 
     /// The runtime for the next connection.
     pub(crate) fn next(&self) -> &Handle {
-        &self.runtimes[self.turn.fetch_add(1, Ordering::Relaxed) % COUNT]
+        &self.runtimes[self.cursor.fetch_add(1, Ordering::Relaxed) % COUNT]
     }
 }

@@ -36,7 +36,11 @@ const EVICT_INTERVAL: Duration = Duration::from_millis(100);
 const DATAGRAM_MAX: usize = 65_536;
 
 /// A client, and the address that it sends to.
-type Peer = (SocketAddr, IpAddr);
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Peer {
+    client: SocketAddr,
+    local: IpAddr,
+}
 
 /// The socket of a frontend, with its clients.
 pub(crate) struct UdpRelay {
@@ -66,7 +70,7 @@ struct Client {
 struct Session {
     chosen: SelectedEndpoint,
     socket: UdpSocket,
-    begun: Instant,
+    started_at: Instant,
     used: Mutex<Instant>,
     answered: AtomicBool,
 }
@@ -93,8 +97,8 @@ impl UdpRelay {
     }
 
     /// Sets the rules for new clients, and for clients whose endpoint was removed.
-    pub(crate) fn direct(&self, rules: &Rules) {
-        self.keep(|session| rules.has(session.chosen.at));
+    pub(crate) fn set_rules(&self, rules: &Rules) {
+        self.retain_clients(|session| rules.has(session.chosen.at));
     }
 
     /// Acquires a permit for a new client, if necessary by evicting one that has received its response.
@@ -113,13 +117,14 @@ impl UdpRelay {
             .is_none_or(|last| now.duration_since(last) >= EVICT_INTERVAL)
         {
             shortage.evicted = Some(now);
-            self.keep(|session| !session.is_done(now));
+            self.retain_clients(|session| !session.is_done(now));
         }
 
         let permit = sessions.clone().try_acquire_owned().ok();
         if permit.is_none() {
             metrics::counter!("svcnet_proxy_udp_clients_refused_total").increment(1);
-            if !std::mem::replace(&mut shortage.reported, true) {
+            if !shortage.reported {
+                shortage.reported = true;
                 tracing::warn!(
                     port = self.port,
                     "too many UDP clients for the open file limit: dropping datagrams from new clients; \
@@ -130,25 +135,27 @@ impl UdpRelay {
         permit
     }
 
-    /// Evicts clients for which `stays` returns false. Their next datagram starts a new session.
-    fn keep(&self, stays: impl Fn(&Session) -> bool) {
+    /// Evicts clients for which `predicate` returns false. Their next datagram starts a new session.
+    fn retain_clients(&self, predicate: impl Fn(&Session) -> bool) {
         // Drop them after releasing the lock, since dropping takes other locks.
-        let gone: Vec<(Peer, Client)> = {
+        let evicted: Vec<(Peer, Client)> = {
             let mut clients = self.clients.lock();
-            clients.extract_if(|_, client| !stays(&client.session)).collect()
+            clients
+                .extract_if(|_, client| !predicate(&client.session))
+                .collect()
         };
-        for (_, client) in &gone {
+        for (_, client) in &evicted {
             client.task.abort();
         }
     }
 
     /// Evicts clients when policies deny access to their endpoint.
-    async fn follow_policies(&self) {
+    async fn enforce_policies(&self) {
         let Some(mut changes) = self.choice.shared.changes() else {
             return std::future::pending().await;
         };
         while changes.changed().await.is_ok() {
-            self.keep(|session| session.chosen.is_allowed());
+            self.retain_clients(|session| session.chosen.is_allowed());
         }
         std::future::pending().await
     }
@@ -162,7 +169,7 @@ impl UdpRelay {
         tokio::select! {
             biased;
             _ = closing.wait_for(Option::is_some) => {}
-            () = self.follow_policies() => {}
+            () = self.enforce_policies() => {}
             () = self.receive() => {}
         }
 
@@ -206,14 +213,14 @@ impl UdpRelay {
         session.touch();
         // Bypasses the runtime, which does not know yet that a new socket is writable.
         if let Err(error) = SockRef::from(&session.socket).send(datagram) {
-            tracing::trace!(%error, src.addr = %peer.0, "send to an endpoint");
+            tracing::trace!(%error, src.addr = %peer.client, "send to an endpoint");
         }
     }
 
     /// Chooses an endpoint for a new client.
     fn admit(self: &Arc<Self>, peer: Peer) -> Option<Arc<Session>> {
         let permit = self.permit()?;
-        let (client, local) = peer;
+        let Peer { client, local } = peer;
         // Denied datagrams are dropped, as in the kernel.
         let chosen = self
             .choice
@@ -224,7 +231,7 @@ impl UdpRelay {
             Ok(socket) => Arc::new(Session {
                 chosen,
                 socket,
-                begun: Instant::now(),
+                started_at: Instant::now(),
                 used: Mutex::new(Instant::now()),
                 answered: AtomicBool::new(false),
             }),
@@ -236,7 +243,8 @@ impl UdpRelay {
 
         // Hold the lock while spawning the task, so that it finds its entry when it exits.
         let mut clients = self.clients.lock();
-        let task = svcnet_runtime::task::spawn(self.clone().answer(peer, session.clone())).abort_handle();
+        let task =
+            svcnet_runtime::task::spawn(self.clone().run_session(peer, session.clone())).abort_handle();
         clients.insert(
             peer,
             Client {
@@ -251,12 +259,12 @@ impl UdpRelay {
         if session.chosen.is_allowed() {
             return Some(session);
         }
-        self.keep(|kept| !std::ptr::eq(kept, &*session));
+        self.retain_clients(|kept| !std::ptr::eq(kept, &*session));
         None
     }
 
     /// Forwards replies until the timeout.
-    async fn answer(self: Arc<Self>, peer: Peer, session: Arc<Session>) {
+    async fn run_session(self: Arc<Self>, peer: Peer, session: Arc<Session>) {
         loop {
             tokio::select! {
                 ready = session.socket.readable() => {
@@ -286,7 +294,7 @@ impl UdpRelay {
                     session.answered.store(true, Ordering::Relaxed);
                     session.touch();
                     if let Err(error) = send(&self.socket, peer, &buffer[..length]) {
-                        tracing::trace!(%error, dst.addr = %peer.0, "send to a client");
+                        tracing::trace!(%error, dst.addr = %peer.client, "send to a client");
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
@@ -308,7 +316,7 @@ impl Session {
     fn deadline(&self) -> Instant {
         let used = self.used();
         let answered = self.answered.load(Ordering::Relaxed);
-        used + idle(answered, used.duration_since(self.begun))
+        used + idle(answered, used.duration_since(self.started_at))
     }
 
     /// Whether the client has received its response, and is unlikely to send more.
@@ -316,7 +324,7 @@ impl Session {
         let used = self.used();
         let answered = self.answered.load(Ordering::Relaxed);
         answered
-            && used.duration_since(self.begun) < STREAM_AFTER
+            && used.duration_since(self.started_at) < STREAM_AFTER
             && now.duration_since(used) >= IDLE_BEFORE_EVICTION
     }
 }
@@ -361,7 +369,7 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Peer)> {
     });
 
     match (client, local) {
-        (Some(client), Some(local)) => Ok((message.bytes, (client, local))),
+        (Some(client), Some(local)) => Ok((message.bytes, Peer { client, local })),
         _ => Err(io::Error::other("a datagram without addresses")),
     }
 }
@@ -374,7 +382,7 @@ fn address_of(storage: &SockaddrStorage) -> Option<SocketAddr> {
 }
 
 /// Sends to a client, from the address that the client used.
-fn send(socket: &UdpSocket, (client, local): Peer, datagram: &[u8]) -> io::Result<()> {
+fn send(socket: &UdpSocket, Peer { client, local }: Peer, datagram: &[u8]) -> io::Result<()> {
     let to = SockaddrStorage::from(client);
     let vectors = [IoSlice::new(datagram)];
 

@@ -1,4 +1,4 @@
-//! Which Services the node's own addresses and ports serve.
+//! Tracks which Services may use the node's own addresses and ports.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,37 +11,38 @@ use crate::node_ports::NodePortAddresses;
 
 /// The arbiter's decision, which overrides the Node's annotations.
 #[derive(Debug)]
-pub(super) struct Decided {
+pub(super) struct PortDecision {
     ports: HeldPorts,
     /// The host's addresses that are LoadBalancer addresses of a Service, as with kube-vip.
-    of_services: BTreeSet<IpAddr>,
+    service_addresses: BTreeSet<IpAddr>,
 }
 
 impl View {
     /// Applies a decision, and adds the affected Services to `dirty`.
     pub(crate) fn change_held_ports(&mut self, ports: HeldPorts, dirty: &mut BTreeSet<Name>) {
-        let mut closed = ports.closed.clone();
-        match &self.decided {
-            Some(decided) if decided.ports == ports => return,
-            Some(decided) => closed = &closed ^ &decided.ports.closed,
+        // The ports that this decision closes or reopens.
+        let changed = match &self.decision {
+            Some(decision) if decision.ports == ports => return,
+            Some(decision) => &ports.closed ^ &decision.ports.closed,
             None => {
                 dirty.extend(self.grants.keys().map(|name| name.as_str().into()));
                 dirty.extend(self.node.forwarded.iter().map(|(name, ..)| name.clone()));
+                ports.closed.clone()
             }
-        }
+        };
 
-        if !closed.is_empty() {
+        if !changed.is_empty() {
             for (name, service) in &self.services {
-                if has_node_port(service, &closed) {
+                if has_node_port(service, &changed) {
                     dirty.insert(name.clone());
                 }
             }
         }
 
         self.mark_holders(dirty);
-        self.decided = Some(Decided {
+        self.decision = Some(PortDecision {
             ports,
-            of_services: BTreeSet::new(),
+            service_addresses: BTreeSet::new(),
         });
         self.find_service_addresses(dirty);
     }
@@ -56,8 +57,8 @@ impl View {
 
     /// The addresses of this node that are LoadBalancer addresses of the Service's port.
     pub(crate) fn granted_addresses(&self, service: &str, port: Port) -> Vec<IpAddr> {
-        let granted = match &self.decided {
-            Some(decided) => decided.ports.granted.get(service),
+        let granted = match &self.decision {
+            Some(decision) => decision.ports.granted.get(service),
             None => self.grants.get(service).map(|grant| &grant.ports),
         };
         if !granted.is_some_and(|ports| ports.contains(&port)) {
@@ -65,10 +66,13 @@ impl View {
         }
 
         let mut addresses = self.node.addresses.to_vec();
-        if let Some(Decided { ports, of_services }) = &self.decided
+        if let Some(PortDecision {
+            ports,
+            service_addresses,
+        }) = &self.decision
             && !ports.confined.contains(service)
         {
-            for address in ports.addresses.difference(of_services) {
+            for address in ports.addresses.difference(service_addresses) {
                 if self.address_limit.answers_on(*address) && !ports.reserved.contains(&(port, *address)) {
                     addresses.push(*address);
                 }
@@ -79,8 +83,8 @@ impl View {
 
     /// Whether the Service's port is forwarded on behalf of the ingress.
     pub(crate) fn is_forwarded(&self, service: &str, port: Port) -> bool {
-        match &self.decided {
-            Some(decided) => decided
+        match &self.decision {
+            Some(decision) => decision
                 .ports
                 .forwarded
                 .get(service)
@@ -95,14 +99,14 @@ impl View {
 
     /// Whether something else on this node has the port.
     pub(crate) fn is_closed_to_node_ports(&self, port: Port) -> bool {
-        self.decided
+        self.decision
             .as_ref()
-            .is_some_and(|decided| decided.ports.closed.contains(&port))
+            .is_some_and(|decision| decision.ports.closed.contains(&port))
     }
 
     /// Whether one of the Service's LoadBalancer addresses is on a link of the host.
     pub(super) fn has_host_address(&self, service: &str) -> bool {
-        let Some(decided) = &self.decided else {
+        let Some(decision) = &self.decision else {
             return false;
         };
         let Some(service) = self.service(service) else {
@@ -112,15 +116,18 @@ impl View {
         service
             .load_balancer_ips
             .iter()
-            .any(|ip| decided.ports.addresses.contains(ip))
+            .any(|ip| decision.ports.addresses.contains(ip))
     }
 
     pub(super) fn find_service_addresses(&mut self, dirty: &mut BTreeSet<Name>) {
         self.mark_holders(dirty);
-        if let Some(Decided { ports, of_services }) = &mut self.decided
+        if let Some(PortDecision {
+            ports,
+            service_addresses,
+        }) = &mut self.decision
             && !ports.addresses.is_empty()
         {
-            *of_services = self
+            *service_addresses = self
                 .services
                 .values()
                 .flat_map(|service| &service.load_balancer_ips)
@@ -131,7 +138,7 @@ impl View {
     }
 
     pub(super) fn mark_holders(&self, dirty: &mut BTreeSet<Name>) {
-        if let Some(Decided { ports, .. }) = &self.decided {
+        if let Some(PortDecision { ports, .. }) = &self.decision {
             let names = ports.granted.keys().chain(ports.forwarded.keys());
             dirty.extend(names.map(|name| name.as_str().into()));
         }

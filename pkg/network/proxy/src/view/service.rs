@@ -1,3 +1,5 @@
+//! The fields of a Service that the proxy uses.
+
 use std::fmt;
 use std::net::IpAddr;
 

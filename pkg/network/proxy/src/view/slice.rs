@@ -89,7 +89,7 @@ impl Slice {
         Some(Self {
             service: format!("{namespace}/{service}").into(),
             ports: endpoint_slice::ports(slice)
-                .map(|(name, protocol, number)| (names.shared(name), protocol, number))
+                .map(|(name, protocol, number)| (names.intern(name), protocol, number))
                 .collect(),
             endpoints: endpoint_slice::endpoints(slice)
                 .filter_map(|endpoint| slice_endpoint(&endpoint, node_name, names))
@@ -119,9 +119,9 @@ fn slice_endpoint(
         } else {
             NodeHint::None
         },
-        for_zones: endpoint.for_zones().map(|zone| names.shared(zone)).collect(),
-        zone: endpoint.zone.map(|zone| names.shared(zone)),
-        node: endpoint.node.map(|node| names.shared(node)),
+        for_zones: endpoint.for_zones().map(|zone| names.intern(zone)).collect(),
+        zone: endpoint.zone.map(|zone| names.intern(zone)),
+        node: endpoint.node.map(|node| names.intern(node)),
         pod: endpoint.pod.map(Into::into),
     })
 }
@@ -135,7 +135,7 @@ pub struct Names {
 }
 
 impl Names {
-    fn shared(&mut self, name: &str) -> Name {
+    fn intern(&mut self, name: &str) -> Name {
         if let Some(known) = self.known.get(name) {
             return known.clone();
         }

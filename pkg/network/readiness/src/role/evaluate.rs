@@ -7,7 +7,7 @@ use svcnet_firewall::Flow;
 use svcnet_runtime::shared_address::SharedAddress;
 use tokio::time::Instant;
 
-use super::{CAUSES_INTERVAL, START_TIMEOUT, State, can_probe};
+use super::{CAUSES_INTERVAL, Diagnosis, START_TIMEOUT, State, can_probe};
 use crate::cause::{self, Cause, ProbeContext};
 use crate::condition::condition;
 use crate::peer_selection;
@@ -66,7 +66,7 @@ impl State {
         {
             verdict = NodeReadiness::Passing;
         }
-        let verdict = verdict.with(shared.as_ref(), &self.node);
+        let verdict = verdict.with_shared_address(shared.as_ref(), &self.node);
 
         // At startup, failures on this host are undecided until they are retried.
         let is_starting = self.condition.borrow().is_none();
@@ -84,7 +84,7 @@ impl State {
                 .map(|source| source.addresses().to_vec())
                 .unwrap_or_default(),
             peers: expected.len(),
-            service: self.service.flatten(),
+            service: self.service.address(),
             dns: self.config.dns.clone(),
             faults,
             leftovers: self.leftovers.clone(),
@@ -150,12 +150,12 @@ impl State {
         };
         if failed.is_empty() {
             self.causes.clear();
-            self.searched = None;
+            self.last_diagnosis = None;
             return;
         }
-        if let Some((targets, at)) = &self.searched
-            && *targets == failed
-            && now.duration_since(*at) < CAUSES_INTERVAL
+        if let Some(last) = &self.last_diagnosis
+            && last.targets == failed
+            && now.duration_since(last.at) < CAUSES_INTERVAL
         {
             return;
         }
@@ -175,7 +175,10 @@ impl State {
 
         let silent = peer_selection::silent(&self.view.lock(), &self.failures);
         self.causes = cause::find(&context, &failed, &silent).await;
-        self.searched = Some((failed, now));
+        self.last_diagnosis = Some(Diagnosis {
+            targets: failed,
+            at: now,
+        });
     }
 
     /// Unresponsive peers and their node addresses.
@@ -196,7 +199,8 @@ impl State {
             return Vec::new();
         }
 
-        let port = self.wireguard_port.unwrap_or(self.config.host.vxlan.1);
+        let (_, vxlan_port) = self.config.host.vxlan;
+        let port = self.wireguard_port.unwrap_or(vxlan_port);
         let hosts = self.hosts(failed);
         // Tracing the packets of healthy peers would reduce throughput.
         if hosts.len() >= self.view.lock().peers().count() {
