@@ -126,13 +126,14 @@ pub fn is_pod_or_node_access(subresource: &str) -> bool {
 }
 
 /// The node whose agent a request queries, by port-forwarding to the pseudo-Pod `agent:NODE`.
-pub fn agent_of<'a>(wanted: &Attributes<'a>) -> Option<&'a str> {
-    let is_forwarded =
-        wanted.group.is_empty() && wanted.resource == "pods" && wanted.subresource == "portforward";
-    if !is_forwarded || wanted.namespace != svcnet_agent_api::NAMESPACE {
+pub fn agent_of<'a>(attributes: &Attributes<'a>) -> Option<&'a str> {
+    let is_forwarded = attributes.group.is_empty()
+        && attributes.resource == "pods"
+        && attributes.subresource == "portforward";
+    if !is_forwarded || attributes.namespace != svcnet_agent_api::NAMESPACE {
         return None;
     }
-    wanted.name.strip_prefix(svcnet_agent_api::AGENT_PREFIX)
+    attributes.name.strip_prefix(svcnet_agent_api::AGENT_PREFIX)
 }
 
 /// Whether requests for the subresource are exempt from the request timeout.

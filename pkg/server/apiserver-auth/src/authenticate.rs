@@ -27,22 +27,22 @@ pub struct AuthFailure {
     pub reason: String,
 }
 
-/// Authenticates by client certificate, or else by bearer token, which `holder` resolves to a user. An
+/// Authenticates by client certificate, or else by bearer token, which `check_token` resolves to a user. An
 /// invalid token is rejected even on paths that need no authentication.
 pub fn authenticate(
     tokens: &Tokens,
     authorizer: &Authorizer,
     peer: User,
     headers: &HeaderMap,
-    holder: impl FnOnce(&str) -> TokenCheck,
+    check_token: impl FnOnce(&str) -> TokenCheck,
 ) -> Result<Caller, Box<AuthFailure>> {
     let token = headers
         .get(AUTHORIZATION)
         .and_then(|value| value.to_str().ok())
         .and_then(bearer);
     let user = match token {
-        Some(token) if peer.is_anonymous() => match holder(token) {
-            TokenCheck::Good(user) => *user,
+        Some(token) if peer.is_anonymous() => match check_token(token) {
+            TokenCheck::Valid(user) => *user,
             TokenCheck::Expired(id, end) => {
                 return Err(unauthorized(format!("token {id} expired at {end}")));
             }

@@ -27,8 +27,8 @@ impl Authorizer {
         }
     }
 
-    /// Indexes pods as they change, until the store is closed. Decisions do not depend on this, only their
-    /// latency does.
+    /// Indexes pods as they change, until the store is closed. This only lowers the latency of decisions: a
+    /// lookup updates the index itself.
     pub async fn follow_pods(&self) {
         self.nodes.follow_pods().await;
     }
@@ -41,41 +41,41 @@ impl Authorizer {
 
     /// Whether the user has the permission. The error is the reason for the denial, if there is a specific
     /// one.
-    pub fn decide(&self, user: &User, wanted: &Attributes<'_>) -> Result<(), String> {
+    pub fn decide(&self, user: &User, attributes: &Attributes<'_>) -> Result<(), String> {
         // `svcnet why` works on every node. Unlike a Pod on the host's network, an agent forwards to no other
         // port of its host.
         let queries_agents = matches!(user.role, Role::Node(_) | Role::Controller);
-        if queries_agents && agent_of(wanted).is_some() {
+        if queries_agents && agent_of(attributes).is_some() {
             return Ok(());
         }
 
-        let of_node = match user.node() {
-            Some(node) => self.nodes.decide(node, wanted),
+        let node_decision = match user.node() {
+            Some(node) => self.nodes.decide(node, attributes),
             None => Err(String::new()),
         };
-        match of_node {
-            Err(_) if self.rbac.allows(user, wanted) => Ok(()),
+        match node_decision {
+            Err(_) if self.rbac.allows(user, attributes) => Ok(()),
             decided => decided,
         }
     }
 
     /// Authorizes a request for a resource.
-    pub fn authorize(&self, user: &User, wanted: &Attributes<'_>) -> Result<(), ApiError> {
+    pub fn authorize(&self, user: &User, attributes: &Attributes<'_>) -> Result<(), ApiError> {
         if user.is_anonymous() {
             return Err(unauthorized());
         }
 
-        let mut wanted = *wanted;
+        let mut attributes = *attributes;
         // A WebSocket into a pod starts with a GET, but is not a read
         // (pkg/registry/core/pod/rest/subresources.go).
-        if POD_SESSIONS.contains(&wanted.subresource) {
-            wanted.verb = "create";
+        if POD_SESSIONS.contains(&attributes.subresource) {
+            attributes.verb = "create";
         }
 
-        self.decide(user, &wanted).map_err(|reason| {
-            let mut error = wanted.denied(user, &reason);
+        self.decide(user, &attributes).map_err(|reason| {
+            let mut error = attributes.denied(user, &reason);
             if let Some(node) = user.node()
-                && let Some(cause) = self.nodes.denial_cause(node, &wanted)
+                && let Some(cause) = self.nodes.denial_cause(node, &attributes)
                 && let Some(details) = &mut error.details
             {
                 details["causes"] = json!([cause]);
@@ -88,42 +88,44 @@ impl Authorizer {
     pub fn admit(
         &self,
         user: &User,
-        wanted: &Attributes<'_>,
+        attributes: &Attributes<'_>,
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
         if let Some(node) = user.node() {
-            node::restrict(&self.nodes, node, wanted, old, new)
-                .map_err(|why| wanted.forbidden(&why.to_string()))?;
+            node::restrict(&self.nodes, node, attributes, old, new)
+                .map_err(|why| attributes.forbidden(&why.to_string()))?;
         }
 
         match new {
-            Some(new) if wanted.group == rbac::GROUP => self.rbac.prevent_escalation(user, wanted, old, new),
+            Some(new) if attributes.group == rbac::GROUP => {
+                self.rbac.prevent_escalation(user, attributes, old, new)
+            }
             _ => Ok(()),
         }
     }
 
-    /// Checks a node's request for a token of the pod that `bound` refers to.
+    /// Checks a node's request for a token that is bound to the pod in `spec.boundObjectRef`.
     pub fn admit_token_request(
         &self,
         user: &User,
-        wanted: &Attributes<'_>,
+        attributes: &Attributes<'_>,
         spec: &Value,
     ) -> Result<(), ApiError> {
         let Some(node) = user.node() else {
             return Ok(());
         };
 
-        node::restrict_token(&self.nodes, node, wanted.namespace, spec, |audience| {
-            let wanted = Attributes {
+        node::restrict_token(&self.nodes, node, attributes.namespace, spec, |audience| {
+            let attributes = Attributes {
                 verb: "request-serviceaccounts-token-audience",
                 resource: audience,
                 subresource: "",
-                ..*wanted
+                ..*attributes
             };
-            self.rbac.allows(user, &wanted)
+            self.rbac.allows(user, &attributes)
         })
-        .map_err(|why| wanted.forbidden(&why.to_string()))
+        .map_err(|why| attributes.forbidden(&why.to_string()))
     }
 
     /// Whether the user has every permission on every resource of the cluster.

@@ -22,7 +22,7 @@ const SIGNS_AFTER: i64 = 300;
 /// Seconds until the previous key is refused.
 const PREVIOUS_EXPIRES_AFTER: i64 = 600;
 /// Retries when other servers revoke at the same time.
-const TRIES: usize = 10;
+const ATTEMPTS_MAX: usize = 10;
 
 /// Start times of the generations, in order. A new cluster has generation 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Tokens {
     }
 
     pub(super) async fn renew_heartbeat_key(&self) -> Result<(), ApiError> {
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let (generations, revision) = self.generations();
             let Generations(renewed) = generations.renewed(Timestamp::now().as_second());
             let record = json!({"generations": renewed});

@@ -34,25 +34,25 @@ pub struct User {
     pub groups: Vec<String>,
     pub role: Role,
     /// The token that the caller authenticated with, if any.
-    pub token: Option<TokenHeld>,
+    pub token: Option<HeldToken>,
     /// The certificate that the caller authenticated with, if any.
     pub(crate) certificate: Option<Certificate>,
     /// Details of the ServiceAccount, if the caller used a ServiceAccount token.
     pub(crate) account: Option<Account>,
 }
 
-/// What revocation needs to know about a client certificate.
+/// The subject and issue time of a client certificate, which are compared with revocations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Certificate {
     /// The name of a node or of a user.
     holder: String,
-    is_of_node: bool,
+    is_node: bool,
     pub(crate) issue: Issue,
 }
 
 impl Certificate {
     pub(super) fn subject(&self) -> CertificateSubject<'_> {
-        if self.is_of_node {
+        if self.is_node {
             CertificateSubject::Node(&self.holder)
         } else {
             CertificateSubject::User(&self.holder)
@@ -101,14 +101,14 @@ impl Account {
 /// A caller's token. When it expires, the caller's watches are closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct TokenHeld {
+pub struct HeldToken {
     pub id: String,
     pub expires: Option<Timestamp>,
     /// The claims of a ServiceAccount's token. `None` for a token that the server keeps a record of.
     pub claims: Option<Arc<Value>>,
 }
 
-impl TokenHeld {
+impl HeldToken {
     pub fn of_account(id: String, expires: Option<Timestamp>, claims: Arc<Value>) -> Self {
         Self {
             id,
@@ -136,15 +136,25 @@ pub enum Role {
 
 impl Role {
     fn of(name: &str, groups: &[String]) -> Self {
-        let node = name.strip_prefix(NODE_PREFIX).filter(|node| !node.is_empty());
-        match node {
-            _ if has_group(groups, GROUP_ADMINS) => Self::Admin,
-            _ if has_group(groups, GROUP_CONTROLLERS) => Self::Controller,
-            Some(node) if has_group(groups, GROUP_NODES) => Self::Node(node.to_string()),
-            _ if has_group(groups, GROUP_VIEWERS) => Self::Viewer,
-            _ if has_group(groups, GROUP_BOOTSTRAPPERS) => Self::Bootstrapper(None),
-            _ => Self::Nobody,
+        if has_group(groups, GROUP_ADMINS) {
+            return Self::Admin;
         }
+        if has_group(groups, GROUP_CONTROLLERS) {
+            return Self::Controller;
+        }
+        if let Some(node) = name.strip_prefix(NODE_PREFIX)
+            && !node.is_empty()
+            && has_group(groups, GROUP_NODES)
+        {
+            return Self::Node(node.to_string());
+        }
+        if has_group(groups, GROUP_VIEWERS) {
+            return Self::Viewer;
+        }
+        if has_group(groups, GROUP_BOOTSTRAPPERS) {
+            return Self::Bootstrapper(None);
+        }
+        Self::Nobody
     }
 }
 
@@ -273,8 +283,9 @@ fn insert_extra(extra: &mut Map<String, Value>, name: &str, value: &str) {
     extra.insert(format!("authentication.kubernetes.io/{name}"), json!([value]));
 }
 
-/// Whether no CertificateSigningRequest may ask for a group. These have permissions that no binding can
-/// withdraw, a node could renew its certificate indefinitely, and a revocation number would defeat revocation.
+/// Whether CertificateSigningRequests are forbidden to request a group. No binding can withdraw the
+/// permissions of these groups, a node could renew its certificate indefinitely, and a group with a
+/// revocation number would defeat revocation.
 pub fn is_reserved_group(group: &str) -> bool {
     [GROUP_ADMINS, GROUP_BOOTSTRAPPERS, GROUP_CONTROLLERS, GROUP_NODES].contains(&group)
         || pki::issued_after([group].into_iter()).is_some()
@@ -314,7 +325,7 @@ pub fn from_certificate(der: &CertificateDer<'_>, authority: &pki::Authority) ->
     let mut user = User::new(name, groups);
     user.certificate = Some(Certificate {
         holder: user.node().unwrap_or(name).to_string(),
-        is_of_node: user.node().is_some(),
+        is_node: user.node().is_some(),
         issue: Issue {
             at: pki::issued_at(validity),
             after: pki::issued_after(user.groups.iter().map(String::as_str)),

@@ -39,24 +39,24 @@ pub(super) fn impersonated(
     let account = account_of(&name).filter(|(namespace, name)| {
         names::dns_label(namespace).is_empty() && names::dns_subdomain(name).is_empty()
     });
-    let wanted = match account {
+    let attributes = match account {
         Some((namespace, account)) => Attributes {
             namespace,
             ..impersonate("", "serviceaccounts", account)
         },
         None => impersonate("", "users", &name),
     };
-    authorizer.authorize(caller, &wanted)?;
+    authorizer.authorize(caller, &attributes)?;
 
     for group in &groups {
         authorizer.authorize(caller, &impersonate("", "groups", group))?;
     }
     for (key, value) in &extras {
-        let wanted = Attributes {
+        let attributes = Attributes {
             subresource: key,
             ..impersonate(AUTHENTICATION, "userextras", value)
         };
-        authorizer.authorize(caller, &wanted)?;
+        authorizer.authorize(caller, &attributes)?;
     }
     if let Some(uid) = &uid {
         authorizer.authorize(caller, &impersonate(AUTHENTICATION, "uids", uid))?;

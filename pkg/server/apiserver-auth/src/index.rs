@@ -23,7 +23,7 @@ pub(super) type Extract<V> = fn(&Value) -> Vec<(String, V)>;
 /// The values under a key, each with the path of its object. Most keys have one.
 type Values<V> = Vec<(Arc<str>, V)>;
 
-/// What an index keeps of the objects of a collection.
+/// The data that an index derives from the objects of a collection.
 pub(super) trait Table {
     /// Adds an object that is not in the table. It has no managed fields.
     fn insert(&mut self, path: Arc<str>, object: &Value);

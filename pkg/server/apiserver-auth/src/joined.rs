@@ -17,7 +17,7 @@ impl Tokens {
     /// Checks whether a token lets a node join under this name. A revoked node needs a token created for it.
     /// `only` is the node that the token is restricted to.
     pub fn check_admitted(&self, node: &str, only: Option<&str>) -> Result<(), ApiError> {
-        if only == Some(node) || self.revoked_until(CertificateSubject::Node(node)).is_none() {
+        if only == Some(node) || self.revocation_number(CertificateSubject::Node(node)).is_none() {
             return Ok(());
         }
 

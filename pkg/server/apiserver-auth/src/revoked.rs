@@ -26,7 +26,7 @@ use crate::pki::{self, Authority};
 pub struct Revocation {
     #[serde(rename = "certificatesBefore")]
     number: i64,
-    /// Whether everything that was issued later contains the number.
+    /// Whether all credentials that were issued after this revocation contain its number.
     #[serde(default)]
     marked: bool,
 }
@@ -112,7 +112,7 @@ impl Tokens {
     }
 
     /// The number of the latest revocation of a node or user.
-    pub fn revoked_until(&self, subject: CertificateSubject<'_>) -> Option<i64> {
+    pub fn revocation_number(&self, subject: CertificateSubject<'_>) -> Option<i64> {
         self.revocation(subject).map(|revocation| revocation.number)
     }
 

@@ -1,8 +1,8 @@
 //! The key that signs the tokens of ServiceAccounts (JWT, RFC 7519, with ES256), and its public half for
 //! other services.
 //!
-//! The first server of a cluster makes the key. It is a record, so that all servers have it and snapshots
-//! contain it, encrypted with a secret that only the cluster's servers can derive.
+//! The first server of a cluster generates the key. It is stored as a record, so that all servers have it and
+//! snapshots contain it, and is encrypted with a secret that only the cluster's servers can derive.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -21,7 +21,7 @@ use crate::pki::Authority;
 /// Name of the record. Token ids contain no colon.
 const RECORD: &str = "service-accounts:key";
 const ALGORITHM: &str = "ES256";
-/// What precedes the point of a P-256 key in its `SubjectPublicKeyInfo` (RFC 5480).
+/// The bytes that precede the point of a P-256 key in its `SubjectPublicKeyInfo` (RFC 5480).
 const KEY_INFO: [u8; 26] = [
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86,
     0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
@@ -36,8 +36,8 @@ pub struct SigningKey {
 }
 
 impl SigningKey {
-    /// Loads the cluster's key, or makes it. One that this cluster's servers cannot decrypt, because it comes
-    /// from the snapshot of another cluster, is replaced.
+    /// Loads the cluster's key, or generates it. A stored key that cannot be decrypted, because it comes from
+    /// the snapshot of another cluster, is replaced.
     pub async fn open(records: &Records, authority: &Authority) -> Result<Self, CommitError> {
         let secret = authority.derived_secret(RECORD);
         loop {
@@ -51,10 +51,10 @@ impl SigningKey {
             }
 
             let revision = record.map(|(_, revision)| revision);
-            let (pkcs8, sealed) = make(&secret)?;
+            let (pkcs8, sealed) = generate(&secret)?;
             let record = json!({"key": STANDARD.encode(sealed)});
             match records.put(RECORD, &record, revision).await {
-                // Another server was faster.
+                // Another server stored its key first.
                 Err(CommitError::Conflict { .. }) => {
                     records
                         .store
@@ -64,7 +64,7 @@ impl SigningKey {
                 }
                 done => {
                     done?;
-                    return Self::parse(&pkcs8).ok_or_else(no_random);
+                    return Self::parse(&pkcs8).ok_or_else(rng_error);
                 }
             }
         }
@@ -83,21 +83,21 @@ impl SigningKey {
 
     /// A token with these claims. Fails only if the random number generator fails.
     pub fn sign(&self, claims: &Value) -> Option<String> {
-        let head = json!({"alg": ALGORITHM, "kid": self.id});
-        let head = URL_SAFE_NO_PAD.encode(head.to_string());
+        let header = json!({"alg": ALGORITHM, "kid": self.id});
+        let header = URL_SAFE_NO_PAD.encode(header.to_string());
         let claims = URL_SAFE_NO_PAD.encode(claims.to_string());
 
-        let signed = format!("{head}.{claims}");
+        let signed = format!("{header}.{claims}");
         let signature = self.pair.sign(&self.random, signed.as_bytes()).ok()?;
         Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// The claims of a token, if this key has signed it. The caller checks what they say.
+    /// The claims of a token, if this key has signed it. The caller validates the claims.
     pub fn verify(&self, token: &str) -> Option<Value> {
         let (signed, signature) = token.rsplit_once('.')?;
-        let (head, claims) = signed.split_once('.')?;
-        let head: Value = serde_json::from_slice(&decode(head)?).ok()?;
-        if head["alg"] != ALGORITHM {
+        let (header, claims) = signed.split_once('.')?;
+        let header: Value = serde_json::from_slice(&decode(header)?).ok()?;
+        if header["alg"] != ALGORITHM {
             return None;
         }
 
@@ -108,7 +108,7 @@ impl SigningKey {
 
     /// The public key as a JSON Web Key Set (RFC 7517).
     pub fn public(&self) -> Value {
-        // The point is 4, x and y.
+        // An uncompressed point is the byte 4, followed by x and y (SEC 1, section 2.3.3).
         let point = self.pair.public_key().as_ref();
         let (x, y) = point[1..].split_at(point.len() / 2);
         json!({"keys": [{
@@ -122,19 +122,19 @@ fn decode(part: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(part).ok()
 }
 
-fn no_random() -> CommitError {
+fn rng_error() -> CommitError {
     CommitError::Unavailable("the random number generator failed".into())
 }
 
 /// A new key, plain and encrypted.
-fn make(secret: &[u8; 32]) -> Result<(Vec<u8>, Vec<u8>), CommitError> {
+fn generate(secret: &[u8; 32]) -> Result<(Vec<u8>, Vec<u8>), CommitError> {
     let random = SystemRandom::new();
     let pkcs8 =
-        EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).map_err(|_| no_random())?;
+        EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).map_err(|_| rng_error())?;
     let plain = pkcs8.as_ref().to_vec();
     let sealed = Cipher::new(secret)
         .seal(RECORD.as_bytes(), &plain)
-        .map_err(|_| no_random())?;
+        .map_err(|_| rng_error())?;
     Ok((plain, sealed))
 }
 
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     fn key() -> SigningKey {
-        SigningKey::parse(&make(&[1; 32]).unwrap().0).unwrap()
+        SigningKey::parse(&generate(&[1; 32]).unwrap().0).unwrap()
     }
 
     #[test]
@@ -156,10 +156,10 @@ mod tests {
         let token = key.sign(&json!({"sub": "a"})).unwrap();
         assert_eq!(key.verify(&token), Some(json!({"sub": "a"})));
         assert_eq!(other.verify(&token), None);
-        let (head, rest) = token.split_once('.').unwrap();
+        let (header, rest) = token.split_once('.').unwrap();
         let (_, signature) = rest.split_once('.').unwrap();
         let changed = URL_SAFE_NO_PAD.encode(r#"{"sub":"b"}"#);
-        assert_eq!(key.verify(&format!("{head}.{changed}.{signature}")), None);
+        assert_eq!(key.verify(&format!("{header}.{changed}.{signature}")), None);
         let unsigned = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
         assert_eq!(key.verify(&format!("{unsigned}.{changed}.")), None);
         for garbage in ["", ".", "..", "a.b.c", "a.b"] {
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn the_stored_key_opens_only_with_its_secret() {
-        let (plain, sealed) = make(&[1; 32]).unwrap();
+        let (plain, sealed) = generate(&[1; 32]).unwrap();
         assert_eq!(unseal(&[1; 32], &sealed), Some(plain));
         assert_eq!(unseal(&[2; 32], &sealed), None);
         assert_eq!(unseal(&[1; 32], b"short"), None);

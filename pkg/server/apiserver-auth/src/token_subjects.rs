@@ -14,13 +14,13 @@ use svcnet_sync::Mutex;
 
 use super::node::MARKERS;
 
-/// Shorter objects are read for each check, in bytes.
+/// Objects of at most this many bytes are parsed for each check instead of being cached.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 const CACHED_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub struct TokenSubjects {
-    /// With the revision that was read.
+    /// The summaries of large objects, each with the revision that it was read from.
     large: Mutex<HashMap<Key, (u64, Arc<Value>)>>,
 }
 
@@ -48,7 +48,7 @@ struct Spec {
 }
 
 impl TokenSubjects {
-    /// The object without its other fields, or `None` if it is damaged.
+    /// The object reduced to the fields that a token check reads, or `None` if it cannot be decoded.
     pub fn read(&self, key: Key, entry: &Entry) -> Option<Arc<Value>> {
         if entry.value.len() <= SMALL_BYTES_MAX {
             return summarize(&entry.value);

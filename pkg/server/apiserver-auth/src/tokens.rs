@@ -20,8 +20,8 @@ use svcnet_sync::RwLock;
 use tokio::time::sleep;
 
 use super::identity::{
-    CertificateSubject, GROUP_ADMINS, GROUP_NODES, GROUP_VIEWERS, NODE_PREFIX, SERVER_TOKEN_HOLDER,
-    TokenHeld, User,
+    CertificateSubject, GROUP_ADMINS, GROUP_NODES, GROUP_VIEWERS, HeldToken, NODE_PREFIX,
+    SERVER_TOKEN_HOLDER, User,
 };
 use crate::pki::{self, Authority, ClusterKeys, hex};
 
@@ -77,7 +77,7 @@ pub struct NewToken {
 #[derive(Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TokenCheck {
-    Good(Box<User>),
+    Valid(Box<User>),
     /// The token has expired. Holds its id and expiry time.
     Expired(String, Timestamp),
     /// Never valid, or revoked.
@@ -126,19 +126,19 @@ impl Tokens {
 
     /// Whether this is the server's token. Servers that share a datastore compare with the record there.
     fn is_server(&self, text: &str) -> bool {
-        let good = match &self.cluster {
+        let expected = match &self.cluster {
             None => Some(hash(self.server().text())),
             Some(_) => {
                 let record = self.records.get::<Value>(SERVER_ID);
                 record.and_then(|(record, _)| record["hash"].as_str().map(str::to_string))
             }
         };
-        good.is_some_and(|good| constant_time_eq(&good, &hash(text)))
+        expected.is_some_and(|expected| constant_time_eq(&expected, &hash(text)))
     }
 
-    pub fn holder(&self, text: &str) -> TokenCheck {
+    pub fn check(&self, text: &str) -> TokenCheck {
         if self.is_server(text) {
-            return TokenCheck::Good(Box::new(User::bootstrapper(SERVER_TOKEN_HOLDER, None)));
+            return TokenCheck::Valid(Box::new(User::bootstrapper(SERVER_TOKEN_HOLDER, None)));
         }
 
         // Clients may send the CA's hash with the token.
@@ -155,12 +155,12 @@ impl Tokens {
 
         match token.expires {
             Some(end) if end <= Timestamp::now() => TokenCheck::Expired(token.id, end),
-            _ => TokenCheck::Good(Box::new(token.holder())),
+            _ => TokenCheck::Valid(Box::new(token.holder())),
         }
     }
 
     /// Creates a token. Only this response contains its secret.
-    pub async fn create(&self, wanted: NewToken, authority: &Authority) -> Result<Value, ApiError> {
+    pub async fn create(&self, request: NewToken, authority: &Authority) -> Result<Value, ApiError> {
         if self.records.all().len() >= TOKENS_MAX {
             return Err(ApiError::new(
                 Reason::Forbidden,
@@ -170,7 +170,7 @@ impl Tokens {
 
         let id = random::<5>();
         let secret = random::<20>();
-        let token = wanted.check(id, hash(&secret))?;
+        let token = request.check(id, hash(&secret))?;
         self.records
             .put(&token.id, &json!(token), None)
             .await
@@ -219,7 +219,7 @@ impl Tokens {
 
     async fn replace_server(&self, authority: &Authority) -> Result<(), ApiError> {
         let before = self.server();
-        let after = before.another(authority);
+        let after = before.regenerate(authority);
         after.prepare().map_err(ApiError::internal)?;
 
         if let Some(cluster) = &self.cluster {
@@ -239,24 +239,24 @@ impl Tokens {
         Ok(())
     }
 
-    /// Whether the credential that the user authenticated with is still valid. A request that issues another
-    /// one checks this after it has read its body: its client could delay the body until after a revocation.
+    /// Whether the credential that the user authenticated with is still valid. A request that issues a new
+    /// credential checks this after reading its body, which a client could delay until after a revocation.
     pub fn is_current(&self, user: &User) -> bool {
         let recorded = user.token.as_ref().filter(|held| held.claims.is_none());
         !self.is_revoked(user) && recorded.is_none_or(|held| self.records.get::<Token>(&held.id).is_some())
     }
 
     /// Returns once the token has expired or is revoked.
-    pub async fn invalidated(&self, held: &TokenHeld) {
+    pub async fn invalidated(&self, held: &HeldToken) {
         let Some(mut changes) = self.changes() else { return };
         while held.claims.is_some() || self.records.get::<Token>(&held.id).is_some() {
-            let left = held.expires.map_or(WAIT_MAX, until);
-            if left.is_zero() {
+            let remaining = held.expires.map_or(WAIT_MAX, time_until);
+            if remaining.is_zero() {
                 return;
             }
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
-                () = sleep(left.min(WAIT_MAX)) => {}
+                () = sleep(remaining.min(WAIT_MAX)) => {}
             }
         }
     }
@@ -297,7 +297,7 @@ impl Tokens {
 
 impl Token {
     fn holder(&self) -> User {
-        let held = TokenHeld {
+        let held = HeldToken {
             id: self.id.clone(),
             expires: self.expires,
             claims: None,
@@ -370,8 +370,8 @@ impl NewToken {
             _ if self.user.is_empty() => format!("svcnet:token:{id}"),
             _ => self.user.clone(),
         };
-        let named = !self.user.is_empty() && user != self.user;
-        if named || self.user.starts_with("system:") || self.user.chars().any(char::is_control) {
+        let is_name_ignored = !self.user.is_empty() && user != self.user;
+        if is_name_ignored || self.user.starts_with("system:") || self.user.chars().any(char::is_control) {
             return Err(ApiError::bad_request(format!(
                 "user: Invalid value: {:?}: only allowed for the roles admin and viewer, and must not \
                  begin with \"system:\"",
@@ -400,9 +400,9 @@ impl NewToken {
     }
 }
 
-fn until(end: Timestamp) -> Duration {
-    let left = end.duration_since(Timestamp::now());
-    Duration::try_from(left).unwrap_or_default()
+fn time_until(end: Timestamp) -> Duration {
+    let remaining = end.duration_since(Timestamp::now());
+    Duration::try_from(remaining).unwrap_or_default()
 }
 
 fn random<const BYTES: usize>() -> String {
@@ -427,7 +427,7 @@ fn constant_time_eq(a: &str, b: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn wanted(role: &str, node: &str, user: &str) -> Result<Token, String> {
+    fn request(role: &str, node: &str, user: &str) -> Result<Token, String> {
         let new = NewToken {
             role: role.to_string(),
             node: node.to_string(),
@@ -439,7 +439,7 @@ mod tests {
 
     #[test]
     fn the_role_determines_the_holder() {
-        let holder = |role, node, user| wanted(role, node, user).unwrap().holder();
+        let holder = |role, node, user| request(role, node, user).unwrap().holder();
         assert_eq!(holder("admin", "", "").role, super::super::Role::Admin);
         assert_eq!(holder("viewer", "", "alice").name, "alice");
         assert_eq!(
@@ -462,7 +462,7 @@ mod tests {
             ("viewer", "", "system:node:n1", "user: Invalid value"),
             ("join", "", "alice", "user: Invalid value"),
         ] {
-            let refused = wanted(role, node, user).unwrap_err();
+            let refused = request(role, node, user).unwrap_err();
             assert!(refused.starts_with(why), "{refused}");
         }
     }

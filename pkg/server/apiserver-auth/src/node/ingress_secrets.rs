@@ -48,7 +48,7 @@ pub(crate) fn is_needed_to_serve(
     })
 }
 
-/// False if a stored Ingress certainly does not refer to the Secret. It is not parsed.
+/// A fast prefilter that searches the JSON text: false if the Ingress certainly does not refer to the Secret.
 pub(super) fn may_refer_to(ingress: &[u8], secret: &str) -> bool {
     // JSON may escape other characters.
     let is_literal = secret
@@ -64,7 +64,8 @@ pub(crate) fn is_certificate(
     sets: impl Iterator<Item = Value>,
     classes: impl Iterator<Item = Value>,
     grants: impl Iterator<Item = Value>,
-    (namespace, name): (&str, &str),
+    namespace: &str,
+    name: &str,
 ) -> bool {
     let served: BTreeSet<String> = classes
         .filter(|class| controller_name(class) == gateway::CONTROLLER)
@@ -141,9 +142,16 @@ mod tests {
             })
         };
         let class = json!({"metadata": {"name": "svcnet"}, "spec": {"controllerName": "svcnet.io/gateway"}});
-        let needed = |gateway: &Value, grants: &[Value], secret| {
+        let needed = |gateway: &Value, grants: &[Value], (namespace, name)| {
             let (gateways, classes) = ([gateway.clone()].into_iter(), [class.clone()].into_iter());
-            is_certificate(gateways, [].into_iter(), classes, grants.iter().cloned(), secret)
+            is_certificate(
+                gateways,
+                [].into_iter(),
+                classes,
+                grants.iter().cloned(),
+                namespace,
+                name,
+            )
         };
         let own = gateway("svcnet", json!({"name": "s"}));
         assert!(
@@ -160,7 +168,7 @@ mod tests {
 
     #[test]
     fn certificates_for_backends_and_of_allowed_listener_sets_are_needed() {
-        let needed = |from: &str, secret| {
+        let needed = |from: &str, (namespace, name)| {
             let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": "svcnet.io/gateway"}});
             let gateway = json!({"metadata": {"namespace": "d", "name": "g"}, "spec": {
                 "gatewayClassName": "c", "allowedListeners": {"namespaces": {"from": from}},
@@ -174,7 +182,8 @@ mod tests {
                 [set].into_iter(),
                 [class].into_iter(),
                 [].into_iter(),
-                secret,
+                namespace,
+                name,
             )
         };
         assert!(needed("None", ("d", "client")) && needed("All", ("e", "s")));

@@ -1,5 +1,5 @@
-//! What a node may do: Kubernetes' Node authorizer (plugin/pkg/auth/authorizer/node) and its admission plugin
-//! NodeRestriction.
+//! The permissions of nodes: Kubernetes' Node authorizer (plugin/pkg/auth/authorizer/node) and its admission
+//! plugin NodeRestriction.
 //!
 //! A node's credential serves both its kubelet and its agent, so a node has the permissions of a kubelet and,
 //! in addition, those that kube-proxy, a CNI plugin, DNS, an announcer and an ingress controller would have:
@@ -41,33 +41,45 @@ const STORAGE: &str = "storage.k8s.io";
 static RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(|| {
     let mut rules = vec![
         // Permissions of a kubelet.
-        PolicyRule::new("create", "", "nodes pods pods/eviction"),
-        PolicyRule::new("patch update", "", "nodes nodes/status pods/status"),
-        PolicyRule::new("delete", "", "pods"),
-        PolicyRule::new("create patch update", "", "events"),
-        PolicyRule::new("create patch update", "events.k8s.io", "events"),
-        PolicyRule::new("get", "", "endpoints"),
-        PolicyRule::new(READ, STORAGE, "csidrivers"),
-        PolicyRule::new(READ, "node.k8s.io", "runtimeclasses"),
+        PolicyRule::new(&["create"], "", &["nodes", "pods", "pods/eviction"]),
+        PolicyRule::new(
+            &["patch", "update"],
+            "",
+            &["nodes", "nodes/status", "pods/status"],
+        ),
+        PolicyRule::new(&["delete"], "", &["pods"]),
+        PolicyRule::new(&["create", "patch", "update"], "", &["events"]),
+        PolicyRule::new(&["create", "patch", "update"], "events.k8s.io", &["events"]),
+        PolicyRule::new(&["get"], "", &["endpoints"]),
+        PolicyRule::new(READ, STORAGE, &["csidrivers"]),
+        PolicyRule::new(READ, "node.k8s.io", &["runtimeclasses"]),
         // Permissions of the agent's roles. The CNI daemon adds a runtime's labels to the Pods that it has
         // registered.
-        PolicyRule::new(READ, "", "namespaces nodes pods services"),
-        PolicyRule::new(READ, "discovery.k8s.io", "endpointslices"),
+        PolicyRule::new(READ, "", &["namespaces", "nodes", "pods", "services"]),
+        PolicyRule::new(READ, "discovery.k8s.io", &["endpointslices"]),
         PolicyRule::new(
             READ,
             "networking.k8s.io",
-            "ingressclasses ingresses networkpolicies servicecidrs",
+            &["ingressclasses", "ingresses", "networkpolicies", "servicecidrs"],
         ),
-        PolicyRule::new("patch", "", "pods"),
+        PolicyRule::new(&["patch"], "", &["pods"]),
         PolicyRule::new(
-            "create delete patch update",
+            &["create", "delete", "patch", "update"],
             metallb::GROUP,
-            "servicel2statuses servicel2statuses/status",
+            &["servicel2statuses", "servicel2statuses/status"],
         ),
         // `svcnet status` and `svcnet why` on the node explain why a Service has no endpoints.
-        PolicyRule::new("list", "", "events persistentvolumeclaims replicationcontrollers"),
-        PolicyRule::new("list", "apps", "daemonsets deployments replicasets statefulsets"),
-        PolicyRule::new("list", "batch", "jobs"),
+        PolicyRule::new(
+            &["list"],
+            "",
+            &["events", "persistentvolumeclaims", "replicationcontrollers"],
+        ),
+        PolicyRule::new(
+            &["list"],
+            "apps",
+            &["daemonsets", "deployments", "replicasets", "statefulsets"],
+        ),
+        PolicyRule::new(&["list"], "batch", &["jobs"]),
     ];
     rules.extend(rbac::for_kinds(READ, |kind| {
         [GROUP_GATEWAY, metallb::GROUP].contains(&kind.group)
@@ -97,16 +109,22 @@ pub(super) struct NodeAuthorizer {
     store: Store,
     ingress: IngressSecrets,
     pods: Synced<UsedObjects>,
-    /// The namespace and name of the claim of each PersistentVolume, by [`references::key`] of the Secrets
-    /// that a mount needs.
-    volumes: Index<(String, String)>,
+    /// The claim of each PersistentVolume, by the [`references::key`] of each Secret that a mount needs.
+    volumes: Index<ObjectKey>,
 }
 
 /// The permissions of a node that can be written as rules.
 pub(super) fn rules(node: &str) -> Vec<PolicyRule> {
     let mut rules = RULES.clone();
     for (group, resource) in [(LEASES, "leases"), (STORAGE, "csinodes")] {
-        rules.push(PolicyRule::new("create delete get patch update", group, resource).named(node));
+        rules.push(
+            PolicyRule::new(
+                &["create", "delete", "get", "patch", "update"],
+                group,
+                &[resource],
+            )
+            .named(node),
+        );
     }
     rules
 }
@@ -131,8 +149,8 @@ impl NodeAuthorizer {
 
     /// Whether the node has the permission. The error is the reason for the denial, if there is a specific
     /// one.
-    pub(super) fn decide(&self, node: &str, wanted: &Attributes<'_>) -> Result<(), String> {
-        if RULES.iter().any(|rule| rule.allows(wanted)) {
+    pub(super) fn decide(&self, node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
+        if RULES.iter().any(|rule| rule.allows(attributes)) {
             return Ok(());
         }
 
@@ -142,10 +160,10 @@ impl NodeAuthorizer {
             namespace,
             name,
             ..
-        } = *wanted;
-        let is_related = match (wanted.group, resource, wanted.subresource) {
-            ("", "secrets", "") if wanted.is_read() => self.needs_secret(node, namespace, name),
-            ("", "configmaps", "") if wanted.is_read() => {
+        } = *attributes;
+        let is_related = match (attributes.group, resource, attributes.subresource) {
+            ("", "secrets", "") if attributes.is_read() => self.needs_secret(node, namespace, name),
+            ("", "configmaps", "") if attributes.is_read() => {
                 self.is_used(node, resource, namespace, name) || self.configures_agents(namespace, name)
             }
             ("", "persistentvolumeclaims", "") if verb == "get" => {
@@ -160,8 +178,8 @@ impl NodeAuthorizer {
             ("", "serviceaccounts", TOKEN) if verb == "create" => {
                 self.is_used(node, resource, namespace, name)
             }
-            (LEASES, "leases", "") => return decide_lease(node, wanted),
-            (STORAGE, "csinodes", "") => return decide_own(node, wanted, restriction::OWN_CSI_NODE),
+            (LEASES, "leases", "") => return decide_lease(node, attributes),
+            (STORAGE, "csinodes", "") => return decide_own(node, attributes, restriction::OWN_CSI_NODE),
             _ => return Err(String::new()),
         };
 
@@ -196,8 +214,8 @@ impl NodeAuthorizer {
     /// Whether a pod of the node mounts a PersistentVolume that refers to the Secret.
     fn is_volume_secret(&self, node: &str, namespace: &str, name: &str) -> bool {
         let key = references::key("secrets", namespace, name);
-        self.volumes.any(&key, |(namespace, claim)| {
-            self.is_used(node, "persistentvolumeclaims", namespace, claim)
+        self.volumes.any(&key, |claim| {
+            self.is_used(node, "persistentvolumeclaims", &claim.namespace, &claim.name)
         })
     }
 
@@ -208,9 +226,10 @@ impl NodeAuthorizer {
 
     /// The cause for a denied read of a Secret. Without it, the node's ingress assumes that `--ingress-nodes`
     /// excludes it.
-    pub(super) fn denial_cause(&self, node: &str, wanted: &Attributes<'_>) -> Option<Value> {
-        let reads_secret = wanted.group.is_empty() && wanted.resource == "secrets" && wanted.is_read();
-        if !reads_secret || wanted.name.is_empty() || !self.ingress.may_read(node) {
+    pub(super) fn denial_cause(&self, node: &str, attributes: &Attributes<'_>) -> Option<Value> {
+        let reads_secret =
+            attributes.group.is_empty() && attributes.resource == "secrets" && attributes.is_read();
+        if !reads_secret || attributes.name.is_empty() || !self.ingress.may_read(node) {
             return None;
         }
 
@@ -239,7 +258,8 @@ impl NodeAuthorizer {
             self.gateway_objects("listenersets", None),
             self.gateway_objects("gatewayclasses", None),
             self.gateway_objects("referencegrants", Some(namespace)),
-            (namespace, name),
+            namespace,
+            name,
         )
     }
 
@@ -307,22 +327,22 @@ impl NodeAuthorizer {
 }
 
 /// `svcnet status` on a node reads the Leases of all nodes.
-fn decide_lease(node: &str, wanted: &Attributes<'_>) -> Result<(), String> {
-    if wanted.namespace != NAMESPACE_NODE_LEASE {
+fn decide_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
+    if attributes.namespace != NAMESPACE_NODE_LEASE {
         return Err(restriction::OWN_LEASE_NAMESPACE.to_string());
     }
-    if wanted.is_read() {
+    if attributes.is_read() {
         return Ok(());
     }
-    decide_own(node, wanted, restriction::OWN_LEASE)
+    decide_own(node, attributes, restriction::OWN_LEASE)
 }
 
 /// Allows requests for the one object with the node's name. The name of a new object is checked with its
 /// body.
-fn decide_own(node: &str, wanted: &Attributes<'_>, reason: &str) -> Result<(), String> {
-    match wanted.verb {
+fn decide_own(node: &str, attributes: &Attributes<'_>, reason: &str) -> Result<(), String> {
+    match attributes.verb {
         "create" => Ok(()),
-        "delete" | "get" | "patch" | "update" if wanted.name == node => Ok(()),
+        "delete" | "get" | "patch" | "update" if attributes.name == node => Ok(()),
         _ => Err(reason.to_string()),
     }
 }

@@ -29,7 +29,7 @@ const KUBELET_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io
 const RESTRICTED_DOMAIN: &str = "node-restriction.kubernetes.io";
 
 /// The reason for denying this write of the node's own Node, if any. `old` is the stored object.
-pub(super) fn refusal(node: &str, old: Option<&Value>, new: Option<&Value>) -> Option<String> {
+pub(super) fn denial_reason(node: &str, old: Option<&Value>, new: Option<&Value>) -> Option<String> {
     let new = new?;
     if sets_pod_network(old, new) {
         return Some(format!(
@@ -60,15 +60,17 @@ pub(super) fn refusal(node: &str, old: Option<&Value>, new: Option<&Value>) -> O
     }
 
     let labels = forbidden_labels(old, new).join(", ");
-    let what = match old {
-        _ if labels.is_empty() => return None,
+    if labels.is_empty() {
+        return None;
+    }
+    let problem = match old {
         Some(_) => "is not allowed to modify labels".to_string(),
         None => format!("node \"{node}\" is not allowed to set the following labels"),
     };
-    Some(format!("{what}: {labels}"))
+    Some(format!("{problem}: {labels}"))
 }
 
-/// Whether a write changes the pod network. A write that omits it does not.
+/// Whether a write changes the node's pod CIDRs. Omitting them is not a change.
 fn sets_pod_network(old: Option<&Value>, new: &Value) -> bool {
     ["podCIDR", "podCIDRs"].into_iter().any(|field| {
         let desired = non_empty_field(new, field);
@@ -149,28 +151,28 @@ mod tests {
             "node.kubernetes.io/exclude-from-external-load-balancers": "",
         });
         let labelled = node(labels, json!([]));
-        assert_eq!(refusal("n1", None, Some(&labelled)), None);
-        assert_eq!(refusal("n1", Some(&plain), Some(&labelled)), None);
-        assert_eq!(refusal("n1", Some(&labelled), None), None);
+        assert_eq!(denial_reason("n1", None, Some(&labelled)), None);
+        assert_eq!(denial_reason("n1", Some(&plain), Some(&labelled)), None);
+        assert_eq!(denial_reason("n1", Some(&labelled), None), None);
         let roles = node(
             json!({"node-role.kubernetes.io/control-plane": "", "node-restriction.kubernetes.io/tenant": "a"}),
             json!([]),
         );
         let names = "node-restriction.kubernetes.io/tenant, node-role.kubernetes.io/control-plane";
         assert_eq!(
-            refusal("n1", Some(&plain), Some(&roles)).unwrap(),
+            denial_reason("n1", Some(&plain), Some(&roles)).unwrap(),
             format!("is not allowed to modify labels: {names}")
         );
         assert_eq!(
-            refusal("n1", Some(&roles), Some(&plain)).unwrap(),
+            denial_reason("n1", Some(&roles), Some(&plain)).unwrap(),
             format!("is not allowed to modify labels: {names}")
         );
         assert_eq!(
-            refusal("n1", None, Some(&roles)).unwrap(),
+            denial_reason("n1", None, Some(&roles)).unwrap(),
             format!("node \"n1\" is not allowed to set the following labels: {names}")
         );
         // An administrator's labels stay.
-        assert_eq!(refusal("n1", Some(&roles), Some(&roles)), None);
+        assert_eq!(denial_reason("n1", Some(&roles), Some(&roles)), None);
     }
 
     #[test]
@@ -184,17 +186,17 @@ mod tests {
             json!({"podCIDR": "198.51.100.0/24", "podCIDRs": ["10.244.1.0/24"]}),
         ] {
             for old in [None, Some(with(json!({}))), Some(given.clone())] {
-                let why = refusal("n1", old.as_ref(), Some(&with(spec.clone()))).unwrap();
+                let why = denial_reason("n1", old.as_ref(), Some(&with(spec.clone()))).unwrap();
                 assert!(why.contains("not allowed to set spec.podCIDR"), "{why}");
             }
         }
         assert_eq!(
-            refusal("n1", None, Some(&with(json!({"podCIDR": "", "podCIDRs": []})))),
+            denial_reason("n1", None, Some(&with(json!({"podCIDR": "", "podCIDRs": []})))),
             None
         );
-        assert_eq!(refusal("n1", Some(&given), Some(&given)), None);
+        assert_eq!(denial_reason("n1", Some(&given), Some(&given)), None);
         assert_eq!(
-            refusal("n1", Some(&given), Some(&with(json!({"unschedulable": true})))),
+            denial_reason("n1", Some(&given), Some(&with(json!({"unschedulable": true})))),
             None
         );
 
@@ -202,7 +204,7 @@ mod tests {
         let mut owned = given.clone();
         owned["metadata"]["ownerReferences"] = json!([{"kind": "Node", "name": "gone"}]);
         assert!(
-            refusal("n1", Some(&given), Some(&owned))
+            denial_reason("n1", Some(&given), Some(&owned))
                 .unwrap()
                 .contains("ownerReferences")
         );
@@ -211,10 +213,10 @@ mod tests {
     #[test]
     fn a_node_registers_with_taints_and_keeps_them() {
         let tainted = node(json!({}), json!([{"key": "dedicated", "effect": "NoSchedule"}]));
-        assert_eq!(refusal("n1", None, Some(&tainted)), None);
-        assert_eq!(refusal("n1", Some(&tainted), Some(&tainted)), None);
+        assert_eq!(denial_reason("n1", None, Some(&tainted)), None);
+        assert_eq!(denial_reason("n1", Some(&tainted), Some(&tainted)), None);
         assert_eq!(
-            refusal("n1", Some(&tainted), Some(&node(json!({}), json!([])))).unwrap(),
+            denial_reason("n1", Some(&tainted), Some(&node(json!({}), json!([])))).unwrap(),
             "node \"n1\" is not allowed to modify taints"
         );
     }

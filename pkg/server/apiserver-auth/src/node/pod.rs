@@ -1,8 +1,8 @@
 //! NodeRestriction for Pods.
 //!
-//! Besides the mirror pods of its kubelet, a node registers Pods for what runs there without a kubelet: the
-//! containers of podman, the processes of `svcnet pod run`, and the ingress. Like mirror pods, these refer to
-//! no other object and have no identity.
+//! Besides the mirror pods of its kubelet, a node registers Pods for workloads that run without a kubelet:
+//! podman containers, the processes of `svcnet pod run`, and the ingress. Like mirror pods, these refer to no
+//! other object and have no ServiceAccount identity.
 
 use anyhow::bail;
 use serde_json::Value;
@@ -41,9 +41,9 @@ fn annotations(pod: &Value) -> &Value {
 /// Whether an agent registered the pod. Agents of the first release set no annotation.
 fn is_registered(pod: &Value) -> bool {
     let containers = pod["spec"].list("containers");
-    let is_of_first_release = pod["metadata"]["labels"][LABEL_CREATED_BY] == "cni"
+    let is_from_first_release = pod["metadata"]["labels"][LABEL_CREATED_BY] == "cni"
         || matches!(containers, [only] if only["name"] == "main" && only.text("image").starts_with("process/"));
-    annotations(pod).has(ANNOTATION_NOT_FOR_KUBELETS) || is_of_first_release
+    annotations(pod).has(ANNOTATION_NOT_FOR_KUBELETS) || is_from_first_release
 }
 
 /// Checks a pod that a node creates. `node_uid` is the UID of the stored Node.
@@ -171,7 +171,8 @@ fn check_markers(node: &str, old: &Value, new: &Value) -> anyhow::Result<()> {
         let had = annotations(old).has(marker);
         let has = annotations(new).has(marker);
         // Agents add their annotation to the pods of the first release.
-        if had != has && !(has && marker == ANNOTATION_NOT_FOR_KUBELETS && is_registered(old)) {
+        let is_migration = has && marker == ANNOTATION_NOT_FOR_KUBELETS && is_registered(old);
+        if had != has && !is_migration {
             bail!("node \"{node}\" cannot add or remove the annotation {marker}");
         }
     }

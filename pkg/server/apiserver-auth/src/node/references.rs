@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use svcnet_api::Fields as _;
+use svcnet_api::types::ObjectKey;
 
 use super::pod::has_identity;
 
@@ -37,7 +38,8 @@ pub(super) fn of_pod(pod: &Value) -> Vec<String> {
     push_keys(&mut keys, "secrets", namespace, &secrets(spec));
     push_keys(&mut keys, "configmaps", namespace, &config_maps(spec));
 
-    // Earlier releases let a node refer to these in a pod that it created, but not to the Secrets above.
+    // Earlier releases let a node create a pod that refers to the following objects (though not to the
+    // Secrets above), so these references count only for a pod that the node did not create.
     if has_identity(pod) {
         push_keys(&mut keys, "secrets", namespace, &volume_secrets(spec));
         push_keys(
@@ -64,7 +66,8 @@ fn push_keys(keys: &mut Vec<String>, resource: &str, namespace: &str, names: &[&
     }
 }
 
-pub(super) fn index_volume(volume: &Value) -> Vec<(String, (String, String))> {
+/// The keys of the Secrets that mounting a PersistentVolume needs, each with the volume's claim.
+pub(super) fn index_volume(volume: &Value) -> Vec<(String, ObjectKey)> {
     let spec = &volume["spec"];
     let claim_namespace = spec["claimRef"].text("namespace");
     let claim_name = spec["claimRef"].text("name");
@@ -83,7 +86,7 @@ pub(super) fn index_volume(volume: &Value) -> Vec<(String, (String, String))> {
             } else {
                 namespace
             };
-            let claim = (claim_namespace.to_string(), claim_name.to_string());
+            let claim = ObjectKey::new(claim_namespace, claim_name);
             (key("secrets", namespace, name), claim)
         })
         .collect()
@@ -138,15 +141,18 @@ pub(super) fn config_maps(spec: &Value) -> Vec<&str> {
     names
 }
 
-fn in_environment<'a>(spec: &'a Value, of_variable: &str, of_all: &str) -> Vec<&'a str> {
+fn in_environment<'a>(spec: &'a Value, key_ref_field: &str, source_ref_field: &str) -> Vec<&'a str> {
     let mut names = Vec::new();
     let lists = ["containers", "initContainers", "ephemeralContainers"];
     for container in lists.iter().flat_map(|list| spec.list(list)) {
         let variables = container
             .list("env")
             .iter()
-            .map(|variable| &variable["valueFrom"][of_variable]);
-        let sources = container.list("envFrom").iter().map(|source| &source[of_all]);
+            .map(|variable| &variable["valueFrom"][key_ref_field]);
+        let sources = container
+            .list("envFrom")
+            .iter()
+            .map(|source| &source[source_ref_field]);
         names.extend(
             variables
                 .chain(sources)

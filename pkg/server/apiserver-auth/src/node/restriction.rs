@@ -29,28 +29,28 @@ const EXPANSION_FIELDS: [&str; 4] = [
 pub(crate) fn restrict(
     nodes: &NodeAuthorizer,
     node: &str,
-    wanted: &Attributes<'_>,
+    attributes: &Attributes<'_>,
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> anyhow::Result<()> {
-    let Attributes { verb, name, .. } = *wanted;
+    let Attributes { verb, name, .. } = *attributes;
     let mut objects = old.into_iter().chain(new);
 
-    match (wanted.group, wanted.resource) {
-        ("", "pods") => restrict_pod(nodes, node, wanted.subresource, old, new),
-        ("", "persistentvolumeclaims") => restrict_claim(node, wanted.subresource, old, new),
+    match (attributes.group, attributes.resource) {
+        ("", "pods") => restrict_pod(nodes, node, attributes.subresource, old, new),
+        ("", "persistentvolumeclaims") => restrict_claim(node, attributes.subresource, old, new),
         ("", "persistentvolumes")
             if verb == "delete" && !objects.all(|volume| is_released_on(volume, node)) =>
         {
             bail!("node \"{node}\" can only delete the released volumes of its own directories")
         }
-        ("", "nodes") if name == node => match node_object::refusal(node, old, new) {
+        ("", "nodes") if name == node => match node_object::denial_reason(node, old, new) {
             Some(why) => bail!(why),
             None => Ok(()),
         },
         ("", "nodes") => bail!("node \"{node}\" is not allowed to modify node \"{name}\""),
         (STORAGE, "csinodes") if name != node => bail!(OWN_CSI_NODE),
-        (LEASES, "leases") if wanted.namespace != NAMESPACE_NODE_LEASE => bail!(OWN_LEASE_NAMESPACE),
+        (LEASES, "leases") if attributes.namespace != NAMESPACE_NODE_LEASE => bail!(OWN_LEASE_NAMESPACE),
         (LEASES, "leases") if name != node => bail!(OWN_LEASE),
         ("", "events") if !objects.all(|event| is_source(event, node)) => {
             bail!("node \"{node}\" can only {verb} events whose source.host or reportingInstance is itself")

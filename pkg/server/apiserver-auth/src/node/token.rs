@@ -29,7 +29,7 @@ pub(crate) fn restrict_token(
         bail!("node requested token bound to a pod scheduled on a different node");
     };
 
-    // The empty audience stands for the API server.
+    // The empty audience means the API server.
     let audience = match spec.list("audiences") {
         [] => "",
         [only] => only.as_str().unwrap_or_default(),

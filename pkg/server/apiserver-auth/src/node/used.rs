@@ -17,8 +17,14 @@ pub(super) struct UsedObjects {
     keys: BTreeSet<Arc<str>>,
     /// The number of references to each key, by node.
     nodes: BTreeMap<Arc<str>, BTreeMap<Arc<str>, usize>>,
-    /// The node of each pod followed by its keys, by the pod's path.
-    pods: BTreeMap<Arc<str>, Box<[Arc<str>]>>,
+    /// The references of each pod, by the pod's path.
+    pods: BTreeMap<Arc<str>, PodReferences>,
+}
+
+#[derive(Debug)]
+struct PodReferences {
+    node: Arc<str>,
+    keys: Box<[Arc<str>]>,
 }
 
 impl UsedObjects {
@@ -42,31 +48,36 @@ impl Table for UsedObjects {
         }
 
         let entry = self.nodes.entry(node.into());
-        let mut record = Vec::with_capacity(1 + keys.len());
-        record.push(entry.key().clone());
+        let node = entry.key().clone();
 
         let counts = entry.or_default();
+        let mut interned = Vec::with_capacity(keys.len());
         for key in keys {
-            let key = share(&mut self.keys, &key);
+            let key = intern(&mut self.keys, &key);
             *counts.entry(key.clone()).or_default() += 1;
-            record.push(key);
+            interned.push(key);
         }
-        self.pods.insert(path, record.into());
+
+        let keys = interned.into_boxed_slice();
+        self.pods.insert(path, PodReferences { node, keys });
     }
 
     fn remove(&mut self, path: &str) {
-        let mut record = self.pods.remove(path).unwrap_or_default().into_vec().into_iter();
-        let Some(node) = record.next() else { return };
+        let Some(PodReferences { node, keys }) = self.pods.remove(path) else {
+            return;
+        };
         let Some(counts) = self.nodes.get_mut(&node) else {
             return;
         };
 
-        for key in record {
+        for key in keys {
             match counts.get_mut(&key) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => _ = counts.remove(&key),
+                _ => {
+                    counts.remove(&key);
+                }
             }
-            // Only `keys` has another reference.
+            // No pod uses the key any more if the only other reference is in `self.keys`.
             if Arc::strong_count(&key) == 2 {
                 self.keys.remove(&key);
             }
@@ -82,7 +93,7 @@ impl Table for UsedObjects {
     }
 }
 
-fn share(keys: &mut BTreeSet<Arc<str>>, key: &str) -> Arc<str> {
+fn intern(keys: &mut BTreeSet<Arc<str>>, key: &str) -> Arc<str> {
     if let Some(shared) = keys.get(key) {
         return shared.clone();
     }

@@ -42,8 +42,8 @@ pub const KUBELET_CLIENT: &str = "kubelet-client";
 const DAY: i64 = 24 * 60 * 60;
 /// Lifetime of the CA in seconds: it must outlast the cluster.
 const CA_LIFETIME: i64 = 20 * 365 * DAY;
-/// The fraction of its lifetime that a certificate has left when it is renewed: a third.
-const RENEW_PART: i64 = 3;
+/// A certificate is renewed when its lifetime divided by this number remains.
+const RENEWAL_DIVISOR: i64 = 3;
 /// Prefix of the second group in the certificate of a previously revoked subject. The revocation number
 /// follows it.
 const GROUP_ISSUED_AFTER: &str = "svcnet:issued-after:";
@@ -63,7 +63,7 @@ pub struct Authority {
     client_files: Mutex<()>,
 }
 
-/// Whose clock a certificate is verified by.
+/// The party whose clock decides whether a certificate is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VerifiedBy {
     Server,
@@ -111,10 +111,11 @@ impl Authority {
 
     pub(super) fn open_with(dir: &Path, lifetime: Duration, time: TimeSource) -> anyhow::Result<Self> {
         if !Self::exists(dir)? {
-            Self::make(dir, time().0)?;
+            let (now, _) = time();
+            Self::create(dir, now)?;
         }
 
-        let (pem, der, issuer) = load(dir)?;
+        let CaFiles { pem, der, issuer } = load(dir)?;
         Ok(Self {
             issuer,
             pem,
@@ -135,7 +136,7 @@ impl Authority {
         load(dir).map(|_| true)
     }
 
-    fn make(dir: &Path, now: i64) -> anyhow::Result<()> {
+    fn create(dir: &Path, now: i64) -> anyhow::Result<()> {
         let key = KeyPair::generate().context(CREATE_FAILED)?;
         let mut params = CertificateParams::default();
         params
@@ -156,7 +157,7 @@ impl Authority {
         files::write_private(&dir.join("ca.crt"), &pem)
     }
 
-    /// Returns when the clock was set, which may require a renewal of certificates.
+    /// Waits until the system clock is stepped, which may require a renewal of certificates.
     pub async fn clock_changed(&self) {
         self.clock.changed().await;
     }
@@ -274,8 +275,8 @@ impl Authority {
         let period = self.period(verified_by, after);
 
         let _lock = self.client_files.lock();
-        let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
-        if let Some((cert, key)) = kept
+        let stored = files::read(&cert_path)?.zip(files::read(&key_path)?);
+        if let Some((cert, key)) = stored
             && self.is_reusable(&cert, period, |certificate| {
                 common_name(certificate.subject()) == Some(name.user)
                     && issued_after(organizations(certificate.subject())) >= after
@@ -298,7 +299,7 @@ impl Authority {
         &self,
         pem: &str,
         period: Period,
-        wanted: impl Fn(&X509Certificate<'_>) -> bool,
+        has_desired_content: impl Fn(&X509Certificate<'_>) -> bool,
     ) -> bool {
         let Ok(der) = CertificateDer::from_pem_slice(pem.as_bytes()) else {
             return false;
@@ -314,9 +315,9 @@ impl Authority {
         let validity = certificate.validity();
         let age = period.end - validity.not_after.timestamp();
         validity.not_before.timestamp() <= period.now.max(period.start)
-            && (-DAY..self.lifetime - self.lifetime / RENEW_PART).contains(&age)
+            && (-DAY..self.lifetime - self.lifetime / RENEWAL_DIVISOR).contains(&age)
             && certificate.verify_signature(Some(ca.public_key())).is_ok()
-            && wanted(&certificate)
+            && has_desired_content(&certificate)
     }
 }
 
@@ -335,7 +336,13 @@ impl Period {
 }
 
 /// The CA's certificate as PEM and DER, and its key.
-fn load(dir: &Path) -> anyhow::Result<(String, CertificateDer<'static>, Issuer<'static, KeyPair>)> {
+struct CaFiles {
+    pem: String,
+    der: CertificateDer<'static>,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+fn load(dir: &Path) -> anyhow::Result<CaFiles> {
     let cert_path = dir.join("ca.crt");
     let key_path = dir.join("ca.key");
     let pem = read_ca_file(&cert_path)?;
@@ -350,7 +357,7 @@ fn load(dir: &Path) -> anyhow::Result<(String, CertificateDer<'static>, Issuer<'
     }
 
     let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| invalid_ca(&cert_path))?;
-    Ok((pem, der, issuer))
+    Ok(CaFiles { pem, der, issuer })
 }
 
 fn read_ca_file(path: &Path) -> anyhow::Result<String> {

@@ -1,16 +1,16 @@
 //! The time by which certificates are issued and expire, on a host whose clock may be wrong.
 //!
 //! A node renews its certificate when a third of its lifetime is left. If the server's clock jumps over that
-//! third, the node never had the chance. So the server records each large jump forward, and a node's
-//! certificate keeps the time that it had left before the jump. A long shutdown of the server looks the same,
-//! and has the same effect on nodes.
+//! renewal window, the node has no chance to renew. So the server records each large jump forward, and a
+//! node's certificate keeps the validity that it had left before the jump. A long shutdown of the server is
+//! indistinguishable from a jump, and has the same effect on nodes.
 //!
 //! A clock before [`PRESENT_MIN`] counts as that date, so setting it is such a jump. Earlier releases dated
 //! certificates the same way, but recorded nothing: the first start of this version counts as the moment at
 //! which the clock was set.
 //!
-//! A clock that is behind never lowers the latest known time, unless it is plausible and stays there: then
-//! the later time was the wrong one.
+//! A clock that is behind does not lower the latest known time, unless it shows a plausible date and stays
+//! behind for [`TRUST_AFTER`]. In that case the later time is assumed to have been wrong.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -82,12 +82,12 @@ impl Clock {
     /// Writes nothing yet. `last_issued` is the date of the newest certificate in the directory.
     pub(super) fn open(dir: &Path, lifetime: Duration, last_issued: i64, source: TimeSource) -> Self {
         let path = dir.join(FILE);
-        let previous = source();
+        let (now, monotonic) = source();
 
         let text = files::read(&path).ok().flatten();
         let saved: Option<History> = text.and_then(|text| serde_json::from_str(&text).ok());
         let history = saved.clone().unwrap_or_else(|| {
-            let latest = previous.0.max(last_issued).max(PRESENT_MIN);
+            let latest = now.max(last_issued).max(PRESENT_MIN);
             let jump = Jump {
                 from: PRESENT_MIN,
                 to: latest,
@@ -101,7 +101,7 @@ impl Clock {
         let state = State {
             history,
             saved,
-            previous,
+            previous: (now, monotonic),
             behind_since: None,
             is_reported: false,
         };
@@ -118,8 +118,10 @@ impl Clock {
     pub(crate) fn read(&self) -> Reading {
         let mut state = self.state.lock();
         let (now, monotonic) = (self.source)();
-        let (before, then) = std::mem::replace(&mut state.previous, (now, monotonic));
-        if now.abs_diff(before.saturating_add_unsigned((monotonic - then).as_secs())) > STEP_MIN {
+        let (previous_now, previous_monotonic) = std::mem::replace(&mut state.previous, (now, monotonic));
+        let elapsed = monotonic - previous_monotonic;
+        let expected = previous_now.saturating_add_unsigned(elapsed.as_secs());
+        if now.abs_diff(expected) > STEP_MIN {
             self.changed.notify_one();
         }
 
@@ -135,7 +137,7 @@ impl Clock {
             .behind_since
             .is_some_and(|since| monotonic - since >= TRUST_AFTER)
         {
-            state.history.go_back(now);
+            state.history.rewind(now);
             self.changed.notify_one();
         } else if now.saturating_sub(latest) > self.jump_min() {
             state.history.jump(now);
@@ -166,14 +168,15 @@ impl Clock {
                 self.save_interval()
             };
             if issued <= from.saturating_add(lag) && from < expiry {
-                expiry = expiry.max(to.saturating_add(expiry.saturating_sub(from).min(self.lifetime)));
+                let remaining = expiry.saturating_sub(from).min(self.lifetime);
+                expiry = expiry.max(to.saturating_add(remaining));
             }
         }
 
         expiry
     }
 
-    /// Returns when a reading has shown that the clock was set.
+    /// Waits until a reading shows that the system clock was stepped.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -228,7 +231,7 @@ impl History {
         self.jumps.push(Jump { from, to });
     }
 
-    fn go_back(&mut self, now: i64) {
+    fn rewind(&mut self, now: i64) {
         self.latest = now;
         for jump in &mut self.jumps {
             jump.to = jump.to.min(now);

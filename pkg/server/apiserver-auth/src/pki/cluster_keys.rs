@@ -22,7 +22,7 @@ const NAME: &str = "keys";
 /// Name of the token's secret in the datastore, encrypted for holders of the CA's key.
 const SECRETS: &str = "secrets";
 /// Retries when other servers write at the same time.
-const TRIES: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 
 const NO_TOKEN: &str = "the datastore already belongs to a cluster: start this server with the cluster's token (--token or \
     --token-file), which is in DATA-DIR/token of a running server";
@@ -39,6 +39,12 @@ struct Keys {
     encryption_keys: String,
 }
 
+struct KeyPaths {
+    ca_certificate: PathBuf,
+    ca_key: PathBuf,
+    encryption_keys: PathBuf,
+}
+
 #[derive(Debug)]
 pub struct ClusterKeys {
     values: SharedValues,
@@ -46,24 +52,24 @@ pub struct ClusterKeys {
 }
 
 impl Keys {
-    fn paths(data_dir: &Path) -> [PathBuf; 3] {
+    fn paths(data_dir: &Path) -> KeyPaths {
         let pki = data_dir.join("pki");
-        [
-            pki.join("ca.crt"),
-            pki.join("ca.key"),
-            data_dir.join("encryption.key"),
-        ]
+        KeyPaths {
+            ca_certificate: pki.join("ca.crt"),
+            ca_key: pki.join("ca.key"),
+            encryption_keys: data_dir.join("encryption.key"),
+        }
     }
 
     fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
-        let [certificate, key, keys] = Self::paths(data_dir);
-        let Some(ca_certificate) = files::read(&certificate)? else {
+        let paths = Self::paths(data_dir);
+        let Some(ca_certificate) = files::read(&paths.ca_certificate)? else {
             return Ok(None);
         };
-        let Some(ca_key) = files::read(&key)? else {
+        let Some(ca_key) = files::read(&paths.ca_key)? else {
             return Ok(None);
         };
-        let Some(encryption_keys) = files::read(&keys)? else {
+        let Some(encryption_keys) = files::read(&paths.encryption_keys)? else {
             return Ok(None);
         };
 
@@ -75,10 +81,10 @@ impl Keys {
     }
 
     fn write(&self, data_dir: &Path) -> anyhow::Result<()> {
-        let [certificate, key, keys] = Self::paths(data_dir);
-        files::write_private(&keys, &self.encryption_keys)?;
-        files::write_private(&key, &self.ca_key)?;
-        files::write_private(&certificate, &self.ca_certificate)
+        let paths = Self::paths(data_dir);
+        files::write_private(&paths.encryption_keys, &self.encryption_keys)?;
+        files::write_private(&paths.ca_key, &self.ca_key)?;
+        files::write_private(&paths.ca_certificate, &self.ca_certificate)
     }
 
     /// Adds the missing encryption keys from a file, and returns whether there were any. The first key stays
@@ -109,15 +115,15 @@ fn key_of(line: &str) -> &str {
 }
 
 impl ClusterKeys {
-    /// Fetches the datastore's keys into the data directory. If the datastore has none, it gets those of the
-    /// data directory, or new ones. `given` is the token that the server was started with.
+    /// Fetches the datastore's keys into the data directory. An empty datastore is initialized with the keys
+    /// of the data directory, or with new ones. `given` is the token that the server was started with.
     pub async fn join(config: &EtcdConfig, data_dir: &Path, given: Option<&str>) -> anyhow::Result<Self> {
         let cluster = Self {
             values: SharedValues::new(config)?,
             data_dir: data_dir.to_path_buf(),
         };
 
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let Some(sealed) = cluster.values.get(NAME).await? else {
                 if cluster.create(given).await? {
                     return Ok(cluster);
@@ -125,15 +131,15 @@ impl ClusterKeys {
                 continue;
             };
             let (secret, keys) = cluster.open(given, &sealed).await?;
-            if cluster.take(&secret, keys, &sealed).await? {
+            if cluster.install(&secret, keys, &sealed).await? {
                 return Ok(cluster);
             }
         }
         bail!(BUSY)
     }
 
-    /// Decrypts the datastore's keys with the given token, or with the one in the data directory. If that was
-    /// revoked, a server that has the CA's key recovers the current one.
+    /// Decrypts the datastore's keys with the given token, or with the token in the data directory. If that
+    /// token was revoked, a server that has the CA's key recovers the current token.
     async fn open(&self, given: Option<&str>, sealed: &[u8]) -> anyhow::Result<(String, Keys)> {
         let path = self.data_dir.join("token");
         let first = match given {
@@ -156,23 +162,24 @@ impl ClusterKeys {
     /// Writes the datastore's keys into the data directory. An encryption key that only exists there goes to
     /// the datastore, because restored Secrets may need it. Returns false if another server has changed the
     /// keys meanwhile.
-    async fn take(&self, secret: &str, mut keys: Keys, before: &Bytes) -> anyhow::Result<bool> {
-        let [certificate, _, ring] = Keys::paths(&self.data_dir);
-        if files::read(&certificate)?.is_some_and(|ours| ours != keys.ca_certificate) {
+    async fn install(&self, secret: &str, mut keys: Keys, before: &Bytes) -> anyhow::Result<bool> {
+        let paths = Keys::paths(&self.data_dir);
+        if files::read(&paths.ca_certificate)?.is_some_and(|ours| ours != keys.ca_certificate) {
             bail!(
                 "{} and the datastore belong to different clusters: choose another --data-dir",
                 self.data_dir.display()
             );
         }
 
-        let has_more = keys.add(&files::read(&ring)?.unwrap_or_default());
-        if has_more
-            && !self
+        let has_new_keys = keys.add(&files::read(&paths.encryption_keys)?.unwrap_or_default());
+        if has_new_keys {
+            let is_stored = self
                 .values
-                .put(NAME, sealed(secret, &keys)?.into(), Some(before))
-                .await?
-        {
-            return Ok(false);
+                .put(NAME, seal(secret, &keys)?.into(), Some(before))
+                .await?;
+            if !is_stored {
+                return Ok(false);
+            }
         }
 
         keys.write(&self.data_dir)?;
@@ -207,8 +214,8 @@ impl ClusterKeys {
     }
 
     fn authority_secret(&self) -> anyhow::Result<Option<String>> {
-        let [certificate, key, _] = Keys::paths(&self.data_dir);
-        if !certificate.exists() || !key.exists() {
+        let paths = Keys::paths(&self.data_dir);
+        if !paths.ca_certificate.exists() || !paths.ca_key.exists() {
             return Ok(None);
         }
         let authority = Authority::open(&self.data_dir.join("pki"), CERTIFICATES_LAST)?;
@@ -218,12 +225,12 @@ impl ClusterKeys {
     /// Stores keys in a datastore that has none: those of the data directory, or new ones. Returns false if
     /// another server stored its keys first.
     async fn create(&self, given: Option<&str>) -> anyhow::Result<bool> {
-        let [certificate, _, ring] = Keys::paths(&self.data_dir);
+        let paths = Keys::paths(&self.data_dir);
         let has_keys = Authority::exists(&self.data_dir.join("pki"))?;
         // The cluster is being moved from the embedded store.
         if !has_keys && self.data_dir.join("store/FORMAT").exists() {
             return Err(lost_ca(
-                &certificate,
+                &paths.ca_certificate,
                 "is missing, but the data directory contains a cluster",
             ));
         }
@@ -237,7 +244,7 @@ impl ClusterKeys {
         let authority = Authority::open(&dir.join("pki"), CERTIFICATES_LAST)?;
 
         // Restored Secrets need the existing encryption key.
-        if !has_keys && let Some(keys) = files::read(&ring)? {
+        if !has_keys && let Some(keys) = files::read(&paths.encryption_keys)? {
             files::write_private(&dir.join("encryption.key"), &keys)?;
         }
         Keyring::open_or_make(&dir.join("encryption.key"))?;
@@ -248,9 +255,9 @@ impl ClusterKeys {
         let token = Token::open(&self.data_dir.join("token"), &authority)?;
 
         let keys = Keys::read(&dir)?.ok_or_else(|| damaged("a key file is missing"))?;
-        let sealed = sealed(token.secret(), &keys)?;
-        let first = self.values.put(NAME, sealed.into(), None).await?;
-        if first {
+        let sealed = seal(token.secret(), &keys)?;
+        let is_stored = self.values.put(NAME, sealed.into(), None).await?;
+        if is_stored {
             keys.write(&self.data_dir)?;
             self.share_secrets(&[token.secret()]).await?;
         } else if given.is_none() {
@@ -261,7 +268,7 @@ impl ClusterKeys {
         if !has_keys {
             _ = fs::remove_dir_all(&dir);
         }
-        Ok(first)
+        Ok(is_stored)
     }
 
     /// Re-encrypts the keys with another secret, so that the previous one no longer decrypts them.
@@ -275,7 +282,7 @@ impl ClusterKeys {
         known.extend(self.shared_secrets().await?);
         let (before, keys) = decrypt_with_any(known, &stored)?.context(WRONG_TOKEN)?;
 
-        let sealed = sealed(after, &keys)?;
+        let sealed = seal(after, &keys)?;
         self.share_secrets(&[after, &before]).await?;
         ensure!(self.values.put(NAME, sealed.into(), Some(&stored)).await?, BUSY);
         Ok(())
@@ -298,7 +305,7 @@ fn damaged(why: impl fmt::Display) -> anyhow::Error {
     anyhow!("the keys in the datastore are invalid: {why}")
 }
 
-fn sealed(secret: &str, keys: &Keys) -> anyhow::Result<Vec<u8>> {
+fn seal(secret: &str, keys: &Keys) -> anyhow::Result<Vec<u8>> {
     let plain = serde_json::to_vec(keys).map_err(damaged)?;
     passphrase::seal(secret, NAME, &plain).map_err(damaged)
 }

@@ -1,5 +1,5 @@
-//! The front-proxy CA, and the client certificate with which this server tells extension API servers who their
-//! caller is.
+//! The front-proxy CA, and the client certificate with which this server asserts a caller's identity to
+//! extension API servers.
 //!
 //! The CA is separate from the cluster's, whose certificates must not be able to assert other users. Its key is
 //! derived from that of the cluster's CA, and Ed25519 signatures are deterministic. All servers of a cluster
@@ -18,7 +18,7 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 
 use super::authority::{Authority, CREATE_FAILED};
 
-/// What precedes the seed in the PKCS #8 form of an Ed25519 key (RFC 8410, section 10.3).
+/// The bytes that precede the seed in the PKCS #8 form of an Ed25519 key (RFC 8410, section 10.3).
 const PKCS8_HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 #[derive(Debug)]

@@ -23,7 +23,7 @@ pub fn write_kubeconfig(
         STANDARD.encode(certificate),
         STANDARD.encode(key),
     );
-    // Programs that watch the file need not reload it.
+    // An unchanged file is not rewritten, so that programs that watch it do not reload.
     if files::read(path)?.as_deref() == Some(&text) {
         return Ok(());
     }

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 pub use authority::kubelet::LOCAL_AGENT;
-pub use authority::signing_request::{CLIENT_SIGNER, SigningRequest, Terms, expiry_of_chain};
+pub use authority::signing_request::{CLIENT_SIGNER, CertificateOptions, SigningRequest, expiry_of_chain};
 pub use authority::{Authority, ClientName, KUBELET_CLIENT, common_name};
 pub(crate) use authority::{issued_after, issued_at, organizations};
 pub use cluster_keys::ClusterKeys;

@@ -23,13 +23,13 @@ use super::authority::{Authority, CREATE_FAILED, Period, VerifiedBy, ip_address,
 use super::{damaged, files};
 
 /// Maximum number of this host's addresses in the certificate, besides the configured ones.
-const REACHED_MAX: usize = 64;
+const DIALED_ADDRESSES_MAX: usize = 64;
 
 /// The certificate for new connections.
 #[derive(Debug)]
 pub struct Serving {
     pub authority: Arc<Authority>,
-    now: RwLock<Arc<CertifiedKey>>,
+    current: RwLock<Arc<CertifiedKey>>,
     names: Mutex<Names>,
 }
 
@@ -39,13 +39,13 @@ struct Names {
     /// Names from the configuration.
     configured: BTreeSet<String>,
     /// Other addresses of this host that clients have connected to, most recent last.
-    reached: Vec<IpAddr>,
+    dialed: Vec<IpAddr>,
 }
 
 impl Names {
     fn all(&self) -> BTreeSet<String> {
-        let reached = self.reached.iter().map(ToString::to_string);
-        self.configured.iter().cloned().chain(reached).collect()
+        let dialed = self.dialed.iter().map(ToString::to_string);
+        self.configured.iter().cloned().chain(dialed).collect()
     }
 }
 
@@ -55,10 +55,10 @@ impl Serving {
         let key = load(&authority, &sans)?;
         Ok(Self {
             authority,
-            now: RwLock::new(Arc::new(key)),
+            current: RwLock::new(Arc::new(key)),
             names: Mutex::new(Names {
                 configured: sans,
-                reached: Vec::new(),
+                dialed: Vec::new(),
             }),
         })
     }
@@ -83,20 +83,20 @@ impl Serving {
         }
 
         let mut names = self.names();
-        if names.reached.contains(&address) || names.configured.contains(&address.to_string()) {
+        if names.dialed.contains(&address) || names.configured.contains(&address.to_string()) {
             return Ok(());
         }
 
-        if names.reached.len() == REACHED_MAX {
-            names.reached.remove(0);
+        if names.dialed.len() == DIALED_ADDRESSES_MAX {
+            names.dialed.remove(0);
         }
-        names.reached.push(address);
+        names.dialed.push(address);
         self.reload(&names)
     }
 
     /// The SHA-256 hash of the certificate's public key in base64, as curl's `--pinnedpubkey` takes it.
     pub fn key_sha256(&self) -> anyhow::Result<String> {
-        let current = self.now.read().clone();
+        let current = self.current.read().clone();
         let (_, certificate) = x509_parser::parse_x509_certificate(current.end_entity_cert()?)?;
         Ok(STANDARD.encode(Sha256::digest(certificate.public_key().raw)))
     }
@@ -112,7 +112,7 @@ impl Serving {
 
     fn reload(&self, names: &Names) -> anyhow::Result<()> {
         let key = load(&self.authority, &names.all())?;
-        *self.now.write() = Arc::new(key);
+        *self.current.write() = Arc::new(key);
         Ok(())
     }
 }
@@ -122,17 +122,17 @@ impl ResolvesServerCert for Serving {
         // Clients reconnect when a clock jump expires their certificates. Detecting the jump triggers a
         // renewal.
         self.authority.clock.read();
-        Some(self.now.read().clone())
+        Some(self.current.read().clone())
     }
 }
 
 fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<CertifiedKey> {
     let cert_path = authority.dir().join("serving.crt");
     let key_path = authority.dir().join("serving.key");
-    let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
+    let stored = files::read(&cert_path)?.zip(files::read(&key_path)?);
     let period = authority.period(VerifiedBy::Peers, None);
 
-    let (cert, key) = match kept {
+    let (cert, key) = match stored {
         Some((cert, key))
             if authority.is_reusable(&cert, period, |certificate| {
                 names(certificate) == *sans && key_matches(certificate, &key)
@@ -141,7 +141,7 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
             (cert, key)
         }
         _ => {
-            let (cert, key) = make(authority, &kept_or_new_key(&key_path)?, sans, period)?;
+            let (cert, key) = issue(authority, &load_or_generate_key(&key_path)?, sans, period)?;
             files::write_private(&key_path, &key)?;
             files::write_private(&cert_path, &cert)?;
             (cert, key)
@@ -157,16 +157,16 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
         .map_err(|_| damaged(&key_path, "key that matches serving.crt"))
 }
 
-/// A new certificate keeps the key, which the commands for joining hosts pin. Rotating it would protect
-/// nothing, because it is stored next to the CA's key.
-fn kept_or_new_key(path: &Path) -> anyhow::Result<KeyPair> {
+/// A renewed certificate reuses the key, because the printed join commands pin it. Rotating the key would
+/// protect nothing, because it is stored next to the CA's key.
+fn load_or_generate_key(path: &Path) -> anyhow::Result<KeyPair> {
     match files::read(path)?.and_then(|pem| KeyPair::from_pem(&pem).ok()) {
         Some(key) => Ok(key),
         None => KeyPair::generate().context(CREATE_FAILED),
     }
 }
 
-fn make(
+fn issue(
     authority: &Authority,
     key: &KeyPair,
     sans: &BTreeSet<String>,
@@ -230,7 +230,7 @@ mod tests {
         let configured: BTreeSet<String> = ["n1".to_string(), "192.0.2.1".to_string()].into();
         let serving = Serving::open(authority, configured.clone()).unwrap();
         let now = || {
-            let key = serving.now.read().clone();
+            let key = serving.current.read().clone();
             names(&X509Certificate::from_der(&key.cert[0]).unwrap().1)
         };
         for address in ["192.0.2.1", "127.0.0.9", "169.254.1.1", "fe80::1"] {
@@ -243,7 +243,7 @@ mod tests {
         for last in 0..200 {
             serving.cover([198, 51, 100, last].into()).unwrap();
         }
-        assert_eq!(now().len(), 2 + REACHED_MAX);
+        assert_eq!(now().len(), 2 + DIALED_ADDRESSES_MAX);
         assert!(now().contains("198.51.100.199"));
     }
 }

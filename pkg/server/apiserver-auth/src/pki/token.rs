@@ -55,7 +55,7 @@ impl Token {
     }
 
     /// A replacement for this token, not yet written.
-    pub(crate) fn another(&self, authority: &Authority) -> Self {
+    pub(crate) fn regenerate(&self, authority: &Authority) -> Self {
         Self::of(&new_secret(), &self.path, authority)
     }
 

@@ -56,7 +56,13 @@ fn collect(start: usize, members: &[Option<Vec<usize>>], rules: &[Vec<PolicyRule
         }
         match &members[index] {
             Some(members) => stack.extend(members.iter().rev()),
-            None => collected.extend(rules[index].iter().filter(|rule| seen.insert(*rule)).cloned()),
+            None => {
+                for rule in &rules[index] {
+                    if seen.insert(rule) {
+                        collected.push(rule.clone());
+                    }
+                }
+            }
         }
     }
 
@@ -73,7 +79,7 @@ mod tests {
         let rule = selects.map(|label| json!({"clusterRoleSelectors": [{"matchLabels": {"to": label}}]}));
         json!({
             "metadata": {"name": name, "labels": {"to": label}},
-            "aggregationRule": rule, "rules": [PolicyRule::new("get", "", resource)],
+            "aggregationRule": rule, "rules": [PolicyRule::new(&["get"], "", &[resource])],
         })
     }
 
@@ -85,7 +91,7 @@ mod tests {
             role("secrets", "edit", None, "secrets"),
             role("view", "edit", Some("view"), "pods"),
         ];
-        let rules = ["secrets", "pods"].map(|resource| PolicyRule::new("get", "", resource));
+        let rules = ["secrets", "pods"].map(|resource| PolicyRule::new(&["get"], "", &[resource]));
         assert_eq!(plan(&roles), [("edit", rules.to_vec())]);
 
         roles[0]["rules"] = json!(rules);

@@ -11,11 +11,19 @@ use super::PolicyRule;
 use super::defaults::{READ, READ_WRITE};
 use crate::identity::{GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_CONTROLLERS, GROUP_VIEWERS, User};
 
-pub(super) const HEALTH_PATHS: &str =
-    "/healthz /healthz/* /livez /livez/* /readyz /readyz/* /version /version/";
-pub(super) const DISCOVERY_PATHS: &str = "/api /api/* /apis /apis/* /openapi /openapi/*";
+pub(super) const HEALTH_PATHS: &[&str] = &[
+    "/healthz",
+    "/healthz/*",
+    "/livez",
+    "/livez/*",
+    "/readyz",
+    "/readyz/*",
+    "/version",
+    "/version/",
+];
+pub(super) const DISCOVERY_PATHS: &[&str] = &["/api", "/api/*", "/apis", "/apis/*", "/openapi", "/openapi/*"];
 
-static ANYONE: LazyLock<PolicyRule> = LazyLock::new(|| PolicyRule::for_paths("get", HEALTH_PATHS));
+static ANYONE: LazyLock<PolicyRule> = LazyLock::new(|| PolicyRule::for_paths(&["get"], HEALTH_PATHS));
 
 static BY_GROUP: LazyLock<[(&str, Vec<PolicyRule>); 4]> = LazyLock::new(|| {
     [
@@ -35,28 +43,31 @@ pub(super) fn rules(user: &User) -> impl Iterator<Item = &'static PolicyRule> {
 }
 
 pub(super) fn cluster_admin() -> Vec<PolicyRule> {
-    vec![PolicyRule::new("*", "*", "*"), PolicyRule::for_paths("*", "*")]
+    vec![
+        PolicyRule::new(&["*"], "*", &["*"]),
+        PolicyRule::for_paths(&["*"], &["*"]),
+    ]
 }
 
 pub(super) fn basic_user() -> Vec<PolicyRule> {
     vec![
         PolicyRule::new(
-            "create",
+            &["create"],
             "authorization.k8s.io",
-            "selfsubjectaccessreviews selfsubjectrulesreviews",
+            &["selfsubjectaccessreviews", "selfsubjectrulesreviews"],
         ),
-        PolicyRule::new("create", "authentication.k8s.io", "selfsubjectreviews"),
+        PolicyRule::new(&["create"], "authentication.k8s.io", &["selfsubjectreviews"]),
     ]
 }
 
 /// Reviews of other users' tokens and permissions.
 pub(crate) fn reviewer() -> [PolicyRule; 2] {
     [
-        PolicyRule::new("create", "authentication.k8s.io", "tokenreviews"),
+        PolicyRule::new(&["create"], "authentication.k8s.io", &["tokenreviews"]),
         PolicyRule::new(
-            "create",
+            &["create"],
             "authorization.k8s.io",
-            "subjectaccessreviews localsubjectaccessreviews",
+            &["subjectaccessreviews", "localsubjectaccessreviews"],
         ),
     ]
 }
@@ -64,38 +75,45 @@ pub(crate) fn reviewer() -> [PolicyRule; 2] {
 /// The dashboard has no access of its own: it makes its requests as the caller.
 fn authenticated() -> Vec<PolicyRule> {
     let mut rules = basic_user();
-    rules.push(PolicyRule::for_paths("get", DISCOVERY_PATHS));
-    rules.push(PolicyRule::for_paths("get", "/.well-known/* /openid/* /ui /ui/*"));
+    rules.push(PolicyRule::for_paths(&["get"], DISCOVERY_PATHS));
+    rules.push(PolicyRule::for_paths(
+        &["get"],
+        &["/.well-known/*", "/openid/*", "/ui", "/ui/*"],
+    ));
     rules
 }
 
 /// Reads everything except Secrets.
 pub(super) fn viewer() -> Vec<PolicyRule> {
     let mut rules = for_kinds(READ, |kind| (kind.group, kind.plural) != ("", "secrets"));
-    rules.push(PolicyRule::new(READ, "", "pods/log"));
+    rules.push(PolicyRule::new(READ, "", &["pods/log"]));
     rules.push(metrics_reader());
-    rules.push(PolicyRule::for_paths("get", "/ /metrics"));
+    rules.push(PolicyRule::for_paths(&["get"], &["/", "/metrics"]));
     rules
 }
 
 /// The rule of metrics-server's ClusterRole `system:aggregated-metrics-reader`, whose name is left to its chart.
 pub(super) fn metrics_reader() -> PolicyRule {
-    PolicyRule::new(READ, "metrics.k8s.io", "nodes pods")
+    PolicyRule::new(READ, "metrics.k8s.io", &["nodes", "pods"])
 }
 
 /// Reads and writes all objects, but does not act inside pods, request tokens, impersonate, or escalate.
 pub(super) fn controller() -> Vec<PolicyRule> {
     let mut rules = for_kinds(READ_WRITE, |_| true);
-    rules.push(PolicyRule::new("create", "", "pods/binding pods/eviction"));
-    rules.push(PolicyRule::new(READ, "", "pods/log"));
+    rules.push(PolicyRule::new(
+        &["create"],
+        "",
+        &["pods/binding", "pods/eviction"],
+    ));
+    rules.push(PolicyRule::new(READ, "", &["pods/log"]));
     rules.extend(reviewer());
-    rules.push(PolicyRule::for_paths("get", "*"));
+    rules.push(PolicyRule::for_paths(&["get"], &["*"]));
     rules
 }
 
 /// One rule per API group for the selected kinds, and for those of their subresources that are parts of the
 /// object.
-pub(crate) fn for_kinds(verbs: &str, is_selected: impl Fn(&Kind) -> bool) -> Vec<PolicyRule> {
+pub(crate) fn for_kinds(verbs: &[&str], is_selected: impl Fn(&Kind) -> bool) -> Vec<PolicyRule> {
     let mut by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for kind in registry::kinds() {
         // Rules do not distinguish API versions.
@@ -122,7 +140,7 @@ pub(crate) fn for_kinds(verbs: &str, is_selected: impl Fn(&Kind) -> bool) -> Vec
         .into_iter()
         .map(|(group, resources)| PolicyRule {
             resources,
-            ..PolicyRule::new(verbs, group, "")
+            ..PolicyRule::new(verbs, group, &[])
         })
         .collect()
 }

@@ -9,141 +9,398 @@ use super::built_in::{self, DISCOVERY_PATHS, HEALTH_PATHS};
 use super::{GROUP, PolicyRule, rules_of};
 use crate::identity::{GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_CONTROLLERS, GROUP_VIEWERS};
 
-pub(crate) const READ: &str = "get list watch";
-const WRITE: &str = "create delete deletecollection patch update";
-pub(super) const READ_WRITE: &str = "create delete deletecollection get list patch update watch";
+pub(crate) const READ: &[&str] = &["get", "list", "watch"];
+const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
+pub(super) const READ_WRITE: &[&str] = &[
+    "create",
+    "delete",
+    "deletecollection",
+    "get",
+    "list",
+    "patch",
+    "update",
+    "watch",
+];
 /// Setting this annotation to `false` disables reconciliation of a default object.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// Verbs, an API group, and resources.
-type Rules = &'static [(&'static str, &'static str, &'static str)];
+/// A [`PolicyRule`] for the resources of one API group, in a form that can be a constant.
+struct Rule {
+    verbs: &'static [&'static str],
+    group: &'static str,
+    resources: &'static [&'static str],
+}
 
-#[rustfmt::skip]
+type Rules = &'static [Rule];
+
+const fn allow(
+    verbs: &'static [&'static str],
+    group: &'static str,
+    resources: &'static [&'static str],
+) -> Rule {
+    Rule {
+        verbs,
+        group,
+        resources,
+    }
+}
+
 const VIEW: Rules = &[
-    (READ, "", "bindings configmaps endpoints events limitranges namespaces namespaces/status persistentvolumeclaims \
-        persistentvolumeclaims/status pods pods/log pods/status replicationcontrollers replicationcontrollers/scale \
-        replicationcontrollers/status resourcequotas resourcequotas/status serviceaccounts services services/status"),
-    (READ, "apps", "controllerrevisions daemonsets daemonsets/status deployments deployments/scale deployments/status replicasets \
-        replicasets/scale replicasets/status statefulsets statefulsets/scale statefulsets/status"),
-    (READ, "autoscaling", "horizontalpodautoscalers horizontalpodautoscalers/status"),
-    (READ, "batch", "cronjobs cronjobs/status jobs jobs/status"),
-    (READ, "discovery.k8s.io", "endpointslices"),
-    (READ, "events.k8s.io", "events"),
+    allow(
+        READ,
+        "",
+        &[
+            "bindings",
+            "configmaps",
+            "endpoints",
+            "events",
+            "limitranges",
+            "namespaces",
+            "namespaces/status",
+            "persistentvolumeclaims",
+            "persistentvolumeclaims/status",
+            "pods",
+            "pods/log",
+            "pods/status",
+            "replicationcontrollers",
+            "replicationcontrollers/scale",
+            "replicationcontrollers/status",
+            "resourcequotas",
+            "resourcequotas/status",
+            "serviceaccounts",
+            "services",
+            "services/status",
+        ],
+    ),
+    allow(
+        READ,
+        "apps",
+        &[
+            "controllerrevisions",
+            "daemonsets",
+            "daemonsets/status",
+            "deployments",
+            "deployments/scale",
+            "deployments/status",
+            "replicasets",
+            "replicasets/scale",
+            "replicasets/status",
+            "statefulsets",
+            "statefulsets/scale",
+            "statefulsets/status",
+        ],
+    ),
+    allow(
+        READ,
+        "autoscaling",
+        &["horizontalpodautoscalers", "horizontalpodautoscalers/status"],
+    ),
+    allow(
+        READ,
+        "batch",
+        &["cronjobs", "cronjobs/status", "jobs", "jobs/status"],
+    ),
+    allow(READ, "discovery.k8s.io", &["endpointslices"]),
+    allow(READ, "events.k8s.io", &["events"]),
     // Not served, but the Roles of older charts list them, and a user can only grant permissions that it
     // holds.
-    (READ, "extensions", "daemonsets daemonsets/status deployments deployments/scale deployments/status ingresses ingresses/status \
-        networkpolicies replicasets replicasets/scale replicasets/status replicationcontrollers/scale"),
-    (READ, "networking.k8s.io", "ingresses ingresses/status networkpolicies"),
-    (READ, "policy", "poddisruptionbudgets poddisruptionbudgets/status"),
+    allow(
+        READ,
+        "extensions",
+        &[
+            "daemonsets",
+            "daemonsets/status",
+            "deployments",
+            "deployments/scale",
+            "deployments/status",
+            "ingresses",
+            "ingresses/status",
+            "networkpolicies",
+            "replicasets",
+            "replicasets/scale",
+            "replicasets/status",
+            "replicationcontrollers/scale",
+        ],
+    ),
+    allow(
+        READ,
+        "networking.k8s.io",
+        &["ingresses", "ingresses/status", "networkpolicies"],
+    ),
+    allow(
+        READ,
+        "policy",
+        &["poddisruptionbudgets", "poddisruptionbudgets/status"],
+    ),
 ];
 
-#[rustfmt::skip]
 const EDIT: Rules = &[
-    (READ_WRITE, "", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy"),
-    (WRITE, "", "configmaps events persistentvolumeclaims pods replicationcontrollers replicationcontrollers/scale serviceaccounts services"),
-    ("create", "", "pods/eviction serviceaccounts/token"),
-    ("impersonate", "", "serviceaccounts"),
-    (WRITE, "apps", "daemonsets deployments deployments/rollback deployments/scale replicasets replicasets/scale statefulsets \
-        statefulsets/scale"),
-    (WRITE, "autoscaling", "horizontalpodautoscalers"),
-    (WRITE, "batch", "cronjobs jobs"),
-    (READ_WRITE, "coordination.k8s.io", "leases"),
-    (WRITE, "events.k8s.io", "events"),
-    (WRITE, "extensions", "daemonsets deployments deployments/rollback deployments/scale ingresses networkpolicies replicasets \
-        replicasets/scale replicationcontrollers/scale"),
-    (WRITE, "networking.k8s.io", "ingresses networkpolicies"),
-    (WRITE, "policy", "poddisruptionbudgets"),
+    allow(
+        READ_WRITE,
+        "",
+        &[
+            "pods/attach",
+            "pods/exec",
+            "pods/portforward",
+            "pods/proxy",
+            "secrets",
+            "services/proxy",
+        ],
+    ),
+    allow(
+        WRITE,
+        "",
+        &[
+            "configmaps",
+            "events",
+            "persistentvolumeclaims",
+            "pods",
+            "replicationcontrollers",
+            "replicationcontrollers/scale",
+            "serviceaccounts",
+            "services",
+        ],
+    ),
+    allow(&["create"], "", &["pods/eviction", "serviceaccounts/token"]),
+    allow(&["impersonate"], "", &["serviceaccounts"]),
+    allow(
+        WRITE,
+        "apps",
+        &[
+            "daemonsets",
+            "deployments",
+            "deployments/rollback",
+            "deployments/scale",
+            "replicasets",
+            "replicasets/scale",
+            "statefulsets",
+            "statefulsets/scale",
+        ],
+    ),
+    allow(WRITE, "autoscaling", &["horizontalpodautoscalers"]),
+    allow(WRITE, "batch", &["cronjobs", "jobs"]),
+    allow(READ_WRITE, "coordination.k8s.io", &["leases"]),
+    allow(WRITE, "events.k8s.io", &["events"]),
+    allow(
+        WRITE,
+        "extensions",
+        &[
+            "daemonsets",
+            "deployments",
+            "deployments/rollback",
+            "deployments/scale",
+            "ingresses",
+            "networkpolicies",
+            "replicasets",
+            "replicasets/scale",
+            "replicationcontrollers/scale",
+        ],
+    ),
+    allow(WRITE, "networking.k8s.io", &["ingresses", "networkpolicies"]),
+    allow(WRITE, "policy", &["poddisruptionbudgets"]),
 ];
 
 const ADMIN: Rules = &[
-    ("create", "authorization.k8s.io", "localsubjectaccessreviews"),
-    (READ_WRITE, GROUP, "rolebindings roles"),
+    allow(
+        &["create"],
+        "authorization.k8s.io",
+        &["localsubjectaccessreviews"],
+    ),
+    allow(READ_WRITE, GROUP, &["rolebindings", "roles"]),
 ];
 
-/// What `view` and `edit` granted beyond Kubernetes' rules before they were aggregated.
-#[rustfmt::skip]
+/// The permissions that `view` and `edit` granted beyond Kubernetes' rules before they were aggregated.
 const LEGACY: [(&str, Rules); 2] = [
-    ("view", &[(READ, "", "pods/ephemeralcontainers podtemplates"), (READ, "coordination.k8s.io", "leases")]),
-    ("edit", &[
-        ("patch update", "", "pods/ephemeralcontainers"),
-        (WRITE, "", "podtemplates"),
-        (WRITE, "apps", "controllerrevisions"),
-    ]),
+    (
+        "view",
+        &[
+            allow(READ, "", &["pods/ephemeralcontainers", "podtemplates"]),
+            allow(READ, "coordination.k8s.io", &["leases"]),
+        ],
+    ),
+    (
+        "edit",
+        &[
+            allow(&["patch", "update"], "", &["pods/ephemeralcontainers"]),
+            allow(WRITE, "", &["podtemplates"]),
+            allow(WRITE, "apps", &["controllerrevisions"]),
+        ],
+    ),
 ];
 
-const EVENTS: [(&str, &str, &str); 2] = [
-    ("create patch update", "", "events"),
-    ("create patch update", "events.k8s.io", "events"),
-];
+const CORE_EVENTS: Rule = allow(&["create", "patch", "update"], "", &["events"]);
+const EVENTS: Rule = allow(&["create", "patch", "update"], "events.k8s.io", &["events"]);
 
 /// The ClusterRoles that the charts of add-ons bind to their ServiceAccounts.
-#[rustfmt::skip]
 const FOR_ADD_ONS: [(&str, Rules); 9] = [
-    ("system:auth-delegator", &[
-        ("create", "authentication.k8s.io", "tokenreviews"),
-        ("create", "authorization.k8s.io", "subjectaccessreviews"),
-    ]),
-    ("system:heapster", &[(READ, "", "events namespaces nodes pods"), (READ, "extensions", "deployments")]),
-    ("system:kube-aggregator", &[(READ, "", "endpoints services")]),
-    ("system:kube-dns", &[("list watch", "", "endpoints services")]),
-    ("system:kubelet-api-admin", &[
-        ("get list proxy watch", "", "nodes"),
-        ("*", "", "nodes/configz nodes/healthz nodes/log nodes/metrics nodes/pods nodes/proxy nodes/stats"),
-    ]),
-    ("system:node-problem-detector", &[("get", "", "nodes"), ("patch", "", "nodes/status"), EVENTS[0], EVENTS[1]]),
-    ("system:node-proxier", &[
-        ("list watch", "", "endpoints services"),
-        (READ, "", "nodes"),
-        ("list watch", "discovery.k8s.io", "endpointslices"),
-        ("list watch", "networking.k8s.io", "servicecidrs"),
-        EVENTS[0], EVENTS[1],
-    ]),
-    ("system:persistent-volume-provisioner", &[
-        ("create delete get list watch", "", "persistentvolumes"),
-        ("get list update watch", "", "persistentvolumeclaims"),
-        (READ, "storage.k8s.io", "storageclasses"),
-        ("watch", "", "events"),
-        EVENTS[0], EVENTS[1],
-    ]),
-    ("system:volume-scheduler", &[
-        ("get list patch update watch", "", "persistentvolumeclaims persistentvolumes"),
-        (READ, "storage.k8s.io", "storageclasses"),
-    ]),
-];
-
-#[rustfmt::skip]
-const SCHEDULER: Rules = &[
-    (READ, "", "namespaces nodes persistentvolumeclaims persistentvolumes replicationcontrollers services"),
-    ("delete get list watch", "", "pods"),
-    ("create", "", "bindings pods/binding"),
-    ("patch update", "", "pods/status"),
-    (READ, "apps", "replicasets statefulsets"),
-    ("create", "authentication.k8s.io", "tokenreviews"),
-    ("create", "authorization.k8s.io", "subjectaccessreviews"),
-    ("create", "coordination.k8s.io", "leases"),
-    (READ, "policy", "poddisruptionbudgets"),
-    (READ, "storage.k8s.io", "csidrivers csinodes csistoragecapacities volumeattachments"),
-    EVENTS[0], EVENTS[1],
-];
-
-/// A ClusterRole, and the kind and name of the subject that a ClusterRoleBinding of the same name grants it
-/// to.
-const BINDINGS: [(&str, &str, &str); 11] = [
-    ("cluster-admin", "Group", GROUP_ADMINS),
-    ("svcnet:controller", "Group", GROUP_CONTROLLERS),
-    ("svcnet:viewer", "Group", GROUP_VIEWERS),
-    ("system:basic-user", "Group", GROUP_AUTHENTICATED),
-    ("system:discovery", "Group", GROUP_AUTHENTICATED),
-    ("system:kube-scheduler", "User", "system:kube-scheduler"),
-    ("system:monitoring", "Group", "system:monitoring"),
-    ("system:node-proxier", "User", "system:kube-proxy"),
-    ("system:public-info-viewer", "Group", GROUP_AUTHENTICATED),
     (
+        "system:auth-delegator",
+        &[
+            allow(&["create"], "authentication.k8s.io", &["tokenreviews"]),
+            allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"]),
+        ],
+    ),
+    (
+        "system:heapster",
+        &[
+            allow(READ, "", &["events", "namespaces", "nodes", "pods"]),
+            allow(READ, "extensions", &["deployments"]),
+        ],
+    ),
+    (
+        "system:kube-aggregator",
+        &[allow(READ, "", &["endpoints", "services"])],
+    ),
+    (
+        "system:kube-dns",
+        &[allow(&["list", "watch"], "", &["endpoints", "services"])],
+    ),
+    (
+        "system:kubelet-api-admin",
+        &[
+            allow(&["get", "list", "proxy", "watch"], "", &["nodes"]),
+            allow(
+                &["*"],
+                "",
+                &[
+                    "nodes/configz",
+                    "nodes/healthz",
+                    "nodes/log",
+                    "nodes/metrics",
+                    "nodes/pods",
+                    "nodes/proxy",
+                    "nodes/stats",
+                ],
+            ),
+        ],
+    ),
+    (
+        "system:node-problem-detector",
+        &[
+            allow(&["get"], "", &["nodes"]),
+            allow(&["patch"], "", &["nodes/status"]),
+            CORE_EVENTS,
+            EVENTS,
+        ],
+    ),
+    (
+        "system:node-proxier",
+        &[
+            allow(&["list", "watch"], "", &["endpoints", "services"]),
+            allow(READ, "", &["nodes"]),
+            allow(&["list", "watch"], "discovery.k8s.io", &["endpointslices"]),
+            allow(&["list", "watch"], "networking.k8s.io", &["servicecidrs"]),
+            CORE_EVENTS,
+            EVENTS,
+        ],
+    ),
+    (
+        "system:persistent-volume-provisioner",
+        &[
+            allow(
+                &["create", "delete", "get", "list", "watch"],
+                "",
+                &["persistentvolumes"],
+            ),
+            allow(
+                &["get", "list", "update", "watch"],
+                "",
+                &["persistentvolumeclaims"],
+            ),
+            allow(READ, "storage.k8s.io", &["storageclasses"]),
+            allow(&["watch"], "", &["events"]),
+            CORE_EVENTS,
+            EVENTS,
+        ],
+    ),
+    (
+        "system:volume-scheduler",
+        &[
+            allow(
+                &["get", "list", "patch", "update", "watch"],
+                "",
+                &["persistentvolumeclaims", "persistentvolumes"],
+            ),
+            allow(READ, "storage.k8s.io", &["storageclasses"]),
+        ],
+    ),
+];
+
+const SCHEDULER: Rules = &[
+    allow(
+        READ,
+        "",
+        &[
+            "namespaces",
+            "nodes",
+            "persistentvolumeclaims",
+            "persistentvolumes",
+            "replicationcontrollers",
+            "services",
+        ],
+    ),
+    allow(&["delete", "get", "list", "watch"], "", &["pods"]),
+    allow(&["create"], "", &["bindings", "pods/binding"]),
+    allow(&["patch", "update"], "", &["pods/status"]),
+    allow(READ, "apps", &["replicasets", "statefulsets"]),
+    allow(&["create"], "authentication.k8s.io", &["tokenreviews"]),
+    allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"]),
+    allow(&["create"], "coordination.k8s.io", &["leases"]),
+    allow(READ, "policy", &["poddisruptionbudgets"]),
+    allow(
+        READ,
+        "storage.k8s.io",
+        &[
+            "csidrivers",
+            "csinodes",
+            "csistoragecapacities",
+            "volumeattachments",
+        ],
+    ),
+    CORE_EVENTS,
+    EVENTS,
+];
+
+/// A ClusterRoleBinding that grants the ClusterRole of the same name to one subject.
+struct Binding {
+    role: &'static str,
+    subject_kind: &'static str,
+    subject: &'static str,
+}
+
+impl Binding {
+    const fn group(role: &'static str, subject: &'static str) -> Self {
+        Self {
+            role,
+            subject_kind: "Group",
+            subject,
+        }
+    }
+
+    const fn user(role: &'static str, subject: &'static str) -> Self {
+        Self {
+            role,
+            subject_kind: "User",
+            subject,
+        }
+    }
+}
+
+const BINDINGS: [Binding; 11] = [
+    Binding::group("cluster-admin", GROUP_ADMINS),
+    Binding::group("svcnet:controller", GROUP_CONTROLLERS),
+    Binding::group("svcnet:viewer", GROUP_VIEWERS),
+    Binding::group("system:basic-user", GROUP_AUTHENTICATED),
+    Binding::group("system:discovery", GROUP_AUTHENTICATED),
+    Binding::user("system:kube-scheduler", "system:kube-scheduler"),
+    Binding::group("system:monitoring", "system:monitoring"),
+    Binding::user("system:node-proxier", "system:kube-proxy"),
+    Binding::group("system:public-info-viewer", GROUP_AUTHENTICATED),
+    Binding::group(
         "system:service-account-issuer-discovery",
-        "Group",
         "system:serviceaccounts",
     ),
-    ("system:volume-scheduler", "User", "system:kube-scheduler"),
+    Binding::user("system:volume-scheduler", "system:kube-scheduler"),
 ];
 
 /// All default objects.
@@ -155,15 +412,20 @@ pub fn objects() -> Vec<Value> {
             .map(|(name, rules)| role("ClusterRole", name, rules)),
     );
 
-    let reader = PolicyRule::new(READ, "", "configmaps").named("extension-apiserver-authentication");
+    let reader = PolicyRule::new(READ, "", &["configmaps"]).named("extension-apiserver-authentication");
     let mut reader = role("Role", "extension-apiserver-authentication-reader", &[reader]);
     reader["metadata"]["namespace"] = NAMESPACE_SYSTEM.into();
     objects.push(reader);
 
-    for (name, kind, subject) in BINDINGS {
-        let mut binding = object("ClusterRoleBinding", name);
-        binding["roleRef"] = json!({"apiGroup": GROUP, "kind": "ClusterRole", "name": name});
-        binding["subjects"] = json!([{"apiGroup": GROUP, "kind": kind, "name": subject}]);
+    for Binding {
+        role,
+        subject_kind,
+        subject,
+    } in BINDINGS
+    {
+        let mut binding = object("ClusterRoleBinding", role);
+        binding["roleRef"] = json!({"apiGroup": GROUP, "kind": "ClusterRole", "name": role});
+        binding["subjects"] = json!([{"apiGroup": GROUP, "kind": subject_kind, "name": subject}]);
         objects.push(binding);
     }
 
@@ -214,37 +476,53 @@ fn user_facing_roles() -> Vec<Value> {
         .filter(|kind| kind.group == GROUP_GATEWAY && kind.namespaced && kind.stored_version.is_none())
         .map(|kind| kind.plural)
         .collect();
-    let add_on_writes = vec![PolicyRule::new(WRITE, GROUP_GATEWAY, &routes.join(" "))];
+    let add_on_writes = [PolicyRule::new(WRITE, GROUP_GATEWAY, &routes)];
 
-    for (owner, target, rules) in [
-        ("system", "view", rules(VIEW)),
-        ("system", "edit", rules(EDIT)),
-        ("system", "admin", rules(ADMIN)),
-        ("svcnet", "view", add_on_reads),
-        ("svcnet", "edit", add_on_writes),
-    ] {
-        let mut role = role("ClusterRole", &format!("{owner}:aggregate-to-{target}"), &rules);
-        role["metadata"]["labels"][label(target)] = "true".into();
-        roles.push(role);
-    }
+    roles.extend([
+        aggregated_part("system", "view", &rules(VIEW)),
+        aggregated_part("system", "edit", &rules(EDIT)),
+        aggregated_part("system", "admin", &rules(ADMIN)),
+        aggregated_part("svcnet", "view", &add_on_reads),
+        aggregated_part("svcnet", "edit", &add_on_writes),
+    ]);
     roles
 }
 
+/// A ClusterRole whose rules are aggregated into the role `target`.
+fn aggregated_part(owner: &str, target: &str, rules: &[PolicyRule]) -> Value {
+    let mut role = role("ClusterRole", &format!("{owner}:aggregate-to-{target}"), rules);
+    role["metadata"]["labels"][label(target)] = "true".into();
+    role
+}
+
 fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
-    let health = PolicyRule::for_paths("get", "/healthz /livez /readyz /version /version/");
-    let discovery = PolicyRule::for_paths("get", DISCOVERY_PATHS);
+    let health = PolicyRule::for_paths(
+        &["get"],
+        &["/healthz", "/livez", "/readyz", "/version", "/version/"],
+    );
+    let discovery = PolicyRule::for_paths(&["get"], DISCOVERY_PATHS);
     let monitoring = vec![
-        PolicyRule::for_paths("get", HEALTH_PATHS),
-        PolicyRule::for_paths("get", "/metrics /metrics/slis"),
-        PolicyRule::new("get", "", "nodes/metrics"),
+        PolicyRule::for_paths(&["get"], HEALTH_PATHS),
+        PolicyRule::for_paths(&["get"], &["/metrics", "/metrics/slis"]),
+        PolicyRule::new(&["get"], "", &["nodes/metrics"]),
     ];
     let issuer = PolicyRule::for_paths(
-        "get",
-        "/.well-known/openid-configuration /.well-known/openid-configuration/ /openid/v1/jwks /openid/v1/jwks/",
+        &["get"],
+        &[
+            "/.well-known/openid-configuration",
+            "/.well-known/openid-configuration/",
+            "/openid/v1/jwks",
+            "/openid/v1/jwks/",
+        ],
     );
     let mut scheduler = rules(SCHEDULER);
     scheduler.push(
-        PolicyRule::new("get list update watch", "coordination.k8s.io", "leases").named("kube-scheduler"),
+        PolicyRule::new(
+            &["get", "list", "update", "watch"],
+            "coordination.k8s.io",
+            &["leases"],
+        )
+        .named("kube-scheduler"),
     );
 
     let mut roles = vec![
@@ -259,7 +537,7 @@ fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
         ("system:service-account-issuer-discovery", vec![issuer]),
     ];
 
-    let approver = PolicyRule::new("approve", "certificates.k8s.io", "signers")
+    let approver = PolicyRule::new(&["approve"], "certificates.k8s.io", &["signers"])
         .named("kubernetes.io/kube-apiserver-client");
     roles.push((
         "system:certificates.k8s.io:kube-apiserver-client-approver",
@@ -272,7 +550,7 @@ fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
 fn rules(table: Rules) -> Vec<PolicyRule> {
     table
         .iter()
-        .map(|(verbs, group, resources)| PolicyRule::new(verbs, group, resources))
+        .map(|rule| PolicyRule::new(rule.verbs, rule.group, rule.resources))
         .collect()
 }
 
@@ -370,7 +648,7 @@ mod tests {
     #[test]
     fn reconciliation_only_adds() {
         let delegator = default("ClusterRole", "system:auth-delegator");
-        let own = PolicyRule::new("get", "", "pods");
+        let own = PolicyRule::new(&["get"], "", &["pods"]);
         let mut edited = json!({"metadata": {"name": "system:auth-delegator"}, "rules": [own]});
         let rules = rules_of(&reconciled(&edited, &delegator));
         assert_eq!(rules, [vec![own], rules_of(&delegator)].concat());

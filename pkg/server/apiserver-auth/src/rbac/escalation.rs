@@ -23,51 +23,61 @@ impl Rbac {
     pub(crate) fn prevent_escalation(
         &self,
         user: &User,
-        wanted: &Attributes<'_>,
+        attributes: &Attributes<'_>,
         old: Option<&Value>,
         new: &Value,
     ) -> Result<(), ApiError> {
-        if old.is_some_and(|old| changes_only_ownership(wanted, old, new)) {
+        if old.is_some_and(|old| changes_only_ownership(attributes, old, new)) {
             return Ok(());
         }
 
-        match wanted.resource {
-            "roles" | "clusterroles" => self.check_role(user, wanted, old, new),
-            _ => self.check_binding(user, wanted, new),
+        match attributes.resource {
+            "roles" | "clusterroles" => self.check_role(user, attributes, old, new),
+            _ => self.check_binding(user, attributes, new),
         }
     }
 
     fn check_role(
         &self,
         user: &User,
-        wanted: &Attributes<'_>,
+        attributes: &Attributes<'_>,
         old: Option<&Value>,
         new: &Value,
     ) -> Result<(), ApiError> {
         let escalate = Attributes {
             verb: "escalate",
             // The URL of a POST has no name, so `resourceNames` cannot grant this for one.
-            name: if wanted.verb == "create" { "" } else { wanted.name },
-            ..*wanted
+            name: if attributes.verb == "create" {
+                ""
+            } else {
+                attributes.name
+            },
+            ..*attributes
         };
         if self.allows(user, &escalate) {
             return Ok(());
         }
 
-        let held = self.rules(user, wanted.namespace);
-        confirm(user, &held, &rules_of(new)).map_err(|why| wanted.forbidden(&why.to_string()))?;
+        let held = self.rules(user, attributes.namespace);
+        confirm_no_escalation(user, &held, &rules_of(new))
+            .map_err(|why| attributes.forbidden(&why.to_string()))?;
 
         // A selector may match any role.
         if (aggregates(new) || old.is_some_and(aggregates))
-            && confirm(user, &held, &built_in::cluster_admin()).is_err()
+            && confirm_no_escalation(user, &held, &built_in::cluster_admin()).is_err()
         {
-            return Err(wanted.forbidden("must have cluster-admin privileges to use the aggregationRule"));
+            return Err(attributes.forbidden("must have cluster-admin privileges to use the aggregationRule"));
         }
 
         Ok(())
     }
 
-    fn check_binding(&self, user: &User, wanted: &Attributes<'_>, binding: &Value) -> Result<(), ApiError> {
+    fn check_binding(
+        &self,
+        user: &User,
+        attributes: &Attributes<'_>,
+        binding: &Value,
+    ) -> Result<(), ApiError> {
         let kind = binding["roleRef"].text("kind");
         let name = binding["roleRef"].text("name");
         let kind = match by_kind(&format!("{GROUP}/v1"), kind) {
@@ -75,15 +85,15 @@ impl Rbac {
             // Validation rejects the binding later.
             _ => return Ok(()),
         };
-        if self.allows(user, &Attributes::of("bind", kind, wanted.namespace, name)) {
+        if self.allows(user, &Attributes::of("bind", kind, attributes.namespace, name)) {
             return Ok(());
         }
 
         let granted = self
             .role(&RoleRef::of(binding))
             .ok_or_else(|| ApiError::not_found(kind, name))?;
-        let held = self.rules(user, wanted.namespace);
-        confirm(user, &held, &granted).map_err(|why| wanted.forbidden(&why.to_string()))
+        let held = self.rules(user, attributes.namespace);
+        confirm_no_escalation(user, &held, &granted).map_err(|why| attributes.forbidden(&why.to_string()))
     }
 }
 
@@ -92,8 +102,8 @@ fn aggregates(role: &Value) -> bool {
 }
 
 /// Whether the write changes only fields that the garbage collector manages.
-fn changes_only_ownership(wanted: &Attributes<'_>, old: &Value, new: &Value) -> bool {
-    let kind = by_resource(GROUP, "v1", wanted.resource);
+fn changes_only_ownership(attributes: &Attributes<'_>, old: &Value, new: &Value) -> bool {
+    let kind = by_resource(GROUP, "v1", attributes.resource);
     without_ownership(kind, old, old) == without_ownership(kind, new, old)
 }
 
@@ -111,7 +121,7 @@ fn without_ownership(kind: Option<&Kind>, object: &Value, old: &Value) -> Value 
 }
 
 /// Fails with kube-apiserver's message unless the held rules cover the granted ones.
-fn confirm(user: &User, held: &[PolicyRule], granted: &[PolicyRule]) -> anyhow::Result<()> {
+fn confirm_no_escalation(user: &User, held: &[PolicyRule], granted: &[PolicyRule]) -> anyhow::Result<()> {
     let mut comparison = Comparison::default();
     let held: Vec<&PolicyRule> = held.iter().collect();
     let is_complete = granted.iter().all(|rule| comparison.compare(&held, rule).is_ok());
@@ -151,19 +161,19 @@ type Held<'a> = Vec<&'a PolicyRule>;
 impl Comparison {
     fn compare(&mut self, held: &[&PolicyRule], granted: &PolicyRule) -> Result<(), LimitReached> {
         for group in &granted.api_groups {
-            let of_group = self.select(held, |rule| &rule.api_groups, |rule| rule.has_group(group))?;
+            let group_rules = self.select(held, |rule| &rule.api_groups, |rule| rule.has_group(group))?;
             for resource in &granted.resources {
-                self.compare_resource(&of_group, granted, group, resource)?;
+                self.compare_resource(&group_rules, granted, group, resource)?;
             }
         }
 
         for path in &granted.paths {
-            let of_path = self.select(held, |rule| &rule.paths, |rule| rule.has_path(path))?;
+            let path_rules = self.select(held, |rule| &rule.paths, |rule| rule.has_path(path))?;
             let permission = PolicyRule {
                 paths: vec![path.clone()],
                 ..PolicyRule::default()
             };
-            self.compare_verbs(&of_path, &granted.verbs, permission)?;
+            self.compare_verbs(&path_rules, &granted.verbs, permission)?;
         }
 
         Ok(())
@@ -192,16 +202,16 @@ impl Comparison {
         };
 
         if granted.resource_names.is_empty() {
-            let for_all: Held<'_> = held
+            let unrestricted: Held<'_> = held
                 .into_iter()
                 .filter(|rule| rule.resource_names.is_empty())
                 .collect();
-            return self.compare_verbs(&for_all, &granted.verbs, permission);
+            return self.compare_verbs(&unrestricted, &granted.verbs, permission);
         }
 
         for name in &granted.resource_names {
-            let of_name = self.select(&held, |rule| &rule.resource_names, |rule| rule.has_name(name))?;
-            self.compare_verbs(&of_name, &granted.verbs, permission.clone().named(name))?;
+            let name_rules = self.select(&held, |rule| &rule.resource_names, |rule| rule.has_name(name))?;
+            self.compare_verbs(&name_rules, &granted.verbs, permission.clone().named(name))?;
         }
 
         Ok(())
@@ -215,7 +225,7 @@ impl Comparison {
         mut permission: PolicyRule,
     ) -> Result<(), LimitReached> {
         // Building the permission copies its strings.
-        self.spend(100)?;
+        self.count_comparisons(100)?;
         for verb in verbs {
             if self
                 .select(held, |rule| &rule.verbs, |rule| rule.has_verb(verb))?
@@ -241,11 +251,11 @@ impl Comparison {
         list: fn(&PolicyRule) -> &Vec<String>,
         matches: impl Fn(&PolicyRule) -> bool,
     ) -> Result<Held<'a>, LimitReached> {
-        self.spend(1 + held.iter().map(|rule| 1 + list(rule).len()).sum::<usize>())?;
+        self.count_comparisons(1 + held.iter().map(|rule| 1 + list(rule).len()).sum::<usize>())?;
         Ok(held.iter().copied().filter(|rule| matches(rule)).collect())
     }
 
-    fn spend(&mut self, comparisons: usize) -> Result<(), LimitReached> {
+    fn count_comparisons(&mut self, comparisons: usize) -> Result<(), LimitReached> {
         self.comparisons = self.comparisons.saturating_add(comparisons);
         if self.comparisons > COMPARISONS_MAX {
             return Err(LimitReached);
@@ -258,8 +268,8 @@ impl Comparison {
 mod tests {
     use super::*;
 
-    fn refusal(held: &[PolicyRule], granted: PolicyRule) -> Option<String> {
-        confirm(&User::new("alice", []), held, &[granted])
+    fn denial_reason(held: &[PolicyRule], granted: PolicyRule) -> Option<String> {
+        confirm_no_escalation(&User::new("alice", []), held, &[granted])
             .err()
             .map(|error| error.to_string())
     }
@@ -267,38 +277,44 @@ mod tests {
     #[test]
     fn several_rules_together_cover_one() {
         let held = [
-            PolicyRule::new("get", "", "pods services */scale"),
-            PolicyRule::new("list", "*", "pods services"),
-            PolicyRule::new("*", "", "secrets").named("own"),
-            PolicyRule::for_paths("get", "/logs/*"),
+            PolicyRule::new(&["get"], "", &["pods", "services", "*/scale"]),
+            PolicyRule::new(&["list"], "*", &["pods", "services"]),
+            PolicyRule::new(&["*"], "", &["secrets"]).named("own"),
+            PolicyRule::for_paths(&["get"], &["/logs/*"]),
         ];
         for covered in [
-            PolicyRule::new("get list", "", "pods services"),
-            PolicyRule::new("get", "", "pods").named("web"),
-            PolicyRule::new("get", "", "gadgets/scale */scale"),
-            PolicyRule::new("* get", "", "secrets").named("own"),
-            PolicyRule::for_paths("get", "/logs/a /logs/b*"),
+            PolicyRule::new(&["get", "list"], "", &["pods", "services"]),
+            PolicyRule::new(&["get"], "", &["pods"]).named("web"),
+            PolicyRule::new(&["get"], "", &["gadgets/scale", "*/scale"]),
+            PolicyRule::new(&["*", "get"], "", &["secrets"]).named("own"),
+            PolicyRule::for_paths(&["get"], &["/logs/a", "/logs/b*"]),
         ] {
-            assert_eq!(refusal(&held, covered.clone()), None, "{covered}");
+            assert_eq!(denial_reason(&held, covered.clone()), None, "{covered}");
         }
         for escalating in [
-            PolicyRule::new("*", "", "pods"),
-            PolicyRule::new("get", "*", "pods"),
-            PolicyRule::new("get", "", "*"),
-            PolicyRule::new("get", "", "pods/log"),
-            PolicyRule::new("get", "", "secrets"),
-            PolicyRule::new("get", "", "secrets").named("own").named("other"),
-            PolicyRule::for_paths("get", "*"),
+            PolicyRule::new(&["*"], "", &["pods"]),
+            PolicyRule::new(&["get"], "*", &["pods"]),
+            PolicyRule::new(&["get"], "", &["*"]),
+            PolicyRule::new(&["get"], "", &["pods/log"]),
+            PolicyRule::new(&["get"], "", &["secrets"]),
+            PolicyRule::new(&["get"], "", &["secrets"])
+                .named("own")
+                .named("other"),
+            PolicyRule::for_paths(&["get"], &["*"]),
         ] {
-            assert!(refusal(&held, escalating.clone()).is_some(), "{escalating}");
+            assert!(denial_reason(&held, escalating.clone()).is_some(), "{escalating}");
         }
     }
 
     #[test]
     fn the_refusal_lists_missing_permissions() {
-        let held = [PolicyRule::new("get", "", "pods")];
+        let held = [PolicyRule::new(&["get"], "", &["pods"])];
         assert_eq!(
-            refusal(&held, PolicyRule::new("get list watch", "", "pods secrets")).unwrap(),
+            denial_reason(
+                &held,
+                PolicyRule::new(&["get", "list", "watch"], "", &["pods", "secrets"])
+            )
+            .unwrap(),
             "user \"alice\" (groups=[\"system:authenticated\"]) is attempting to grant RBAC permissions not currently held:\n\
              {APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"list\" \"watch\"]}\n\
              {APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\" \"list\" \"watch\"]}"
@@ -315,8 +331,8 @@ mod tests {
             resource_names: many,
             paths: Vec::new(),
         };
-        let why = refusal(std::slice::from_ref(&huge), huge.clone()).unwrap();
+        let why = denial_reason(std::slice::from_ref(&huge), huge.clone()).unwrap();
         assert!(why.contains("too many combinations"), "{why}");
-        assert_eq!(refusal(&[], huge).unwrap().lines().count(), 1 + MISSING_MAX);
+        assert_eq!(denial_reason(&[], huge).unwrap().lines().count(), 1 + MISSING_MAX);
     }
 }

@@ -15,7 +15,7 @@ use crate::index::Index;
 
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 /// The subresources that are parts of the object.
-const PARTS: [&str; 2] = ["scale", "status"];
+const OBJECT_SUBRESOURCES: [&str; 2] = ["scale", "status"];
 
 #[derive(Debug)]
 pub(super) struct Extensions {
@@ -36,13 +36,13 @@ impl Extensions {
         self.delegated.refresh();
     }
 
-    pub(super) fn allows(&self, user: &User, wanted: &Attributes<'_>) -> bool {
+    pub(super) fn allows(&self, user: &User, attributes: &Attributes<'_>) -> bool {
         let Some(verbs) = verbs(user) else {
             return false;
         };
-        verbs.split(' ').any(|verb| verb == wanted.verb)
-            && (wanted.subresource.is_empty() || PARTS.contains(&wanted.subresource))
-            && (self.is_defined(wanted) || self.delegated.contains(wanted.group))
+        verbs.contains(&attributes.verb)
+            && (attributes.subresource.is_empty() || OBJECT_SUBRESOURCES.contains(&attributes.subresource))
+            && (self.is_defined(attributes) || self.delegated.contains(attributes.group))
     }
 
     /// The user's rules for custom resources. Only their backends know the resources of APIServices.
@@ -60,9 +60,9 @@ impl Extensions {
         let mut rules = Vec::new();
         for (path, _) in &definitions.entries {
             if let Some((plural, group)) = path.trim_start_matches('/').split_once('.') {
-                let mut rule = PolicyRule::new(verbs, group, plural);
+                let mut rule = PolicyRule::new(verbs, group, &[plural]);
                 rule.resources
-                    .extend(PARTS.map(|part| format!("{plural}/{part}")));
+                    .extend(OBJECT_SUBRESOURCES.map(|part| format!("{plural}/{part}")));
                 rules.push(rule);
             }
         }
@@ -70,17 +70,17 @@ impl Extensions {
         rules
     }
 
-    fn is_defined(&self, wanted: &Attributes<'_>) -> bool {
+    fn is_defined(&self, attributes: &Attributes<'_>) -> bool {
         let Some(collection) = self.store.collection(DEFINITIONS) else {
             return false;
         };
-        let name = format!("{}.{}", wanted.resource, wanted.group);
+        let name = format!("{}.{}", attributes.resource, attributes.group);
         self.store.get(&Key::new(collection, "", &name)).is_some()
     }
 }
 
-/// The verbs that the user's groups have for built-in kinds, and therefore for these.
-fn verbs(user: &User) -> Option<&'static str> {
+/// The verbs that the user's groups have for built-in kinds. The same verbs apply to extension resources.
+fn verbs(user: &User) -> Option<&'static [&'static str]> {
     if user.is_in(GROUP_CONTROLLERS) {
         Some(READ_WRITE)
     } else if user.is_in(GROUP_VIEWERS) {
@@ -90,7 +90,8 @@ fn verbs(user: &User) -> Option<&'static str> {
     }
 }
 
-/// The server ignores an APIService for a built-in group, so that one grants nothing.
+/// Indexes an APIService by its group. The server ignores APIServices for built-in groups, so they grant
+/// nothing.
 fn by_delegated_group(api_service: &Value) -> Vec<(String, ())> {
     let spec = &api_service["spec"];
     let group = spec.text("group");

@@ -64,9 +64,9 @@ impl Rbac {
         self.extensions.refresh();
     }
 
-    pub(super) fn allows(&self, user: &User, wanted: &Attributes<'_>) -> bool {
-        self.any_rule(user, wanted.namespace, &mut |rule| rule.allows(wanted))
-            || self.extensions.allows(user, wanted)
+    pub(super) fn allows(&self, user: &User, attributes: &Attributes<'_>) -> bool {
+        self.any_rule(user, attributes.namespace, &mut |rule| rule.allows(attributes))
+            || self.extensions.allows(user, attributes)
     }
 
     pub(super) fn allows_path(&self, user: &User, path: &str, verb: &str) -> bool {
@@ -169,7 +169,7 @@ fn by_subject(binding: &Value) -> Vec<(String, RoleRef)> {
         .collect()
 }
 
-/// `namespace` is that of the binding.
+/// The index key of a binding's subject. `namespace` is the binding's namespace.
 fn key_of_subject(namespace: &str, subject: &Value) -> Option<String> {
     let name = subject.text("name");
     match subject.text("kind") {

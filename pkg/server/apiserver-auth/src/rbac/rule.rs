@@ -36,26 +36,26 @@ fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Er
         .collect())
 }
 
-fn words(text: &str) -> Vec<String> {
-    text.split_whitespace().map(str::to_string).collect()
+fn to_strings(items: &[&str]) -> Vec<String> {
+    items.iter().map(|item| item.to_string()).collect()
 }
 
 impl PolicyRule {
-    /// A rule for resources of one API group. Verbs and resources are separated by spaces.
-    pub(crate) fn new(verbs: &str, group: &str, resources: &str) -> Self {
+    /// A rule for resources of one API group.
+    pub(crate) fn new(verbs: &[&str], group: &str, resources: &[&str]) -> Self {
         Self {
-            verbs: words(verbs),
+            verbs: to_strings(verbs),
             api_groups: vec![group.to_string()],
-            resources: words(resources),
+            resources: to_strings(resources),
             ..Self::default()
         }
     }
 
     /// A rule for non-resource paths.
-    pub(crate) fn for_paths(verbs: &str, paths: &str) -> Self {
+    pub(crate) fn for_paths(verbs: &[&str], paths: &[&str]) -> Self {
         Self {
-            verbs: words(verbs),
-            paths: words(paths),
+            verbs: to_strings(verbs),
+            paths: to_strings(paths),
             ..Self::default()
         }
     }
@@ -66,11 +66,11 @@ impl PolicyRule {
         self
     }
 
-    pub(crate) fn allows(&self, wanted: &Attributes<'_>) -> bool {
-        self.has_verb(wanted.verb)
-            && self.has_group(wanted.group)
-            && self.has_resource(wanted.resource, wanted.subresource)
-            && self.has_name(wanted.name)
+    pub(crate) fn allows(&self, attributes: &Attributes<'_>) -> bool {
+        self.has_verb(attributes.verb)
+            && self.has_group(attributes.group)
+            && self.has_resource(attributes.resource, attributes.subresource)
+            && self.has_name(attributes.name)
     }
 
     pub(crate) fn allows_path(&self, path: &str, verb: &str) -> bool {
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn resources_match_by_name_or_wildcard() {
-        let rule = PolicyRule::new("get", "", "pods nodes/metrics */scale services/*");
+        let rule = PolicyRule::new(&["get"], "", &["pods", "nodes/metrics", "*/scale", "services/*"]);
         for (resource, expected) in [
             ("pods", true),
             ("pods/log", false),
@@ -165,7 +165,12 @@ mod tests {
             assert_eq!(allows(&rule, "get", resource, "x"), expected, "{resource}");
         }
         assert!(!allows(&rule, "*", "pods", "x"));
-        assert!(allows(&PolicyRule::new("*", "*", "*"), "bind", "pods/exec", ""));
+        assert!(allows(
+            &PolicyRule::new(&["*"], "*", &["*"]),
+            "bind",
+            "pods/exec",
+            ""
+        ));
 
         let named = rule.named("web");
         assert!(allows(&named, "get", "pods", "web"));
@@ -174,7 +179,7 @@ mod tests {
 
     #[test]
     fn paths_match_exactly_or_by_prefix() {
-        let rule = PolicyRule::for_paths("get", "/metrics /logs/*");
+        let rule = PolicyRule::for_paths(&["get"], &["/metrics", "/logs/*"]);
         assert!(rule.allows_path("/metrics", "get") && rule.allows_path("/logs/x", "get"));
         assert!(!rule.allows_path("/metrics/cadvisor", "get") && !rule.allows_path("/metrics", "post"));
         assert!(!rule.allows_path("/logs", "get"));
@@ -184,6 +189,6 @@ mod tests {
     fn null_is_an_empty_list() {
         let rule = r#"{"verbs": ["get"], "apiGroups": [null], "resources": ["pods"], "resourceNames": null}"#;
         let rule: PolicyRule = serde_json::from_str(rule).unwrap();
-        assert_eq!(rule, PolicyRule::new("get", "", "pods"));
+        assert_eq!(rule, PolicyRule::new(&["get"], "", &["pods"]));
     }
 }

@@ -11,8 +11,9 @@ use super::{Authority, ClientName, VerifiedBy, client};
 pub const LOCAL_AGENT: &str = "agent";
 
 impl Authority {
-    /// Issues a certificate in PEM that authenticates no client. `after` is the number of the node's latest
-    /// revocation. Its lifetime cannot be short, because kubelets before 1.36 need a restart to replace it.
+    /// Issues a serving certificate in PEM, which is not valid for client authentication. `after` is the
+    /// number of the node's latest revocation. The lifetime cannot be short, because kubelets before 1.36
+    /// need a restart to replace the certificate.
     pub fn sign_kubelet(
         &self,
         key: &impl PublicKeyData,

@@ -36,15 +36,22 @@ pub struct SigningRequest {
     /// The DER of the subject and of the public key.
     subject: Vec<u8>,
     key: Vec<u8>,
-    /// The attributes CN and O. `None` if one has a string type that this server cannot read.
-    names: Option<(Vec<String>, Vec<String>)>,
+    /// `None` if an attribute has a string type that this server cannot read.
+    names: Option<SubjectNames>,
     alternative_names: Vec<SanType>,
 }
 
-/// What a certificate may be used for, besides client authentication.
+struct SubjectNames {
+    /// The attributes CN.
+    users: Vec<String>,
+    /// The attributes O.
+    groups: Vec<String>,
+}
+
+/// The key usages and validity of a requested client certificate.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
-pub struct Terms {
+pub struct CertificateOptions {
     pub signs: bool,
     pub enciphers: bool,
     /// The requested lifetime in seconds.
@@ -78,14 +85,16 @@ impl SigningRequest {
         }
 
         let info = &request.certification_request_info;
-        let users = info
+        let users: Option<Vec<String>> = info
             .subject
             .iter_common_name()
-            .map(|name| name.as_str().ok().map(str::to_string));
-        let groups = info
+            .map(|name| name.as_str().ok().map(str::to_string))
+            .collect();
+        let groups: Option<Vec<String>> = info
             .subject
             .iter_organization()
-            .map(|name| name.as_str().ok().map(str::to_string));
+            .map(|name| name.as_str().ok().map(str::to_string))
+            .collect();
 
         let mut alternative_names = Vec::new();
         for extension in request.requested_extensions().into_iter().flatten() {
@@ -97,7 +106,9 @@ impl SigningRequest {
         Ok(Self {
             subject: info.subject.as_raw().to_vec(),
             key: info.subject_pki.raw.to_vec(),
-            names: users.collect::<Option<_>>().zip(groups.collect()),
+            names: users
+                .zip(groups)
+                .map(|(users, groups)| SubjectNames { users, groups }),
             alternative_names,
         })
     }
@@ -106,7 +117,7 @@ impl SigningRequest {
     pub fn user(&self) -> &str {
         self.names
             .as_ref()
-            .and_then(|(users, _)| users.first())
+            .and_then(|names| names.users.first())
             .map_or("", String::as_str)
     }
 
@@ -114,7 +125,7 @@ impl SigningRequest {
     /// knows more string types, and uses the last common name instead of the first.
     pub fn groups(&self) -> Result<&[String], String> {
         match &self.names {
-            Some((users, groups)) if users.len() <= 1 => Ok(groups),
+            Some(names) if names.users.len() <= 1 => Ok(&names.groups),
             Some(_) => Err("the subject has more than one common name".to_string()),
             None => Err(
                 "the subject's common name and organizations must be UTF-8 or printable strings".to_string(),
@@ -157,10 +168,14 @@ pub fn expiry_of_chain(encoded: &str) -> Result<i64, String> {
 
 impl Authority {
     /// Issues a client certificate in PEM. It expires no later than the CA's own certificates would.
-    pub fn sign_request(&self, request: &SigningRequest, terms: Terms) -> anyhow::Result<String> {
+    pub fn sign_request(
+        &self,
+        request: &SigningRequest,
+        options: CertificateOptions,
+    ) -> anyhow::Result<String> {
         let (_, ca) = x509_parser::parse_x509_certificate(&self.der).context(CREATE_FAILED)?;
         let Reading { now, latest } = self.clock.read();
-        let lifetime = terms
+        let lifetime = options
             .lifetime
             .map_or(self.lifetime, |requested| requested.min(self.lifetime));
         let period = Period {
@@ -178,10 +193,10 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.subject_alt_names.clone_from(&request.alternative_names);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if terms.signs {
+        if options.signs {
             params.key_usages.push(KeyUsagePurpose::DigitalSignature);
         }
-        if terms.enciphers {
+        if options.enciphers {
             params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
         }
 
@@ -190,7 +205,7 @@ impl Authority {
         let draft = params.signed_by(&key, &self.issuer).context(CREATE_FAILED)?;
 
         let mut subject = elements(&request.subject)?.concat();
-        if let Some(after) = terms.after {
+        if let Some(after) = options.after {
             let group = tagged(UTF8_STRING, format!("{GROUP_ISSUED_AFTER}{after}").as_bytes());
             let attribute = tagged(SEQUENCE, &[&ORGANIZATION[..], &group].concat());
             subject.extend(tagged(SET, &attribute));
@@ -224,7 +239,8 @@ impl Authority {
 
 /// The encoded elements of a DER sequence.
 fn elements(sequence: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
-    let mut content = Any::from_der(sequence).context(CREATE_FAILED)?.1.data;
+    let (_, sequence) = Any::from_der(sequence).context(CREATE_FAILED)?;
+    let mut content = sequence.data;
     let mut elements = Vec::new();
     while !content.is_empty() {
         let (rest, _) = Any::from_der(content).context(CREATE_FAILED)?;
