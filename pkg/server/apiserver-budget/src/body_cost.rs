@@ -14,7 +14,8 @@ const YAML_PARSER_FACTOR: usize = 64;
 /// The memory of the YAML parser at its own limit of events, which aliases can reach in a short text.
 const YAML_PARSER_BYTES_MAX: usize = 64 << 20;
 
-/// For an object, or a patch of one. A stored object may be heavier than the limit, and then so may the body.
+/// Reserves memory for a body that is an object or a patch. If the stored object already exceeds
+/// `weight_max`, the body may be as heavy as that object.
 pub async fn reserve_for_object(
     job: &Job,
     media: &str,
@@ -37,8 +38,8 @@ pub async fn reserve_for_object(
     job.prepare_write(weight, stored()).await
 }
 
-/// For a body that is not stored, such as a review or the options of a deletion. Every authenticated user may
-/// send some of these.
+/// Reserves memory for a body that is not stored, such as a review or the options of a deletion. The limit is
+/// low, because every authenticated user may send some of these requests.
 pub async fn reserve_for_unstored(
     job: &Job,
     media: &str,

@@ -11,11 +11,11 @@ use svcnet_sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::Allowance;
 use super::memory::{Grant, Memory, Reservation};
 use super::pool::{Capacity, Pool};
+use super::{Allowance, ClientClass};
 
-/// What a response has in the buffers of its connection, at most.
+/// The maximum number of a response's bytes in the buffers of its connection.
 const BUFFER_BYTES: usize = 512 << 10;
 
 #[derive(Debug)]
@@ -24,8 +24,15 @@ pub(super) struct Downloads {
     /// How long a download may hold memory that others wait for.
     age_max: Duration,
     next_id: AtomicU64,
-    /// The start and the connection of each download that holds memory, oldest first.
-    started: Mutex<BTreeMap<u64, (Instant, CancellationToken)>>,
+    /// The downloads that hold memory, oldest first.
+    started: Mutex<BTreeMap<u64, Started>>,
+}
+
+#[derive(Debug)]
+struct Started {
+    since: Instant,
+    /// Closes the download's connection when cancelled.
+    abort: CancellationToken,
 }
 
 /// The memory of one response, or of some events of a watch.
@@ -56,7 +63,7 @@ impl Downloads {
     /// Disconnects the clients that have held memory for too long. The write timeout of a connection does not
     /// notice an HTTP/2 stream that stalls, or a client that reads very slowly.
     fn evict(&self) {
-        for (since, abort) in self.started.lock().values() {
+        for Started { since, abort } in self.started.lock().values() {
             if since.elapsed() < self.age_max {
                 return;
             }
@@ -78,11 +85,11 @@ impl Download {
         }
     }
 
-    /// What it costs to send stored objects of this size without copying them. They count in full, because a
-    /// slow reader keeps them alive after they were replaced. Nodes and controllers are trusted not to
-    /// exploit that, so that a node on a slow link does not delay the lists of the others.
+    /// The bytes to reserve for sending stored objects of this size without copying them. They count in full,
+    /// because a slow reader keeps them alive after they were replaced. Nodes and controllers are trusted not
+    /// to exploit that, so that a node on a slow link does not delay the lists of other nodes.
     pub fn cost_of_stored(&self, bytes: usize) -> usize {
-        if self.allowance.lane.is_system {
+        if self.allowance.level.class == ClientClass::System {
             bytes.min(BUFFER_BYTES)
         } else {
             bytes
@@ -96,8 +103,8 @@ impl Download {
         }
 
         self.release();
-        let memory = &self.allowance.lane.downloads.memory;
-        let Some(grant) = memory.try_take(&self.allowance.client, 0, bytes) else {
+        let memory = &self.allowance.level.downloads.memory;
+        let Some(grant) = memory.try_acquire(&self.allowance.client, 0, bytes) else {
             return false;
         };
 
@@ -111,17 +118,17 @@ impl Download {
             return Ok(());
         }
 
-        let downloads = &self.allowance.lane.downloads;
+        let downloads = &self.allowance.level.downloads;
         downloads.evict();
-        let grant = downloads.memory.take(&self.allowance.client, 0, bytes).await?;
+        let grant = downloads.memory.acquire(&self.allowance.client, 0, bytes).await?;
         self.hold(grant);
         Ok(())
     }
 
     /// Replaces the reservation with the size of the response that has been built.
-    pub fn settle(&mut self, bytes: usize) {
-        let pool = &self.allowance.lane.downloads.memory.pool;
-        if self.reservation.is_overdraft() && bytes > pool.amount_max() {
+    pub fn resize(&mut self, bytes: usize) {
+        let pool = &self.allowance.level.downloads.memory.pool;
+        if self.reservation.has_overflow_slot() && bytes > pool.amount_max() {
             return;
         }
 
@@ -144,9 +151,12 @@ impl Download {
             return;
         }
 
-        let downloads = &self.allowance.lane.downloads;
+        let downloads = &self.allowance.level.downloads;
         let id = downloads.next_id.fetch_add(1, Ordering::Relaxed);
-        let start = (Instant::now(), self.allowance.abort.clone());
+        let start = Started {
+            since: Instant::now(),
+            abort: self.allowance.abort.clone(),
+        };
         downloads.started.lock().insert(id, start);
         self.id = Some(id);
     }
@@ -154,7 +164,7 @@ impl Download {
     fn release(&mut self) {
         self.reservation = Reservation::default();
         if let Some(id) = self.id.take() {
-            self.allowance.lane.downloads.started.lock().remove(&id);
+            self.allowance.level.downloads.started.lock().remove(&id);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The work of one request: the memory of its decoded objects, and the threads on which it computes.
 //!
-//! A job starts on the runtime's threads, where most requests also finish. Once it is
-//! [offloaded](Job::offload), each poll of its future waits for a turn, and runs on a thread that the runtime
-//! has replaced with another. A job that waits for a lock, the disk or a webhook holds no turn.
+//! A job starts on the runtime's worker threads, where most requests also finish. Once it is
+//! [offloaded](Job::offload), each poll of its future acquires a CPU permit and runs in `block_in_place`. A
+//! job that waits for a lock, the disk or a webhook holds no permit.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use svcnet_store::Entry;
 use svcnet_sync::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use super::Lane;
+use super::PriorityLevel;
 use super::memory::{Grant, Reservation};
 
 /// The copies of an object that a write holds at its peak: the body, the stored object, the new one, and one
@@ -26,8 +26,8 @@ const READ_COPIES: usize = 3;
 /// How much JSON a job may parse on the runtime's threads, in bytes. The memory for that is
 /// not reserved, because only one such object for each thread exists at a time.
 const INLINE_BYTES_MAX: usize = 16 << 10;
-/// How much JSON a job parses in one turn, in bytes.
-const TURN_BYTES: usize = 256 << 10;
+/// How much JSON an offloaded job parses before it yields its CPU permit, in bytes.
+const YIELD_AFTER_BYTES: usize = 256 << 10;
 /// A job that reserves more than this many bytes is offloaded.
 const INLINE_MEMORY_MAX: usize = 1 << 20;
 
@@ -44,7 +44,7 @@ pub struct Job(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    lane: Arc<Lane>,
+    level: Arc<PriorityLevel>,
     client: Arc<str>,
     state: Mutex<State>,
 }
@@ -52,33 +52,33 @@ struct Inner {
 #[derive(Debug, Default)]
 struct State {
     is_offloaded: bool,
-    /// See [`Job::note_commit`].
+    /// See [`Job::record_commit`].
     is_committed: bool,
     /// The JSON that was parsed since the job last yielded, in bytes.
     parsed: usize,
     /// The revision of the stored object for whose write memory is reserved.
-    covered: Option<u64>,
+    prepared_revision: Option<u64>,
     /// The largest weight of stored objects that the job has prepared to read at once.
     heaviest_read: usize,
     reservation: Reservation,
 }
 
 impl Job {
-    pub(super) fn new(lane: Arc<Lane>, client: Arc<str>) -> Self {
+    pub(super) fn new(level: Arc<PriorityLevel>, client: Arc<str>) -> Self {
         Self(Arc::new(Inner {
-            lane,
+            level,
             client,
             state: Mutex::default(),
         }))
     }
 
-    /// The job whose [`run`](Self::run) has called this.
+    /// The job that is [running](Self::run) in the current task, if any.
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Self::clone).ok()
     }
 
     /// Runs the job's future, and then releases its memory. Within a running job, it only awaits the future: a
-    /// task that needed two turns could deadlock.
+    /// task that needed two CPU permits could deadlock.
     pub async fn run<T>(&self, future: Pin<&mut (dyn Future<Output = T> + Send + '_)>) -> T {
         if Self::current().is_some() {
             return future.await;
@@ -90,10 +90,10 @@ impl Job {
     async fn drive<T>(&self, mut future: Pin<&mut (dyn Future<Output = T> + Send + '_)>) -> T {
         loop {
             let is_offloaded = self.0.state.lock().is_offloaded;
-            // Others may be waiting for the overdraft, so its one holder does not queue.
-            let holds_overdraft = self.0.state.lock().reservation.is_overdraft();
-            let turn = if is_offloaded && !holds_overdraft {
-                Some(self.0.lane.turns.take(&self.0.client, 1).await)
+            // Other jobs may be waiting for the overflow slot, so its holder does not queue for a CPU permit.
+            let has_overflow_slot = self.0.state.lock().reservation.has_overflow_slot();
+            let permit = if is_offloaded && !has_overflow_slot {
+                Some(self.0.level.cpu_permits.acquire(&self.0.client, 1).await)
             } else {
                 None
             };
@@ -107,14 +107,14 @@ impl Job {
                     }
                 };
                 if is_offloaded {
-                    off_the_runtime(&mut poll);
+                    run_blocking(&mut poll);
                 } else {
                     poll();
                 }
                 Poll::Ready(())
             })
             .await;
-            drop(turn);
+            drop(permit);
 
             if let Poll::Ready(output) = polled {
                 return output;
@@ -126,18 +126,19 @@ impl Job {
 
     /// Moves the rest of the job off the runtime's threads.
     pub async fn offload(&self) {
-        if !std::mem::replace(&mut self.0.state.lock().is_offloaded, true) {
+        let was_offloaded = std::mem::replace(&mut self.0.state.lock().is_offloaded, true);
+        if !was_offloaded {
             tokio::task::yield_now().await;
         }
     }
 
     /// Waits until a total of `bytes` is reserved. The caller must not hold an object's lock, for which the
-    /// holder of the overdraft may wait.
+    /// holder of the overflow slot may wait.
     pub async fn reserve(&self, bytes: usize) -> Result<(), ApiError> {
         if !self.try_reserve(bytes) {
             let held = self.reserved();
-            let Inner { lane, client, .. } = &*self.0;
-            let grant = lane.jobs.take(client, held, bytes - held).await?;
+            let Inner { level, client, .. } = &*self.0;
+            let grant = level.jobs.acquire(client, held, bytes - held).await?;
             self.0.state.lock().reservation.add(grant);
         }
 
@@ -160,18 +161,19 @@ impl Job {
             return true;
         }
 
-        let Inner { lane, client, .. } = &*self.0;
-        let grant = match lane.jobs.try_take(client, reservation.bytes(), missing) {
+        let Inner { level, client, .. } = &*self.0;
+        let grant = match level.jobs.try_acquire(client, reservation.bytes(), missing) {
             Some(grant) => grant,
-            None if *is_committed => Grant::Bytes(missing, lane.jobs.pool.charge(client, missing)),
+            None if *is_committed => Grant::Bytes(missing, level.jobs.pool.charge(client, missing)),
             None => return false,
         };
         reservation.add(grant);
         true
     }
 
-    /// From now on the job is not refused, because its client would repeat a write that has succeeded.
-    pub fn note_commit(&self) {
+    /// Records that the job's write has been committed. Later reservations always succeed, because a client
+    /// that got 429 would repeat the write.
+    pub fn record_commit(&self) {
         self.0.state.lock().is_committed = true;
     }
 
@@ -184,14 +186,14 @@ impl Job {
         self.0.state.lock().reservation.bytes()
     }
 
-    /// Call before scanning or parsing this much text. Offloads a job that has much to parse, and ends its turn
-    /// from time to time.
+    /// Call before scanning or parsing this much text. Offloads a job that has much to parse, and
+    /// periodically yields its CPU permit.
     pub async fn pace(&self, bytes: usize) {
         let must_yield = {
             let mut state = self.0.state.lock();
             state.parsed = state.parsed.saturating_add(bytes);
             let allowed = if state.is_offloaded {
-                TURN_BYTES
+                YIELD_AFTER_BYTES
             } else {
                 INLINE_BYTES_MAX
             };
@@ -220,7 +222,7 @@ impl Job {
 
     /// Reserves the memory for reading objects of this weight.
     pub async fn reserve_read(&self, weight: usize) -> Result<(), ApiError> {
-        self.note_read(weight);
+        self.record_read(weight);
         self.reserve(weight.saturating_mul(READ_COPIES)).await
     }
 
@@ -228,7 +230,7 @@ impl Job {
         self.0.state.lock().heaviest_read
     }
 
-    fn note_read(&self, weight: usize) {
+    fn record_read(&self, weight: usize) {
         let mut state = self.0.state.lock();
         state.heaviest_read = state.heaviest_read.max(weight);
     }
@@ -241,12 +243,12 @@ impl Job {
         if let Some(entry) = stored {
             self.pace(entry.value.len()).await;
             let stored_weight = weight::of_json(&entry.value, usize::MAX);
-            self.note_read(stored_weight);
+            self.record_read(stored_weight);
             weight = weight.max(stored_weight);
         }
 
         self.reserve(weight.saturating_mul(WRITE_COPIES)).await?;
-        self.0.state.lock().covered = revision;
+        self.0.state.lock().prepared_revision = revision;
         Ok(())
     }
 
@@ -254,7 +256,7 @@ impl Job {
     pub fn try_prepare_write(&self, stored: &Entry) -> bool {
         let is_offloaded = {
             let state = self.0.state.lock();
-            if state.covered == Some(stored.revision) {
+            if state.prepared_revision == Some(stored.revision) {
                 return true;
             }
             state.is_offloaded
@@ -273,11 +275,11 @@ impl Job {
         let mut state = self.0.state.lock();
         let reservation = std::mem::take(&mut state.reservation);
         let is_offloaded = state.is_offloaded;
-        state.covered = None;
+        state.prepared_revision = None;
         drop(state);
 
         // The next large job may allocate in another arena of the C library.
-        if is_offloaded && (reservation.is_overdraft() || reservation.bytes() >= TRIM_BYTES_MIN) {
+        if is_offloaded && (reservation.has_overflow_slot() || reservation.bytes() >= TRIM_BYTES_MIN) {
             svcnet_netlink::memory::trim_heap();
         }
     }
@@ -285,7 +287,7 @@ impl Job {
 
 /// Hands the runtime's other tasks to another thread while `work` runs. Unlike `spawn_blocking`, this lets
 /// `work` borrow. A runtime with one thread, as in tests, cannot do that.
-fn off_the_runtime(work: &mut dyn FnMut()) {
+fn run_blocking(work: &mut dyn FnMut()) {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         work();
     } else {
@@ -297,11 +299,11 @@ fn off_the_runtime(work: &mut dyn FnMut()) {
 async fn until_woken() {
     let mut is_woken = false;
     poll_fn(|_| {
-        if std::mem::replace(&mut is_woken, true) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
+        if is_woken {
+            return Poll::Ready(());
         }
+        is_woken = true;
+        Poll::Pending
     })
     .await;
 }

@@ -1,14 +1,16 @@
 //! Bounds the memory and the processor time that requests use, for each client and in total.
 //!
-//! A request needs memory in this order, and waits only for a later kind than those that it holds:
+//! A request acquires memory in this order. To avoid deadlocks, it waits only for a kind of memory that comes
+//! after those that it holds:
 //!
-//! | memory | for | without room |
+//! | memory | for | when exhausted |
 //! |---|---|---|
 //! | [upload](Allowance::upload) | its headers and its body | 429 at once: an unread body would block the other streams of an HTTP/2 connection |
 //! | [`Download`] | its response, until the client has read it | waits, then 429 |
 //! | [`Job`] | the decoded objects, by their [weight](svcnet_apiserver_object::weight) | waits, then 429 |
 //!
-//! Nodes and controllers have pools of their own. They share only the overdraft of jobs with other clients.
+//! There are two priority levels, each with its own pools: one for nodes and controllers, and one for all
+//! other clients. They share only the overflow slot of jobs, which admits one job that exceeds its pool.
 
 pub mod body_cost;
 mod download;
@@ -39,39 +41,45 @@ use self::pool::{Capacity, Pool};
 const UPLOAD_BYTES: usize = 24 << 20;
 const DOWNLOAD_BYTES: usize = 24 << 20;
 const JOB_BYTES: usize = 24 << 20;
-/// The jobs of a lane that may compute at the same time.
-const TURNS: usize = 2;
+/// The number of offloaded jobs of a priority level that may compute at the same time.
+const CPU_PERMITS: usize = 2;
 /// The memory of a request or watch without its headers: its task and its stream.
 const REQUEST_BYTES: usize = 4 << 10;
-/// The inverse of the part of a pool that one client can get.
+/// One client can get at most the size of a pool divided by this number.
 const POOL_PER_CLIENT: usize = 4;
 /// Upstream's controllers, which may run beside svcnet's.
 const UPSTREAM_CONTROLLERS: [&str; 2] = ["system:kube-controller-manager", "system:kube-scheduler"];
 
 #[derive(Debug)]
 pub struct Budget {
-    system: Arc<Lane>,
-    ordinary: Arc<Lane>,
+    system: Arc<PriorityLevel>,
+    ordinary: Arc<PriorityLevel>,
     /// The maximum weight of a body or an object.
     weight_max: AtomicUsize,
 }
 
-/// The pools of a class of clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ClientClass {
+    /// Nodes and controllers.
+    System,
+    Ordinary,
+}
+
+/// The pools of a class of clients, like a priority level of Kubernetes' API Priority and Fairness.
 #[derive(Debug)]
-struct Lane {
-    /// Whether the clients are nodes and controllers.
-    is_system: bool,
+struct PriorityLevel {
+    class: ClientClass,
     uploads: Pool,
     watches: Pool,
     downloads: Downloads,
     jobs: Memory,
-    turns: Pool,
+    cpu_permits: Pool,
 }
 
 /// A client's access to the budget. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Allowance {
-    lane: Arc<Lane>,
+    level: Arc<PriorityLevel>,
     client: Arc<str>,
     /// Closes the client's connection when cancelled.
     abort: CancellationToken,
@@ -79,10 +87,10 @@ pub struct Allowance {
 
 impl Budget {
     pub fn new(limits: Limits) -> Self {
-        let overdraft = Pool::new(Capacity::Slots(1));
+        let overflow = Pool::new(Capacity::Slots(1));
         Self {
-            system: Arc::new(Lane::new(true, limits, overdraft.clone())),
-            ordinary: Arc::new(Lane::new(false, limits, overdraft)),
+            system: Arc::new(PriorityLevel::new(ClientClass::System, limits, overflow.clone())),
+            ordinary: Arc::new(PriorityLevel::new(ClientClass::Ordinary, limits, overflow)),
             weight_max: AtomicUsize::new(OBJECT_MEMORY_MAX),
         }
     }
@@ -98,7 +106,7 @@ impl Budget {
     pub fn allowance(&self, user: &User, from: Option<IpAddr>, abort: CancellationToken) -> Allowance {
         let is_system = matches!(user.role, Role::Node(_) | Role::Controller)
             || UPSTREAM_CONTROLLERS.contains(&user.name.as_str());
-        let lane = if is_system { &self.system } else { &self.ordinary };
+        let level = if is_system { &self.system } else { &self.ordinary };
 
         let client = match from {
             Some(from) if user.is_anonymous() => from.to_string().into(),
@@ -106,7 +114,7 @@ impl Budget {
         };
 
         Allowance {
-            lane: lane.clone(),
+            level: level.clone(),
             client,
             abort,
         }
@@ -126,28 +134,28 @@ fn client_name(user: &str) -> &str {
     }
 }
 
-/// A pool in which one client has room for this many requests with ordinary headers.
+/// The size of a pool in which one client has room for this many requests with ordinary headers.
 fn bytes_for_requests(count: usize) -> usize {
     count.saturating_mul(2 * REQUEST_BYTES * POOL_PER_CLIENT)
 }
 
-impl Lane {
-    fn new(is_system: bool, limits: Limits, overdraft: Pool) -> Self {
+impl PriorityLevel {
+    fn new(class: ClientClass, limits: Limits, overflow: Pool) -> Self {
         let uploads = UPLOAD_BYTES.max(bytes_for_requests(limits.requests_max));
         // The watches of nodes grow with the cluster.
-        let watches = if is_system {
+        let watches = if class == ClientClass::System {
             usize::MAX
         } else {
             UPLOAD_BYTES.max(bytes_for_requests(limits.watches_max))
         };
 
         Self {
-            is_system,
+            class,
             uploads: Pool::new(Capacity::Bytes(uploads)),
             watches: Pool::new(Capacity::Bytes(watches)),
             downloads: Downloads::new(DOWNLOAD_BYTES, limits.request_max),
-            jobs: Memory::new(JOB_BYTES, overdraft),
-            turns: Pool::new(Capacity::Slots(TURNS)),
+            jobs: Memory::new(JOB_BYTES, overflow),
+            cpu_permits: Pool::new(Capacity::Slots(CPU_PERMITS)),
         }
     }
 }
@@ -169,17 +177,17 @@ impl Allowance {
 
     /// Like [`Self::request`], for a request that may last for hours.
     pub fn watch(&self, head_bytes: usize) -> Result<Share, ApiError> {
-        self.lane
+        self.level
             .watches
-            .try_take(&self.client, REQUEST_BYTES + head_bytes)
+            .try_acquire(&self.client, REQUEST_BYTES + head_bytes)
             .ok_or_else(too_many_requests)
     }
 
     /// Counts the bytes of a request's body.
     pub fn upload(&self, bytes: usize) -> Result<Share, ApiError> {
-        self.lane
+        self.level
             .uploads
-            .try_take(&self.client, bytes)
+            .try_acquire(&self.client, bytes)
             .ok_or_else(too_many_requests)
     }
 
@@ -189,11 +197,11 @@ impl Allowance {
     }
 
     pub fn job(&self) -> Job {
-        Job::new(self.lane.clone(), self.client.clone())
+        Job::new(self.level.clone(), self.client.clone())
     }
 }
 
-/// kube-apiserver's message. The response gets `Retry-After`.
+/// 429 with kube-apiserver's message. The response gets a `Retry-After` header.
 pub fn too_many_requests() -> ApiError {
     metrics::counter!("svcnet_apiserver_requests_refused_total").increment(1);
     let mut error = ApiError::new(

@@ -1,6 +1,6 @@
-//! A pool of bytes, and one overdraft for a request that does not fit into it.
+//! A pool of bytes, and an overflow slot that admits one request that does not fit into the pool.
 //!
-//! The overdraft has no size: what one request can need is bounded by the limits of bodies and objects. Its
+//! The overflow slot has no size limit: the limits on bodies and objects bound the memory of one request. Its
 //! holder never waits for more memory of the same kind, so requests that grow cannot deadlock.
 
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use super::too_many_requests;
 
 /// How long a request waits before it gets 429 (kube-apiserver: a quarter of the request timeout).
 const WAIT_MAX: Duration = Duration::from_secs(15);
-/// Smaller requests wait for the pool, unless they already hold a part of it.
-const OVERDRAFT_BYTES_MIN: usize = 1 << 20;
+/// The smallest request that may take the overflow slot, unless it already holds a part of the pool.
+const OVERFLOW_BYTES_MIN: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct Memory {
     pub(super) pool: Pool,
-    overdraft: Pool,
+    overflow: Pool,
 }
 
 /// The memory that one request holds.
@@ -27,40 +27,40 @@ pub(super) struct Memory {
 pub(super) struct Reservation {
     bytes: usize,
     shares: Vec<Share>,
-    overdraft: Option<Share>,
+    overflow: Option<Share>,
 }
 
 /// An addition to a [`Reservation`].
 #[derive(Debug)]
 pub(super) enum Grant {
     Bytes(usize, Share),
-    Overdraft(Share),
+    Overflow(Share),
 }
 
 impl Memory {
-    /// `overdraft` is a pool of one slot, which several memories may share.
-    pub(super) fn new(bytes: usize, overdraft: Pool) -> Self {
+    /// `overflow` is a pool of one slot, which several memories may share.
+    pub(super) fn new(bytes: usize, overflow: Pool) -> Self {
         Self {
             pool: Pool::new(Capacity::Bytes(bytes)),
-            overdraft,
+            overflow,
         }
     }
 
     /// Takes `missing` bytes for a request that holds `held` bytes, if there is room now.
-    pub(super) fn try_take(&self, client: &Arc<str>, held: usize, missing: usize) -> Option<Grant> {
-        if let Some(share) = self.pool.try_take(client, missing) {
+    pub(super) fn try_acquire(&self, client: &Arc<str>, held: usize, missing: usize) -> Option<Grant> {
+        if let Some(share) = self.pool.try_acquire(client, missing) {
             return Some(Grant::Bytes(missing, share));
         }
 
-        if !may_overdraw(held, missing) {
+        if !may_overflow(held, missing) {
             return None;
         }
 
-        self.overdraft.try_take(client, 1).map(Grant::Overdraft)
+        self.overflow.try_acquire(client, 1).map(Grant::Overflow)
     }
 
-    /// Like [`Self::try_take`], but waits for room.
-    pub(super) async fn take(
+    /// Like [`Self::try_acquire`], but waits for room.
+    pub(super) async fn acquire(
         &self,
         client: &Arc<str>,
         held: usize,
@@ -69,15 +69,15 @@ impl Memory {
         metrics::counter!("svcnet_apiserver_memory_waits_total").increment(1);
         tokio::select! {
             biased;
-            share = self.pool.take(client, missing) => Ok(Grant::Bytes(missing, share)),
-            share = self.overdraft.take(client, 1), if may_overdraw(held, missing) => Ok(Grant::Overdraft(share)),
+            share = self.pool.acquire(client, missing) => Ok(Grant::Bytes(missing, share)),
+            share = self.overflow.acquire(client, 1), if may_overflow(held, missing) => Ok(Grant::Overflow(share)),
             () = tokio::time::sleep(WAIT_MAX) => Err(too_many_requests()),
         }
     }
 }
 
-fn may_overdraw(held: usize, missing: usize) -> bool {
-    held > 0 || missing >= OVERDRAFT_BYTES_MIN
+fn may_overflow(held: usize, missing: usize) -> bool {
+    held > 0 || missing >= OVERFLOW_BYTES_MIN
 }
 
 impl Reservation {
@@ -87,14 +87,14 @@ impl Reservation {
 
     /// How much is missing for a total of `bytes`.
     pub(super) fn missing(&self, bytes: usize) -> usize {
-        if self.is_overdraft() {
+        if self.has_overflow_slot() {
             return 0;
         }
         bytes.saturating_sub(self.bytes)
     }
 
-    pub(super) fn is_overdraft(&self) -> bool {
-        self.overdraft.is_some()
+    pub(super) fn has_overflow_slot(&self) -> bool {
+        self.overflow.is_some()
     }
 
     pub(super) fn add(&mut self, grant: Grant) {
@@ -103,7 +103,7 @@ impl Reservation {
                 self.bytes += bytes;
                 self.shares.push(share);
             }
-            Grant::Overdraft(share) => self.overdraft = Some(share),
+            Grant::Overflow(share) => self.overflow = Some(share),
         }
     }
 }

@@ -50,9 +50,10 @@ struct Holder {
 #[derive(Debug, Default)]
 struct State {
     used: usize,
-    /// Includes waiters that have given up, until they are the first of their holder.
+    /// The number of queued waiters. A cancelled waiter counts until it reaches the front of its holder's
+    /// queue.
     waiters: usize,
-    /// The `service` of the holder that was served last.
+    /// The virtual time of fair queueing: the `service` of the holder that was served last.
     clock: Duration,
     holders: HashMap<Holder, Usage>,
 }
@@ -71,8 +72,8 @@ struct Waiter {
     grant: oneshot::Sender<Share>,
 }
 
-/// A place in the queue. Leaving it may let the requests behind it pass.
-struct Place<'a> {
+/// A waiter's entry in the queue. Dropping it before it is served may unblock the waiters behind it.
+struct QueueEntry<'a> {
     pool: &'a Pool,
     granted: oneshot::Receiver<Share>,
     is_served: bool,
@@ -120,7 +121,7 @@ impl Pool {
     }
 
     /// Takes a share if the client has room for it now.
-    pub(super) fn try_take(&self, client: &Arc<str>, amount: usize) -> Option<Share> {
+    pub(super) fn try_acquire(&self, client: &Arc<str>, amount: usize) -> Option<Share> {
         let holder = Holder::new(client, amount);
         let mut state = self.state.lock();
         if !self.has_room(&state, &holder, amount) {
@@ -131,7 +132,7 @@ impl Pool {
     }
 
     /// Waits for a share. Never returns for more than [`Self::amount_max`].
-    pub(super) async fn take(&self, client: &Arc<str>, amount: usize) -> Share {
+    pub(super) async fn acquire(&self, client: &Arc<str>, amount: usize) -> Share {
         if amount > self.amount_max() {
             return std::future::pending().await;
         }
@@ -151,21 +152,21 @@ impl Pool {
             usage.waiters.push_back(Waiter { amount, grant });
         }
 
-        let mut place = Place {
+        let mut entry = QueueEntry {
             pool: self,
             granted,
             is_served: false,
         };
-        let Ok(share) = (&mut place.granted).await else {
+        let Ok(share) = (&mut entry.granted).await else {
             unreachable!("invariant: a waiter is removed only with its share, or after it has given up");
         };
-        place.is_served = true;
+        entry.is_served = true;
         share
     }
 
     /// Counts memory that is already allocated. If the client has no room for it, its next requests wait.
     pub(super) fn charge(&self, client: &Arc<str>, amount: usize) -> Share {
-        // A debt beyond the client's own part would delay all others.
+        // Charging more than the client's limit would delay all other clients.
         let amount = amount.min(self.amount_max());
         self.grant(&mut self.state.lock(), Holder::new(client, amount), amount)
     }
@@ -221,7 +222,7 @@ impl Pool {
             .holders
             .retain(|_, usage| usage.is_active() || (is_contended && usage.service > clock));
 
-        // Without the lock: if a waiter has just given up, its share is released in turn.
+        // Unlock first: sending to a cancelled waiter drops the share, which locks the state again.
         drop(state);
         for (waiter, share) in granted {
             _ = waiter.grant.send(share);
@@ -270,7 +271,7 @@ impl Drop for Share {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueEntry<'_> {
     fn drop(&mut self) {
         if !self.is_served {
             self.granted.close();
@@ -293,13 +294,13 @@ mod tests {
     fn waiting(pool: &Pool, client: &str, amount: usize) -> BoxFuture<'static, Share> {
         let pool = pool.clone();
         let client = Arc::from(client);
-        let mut request = async move { pool.take(&client, amount).await }.boxed();
+        let mut request = async move { pool.acquire(&client, amount).await }.boxed();
         assert!((&mut request).now_or_never().is_none());
         request
     }
 
     fn fill(pool: &Pool, client: &str) -> Vec<Share> {
-        std::iter::from_fn(|| pool.try_take(&client.into(), MIB / 2)).collect()
+        std::iter::from_fn(|| pool.try_acquire(&client.into(), MIB / 2)).collect()
     }
 
     #[test]
@@ -308,13 +309,13 @@ mod tests {
         let first = fill(&pool, "first");
         assert_eq!(pool.state.lock().used, 8 * MIB);
         assert!(
-            pool.try_take(&"first".into(), 1024).is_some(),
+            pool.try_acquire(&"first".into(), 1024).is_some(),
             "small requests pass"
         );
 
         let others: Vec<_> = (0..100).map(|index| fill(&pool, &index.to_string())).collect();
         assert!(pool.state.lock().used < 32 * MIB);
-        assert!(pool.try_take(&"newcomer".into(), 64 << 10).is_some());
+        assert!(pool.try_acquire(&"newcomer".into(), 64 << 10).is_some());
 
         drop((first, others));
         assert_eq!(pool.state.lock().used, 0);
@@ -323,7 +324,7 @@ mod tests {
     #[test]
     fn a_backlog_does_not_delay_another_client() {
         let pool = Pool::new(Capacity::Slots(1));
-        let running = pool.try_take(&"busy".into(), 1).unwrap();
+        let running = pool.try_acquire(&"busy".into(), 1).unwrap();
         let mut backlog: Vec<_> = (0..10).map(|_| waiting(&pool, "busy", 1)).collect();
         let other = waiting(&pool, "other", 1);
 
@@ -341,7 +342,7 @@ mod tests {
     #[test]
     fn clients_that_come_and_go_do_not_starve_a_backlog() {
         let pool = Pool::new(Capacity::Slots(1));
-        let running = pool.try_take(&"busy".into(), 1).unwrap();
+        let running = pool.try_acquire(&"busy".into(), 1).unwrap();
         let mut backlog = waiting(&pool, "busy", 1);
         let mut next = waiting(&pool, "a", 1);
         std::thread::sleep(Duration::from_millis(2));
@@ -364,7 +365,7 @@ mod tests {
         let pool = Pool::new(Capacity::Bytes(32 * MIB));
         let debt = pool.charge(&"a".into(), 9 * MIB);
         let request = waiting(&pool, "a", MIB);
-        assert!(pool.try_take(&"b".into(), MIB).is_some());
+        assert!(pool.try_acquire(&"b".into(), MIB).is_some());
 
         drop(debt);
         assert!(request.now_or_never().is_some());
@@ -373,7 +374,7 @@ mod tests {
     #[test]
     fn a_request_that_gives_up_lets_the_next_one_pass() {
         let pool = Pool::new(Capacity::Bytes(32 * MIB));
-        let _held = pool.try_take(&"a".into(), 4 * MIB).unwrap();
+        let _held = pool.try_acquire(&"a".into(), 4 * MIB).unwrap();
         let first = waiting(&pool, "a", 6 * MIB);
         let second = waiting(&pool, "a", MIB);
 
@@ -397,7 +398,7 @@ mod tests {
                     _ => {
                         let pool = pool.clone();
                         let amount = amount >> (index.index(2) * 6);
-                        requests.push(async move { pool.take(&client.to_string().into(), amount + 1).await }.boxed());
+                        requests.push(async move { pool.acquire(&client.to_string().into(), amount + 1).await }.boxed());
                     }
                 }
                 requests.retain_mut(|request| request.now_or_never().map(|share| held.push(share)).is_none());

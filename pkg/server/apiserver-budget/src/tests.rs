@@ -108,11 +108,11 @@ fn heartbeats_and_committed_writes_pass_a_full_allowance() {
     assert!(operator.clone().for_heartbeats().job().try_reserve(64 << 10));
     let written = operator.job();
     assert!(!written.try_reserve(64 << 10));
-    written.note_commit();
+    written.record_commit();
     assert!(written.try_reserve(64 << 10));
 }
 
-/// The runtime has one worker, and there are more blocked jobs than turns.
+/// The runtime has one worker, and there are more blocked jobs than CPU permits.
 #[test]
 fn offloaded_jobs_block_neither_the_runtime_nor_nodes() {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -136,7 +136,7 @@ fn offloaded_jobs_block_neither_the_runtime_nor_nodes() {
     };
 
     let mut running = Vec::new();
-    for _ in 0..TURNS {
+    for _ in 0..CPU_PERMITS {
         running.push(start("busy"));
         assert_eq!(starts.recv_timeout(DEADLINE), Ok("busy"));
     }
