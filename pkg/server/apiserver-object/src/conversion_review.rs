@@ -31,7 +31,7 @@ impl<'a> Review<'a> {
     }
 
     pub fn request(&self, objects: &[&Value]) -> Vec<u8> {
-        // The objects are written from where they are: a copy would take many times the memory of its text.
+        // Serialize the objects by reference: a copy of a `Value` takes many times the memory of its text.
         let objects = serde_json::to_string(objects).unwrap_or_default();
         let desired = json!(self.to.api_version());
         let request = format!(

@@ -9,15 +9,15 @@ use svcnet_crd::schema::Schema;
 use super::protobuf;
 
 /// Metadata fields that are omitted when empty (`omitempty` of k8s.io/apimachinery's `ObjectMeta`). An empty
-/// `managedFields` is not: it requests a reset, and is removed afterwards.
+/// `managedFields` is kept here, because it requests a reset; it is removed afterwards.
 const OMITTED_EMPTY: [&str; 4] = ["annotations", "finalizers", "labels", "ownerReferences"];
 
-/// The unknown fields that are reported, as in Kubernetes (sigs.k8s.io/json).
+/// The maximum number of unknown fields that are reported, as in Kubernetes (sigs.k8s.io/json).
 const UNKNOWN_FIELDS_MAX: usize = 100;
 
 pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// `fieldValidation`
+/// The query parameter `fieldValidation`: how unknown and duplicate fields are treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FieldValidation {

@@ -10,22 +10,22 @@ use super::{meta_text, metadata, now, text};
 #[non_exhaustive]
 pub enum Decision {
     /// No budget counts the pod.
-    Free,
+    Allowed,
     /// The eviction consumes one of the disruptions that this budget allows.
-    Takes(String),
+    Consumes(String),
 }
 
 /// # Errors
 /// 429 while a budget forbids the eviction, 500 if several budgets select the pod.
 pub fn decide(pod: &Value, budgets: impl Iterator<Item = Value>) -> Result<Decision, ApiError> {
-    let has_ended = matches!(text(pod, "/status/phase"), "Succeeded" | "Failed" | "Pending");
-    if has_ended || super::is_terminating(pod) {
-        return Ok(Decision::Free);
+    let is_not_running = matches!(text(pod, "/status/phase"), "Succeeded" | "Failed" | "Pending");
+    if is_not_running || super::is_terminating(pod) {
+        return Ok(Decision::Allowed);
     }
 
     let mut selecting = budgets.filter(|budget| selects(budget, pod));
     let Some(budget) = selecting.next() else {
-        return Ok(Decision::Free);
+        return Ok(Decision::Allowed);
     };
     if selecting.next().is_some() {
         return Err(ApiError::internal(
@@ -34,11 +34,11 @@ pub fn decide(pod: &Value, budgets: impl Iterator<Item = Value>) -> Result<Decis
     }
 
     if !is_ready(pod) && may_evict_unready(&budget) {
-        return Ok(Decision::Free);
+        return Ok(Decision::Allowed);
     }
 
-    take_one(&budget, pod)?;
-    Ok(Decision::Takes(meta_text(&budget, "name").to_string()))
+    consume_disruption(&budget, pod)?;
+    Ok(Decision::Consumes(meta_text(&budget, "name").to_string()))
 }
 
 fn selects(budget: &Value, pod: &Value) -> bool {
@@ -62,12 +62,12 @@ fn may_evict_unready(budget: &Value) -> bool {
 }
 
 /// The budget with one fewer allowed disruption.
-pub fn take_one(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
+pub fn consume_disruption(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
     let name = meta_text(budget, "name");
     let status = &budget["status"];
     if status.number("observedGeneration") < budget["metadata"].number("generation") {
         let why = format!("The disruption budget {name} is still being processed by the server.");
-        return Err(refusal(why));
+        return Err(budget_violation(why));
     }
 
     let allowed = status.number("disruptionsAllowed");
@@ -77,7 +77,7 @@ pub fn take_one(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
             condition["type"] == "DisruptionAllowed" && condition["reason"] == "SyncFailed"
         });
         if let Some(failed) = failed {
-            return Err(refusal(format!(
+            return Err(budget_violation(format!(
                 "The disruption budget {name} does not allow evicting pods currently because it failed sync: {}",
                 text(failed, "/message")
             )));
@@ -85,7 +85,7 @@ pub fn take_one(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
 
         let needs = status.number("desiredHealthy");
         let has = status.number("currentHealthy");
-        return Err(refusal(format!(
+        return Err(budget_violation(format!(
             "The disruption budget {name} needs {needs} healthy pods and has {has} currently"
         )));
     }
@@ -99,12 +99,12 @@ pub fn take_one(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
     }
     new["status"]["disruptedPods"][meta_text(pod, "name")] = now().into();
 
-    // Another eviction may have changed the budget; what matters is what it allows now.
+    // Drop the precondition: the write is checked against the budget's current allowance instead.
     metadata(&mut new).remove("resourceVersion");
     Ok(new)
 }
 
-fn refusal(why: String) -> ApiError {
+fn budget_violation(why: String) -> ApiError {
     const MESSAGE: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
     let mut error = ApiError::new(Reason::TooManyRequests, MESSAGE);
     error.details = Some(json!({"causes": [{"reason": "DisruptionBudget", "message": why}]}));
@@ -139,13 +139,13 @@ mod tests {
     #[test]
     fn a_budget_allows_so_many_evictions() {
         let (all, other) = (json!({}), json!({"matchLabels": {"app": "b"}}));
-        let takes = || Ok(Decision::Takes("b".to_string()));
+        let takes = || Ok(Decision::Consumes("b".to_string()));
         let needs = "The disruption budget b needs 2 healthy pods and has 1 currently";
         let pod = pod("True");
-        assert_eq!(decided(&pod, &[]), Ok(Decision::Free));
+        assert_eq!(decided(&pod, &[]), Ok(Decision::Allowed));
         assert_eq!(
             decided(&pod, &[budget(other, 0), budget(Value::Null, 0)]),
-            Ok(Decision::Free)
+            Ok(Decision::Allowed)
         );
         assert_eq!(decided(&pod, &[budget(all.clone(), 1)]), takes());
         assert_eq!(decided(&pod, &[budget(all.clone(), 0)]), Err(needs.to_string()));
@@ -161,9 +161,9 @@ mod tests {
         let mut unready = budget(json!({}), 0);
         assert!(decided(&pod("False"), &[unready.clone()]).is_err());
         unready["spec"]["unhealthyPodEvictionPolicy"] = json!("AlwaysAllow");
-        assert_eq!(decided(&pod("False"), &[unready]), Ok(Decision::Free));
+        assert_eq!(decided(&pod("False"), &[unready]), Ok(Decision::Allowed));
         let mut done = pod("False");
         done["status"]["phase"] = json!("Succeeded");
-        assert_eq!(decided(&done, &[budget(json!({}), 0)]), Ok(Decision::Free));
+        assert_eq!(decided(&done, &[budget(json!({}), 0)]), Ok(Decision::Allowed));
     }
 }

@@ -26,8 +26,8 @@ use svcnet_store::{Entry, Template};
 /// Letters of generated names, without vowels and characters that look alike.
 const SUFFIX_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
-/// Length of the prefix of a generated name.
-const GENERATE_MAX: usize = 63 - SUFFIX_LENGTH;
+/// Maximum length of the prefix of a generated name.
+const PREFIX_LENGTH_MAX: usize = 63 - SUFFIX_LENGTH;
 
 /// The bytes that are allocated at first for each half of a template, which suffices for most objects.
 const TEMPLATE_CAPACITY: usize = 4096;
@@ -152,7 +152,7 @@ pub fn time(at: Timestamp) -> String {
 pub fn generated_name(base: &str) -> String {
     let cut = base
         .char_indices()
-        .nth(GENERATE_MAX)
+        .nth(PREFIX_LENGTH_MAX)
         .map_or(base.len(), |(at, _)| at);
     let letters = (0..SUFFIX_LENGTH).map(|_| {
         let index = usize::from(rand::random::<u8>()) % SUFFIX_LETTERS.len();
@@ -216,12 +216,12 @@ pub fn dry_run_error(given: &[&str]) -> Option<FieldError> {
 pub fn invalid_options(kind: &str, errors: &[FieldError]) -> ApiError {
     let text = FieldError::list(errors);
     let causes: Vec<Value> = errors.iter().map(FieldError::to_cause).collect();
-    let mut refused = ApiError::new(
+    let mut error = ApiError::new(
         Reason::Invalid,
         format!("{kind}.meta.k8s.io \"\" is invalid: {text}"),
     );
-    refused.details = Some(json!({"group": "meta.k8s.io", "kind": kind, "causes": causes}));
-    refused
+    error.details = Some(json!({"group": "meta.k8s.io", "kind": kind, "causes": causes}));
+    error
 }
 
 #[cfg(test)]

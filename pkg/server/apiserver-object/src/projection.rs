@@ -21,7 +21,8 @@ pub enum Projection {
     Everything,
     /// The named fields of a map, and all or none of the others.
     Map {
-        /// There are few, and every watch with a selector keeps them: a map would allocate room for eleven.
+        /// A `Vec`, because every watch with a selector keeps these few entries, and a `BTreeMap` would
+        /// allocate room for eleven.
         named: Vec<(String, Projection)>,
         keeps_others: bool,
     },
@@ -125,9 +126,11 @@ impl<'de> Visitor<'de> for &Projection {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut fields = Map::new();
         while let Some(projected) = entries.next_key_seed(Key(self))? {
-            match projected {
-                Some((name, projection)) => _ = fields.insert(name, entries.next_value_seed(projection)?),
-                None => _ = entries.next_value::<IgnoredAny>()?,
+            if let Some((name, projection)) = projected {
+                let value = entries.next_value_seed(projection)?;
+                fields.insert(name, value);
+            } else {
+                entries.next_value::<IgnoredAny>()?;
             }
         }
         Ok(Value::Object(fields))

@@ -1,4 +1,5 @@
-//! The subresource `scale` of workloads and custom resources: an `autoscaling/v1` Scale, which has the same form for all of them.
+//! The subresource `scale` of workloads and custom resources: an `autoscaling/v1` Scale, which has the same
+//! form for all of them.
 
 use anyhow::anyhow;
 use serde_json::{Value, json};

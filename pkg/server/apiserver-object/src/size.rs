@@ -39,7 +39,7 @@ pub fn weight_max(kind: &Kind, configured: usize) -> usize {
     }
 }
 
-/// Refuses an object that exceeds a limit. One that an earlier release has stored may stay as large as it is.
+/// Rejects an object that exceeds a limit, unless the stored object is at least as large.
 pub fn check(kind: &Kind, old: Option<&Value>, new: &Value, weight_max: usize) -> Result<(), ApiError> {
     let weight = weight::of(new);
     if weight > OBJECT_BYTES_MAX / ESCAPE_FACTOR_MAX {

@@ -28,7 +28,7 @@ const FIELDS_EXEMPT: usize = 1000;
 
 /// Adds up the weight of a document, and stops once it exceeds a limit.
 #[derive(Debug)]
-pub(crate) struct Scale {
+pub(crate) struct Weigher {
     bytes: usize,
     /// Keys, strings and numbers.
     fields: usize,
@@ -39,30 +39,31 @@ pub(crate) struct Scale {
 #[derive(Debug)]
 pub(crate) struct TooHeavy;
 
-/// The weight of JSON, or some weight above `max`. Of invalid text, the part that a decoder would read counts.
+/// The weight of JSON. Stops counting once it exceeds `max`. Invalid text is counted as far as a decoder
+/// would read it.
 pub fn of_json(json: &[u8], max: usize) -> usize {
-    let mut scale = Scale::new(max);
-    _ = scale.json(json);
-    scale.weight()
+    let mut weigher = Weigher::new(max);
+    _ = weigher.json(json);
+    weigher.weight()
 }
 
-/// Like [`of_json`]. Aliases count with what they expand to.
+/// Like [`of_json`]. Aliases are counted in their expanded form.
 pub fn of_yaml(yaml: &[u8], max: usize) -> usize {
-    let mut scale = Scale::new(max);
+    let mut weigher = Weigher::new(max);
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
     _ = serde_saphyr::with_deserializer_from_slice_with_options(yaml, options, |deserializer| {
-        Node::new(&mut scale, Place::Member).deserialize(deserializer)
+        Node::new(&mut weigher, Position::Member).deserialize(deserializer)
     });
-    scale.weight()
+    weigher.weight()
 }
 
 pub fn of(value: &Value) -> usize {
-    let mut scale = Scale::new(usize::MAX);
-    _ = scale.value(value, Place::Member);
-    scale.weight()
+    let mut weigher = Weigher::new(usize::MAX);
+    _ = weigher.value(value, Position::Member);
+    weigher.weight()
 }
 
-impl Scale {
+impl Weigher {
     pub(crate) fn new(max: usize) -> Self {
         Self {
             bytes: 0,
@@ -108,30 +109,30 @@ impl Scale {
     /// Adds a JSON document.
     pub(crate) fn json(&mut self, json: &[u8]) -> Result<(), TooHeavy> {
         let mut deserializer = serde_json::Deserializer::from_slice(json);
-        _ = Node::new(self, Place::Member).deserialize(&mut deserializer);
+        _ = Node::new(self, Position::Member).deserialize(&mut deserializer);
         self.add(0)
     }
 
-    /// Adds what [`Node`] would. Every write weighs its object twice, and a `Deserializer` is slower.
-    fn value(&mut self, value: &Value, place: Place) -> Result<(), TooHeavy> {
+    /// Adds a decoded value. Equivalent to [`Node`], but faster: every write weighs its object twice.
+    fn value(&mut self, value: &Value, position: Position) -> Result<(), TooHeavy> {
         match value {
             Value::Bool(_) => {}
             Value::Number(_) => self.number()?,
             Value::String(text) => self.string(text.len())?,
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    self.value(item, Place::Item)?;
+                    self.value(item, Position::Item)?;
                     self.item(index)?;
                 }
             }
             Value::Object(fields) if !fields.is_empty() => {
                 for (index, (key, field)) in fields.iter().enumerate() {
                     self.entry(index, key.len())?;
-                    self.value(field, Place::Member)?;
+                    self.value(field, Position::Member)?;
                 }
             }
             Value::Null | Value::Object(_) => {
-                if place == Place::Item {
+                if position == Position::Item {
                     self.empty_item()?;
                 }
             }
@@ -149,7 +150,7 @@ impl Scale {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Position {
     /// The value of a map's entry, or the whole document.
     Member,
     Item,
@@ -157,8 +158,8 @@ enum Place {
 
 /// Weighs one value. It accepts everything that a `Value` does, so that it reads no less than the decoder.
 struct Node<'a> {
-    scale: &'a mut Scale,
-    place: Place,
+    weigher: &'a mut Weigher,
+    position: Position,
 }
 
 /// Reads the key of a map, and returns its length.
@@ -169,14 +170,14 @@ fn stop<E: de::Error>(_: TooHeavy) -> E {
 }
 
 impl<'a> Node<'a> {
-    fn new(scale: &'a mut Scale, place: Place) -> Self {
-        Self { scale, place }
+    fn new(weigher: &'a mut Weigher, position: Position) -> Self {
+        Self { weigher, position }
     }
 
     fn empty<E: de::Error>(self) -> Result<(), E> {
-        match self.place {
-            Place::Member => Ok(()),
-            Place::Item => self.scale.empty_item().map_err(stop),
+        match self.position {
+            Position::Member => Ok(()),
+            Position::Item => self.weigher.empty_item().map_err(stop),
         }
     }
 }
@@ -201,27 +202,27 @@ impl<'de> Visitor<'de> for Node<'_> {
     }
 
     fn visit_i64<E: de::Error>(self, _: i64) -> Result<(), E> {
-        self.scale.number().map_err(stop)
+        self.weigher.number().map_err(stop)
     }
 
     fn visit_i128<E: de::Error>(self, _: i128) -> Result<(), E> {
-        self.scale.number().map_err(stop)
+        self.weigher.number().map_err(stop)
     }
 
     fn visit_u64<E: de::Error>(self, _: u64) -> Result<(), E> {
-        self.scale.number().map_err(stop)
+        self.weigher.number().map_err(stop)
     }
 
     fn visit_u128<E: de::Error>(self, _: u128) -> Result<(), E> {
-        self.scale.number().map_err(stop)
+        self.weigher.number().map_err(stop)
     }
 
     fn visit_f64<E: de::Error>(self, _: f64) -> Result<(), E> {
-        self.scale.number().map_err(stop)
+        self.weigher.number().map_err(stop)
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<(), E> {
-        self.scale.string(text.len()).map_err(stop)
+        self.weigher.string(text.len()).map_err(stop)
     }
 
     fn visit_unit<E: de::Error>(self) -> Result<(), E> {
@@ -239,10 +240,10 @@ impl<'de> Visitor<'de> for Node<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<(), A::Error> {
         let mut index = 0;
         while access
-            .next_element_seed(Node::new(self.scale, Place::Item))?
+            .next_element_seed(Node::new(self.weigher, Position::Item))?
             .is_some()
         {
-            self.scale.item(index).map_err(stop)?;
+            self.weigher.item(index).map_err(stop)?;
             index += 1;
         }
         Ok(())
@@ -251,8 +252,8 @@ impl<'de> Visitor<'de> for Node<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<(), A::Error> {
         let mut index = 0;
         while let Some(length) = access.next_key_seed(KeyLength)? {
-            self.scale.entry(index, length).map_err(stop)?;
-            access.next_value_seed(Node::new(self.scale, Place::Member))?;
+            self.weigher.entry(index, length).map_err(stop)?;
+            access.next_value_seed(Node::new(self.weigher, Position::Member))?;
             index += 1;
         }
 

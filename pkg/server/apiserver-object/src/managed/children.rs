@@ -5,33 +5,33 @@
 use std::collections::BTreeMap;
 
 /// More entries are kept in a tree, where an insertion does not move them all.
-const FEW_MAX: usize = 64;
+const SMALL_MAX: usize = 64;
 
 #[derive(Debug, Clone)]
 pub(super) struct Children<K, V> {
-    /// Sorted by key. Empty if there are `many`.
-    few: Vec<(K, V)>,
-    many: BTreeMap<K, V>,
+    /// Sorted by key. Empty if there are `large`.
+    small: Vec<(K, V)>,
+    large: BTreeMap<K, V>,
 }
 
 impl<K, V> Default for Children<K, V> {
     fn default() -> Self {
         Self {
-            few: Vec::new(),
-            many: BTreeMap::new(),
+            small: Vec::new(),
+            large: BTreeMap::new(),
         }
     }
 }
 
 impl<K: Ord + Clone, V: Default> Children<K, V> {
     pub(super) fn is_empty(&self) -> bool {
-        self.few.is_empty() && self.many.is_empty()
+        self.small.is_empty() && self.large.is_empty()
     }
 
     pub(super) fn get(&self, key: &K) -> Option<&V> {
         match self.position(key) {
-            Ok(index) => Some(&self.few[index].1),
-            Err(_) => self.many.get(key),
+            Ok(index) => Some(&self.small[index].1),
+            Err(_) => self.large.get(key),
         }
     }
 
@@ -41,64 +41,67 @@ impl<K: Ord + Clone, V: Default> Children<K, V> {
             self.insert(key.clone(), V::default());
         }
 
-        match (self.position(key), self.many.get_mut(key)) {
-            (Ok(index), _) => &mut self.few[index].1,
+        match (self.position(key), self.large.get_mut(key)) {
+            (Ok(index), _) => &mut self.small[index].1,
             (Err(_), Some(value)) => value,
             (Err(_), None) => unreachable!("invariant: the key was just added"),
         }
     }
 
     pub(super) fn insert(&mut self, key: K, value: V) {
-        if self.few.len() == FEW_MAX {
-            self.many = std::mem::take(&mut self.few).into_iter().collect();
+        if self.small.len() == SMALL_MAX {
+            self.large = std::mem::take(&mut self.small).into_iter().collect();
         }
 
-        if !self.many.is_empty() {
-            self.many.insert(key, value);
+        if !self.large.is_empty() {
+            self.large.insert(key, value);
             return;
         }
 
         match self.position(&key) {
-            Ok(index) => self.few[index].1 = value,
+            Ok(index) => self.small[index].1 = value,
             Err(index) => {
                 // A `Vec` would start with room for four.
-                if self.few.is_empty() {
-                    self.few.reserve_exact(1);
+                if self.small.is_empty() {
+                    self.small.reserve_exact(1);
                 }
-                self.few.insert(index, (key, value));
+                self.small.insert(index, (key, value));
             }
         }
     }
 
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
-        self.few.retain_mut(|(key, value)| keep(key, value));
-        self.many.retain(keep);
+        self.small.retain_mut(|(key, value)| keep(key, value));
+        self.large.retain(keep);
     }
 
     fn position(&self, key: &K) -> Result<usize, usize> {
         // Keys are mostly added in order.
-        if self.few.last().is_none_or(|(last, _)| last < key) {
-            return Err(self.few.len());
+        if self.small.last().is_none_or(|(last, _)| last < key) {
+            return Err(self.small.len());
         }
 
-        self.few.binary_search_by(|(known, _)| known.cmp(key))
+        self.small.binary_search_by(|(known, _)| known.cmp(key))
     }
 }
 
 impl<K, V> Children<K, V> {
     pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.few.iter().map(|(key, value)| (key, value)).chain(&self.many)
+        self.small
+            .iter()
+            .map(|(key, value)| (key, value))
+            .chain(&self.large)
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
-        self.few
+        self.small
             .iter_mut()
             .map(|(key, value)| (&*key, value))
-            .chain(&mut self.many)
+            .chain(&mut self.large)
     }
 
     pub(super) fn into_entries(self) -> impl Iterator<Item = (K, V)> {
-        self.few.into_iter().chain(self.many)
+        self.small.into_iter().chain(self.large)
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::path::PathElement;
 use super::set::Set;
 use super::shape::Shape;
-use super::walk::{MergeType, entries, indexed, items, shape, step_to};
+use super::walk::{MergeType, element_of, entries, indexed, items, shape};
 
 /// The difference between two objects. Each field is in at most one set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -198,14 +198,15 @@ fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Shape>
 /// Merges the items of two lists, in the order of the applied one. Other items keep their place among them.
 fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<Value> {
     let below = schema.and_then(Shape::items);
-    let live = with_steps(live, schema);
-    let applied = with_steps(applied, schema);
+    let live = with_elements(live, schema);
+    let applied = with_elements(applied, schema);
 
-    let wanted: BTreeSet<&PathElement> = applied.iter().map(|(step, _)| step).collect();
-    let mut had: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
+    let applied_keys: BTreeSet<&PathElement> = applied.iter().map(|(step, _)| step).collect();
+    let mut live_items: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
     for (step, item) in &live {
         // Live items with the same key are not merged.
-        had.entry(step)
+        live_items
+            .entry(step)
             .and_modify(|slot| *slot = None)
             .or_insert(Some(item));
     }
@@ -213,55 +214,59 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
     let mut shared: VecDeque<&PathElement> = applied
         .iter()
         .map(|(s, _)| s)
-        .filter(|s| had.contains_key(s))
+        .filter(|s| live_items.contains_key(s))
         .collect();
-    let mut next = shared.pop_front();
+    let mut next_shared = shared.pop_front();
 
     let mut out = Vec::new();
-    let mut done = BTreeSet::new();
-    let mut l = 0;
-    let mut r = 0;
-    while l < live.len() || r < applied.len() {
-        if let Some((mine, _)) = live.get(l)
-            && let Some((theirs, item)) = applied.get(r)
+    let mut merged_keys = BTreeSet::new();
+    let mut live_index = 0;
+    let mut applied_index = 0;
+    while live_index < live.len() || applied_index < applied.len() {
+        if let Some((live_key, _)) = live.get(live_index)
+            && let Some((applied_key, item)) = applied.get(applied_index)
         {
-            if mine == theirs {
-                done.insert(mine);
-                if let Some(merged) = merge_at(had.get(mine).copied().flatten(), Some(item), below) {
+            if live_key == applied_key {
+                merged_keys.insert(live_key);
+                if let Some(merged) = merge_at(live_items.get(live_key).copied().flatten(), Some(item), below)
+                {
                     out.push(merged);
                 }
-                l += 1;
-                r += 1;
-                next = shared.pop_front();
+                live_index += 1;
+                applied_index += 1;
+                next_shared = shared.pop_front();
                 continue;
             }
-            if wanted.contains(mine) && next.is_some_and(|next| next != mine) {
-                l += 1;
+            if applied_keys.contains(live_key)
+                && next_shared.is_some_and(|next_shared| next_shared != live_key)
+            {
+                live_index += 1;
                 continue;
             }
         }
 
-        if let Some((mine, item)) = live.get(l) {
-            if !wanted.contains(mine) {
+        if let Some((live_key, item)) = live.get(live_index) {
+            if !applied_keys.contains(live_key) {
                 if let Some(merged) = merge_at(Some(item), None, below) {
                     out.push(merged);
                 }
-                l += 1;
+                live_index += 1;
                 continue;
             }
-            if done.contains(mine) {
-                l += 1;
+            if merged_keys.contains(live_key) {
+                live_index += 1;
             }
         }
 
-        if let Some((theirs, item)) = applied.get(r) {
-            done.insert(theirs);
-            if let Some(merged) = merge_at(had.get(theirs).copied().flatten(), Some(item), below) {
+        if let Some((applied_key, item)) = applied.get(applied_index) {
+            merged_keys.insert(applied_key);
+            if let Some(merged) = merge_at(live_items.get(applied_key).copied().flatten(), Some(item), below)
+            {
                 out.push(merged);
             }
-            r += 1;
-            if next == Some(theirs) {
-                next = shared.pop_front();
+            applied_index += 1;
+            if next_shared == Some(applied_key) {
+                next_shared = shared.pop_front();
             }
         }
     }
@@ -269,19 +274,20 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
     out
 }
 
-/// An item without its key, such as `{}` in `imagePullSecrets`, matches no other.
-fn with_steps<'a>(list: &'a [Value], schema: Option<Shape>) -> Vec<(PathElement, &'a Value)> {
+/// Pairs each item with its path element. An item without its key, such as `{}` in `imagePullSecrets`, is
+/// identified by its index.
+fn with_elements<'a>(list: &'a [Value], schema: Option<Shape>) -> Vec<(PathElement, &'a Value)> {
     list.iter()
         .zip(0..)
         .map(|(item, index)| {
-            let step = step_to(schema, item).unwrap_or(PathElement::Index(index));
+            let step = element_of(schema, item).unwrap_or(PathElement::Index(index));
             (step, item)
         })
         .collect()
 }
 
 /// The object without these fields. Containers that become empty are null, which the decoder drops.
-pub(crate) fn remove(object: &Value, gone: &Set, schema: Option<Shape>) -> Value {
+pub(crate) fn remove(object: &Value, removed: &Set, schema: Option<Shape>) -> Value {
     match shape(schema, [Some(object), None]) {
         MergeType::Leaf if object.is_object() || object.is_array() => Value::Null,
         MergeType::Leaf => object.clone(),
@@ -289,12 +295,12 @@ pub(crate) fn remove(object: &Value, gone: &Set, schema: Option<Shape>) -> Value
             let mut kept = Map::new();
             for (name, value) in object.as_object().into_iter().flatten() {
                 let step = PathElement::Field(name.clone());
-                if gone.has(&step) {
+                if removed.has(&step) {
                     continue;
                 }
 
-                let value = match gone.below(&step) {
-                    Some(gone) => remove(value, gone, schema.and_then(|s| s.child(name))),
+                let value = match removed.below(&step) {
+                    Some(removed) => remove(value, removed, schema.and_then(|s| s.child(name))),
                     None => value.clone(),
                 };
                 kept.insert(name.clone(), value);
@@ -309,16 +315,16 @@ pub(crate) fn remove(object: &Value, gone: &Set, schema: Option<Shape>) -> Value
         MergeType::List => {
             let mut kept = Vec::new();
             for item in items(Some(object)) {
-                let Ok(step) = step_to(schema, item) else {
+                let Ok(step) = element_of(schema, item) else {
                     kept.push(item.clone());
                     continue;
                 };
-                if gone.has(&step) {
+                if removed.has(&step) {
                     continue;
                 }
 
-                kept.push(match gone.below(&step) {
-                    Some(gone) => remove(item, gone, schema.and_then(Shape::items)),
+                kept.push(match removed.below(&step) {
+                    Some(removed) => remove(item, removed, schema.and_then(Shape::items)),
                     None => item.clone(),
                 });
             }

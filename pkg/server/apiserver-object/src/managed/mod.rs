@@ -113,7 +113,7 @@ pub fn empty(kind: &Kind) -> Value {
     object
 }
 
-/// What [`create`] needs to know about a new object as its client has sent it, without defaults.
+/// The input of [`create`], taken from a new object before defaulting.
 pub struct Given {
     owners: Owners,
     /// The fields that the server fills in.
@@ -218,7 +218,7 @@ pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> 
         result => result,
     };
 
-    let mut done = result.map_err(|mut conflicts| {
+    let mut outcome = result.map_err(|mut conflicts| {
         if writer.subresource == "scale" {
             // kube-apiserver converts the owners to the version of the Scale (`ScaleHandler.ToSubresource`).
             for conflict in &mut conflicts {
@@ -228,10 +228,10 @@ pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> 
         conflicts::error(&conflicts)
     })?;
 
-    strip(&mut done.owners, &manager);
-    let mut new = match done.object {
+    strip(&mut outcome.owners, &manager);
+    let mut new = match outcome.object {
         Some(object) => {
-            if let Some(owned) = done.owners.0.get_mut(&manager) {
+            if let Some(owned) = outcome.owners.0.get_mut(&manager) {
                 owned.time = Some(writer.now.to_string());
             }
             object
@@ -242,7 +242,7 @@ pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> 
     if writer.manager == KUBECTL {
         last_applied::update(&mut new, applied);
     }
-    done.owners.write(&mut new);
+    outcome.owners.write(&mut new);
     Ok(new)
 }
 
@@ -304,11 +304,11 @@ impl<'a> Writer<'a> {
         updater.reset.add_all(unowned);
 
         // The write is first attributed to a temporary manager, which shows whether it changed anything.
-        let itself = Manager::new("", Operation::Update, &api_version, self.subresource);
-        let mut owners = updater.update(live, new, owners, &itself);
-        strip(&mut owners, &itself);
+        let temporary = Manager::new("", Operation::Update, &api_version, self.subresource);
+        let mut owners = updater.update(live, new, owners, &temporary);
+        strip(&mut owners, &temporary);
 
-        if let Some(taken) = owners.0.remove(&itself) {
+        if let Some(taken) = owners.0.remove(&temporary) {
             let mut fields = owners.0.remove(&manager).map(|o| o.fields).unwrap_or_default();
             fields.append(taken.fields);
             let owned = ManagedFieldsEntry {
@@ -319,7 +319,7 @@ impl<'a> Writer<'a> {
             owners.0.insert(manager, owned);
         }
 
-        forget_ancient(&mut owners);
+        cap_update_managers(&mut owners);
         owners
     }
 }
@@ -389,7 +389,7 @@ fn has_path(object: &Value, path: &Path) -> bool {
 }
 
 /// Merges the oldest update managers if there are too many (`capManagersManager`).
-fn forget_ancient(owners: &mut Owners) {
+fn cap_update_managers(owners: &mut Owners) {
     if owners.0.len() <= UPDATERS_MAX {
         return;
     }
@@ -404,15 +404,15 @@ fn forget_ancient(owners: &mut Owners) {
     // RFC 3339 timestamps in UTC sort as text.
     updaters.sort();
 
-    let mut firsts: BTreeMap<String, Manager> = BTreeMap::new();
+    let mut oldest_by_version: BTreeMap<String, Manager> = BTreeMap::new();
     for (time, manager) in updaters {
         if count <= UPDATERS_MAX {
             return;
         }
 
         let bucket = Manager::new(ANCIENT, Operation::Update, &manager.api_version, "");
-        let Some(first) = firsts.get(&manager.api_version).cloned() else {
-            firsts.insert(manager.api_version.clone(), manager);
+        let Some(first) = oldest_by_version.get(&manager.api_version).cloned() else {
+            oldest_by_version.insert(manager.api_version.clone(), manager);
             continue;
         };
         if !owners.0.contains_key(&bucket)
@@ -452,7 +452,7 @@ pub fn is_same(a: &Value, b: &Value) -> bool {
             &b["metadata"],
             &["managedFields", "resourceVersion"],
         )
-        && (owners::managed_fields(a) == owners::managed_fields(b) || owners::same_but_times(a, b))
+        && (owners::managed_fields(a) == owners::managed_fields(b) || owners::equal_except_times(a, b))
 }
 
 fn equal_except(a: &Value, b: &Value, ignored: &[&str]) -> bool {

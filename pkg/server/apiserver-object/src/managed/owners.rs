@@ -167,10 +167,10 @@ impl Owners {
     pub(crate) fn disown<'a>(
         &mut self,
         fields: &dyn Fn(&ManagedFieldsEntry) -> &'a Set,
-        but: Option<&Manager>,
+        except: Option<&Manager>,
     ) {
         for (manager, owned) in &mut self.0 {
-            if Some(manager) != but {
+            if Some(manager) != except {
                 let lost = fields(owned);
                 owned.fields.remove_all(lost);
             }
@@ -262,7 +262,7 @@ pub(crate) fn is_reset(object: &Value) -> bool {
 }
 
 /// Whether the managed fields of two objects are equal apart from their times.
-pub(crate) fn same_but_times(a: &Value, b: &Value) -> bool {
+pub(crate) fn equal_except_times(a: &Value, b: &Value) -> bool {
     without_times(a).is_some_and(|a| without_times(b) == Some(a))
 }
 

@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::shape::Shape;
 use crate::weight;
 
-/// The weight that the JSON in a step may have beyond its length. Real steps consist of a few scalars.
+/// The weight that the JSON in a path element may have beyond its length. Real ones consist of a few scalars.
 const STEP_WEIGHT_MAX: usize = 64 << 10;
-/// Shorter JSON cannot exceed that.
+/// JSON up to this length cannot exceed [`STEP_WEIGHT_MAX`], and is not weighed.
 const SHORT_STEP_BYTES: usize = 256;
 
 /// One step of a path. Values are held as canonical JSON, so that equal steps have equal text.
@@ -28,7 +28,7 @@ pub(crate) enum PathElement {
 
 /// Why the items of a list cannot be identified.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum StepError {
+pub(crate) enum PathElementError {
     #[error("associative list with keys may not have a null element")]
     NullItem,
     #[error("associative list with keys may not have non-map elements")]
@@ -47,11 +47,11 @@ pub(crate) enum StepError {
 
 impl PathElement {
     /// The step to an item of a list with keys.
-    pub(crate) fn keyed(list: Shape, item: &Value) -> Result<Self, StepError> {
+    pub(crate) fn keyed(list: Shape, item: &Value) -> Result<Self, PathElementError> {
         let fields = match item {
             Value::Object(fields) => fields,
-            Value::Null => return Err(StepError::NullItem),
-            _ => return Err(StepError::NoMap),
+            Value::Null => return Err(PathElementError::NullItem),
+            _ => return Err(PathElementError::NoMap),
         };
 
         if let [name] = list.list_map_keys()
@@ -68,7 +68,7 @@ impl PathElement {
                 Some(value) => value.clone(),
                 None => list
                     .key_default(name)
-                    .ok_or_else(|| StepError::KeyMissing(name.clone()))?,
+                    .ok_or_else(|| PathElementError::KeyMissing(name.clone()))?,
             };
             keys.insert(name.as_str(), value);
         }
@@ -77,11 +77,11 @@ impl PathElement {
     }
 
     /// The step to an item of a set.
-    pub(crate) fn of_set(item: &Value) -> Result<Self, StepError> {
+    pub(crate) fn of_set(item: &Value) -> Result<Self, PathElementError> {
         match item {
-            Value::Object(_) => Err(StepError::MapInSet),
-            Value::Array(_) => Err(StepError::ListInSet),
-            Value::Null => Err(StepError::NullInSet),
+            Value::Object(_) => Err(PathElementError::MapInSet),
+            Value::Array(_) => Err(PathElementError::ListInSet),
+            Value::Null => Err(PathElementError::NullInSet),
             scalar => Ok(Self::Value(scalar.to_string())),
         }
     }

@@ -6,9 +6,9 @@ use serde_json::Value;
 use super::owners::{ManagedFieldsEntry, Operation, Owners};
 use super::path::Path;
 use super::set::Set;
-use super::{Writer, forget_ancient};
+use super::{Writer, cap_update_managers};
 
-/// `path` locates the count, as in `.spec.replicas`.
+/// Transfers the replica count to the writer if it changed. `path` locates it, as in `.spec.replicas`.
 pub fn rescale(writer: Writer<'_>, path: &str, live: &Value, new: &mut Value) {
     let names: Vec<&str> = path.split('.').skip(1).collect();
     let old_count = count(live, &names);
@@ -16,7 +16,7 @@ pub fn rescale(writer: Writer<'_>, path: &str, live: &Value, new: &mut Value) {
     let path = Path::fields(&names);
     let mut owners = Owners::of(live).unwrap_or_default();
 
-    // Like any object without owners, such a Scale is not tracked.
+    // If the count has no owner, the Scale has none either, and its updates are not tracked.
     if old_count != new_count && owners.fields().has_path(&path) {
         let fields: Set = [path].into_iter().collect();
         owners.disown(&|_| &fields, None);
@@ -30,7 +30,7 @@ pub fn rescale(writer: Writer<'_>, path: &str, live: &Value, new: &mut Value) {
             };
             let manager = writer.manager(writer.manager, Operation::Update);
             owners.0.insert(manager, owned);
-            forget_ancient(&mut owners);
+            cap_update_managers(&mut owners);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Sets of fields: what `fieldsV1` holds (structured-merge-diff, fieldpath/set.go, serialize.go).
+//! Sets of fields, as stored in `fieldsV1` (structured-merge-diff, fieldpath/set.go, serialize.go).
 
 use std::ops::ControlFlow;
 
@@ -229,10 +229,14 @@ impl Set {
 
     /// The number of members.
     pub(crate) fn len(&self) -> usize {
-        self.0
-            .iter()
-            .map(|(_, node)| usize::from(node.member) + node.below.len())
-            .sum()
+        let mut count = 0;
+        for (_, node) in self.0.iter() {
+            if node.member {
+                count += 1;
+            }
+            count += node.below.len();
+        }
+        count
     }
 
     /// All members, in order.

@@ -28,7 +28,7 @@ struct Changes<'a> {
     updater: &'a Updater<'a>,
     /// Without the reset fields.
     own: Comparison,
-    /// With them. Only for `resets_one_version`.
+    /// Including the reset fields. `None` unless `resets_one_version` is set.
     all: Option<Comparison>,
     /// For each of `other_schemas`.
     others: BTreeMap<&'a str, Comparison>,
@@ -167,11 +167,11 @@ impl Updater<'_> {
         let all = self.named_fields(merged);
         let last = last.named(self.schema);
 
-        // Restore what others own or the manager still applies …
+        // Keep the fields that other managers own or that this one still applies (`addBackOwnedItems`).
         let mut kept = self.named_fields(&remove(merged, &last, self.schema));
         kept.add_all(&owners.fields().with_named_members(self.schema));
 
-        // … and what was removed along with it, but was not the manager's.
+        // Keep the fields that this manager never owned, even if their parent goes (`addBackDanglingItems`).
         let left = self.named_fields(&remove(merged, &all.difference(&kept), self.schema));
         drop(kept);
         remove(merged, &all.difference(&left).intersection(&last), self.schema)

@@ -7,7 +7,7 @@ use std::fmt;
 use serde_json::{Map, Value};
 use svcnet_api::schema::Type;
 
-use super::path::{Path, PathElement, StepError};
+use super::path::{Path, PathElement, PathElementError};
 use super::set::Set;
 use super::shape::Shape;
 
@@ -60,7 +60,7 @@ pub(crate) fn items(value: Option<&Value>) -> &[Value] {
 }
 
 /// The step to an item of an associative list.
-pub(crate) fn step_to(list: Option<Shape>, item: &Value) -> Result<PathElement, StepError> {
+pub(crate) fn element_of(list: Option<Shape>, item: &Value) -> Result<PathElement, PathElementError> {
     match list {
         Some(list) if list.list_type() == Some("map") => PathElement::keyed(list, item),
         _ => PathElement::of_set(item),
@@ -71,7 +71,7 @@ pub(crate) fn step_to(list: Option<Shape>, item: &Value) -> Result<PathElement, 
 pub(crate) fn indexed<'a>(list: Option<Shape>, items: &'a [Value]) -> BTreeMap<PathElement, Vec<&'a Value>> {
     let mut found: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     for item in items {
-        if let Ok(step) = step_to(list, item) {
+        if let Ok(step) = element_of(list, item) {
             found.entry(step).or_default().push(item);
         }
     }
@@ -81,18 +81,18 @@ pub(crate) fn indexed<'a>(list: Option<Shape>, items: &'a [Value]) -> BTreeMap<P
 /// All fields of an object.
 pub(crate) fn fields_of(object: &Value, schema: Option<Shape>) -> Set {
     let mut found = Set::default();
-    gather(object, schema, &mut Path::default(), &mut found);
+    collect_fields(object, schema, &mut Path::default(), &mut found);
     found
 }
 
-fn gather(value: &Value, schema: Option<Shape>, at: &mut Path, found: &mut Set) {
+fn collect_fields(value: &Value, schema: Option<Shape>, at: &mut Path, found: &mut Set) {
     match shape(schema, [Some(value), None]) {
         MergeType::Leaf => found.insert(at),
         MergeType::Map => {
             for (name, value) in entries(Some(value)).into_iter().flatten() {
                 let below = schema.and_then(|s| s.child(name));
                 at.within(PathElement::Field(name.clone()), |at| {
-                    gather(value, below, at, found);
+                    collect_fields(value, below, at, found);
                     // The keys of maps are owned along with their values, struct fields only if they are
                     // empty.
                     let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
@@ -108,7 +108,7 @@ fn gather(value: &Value, schema: Option<Shape>, at: &mut Path, found: &mut Set) 
                 at.within(step, |at| {
                     // Items with the same key are owned together.
                     if let [one] = same[..] {
-                        gather(one, below, at, found);
+                        collect_fields(one, below, at, found);
                     }
                     found.insert(at);
                 });
@@ -184,7 +184,7 @@ fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Errors
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
         let step = if associative {
-            match step_to(Some(schema), item) {
+            match element_of(Some(schema), item) {
                 Ok(step) => step,
                 Err(error) => {
                     errors.push(format_args!("{at}: element {index}: {error}"));
@@ -203,7 +203,7 @@ fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Errors
     }
 }
 
-/// What is wrong with a scalar. The messages contain Go values.
+/// The error message for a scalar of the wrong type, with the value in Go's notation.
 fn wrong_scalar(type_: Type, value: &Value) -> Option<String> {
     match type_ {
         Type::Int32 | Type::Int64 | Type::Number if !value.is_number() => {
@@ -236,7 +236,7 @@ pub(crate) fn go_type(value: &Value) -> &'static str {
     }
 }
 
-/// `%#v`
+/// A value in the format of Go's `%#v`.
 fn go_syntax(value: &Value) -> String {
     match value {
         Value::Array(items) => {

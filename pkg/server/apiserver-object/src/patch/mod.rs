@@ -44,15 +44,15 @@ impl PatchKind {
 }
 
 /// Decodes a patch. Also returns the strict decoding errors.
-pub fn parse(how: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
-    let media = if how == PatchKind::Apply {
+pub fn parse(patch_kind: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
+    let media = if patch_kind == PatchKind::Apply {
         APPLY
     } else {
         "application/json"
     };
     let (patch, strict_errors) = decode::value(media, body)?;
 
-    let has_expected_type = if how == PatchKind::Json {
+    let has_expected_type = if patch_kind == PatchKind::Json {
         patch.is_array()
     } else {
         patch.is_object()
@@ -66,15 +66,15 @@ pub fn parse(how: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>), ApiErr
 
 /// 422 for a patch whose result cannot be decoded. As in kube-apiserver, the message shows a strategic patch
 /// in Go's format, and for other patches the patched object.
-pub fn unreadable(how: PatchKind, patch: &Value, new: &Value, why: &str) -> ApiError {
-    let shown = match how {
+pub fn unreadable(patch_kind: PatchKind, patch: &Value, new: &Value, why: &str) -> ApiError {
+    let shown = match patch_kind {
         PatchKind::Strategic => managed::go_text(patch),
         _ => new.to_string(),
     };
     let error = FieldError::invalid(FieldPath::new("patch"), shown, why);
-    let mut refused = ApiError::new(Reason::Invalid, format!(" \"\" is invalid: {error}"));
-    refused.details = Some(serde_json::json!({"causes": [error.to_cause()]}));
-    refused
+    let mut invalid = ApiError::new(Reason::Invalid, format!(" \"\" is invalid: {error}"));
+    invalid.details = Some(serde_json::json!({"causes": [error.to_cause()]}));
+    invalid
 }
 
 /// Checks that an applied configuration has the kind and version of its URL.
@@ -102,9 +102,9 @@ pub fn check_applied(kind: &Kind, patch: &Value) -> Result<(), ApiError> {
 }
 
 /// Applies a patch to an object.
-pub fn apply(kind: &Kind, how: PatchKind, patch: &Value, current: &Value) -> Result<Value, ApiError> {
+pub fn apply(kind: &Kind, patch_kind: PatchKind, patch: &Value, current: &Value) -> Result<Value, ApiError> {
     let mut new = current.clone();
-    match how {
+    match patch_kind {
         PatchKind::Json => json(patch, &mut new)?,
         PatchKind::Merge => json_patch::merge(&mut new, patch),
         // As in kube-apiserver: schemas of custom resources have no merge keys.

@@ -26,7 +26,7 @@ pub enum Failure {
     Operation(anyhow::Error),
 }
 
-/// What the operations of a patch have copied so far.
+/// The total size of the values that a patch has copied so far.
 #[derive(Default)]
 struct Copied {
     /// The length of the JSON, including that of moved values.
@@ -41,12 +41,12 @@ enum Transfer {
 }
 
 /// The last step of a path, and the object or list that it applies to. The member may not exist.
-struct Place<'a> {
+struct Location<'a> {
     container: &'a mut Value,
     key: String,
 }
 
-/// After a failure, the document has the changes of the earlier operations.
+/// Applies the operations in order. A failure does not undo the earlier operations.
 pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> {
     if operations.len() > OPERATIONS_MAX {
         return Err(Failure::TooMany(operations.len()));
@@ -56,7 +56,7 @@ pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> 
     for operation in operations {
         let path = operation.text("path");
         let value = &operation["value"];
-        let done = match operation.text("op") {
+        let result = match operation.text("op") {
             "add" => add(document, path, value),
             "remove" => remove(document, path),
             "replace" => replace(document, path, value),
@@ -80,7 +80,7 @@ pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> 
             },
             other => Err(anyhow!("Unexpected kind: {other}")),
         };
-        done.map_err(Failure::Operation)?;
+        result.map_err(Failure::Operation)?;
     }
 
     Ok(())
@@ -88,14 +88,17 @@ pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> 
 
 fn add(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()> {
     check_depth(path, value)?;
-    let place = Place::find(document, path).ok_or_else(|| missing("add", "path", &format!("\"{path}\"")))?;
-    place.add(value.clone()).map_err(|why| failed("add", path, &why))
+    let location =
+        Location::find(document, path).ok_or_else(|| missing("add", "path", &format!("\"{path}\"")))?;
+    location
+        .add(value.clone())
+        .map_err(|why| failed("add", path, &why))
 }
 
 fn remove(document: &mut Value, path: &str) -> anyhow::Result<()> {
-    let place =
-        Place::find(document, path).ok_or_else(|| missing("remove", "path", &format!("\"{path}\"")))?;
-    place
+    let location =
+        Location::find(document, path).ok_or_else(|| missing("remove", "path", &format!("\"{path}\"")))?;
+    location
         .remove()
         .map(drop)
         .map_err(|why| failed("remove", path, &why))
@@ -108,8 +111,8 @@ fn replace(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()
         return Ok(());
     }
 
-    let place = Place::find(document, path).ok_or_else(|| missing("replace", "path", path))?;
-    place
+    let location = Location::find(document, path).ok_or_else(|| missing("replace", "path", path))?;
+    location
         .set(value.clone())
         .map_err(|_| missing("replace", "key", path))
 }
@@ -117,12 +120,12 @@ fn replace(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<()
 /// Copies or moves a value.
 fn transfer(
     document: &mut Value,
-    how: Transfer,
+    mode: Transfer,
     from: &str,
     path: &str,
     copied: &mut Copied,
 ) -> anyhow::Result<()> {
-    let verb = match how {
+    let verb = match mode {
         Transfer::Copy => "copy",
         Transfer::Move => "move",
     };
@@ -130,8 +133,8 @@ fn transfer(
         bail!("{verb} operation failed to decode from: operation, missing from field: missing value");
     }
 
-    let source = Place::find(document, from).ok_or_else(|| missing(verb, "from path", from))?;
-    let value = match how {
+    let source = Location::find(document, from).ok_or_else(|| missing(verb, "from path", from))?;
+    let value = match mode {
         Transfer::Move => {
             let key = source.key.clone();
             source.remove().map_err(|why| failed(verb, &key, &why))?
@@ -161,8 +164,8 @@ fn transfer(
         );
     }
 
-    let target = Place::find(document, path).ok_or_else(|| missing(verb, "destination path", path))?;
-    target.add(value).map_err(|why| match how {
+    let target = Location::find(document, path).ok_or_else(|| missing(verb, "destination path", path))?;
+    target.add(value).map_err(|why| match mode {
         Transfer::Move => failed(verb, path, &why),
         Transfer::Copy => anyhow!("error while adding value during copy: {why}"),
     })
@@ -173,9 +176,9 @@ fn test(document: &mut Value, path: &str, value: &Value) -> anyhow::Result<bool>
         return Ok(document == value);
     }
 
-    let place = Place::find(document, path)
+    let location = Location::find(document, path)
         .ok_or_else(|| anyhow!("test operation does not apply: is missing path: {path}: missing value"))?;
-    let found = place.get().map_err(|why| failed("test", path, &why))?;
+    let found = location.get().map_err(|why| failed("test", path, &why))?;
     Ok(found == value)
 }
 
@@ -195,33 +198,33 @@ fn failed(verb: &str, path: &str, why: &anyhow::Error) -> anyhow::Error {
     anyhow!("error in {verb} for path: '{path}': {why}")
 }
 
-impl<'a> Place<'a> {
+impl<'a> Location<'a> {
     fn find(document: &'a mut Value, path: &str) -> Option<Self> {
         // The library ignores whatever precedes the first slash.
         let mut keys = path
             .split('/')
             .skip(1)
             .map(|step| step.replace("~1", "/").replace("~0", "~"));
-        let mut place = Self {
+        let mut location = Self {
             container: document,
             key: keys.next()?,
         };
 
         for key in keys {
-            let container = match place.container {
+            let container = match location.container {
                 Value::Array(items) => {
-                    let index = position(&place.key, items.len()).ok()?;
+                    let index = position(&location.key, items.len()).ok()?;
                     &mut items[index]
                 }
-                other => other.get_mut(&place.key)?,
+                other => other.get_mut(&location.key)?,
             };
-            place = Self { container, key };
+            location = Self { container, key };
         }
 
-        if !place.container.is_object() && !place.container.is_array() {
+        if !location.container.is_object() && !location.container.is_array() {
             return None;
         }
-        Some(place)
+        Some(location)
     }
 
     fn get(&self) -> anyhow::Result<&Value> {

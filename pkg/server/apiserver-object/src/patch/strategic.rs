@@ -56,9 +56,11 @@ pub(crate) fn merge(original: Value, patch: Value, schema: Option<SchemaNode>) -
 fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode>) -> Result<Object> {
     match patch.remove(PATCH) {
         None => {}
-        Some(Value::String(how)) if how == "replace" => return Ok(plain(patch)),
-        Some(Value::String(how)) if how == "delete" => return Ok(Object::new()),
-        Some(Value::String(how)) if how == "merge" => {}
+        Some(Value::String(directive)) if directive == "replace" => {
+            return Ok(fields_without_directives(patch));
+        }
+        Some(Value::String(directive)) if directive == "delete" => return Ok(Object::new()),
+        Some(Value::String(directive)) if directive == "merge" => {}
         Some(other) => return Err(StrategicError::Directive(other.to_string())),
     }
 
@@ -67,12 +69,12 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
 
     for (key, value) in patch {
         if let Some(list) = key.strip_prefix(DELETE_FROM) {
-            let Value::Array(gone) = value else {
+            let Value::Array(deleted) = value else {
                 return Err(StrategicError::NoList(key));
             };
             if let Some(Value::Array(items)) = original.get_mut(list) {
-                let gone: HashSet<Value> = gone.into_iter().collect();
-                items.retain(|item| !gone.contains(item));
+                let deleted: HashSet<Value> = deleted.into_iter().collect();
+                items.retain(|item| !deleted.contains(item));
             }
             continue;
         }
@@ -173,7 +175,7 @@ fn follows(change: &[Value], order: &[Value], key: Option<&str>) -> bool {
         .all(|item| rest.any(|o| identity(o, key) == identity(item, key)))
 }
 
-/// What identifies an item of a list: its merge key, or the whole item if there is none.
+/// The identity of a list item: its merge key, or the whole item if there is none.
 fn identity<'a>(item: &'a Value, key: Option<&str>) -> &'a Value {
     key.map_or(item, |key| &item[key])
 }
@@ -235,7 +237,8 @@ fn merge_lists(
         patch.into_iter().partition(|i| i.get(PATCH).is_some());
 
     let length = original.len();
-    if apply_directives(&mut original, &directives, key, name)? {
+    let is_replaced = apply_directives(&mut original, &directives, key, name)?;
+    if is_replaced {
         return Ok(patch.into_iter().map(without_directives).collect());
     }
 
@@ -243,8 +246,8 @@ fn merge_lists(
         return Err(StrategicError::NoMergeKey(name.to_string()));
     }
 
-    // With `$setElementOrder`, Kubernetes counts as many new items as existing ones as the patch deletes,
-    // because it merges in place.
+    // Kubernetes merges in place, so with `$setElementOrder` one new item counts as existing for each item
+    // that the patch deletes.
     let existing = if order.is_some() { length } else { original.len() };
     let order = positions(order.unwrap_or(&patch), key);
     let mut slots = positions(&original, key);
@@ -302,7 +305,7 @@ fn key_missing(item: &Value, key: &str) -> StrategicError {
 /// removed.
 fn without_directives(value: Value) -> Value {
     match value {
-        Value::Object(fields) => Value::Object(plain(fields)),
+        Value::Object(fields) => Value::Object(fields_without_directives(fields)),
         Value::Array(items) => items
             .into_iter()
             .filter(|item| item.get(PATCH).is_none())
@@ -312,7 +315,7 @@ fn without_directives(value: Value) -> Value {
     }
 }
 
-fn plain(fields: Object) -> Object {
+fn fields_without_directives(fields: Object) -> Object {
     fields
         .into_iter()
         .filter(|(key, value)| !value.is_null() && !is_directive(key))

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use svcnet_api::Fields as _;
 
-use super::pod::{Pod, Violation, named, plural, quoted, sorted, users};
+use super::pod::{Pod, Violation, named, plural, quoted, sorted, uses_phrase};
 
 const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
@@ -154,11 +154,11 @@ pub(super) fn host_ports(pod: Pod<'_>) -> Option<Violation> {
 
     // Kubernetes sorts them as strings.
     let ports = sorted(pod.containers().flat_map(ports_of).map(|port| port.to_string()));
-    let users = users("container", &names);
+    let uses_phrase = uses_phrase("container", &names);
     let noun = plural("hostPort", ports.len());
     Some(Violation::new(
         "hostPort",
-        format!("{users} {noun} {}", ports.join(", ")),
+        format!("{uses_phrase} {noun} {}", ports.join(", ")),
     ))
 }
 
@@ -183,7 +183,7 @@ pub(super) fn probe_hosts(pod: Pod<'_>) -> Option<Violation> {
     let hosts = named(reason, &sorted(pod.containers().flat_map(hosts_of)));
     Some(Violation::new(
         reason,
-        format!("{} {hosts}", users("container", &names)),
+        format!("{} {hosts}", uses_phrase("container", &names)),
     ))
 }
 

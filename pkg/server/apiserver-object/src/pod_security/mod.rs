@@ -96,8 +96,16 @@ pub fn starts_containers(old: &Value, new: &Value) -> bool {
 pub struct Survey {
     standard: Standard,
     checked: usize,
-    /// The first pod by name, and the number of pods.
-    groups: BTreeMap<String, (String, usize)>,
+    /// Keyed by the reasons of the violations.
+    groups: BTreeMap<String, PodGroup>,
+}
+
+/// Pods with the same violations.
+#[derive(Debug, Default)]
+struct PodGroup {
+    /// The name that sorts first.
+    first: String,
+    count: usize,
 }
 
 impl Survey {
@@ -118,11 +126,11 @@ impl Survey {
 
         let reasons: Vec<&str> = violations.iter().map(|violation| violation.reason).collect();
         let name = pod["metadata"].text("name");
-        let (first, count) = self.groups.entry(reasons.join(", ")).or_default();
-        if *count == 0 || name < first.as_str() {
-            *first = name.to_string();
+        let group = self.groups.entry(reasons.join(", ")).or_default();
+        if group.count == 0 || name < group.first.as_str() {
+            group.first = name.to_string();
         }
-        *count += 1;
+        group.count += 1;
     }
 
     /// `total` is the number of pods in the namespace, including those that were not checked.
@@ -142,7 +150,7 @@ impl Survey {
         }
 
         let mut lines: Vec<String> = Vec::new();
-        for (reasons, (first, count)) in &self.groups {
+        for (reasons, PodGroup { first, count }) in &self.groups {
             lines.push(match count - 1 {
                 0 => format!("{first}: {reasons}"),
                 1 => format!("{first} (and 1 other pod): {reasons}"),
@@ -176,52 +184,56 @@ fn violations(standard: Standard, pod: &Value) -> Vec<Violation> {
     let pod = Pod::new(pod);
     let minor = standard.minor();
     // Validation refuses these fields on Windows pods.
-    let is_exempt = minor >= 25 && pod.spec["os"]["name"] == "windows";
+    let is_windows = minor >= 25 && pod.spec["os"]["name"] == "windows";
     // Root in a user namespace has no privileges on the host.
-    let is_remapped = minor >= 35 && pod.spec["hostUsers"] == false;
+    let has_user_namespace = minor >= 35 && pod.spec["hostUsers"] == false;
 
-    let checks: [(bool, &dyn Fn() -> Option<Violation>); 20] = [
-        (true, &|| baseline::app_armor(pod)),
-        (!standard.is_restricted_since(22), &|| baseline::capabilities(pod)),
-        (true, &|| baseline::host_namespaces(pod)),
-        (!standard.is_restricted_since(0), &|| {
-            baseline::host_path_volumes(pod)
-        }),
-        (true, &|| baseline::host_ports(pod)),
-        (minor >= 34, &|| baseline::probe_hosts(pod)),
-        (true, &|| baseline::privileged(pod)),
-        (!standard.is_restricted_since(35) && !is_remapped, &|| {
-            baseline::proc_mount(pod)
-        }),
-        (true, &|| baseline::se_linux(pod, minor)),
-        (minor < 19, &|| baseline::seccomp_annotations(pod)),
-        (minor >= 19 && !standard.is_restricted_since(19), &|| {
-            baseline::seccomp(pod)
-        }),
-        (true, &|| baseline::sysctls(pod, minor)),
-        (true, &|| baseline::host_process(pod)),
-        (standard.is_restricted_since(8) && !is_exempt, &|| {
-            restricted::privilege_escalation(pod)
-        }),
-        (standard.is_restricted_since(22) && !is_exempt, &|| {
-            restricted::capabilities(pod)
-        }),
-        (standard.is_restricted_since(35), &|| baseline::proc_mount(pod)),
-        (standard.is_restricted_since(0), &|| restricted::volume_types(pod)),
-        (standard.is_restricted_since(0) && !is_remapped, &|| {
-            restricted::run_as_non_root(pod)
-        }),
-        (standard.is_restricted_since(23) && !is_remapped, &|| {
-            restricted::run_as_user(pod)
-        }),
-        (standard.is_restricted_since(19) && !is_exempt, &|| {
-            restricted::seccomp(pod)
-        }),
-    ];
+    let mut found = vec![baseline::app_armor(pod)];
+    if !standard.is_restricted_since(22) {
+        found.push(baseline::capabilities(pod));
+    }
+    found.push(baseline::host_namespaces(pod));
+    if !standard.is_restricted_since(0) {
+        found.push(baseline::host_path_volumes(pod));
+    }
+    found.push(baseline::host_ports(pod));
+    if minor >= 34 {
+        found.push(baseline::probe_hosts(pod));
+    }
+    found.push(baseline::privileged(pod));
+    if !standard.is_restricted_since(35) && !has_user_namespace {
+        found.push(baseline::proc_mount(pod));
+    }
+    found.push(baseline::se_linux(pod, minor));
+    if minor < 19 {
+        found.push(baseline::seccomp_annotations(pod));
+    } else if !standard.is_restricted_since(19) {
+        found.push(baseline::seccomp(pod));
+    }
+    found.push(baseline::sysctls(pod, minor));
+    found.push(baseline::host_process(pod));
 
-    checks
-        .into_iter()
-        .filter(|(applies, _)| *applies)
-        .filter_map(|(_, check)| check())
-        .collect()
+    if standard.is_restricted_since(8) && !is_windows {
+        found.push(restricted::privilege_escalation(pod));
+    }
+    if standard.is_restricted_since(22) && !is_windows {
+        found.push(restricted::capabilities(pod));
+    }
+    if standard.is_restricted_since(35) {
+        found.push(baseline::proc_mount(pod));
+    }
+    if standard.is_restricted_since(0) {
+        found.push(restricted::volume_types(pod));
+    }
+    if standard.is_restricted_since(0) && !has_user_namespace {
+        found.push(restricted::run_as_non_root(pod));
+    }
+    if standard.is_restricted_since(23) && !has_user_namespace {
+        found.push(restricted::run_as_user(pod));
+    }
+    if standard.is_restricted_since(19) && !is_windows {
+        found.push(restricted::seccomp(pod));
+    }
+
+    found.into_iter().flatten().collect()
 }

@@ -40,16 +40,16 @@ impl<'a> Pod<'a> {
             .map(|owner| &owner["securityContext"])
     }
 
-    pub(super) fn container_names(self, is_wrong: impl Fn(&'a Value) -> bool) -> Vec<&'a str> {
+    pub(super) fn container_names(self, violates: impl Fn(&'a Value) -> bool) -> Vec<&'a str> {
         self.containers()
-            .filter(|container| is_wrong(container))
+            .filter(|container| violates(container))
             .map(|container| container.text("name"))
             .collect()
     }
 
     /// `containers "a", "b"`: the containers whose security context violates the check, if any.
-    pub(super) fn containers_with(self, is_wrong: impl Fn(&'a Value) -> bool) -> Option<String> {
-        let names = self.container_names(|container| is_wrong(&container["securityContext"]));
+    pub(super) fn containers_with(self, violates: impl Fn(&'a Value) -> bool) -> Option<String> {
+        let names = self.container_names(|container| violates(&container["securityContext"]));
         if names.is_empty() {
             return None;
         }
@@ -57,9 +57,9 @@ impl<'a> Pod<'a> {
     }
 
     /// `pod and container "a"`: the owners of the violating security contexts, if any.
-    pub(super) fn owners_with(self, is_wrong: impl Fn(&'a Value) -> bool) -> Option<String> {
-        let is_pod_wrong = is_wrong(&self.spec["securityContext"]);
-        match (is_pod_wrong, self.containers_with(is_wrong)) {
+    pub(super) fn owners_with(self, violates: impl Fn(&'a Value) -> bool) -> Option<String> {
+        let pod_violates = violates(&self.spec["securityContext"]);
+        match (pod_violates, self.containers_with(violates)) {
             (true, Some(containers)) => Some(format!("pod and {containers}")),
             (true, None) => Some("pod".to_string()),
             (false, containers) => containers,
@@ -122,7 +122,7 @@ pub(super) fn named(noun: &str, names: &[&str]) -> String {
 }
 
 /// `volume "a" uses` or `volumes "a", "b" use`
-pub(super) fn users(noun: &str, names: &[&str]) -> String {
+pub(super) fn uses_phrase(noun: &str, names: &[&str]) -> String {
     let verb = if names.len() == 1 { "uses" } else { "use" };
     format!("{} {verb}", named(noun, names))
 }

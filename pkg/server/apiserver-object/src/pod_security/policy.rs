@@ -47,10 +47,17 @@ pub struct Policy {
     pub errors: Vec<FieldError>,
 }
 
-/// The labels of one mode. The outer `None` is a missing label, the inner one an invalid value.
+/// The labels of one mode.
 struct Labels {
-    level: Option<Option<Level>>,
-    version: Option<Option<Version>>,
+    level: Label<Level>,
+    version: Label<Version>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Label<T> {
+    Missing,
+    Invalid,
+    Valid(T),
 }
 
 impl Policy {
@@ -70,9 +77,10 @@ impl Policy {
 
         // Without a label of its own, `warn` follows `enforce`, so that users learn why a workload gets no
         // pods.
-        if warn.level.is_none() && enforce.level.flatten() > Some(Level::Privileged) {
+        let is_enforced = matches!(enforce.level, Label::Valid(level) if level > Level::Privileged);
+        if warn.level == Label::Missing && is_enforced {
             policy.warn.level = policy.enforce.level;
-            if warn.version.is_none() {
+            if warn.version == Label::Missing {
                 policy.warn.version = policy.enforce.version;
             }
         }
@@ -84,14 +92,14 @@ impl Labels {
     fn parse(labels: &Value, mode: &str, errors: &mut Vec<FieldError>) -> Self {
         let level_key = format!("{PREFIX}{mode}");
         let version_key = format!("{PREFIX}{mode}-version");
-        let level = labels[&level_key].as_str().map(Level::parse);
-        let version = labels[&version_key].as_str().map(Version::parse);
+        let level = Label::parse(&labels[&level_key], Level::parse);
+        let version = Label::parse(&labels[&version_key], Version::parse);
 
-        if level == Some(None) {
+        if level == Label::Invalid {
             let detail = "must be one of privileged, baseline, restricted";
             errors.push(invalid_label(labels, &level_key, detail));
         }
-        if version == Some(None) {
+        if version == Label::Invalid {
             let detail = "must be \"latest\" or \"v1.x\"";
             errors.push(invalid_label(labels, &version_key, detail));
         }
@@ -100,11 +108,25 @@ impl Labels {
     }
 
     fn standard(&self, if_invalid: Level) -> Standard {
-        Standard {
-            level: self
-                .level
-                .map_or(Level::Privileged, |level| level.unwrap_or(if_invalid)),
-            version: self.version.flatten().unwrap_or_default(),
+        let level = match self.level {
+            Label::Missing => Level::Privileged,
+            Label::Invalid => if_invalid,
+            Label::Valid(level) => level,
+        };
+        let version = match self.version {
+            Label::Missing | Label::Invalid => Version::Latest,
+            Label::Valid(version) => version,
+        };
+
+        Standard { level, version }
+    }
+}
+
+impl<T> Label<T> {
+    fn parse(value: &Value, parse: fn(&str) -> Option<T>) -> Self {
+        match value.as_str() {
+            Some(text) => parse(text).map_or(Self::Invalid, Self::Valid),
+            None => Self::Missing,
         }
     }
 }

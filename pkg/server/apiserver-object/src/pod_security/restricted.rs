@@ -4,7 +4,7 @@ use serde_json::Value;
 use svcnet_api::Fields as _;
 
 use super::baseline;
-use super::pod::{Pod, Violation, named, sorted, users};
+use super::pod::{Pod, Violation, named, sorted, uses_phrase};
 
 const VOLUME_TYPES: [&str; 9] = [
     "configMap",
@@ -70,7 +70,7 @@ pub(super) fn volume_types(pod: Pod<'_>) -> Option<Violation> {
     }
 
     let types = named("restricted volume type", &sorted(types));
-    let detail = format!("{} {types}", users("volume", &names));
+    let detail = format!("{} {types}", uses_phrase("volume", &names));
     Some(Violation::new("restricted volume types", detail))
 }
 

@@ -211,8 +211,8 @@ fn value_to_json(type_: Type, content: Content<'_>, depth: usize) -> Result<Valu
         }
         (Type::String, Content::Bytes(bytes)) => scalar::text(bytes)?.into(),
         (Type::Bytes, Content::Bytes(bytes)) => scalar::base64(bytes),
-        (Type::Time, Content::Bytes(bytes)) => scalar::time(bytes, false)?,
-        (Type::MicroTime, Content::Bytes(bytes)) => scalar::time(bytes, true)?,
+        (Type::Time, Content::Bytes(bytes)) => scalar::time(bytes, scalar::TIME_FORMAT)?,
+        (Type::MicroTime, Content::Bytes(bytes)) => scalar::time(bytes, scalar::MICRO_TIME_FORMAT)?,
         (Type::IntOrString, Content::Bytes(bytes)) => scalar::int_or_string(bytes)?,
         (Type::Quantity, Content::Bytes(bytes)) => scalar::quantity(bytes)?,
         (Type::Json, Content::Bytes(bytes)) => scalar::json(bytes)?,

@@ -7,6 +7,9 @@ use svcnet_api::ApiError;
 
 use super::{Content, for_each, malformed};
 
+pub(super) const TIME_FORMAT: &str = "%Y-%m-%dT%H:%M:%SZ";
+pub(super) const MICRO_TIME_FORMAT: &str = "%Y-%m-%dT%H:%M:%S.%6fZ";
+
 pub(super) fn text(bytes: &[u8]) -> Result<String, ApiError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| malformed("a string is not valid UTF-8"))
 }
@@ -22,7 +25,7 @@ pub(super) fn double(bits: u64) -> Result<Value, ApiError> {
 }
 
 /// `Time` and `MicroTime`: seconds and nanoseconds since the epoch. Null if both are absent.
-pub(super) fn time(bytes: &[u8], micro: bool) -> Result<Value, ApiError> {
+pub(super) fn time(bytes: &[u8], format: &str) -> Result<Value, ApiError> {
     let mut seconds = 0;
     let mut nanos = 0;
     for_each(bytes, |number, content| {
@@ -41,12 +44,7 @@ pub(super) fn time(bytes: &[u8], micro: bool) -> Result<Value, ApiError> {
     let nanos = i32::try_from(nanos).map_err(|_| malformed("a timestamp is out of range"))?;
     let time = Timestamp::new(seconds, nanos).map_err(|_| malformed("a timestamp is out of range"))?;
 
-    let form = if micro {
-        "%Y-%m-%dT%H:%M:%S.%6fZ"
-    } else {
-        "%Y-%m-%dT%H:%M:%SZ"
-    };
-    Ok(time.strftime(form).to_string().into())
+    Ok(time.strftime(format).to_string().into())
 }
 
 /// `IntOrString`: type 0 is a number, type 1 a name.

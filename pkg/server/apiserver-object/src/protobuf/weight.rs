@@ -4,16 +4,16 @@ use svcnet_api::{ApiError, Reason};
 
 use super::table::{self, Field, Type};
 use super::{Content, DEPTH_MAX, for_each, malformed, open_envelope};
-use crate::weight::{Scale, TooHeavy};
+use crate::weight::{TooHeavy, Weigher};
 
-/// The weight of the decoded body, or some weight above `max`. Of a malformed body, the part that the decoder
-/// would read counts.
+/// The weight of the decoded body. Stops counting once it exceeds `max`. A malformed body is counted as far
+/// as the decoder would read it.
 pub fn weight(body: &[u8], max: usize) -> usize {
-    let mut scale = Scale::new(max);
+    let mut weigher = Weigher::new(max);
     if let Ok(envelope) = open_envelope(body) {
-        _ = add_message(&mut scale, envelope.message, envelope.raw, 0);
+        _ = add_message(&mut weigher, envelope.message, envelope.raw, 0);
     }
-    scale.weight()
+    weigher.weight()
 }
 
 fn stop(_: TooHeavy) -> ApiError {
@@ -22,7 +22,7 @@ fn stop(_: TooHeavy) -> ApiError {
 
 /// Returns the number of fields that the message sets.
 fn add_message(
-    scale: &mut Scale,
+    weigher: &mut Weigher,
     fields: &'static [Field],
     bytes: &[u8],
     depth: usize,
@@ -32,7 +32,7 @@ fn add_message(
     }
 
     let mut entries = 0;
-    // The elements of a list or map follow each other. If they do not, the weight is too high.
+    // Assumes that the elements of a list or map are adjacent. Otherwise the weight is overestimated.
     let mut previous = None;
     let mut index = 0;
     for_each(bytes, |number, content| {
@@ -48,21 +48,21 @@ fn add_message(
         if previous == Some(number) {
             index += 1;
         } else {
-            scale.entry(entries, field.name.len()).map_err(stop)?;
+            weigher.entry(entries, field.name.len()).map_err(stop)?;
             entries += 1;
             previous = Some(number);
             index = 0;
         }
 
         if field.map {
-            return add_map_entry(scale, field.type_, content, index, depth);
+            return add_map_entry(weigher, field.type_, content, index, depth);
         }
 
-        let is_empty = add_value(scale, field.type_, content, depth)?;
+        let is_empty = add_value(weigher, field.type_, content, depth)?;
         if field.repeated {
-            scale.item(index).map_err(stop)?;
+            weigher.item(index).map_err(stop)?;
             if is_empty {
-                scale.empty_item().map_err(stop)?;
+                weigher.empty_item().map_err(stop)?;
             }
         }
         Ok(())
@@ -71,7 +71,7 @@ fn add_message(
 }
 
 fn add_map_entry(
-    scale: &mut Scale,
+    weigher: &mut Weigher,
     type_: Type,
     content: Content<'_>,
     index: usize,
@@ -88,7 +88,7 @@ fn add_map_entry(
             (1, Content::Bytes(key)) => key_length = key.len(),
             (2, content) => {
                 has_value = true;
-                add_value(scale, type_, content, depth)?;
+                add_value(weigher, type_, content, depth)?;
             }
             _ => {}
         }
@@ -96,28 +96,33 @@ fn add_map_entry(
     })?;
 
     if !has_value {
-        scale.string(0).map_err(stop)?;
+        weigher.string(0).map_err(stop)?;
     }
-    scale.entry(index, key_length).map_err(stop)
+    weigher.entry(index, key_length).map_err(stop)
 }
 
 /// Returns whether the value is a message without fields.
-fn add_value(scale: &mut Scale, type_: Type, content: Content<'_>, depth: usize) -> Result<bool, ApiError> {
+fn add_value(
+    weigher: &mut Weigher,
+    type_: Type,
+    content: Content<'_>,
+    depth: usize,
+) -> Result<bool, ApiError> {
     match (type_, content) {
         (Type::Message(name), Content::Bytes(bytes)) => {
-            return Ok(add_message(scale, table::message(name), bytes, depth + 1)? == 0);
+            return Ok(add_message(weigher, table::message(name), bytes, depth + 1)? == 0);
         }
         (Type::Json, Content::Bytes(bytes)) => for_each(bytes, |_, content| match content {
-            Content::Bytes(json) => scale.json(json).map_err(stop),
+            Content::Bytes(json) => weigher.json(json).map_err(stop),
             _ => Ok(()),
         })?,
         (Type::Texts, Content::Bytes(bytes)) => for_each(bytes, |_, content| {
-            add_value(scale, Type::String, content, depth).map(drop)
+            add_value(weigher, Type::String, content, depth).map(drop)
         })?,
         // In Base64.
-        (Type::Bytes, Content::Bytes(bytes)) => scale.string(bytes.len() / 3 * 4).map_err(stop)?,
-        (_, Content::Bytes(bytes)) => scale.string(bytes.len()).map_err(stop)?,
-        _ => scale.number().map_err(stop)?,
+        (Type::Bytes, Content::Bytes(bytes)) => weigher.string(bytes.len() / 3 * 4).map_err(stop)?,
+        (_, Content::Bytes(bytes)) => weigher.string(bytes.len()).map_err(stop)?,
+        _ => weigher.number().map_err(stop)?,
     }
 
     Ok(false)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use svcnet_api::{registry, schema};
 
-use super::fields::{ROWS, Rule};
+use super::fields::{ROWS, Row, Rule};
 
 const CLIENTS: &str = "clients";
 const NO_EFFECT: &str = "no effect";
@@ -71,10 +71,10 @@ fn entries() -> Vec<Entry> {
             }));
         }
     }
-    let without = ROWS.iter().filter(|(.., rule)| matches!(rule, Rule::NoEffect(_)));
-    entries.extend(without.map(|(kind, field, _)| Entry {
-        kind: (*kind).to_string(),
-        field: (*field).to_string(),
+    let without = ROWS.iter().filter(|row| matches!(row.rule, Rule::NoEffect(_)));
+    entries.extend(without.map(|row| Entry {
+        kind: row.kind.to_string(),
+        field: row.path.to_string(),
         by: NO_EFFECT.to_string(),
     }));
     entries
@@ -219,9 +219,9 @@ fn the_documentation_lists_fields_without_effect() {
         count(|by| by == CLIENTS),
         count(|by| by == NO_EFFECT),
     );
-    for (kind, field, rule) in ROWS {
+    for Row { kind, path, rule } in ROWS {
         if let Rule::NoEffect(why) = rule {
-            text += &format!("| `{kind}.{field}` | {why} |\n");
+            text += &format!("| `{kind}.{path}` | {why} |\n");
         }
     }
     let page = fs::read_to_string(repository().join("docs/differences.md")).unwrap();

@@ -23,134 +23,149 @@ pub(super) enum Rule {
     NoEffect(&'static str),
 }
 
-/// Kind, path, rule. `[]` after a name stands for each item of the list.
-pub(super) type Row = (&'static str, &'static str, Rule);
+#[derive(Debug)]
+pub(super) struct Row {
+    pub(super) kind: &'static str,
+    /// `[]` after a name selects every item of the list.
+    pub(super) path: &'static str,
+    pub(super) rule: Rule,
+}
+
+impl Row {
+    const fn new(kind: &'static str, path: &'static str, rule: Rule) -> Self {
+        Self { kind, path, rule }
+    }
+
+    fn is_in_status(&self) -> bool {
+        self.path.starts_with("status.")
+    }
+}
 
 const NO_ELECTIONS: &str = "svcnet does not coordinate leader elections; this field has no effect";
 const NO_METRICS: &str =
     "svcnet does not scale by metrics: the number of pods only stays between minReplicas and maxReplicas";
-const GONE_IN_25: &str = "deprecated in v1.22, non-functional in v1.25+";
-const GONE_IN_31: &str = "deprecated in v1.28, non-functional in v1.31+";
+const REMOVED_IN_1_25: &str = "deprecated in v1.22, non-functional in v1.25+";
+const REMOVED_IN_1_31: &str = "deprecated in v1.28, non-functional in v1.31+";
 
 pub(super) static ROWS: &[Row] = &[
-    (
+    Row::new(
         "BGPPeer",
         "spec.bfdProfile",
         Rule::NoEffect("svcnet has no BFD: use a short holdTime to detect failures quickly"),
     ),
-    ("Service", "spec.clusterIPs[]", Rule::Address),
-    ("Service", "spec.externalIPs[]", Rule::Address),
-    ("Service", "spec.loadBalancerIP", Rule::Address),
-    ("Service", "spec.loadBalancerSourceRanges[]", Rule::Network),
-    ("Service", "status.loadBalancer.ingress[]", Rule::EntryAddress),
-    ("Endpoints", "subsets[].addresses[].ip", Rule::Address),
-    ("Endpoints", "subsets[].notReadyAddresses[].ip", Rule::Address),
-    ("EndpointSlice", "endpoints[].addresses[]", Rule::Address),
-    (
+    Row::new("Service", "spec.clusterIPs[]", Rule::Address),
+    Row::new("Service", "spec.externalIPs[]", Rule::Address),
+    Row::new("Service", "spec.loadBalancerIP", Rule::Address),
+    Row::new("Service", "spec.loadBalancerSourceRanges[]", Rule::Network),
+    Row::new("Service", "status.loadBalancer.ingress[]", Rule::EntryAddress),
+    Row::new("Endpoints", "subsets[].addresses[].ip", Rule::Address),
+    Row::new("Endpoints", "subsets[].notReadyAddresses[].ip", Rule::Address),
+    Row::new("EndpointSlice", "endpoints[].addresses[]", Rule::Address),
+    Row::new(
         "EndpointSlice",
         "endpoints[].deprecatedTopology",
         Rule::NoEffect(
             "this field has no effect in discovery.k8s.io/v1; use \"nodeName\" and \"zone\" instead",
         ),
     ),
-    (
+    Row::new(
         "NetworkPolicy",
         "spec.ingress[].from[].ipBlock.cidr",
         Rule::Network,
     ),
-    (
+    Row::new(
         "NetworkPolicy",
         "spec.ingress[].from[].ipBlock.except[]",
         Rule::Network,
     ),
-    ("NetworkPolicy", "spec.egress[].to[].ipBlock.cidr", Rule::Network),
-    (
+    Row::new("NetworkPolicy", "spec.egress[].to[].ipBlock.cidr", Rule::Network),
+    Row::new(
         "NetworkPolicy",
         "spec.egress[].to[].ipBlock.except[]",
         Rule::Network,
     ),
-    (
+    Row::new(
         "Node",
         "spec.configSource",
         Rule::NoEffect("the feature is removed"),
     ),
-    (
+    Row::new(
         "Node",
         "spec.externalID",
         Rule::NoEffect("this field is deprecated, and is unused by Kubernetes"),
     ),
-    ("Node", "spec.podCIDRs[]", Rule::Network),
-    (
+    Row::new("Node", "spec.podCIDRs[]", Rule::Network),
+    Row::new(
         "Pod",
         "spec.volumes[].photonPersistentDisk",
         Rule::NoEffect("deprecated in v1.11, non-functional in v1.16+"),
     ),
-    (
+    Row::new(
         "Pod",
         "spec.volumes[].gitRepo",
         Rule::NoEffect("deprecated in v1.11, and disabled by default in v1.33+"),
     ),
-    (
+    Row::new(
         "Pod",
         "spec.volumes[].scaleIO",
         Rule::NoEffect("deprecated in v1.16, non-functional in v1.22+"),
     ),
-    ("Pod", "spec.volumes[].flocker", Rule::NoEffect(GONE_IN_25)),
-    ("Pod", "spec.volumes[].storageos", Rule::NoEffect(GONE_IN_25)),
-    ("Pod", "spec.volumes[].quobyte", Rule::NoEffect(GONE_IN_25)),
-    (
+    Row::new("Pod", "spec.volumes[].flocker", Rule::NoEffect(REMOVED_IN_1_25)),
+    Row::new("Pod", "spec.volumes[].storageos", Rule::NoEffect(REMOVED_IN_1_25)),
+    Row::new("Pod", "spec.volumes[].quobyte", Rule::NoEffect(REMOVED_IN_1_25)),
+    Row::new(
         "Pod",
         "spec.volumes[].glusterfs",
         Rule::NoEffect("deprecated in v1.25, non-functional in v1.26+"),
     ),
-    ("Pod", "spec.volumes[].cephfs", Rule::NoEffect(GONE_IN_31)),
-    ("Pod", "spec.volumes[].rbd", Rule::NoEffect(GONE_IN_31)),
-    (
+    Row::new("Pod", "spec.volumes[].cephfs", Rule::NoEffect(REMOVED_IN_1_31)),
+    Row::new("Pod", "spec.volumes[].rbd", Rule::NoEffect(REMOVED_IN_1_31)),
+    Row::new(
         "Pod",
         "spec.volumes[].ephemeral",
         Rule::NoEffect(
             "svcnet creates no claim for a generic ephemeral volume, so the pod stays Pending: use an emptyDir or a PersistentVolumeClaim",
         ),
     ),
-    (
+    Row::new(
         "Pod",
         "spec.resourceClaims",
         Rule::NoEffect(
             "svcnet has no Dynamic Resource Allocation, so a kubelet does not start the pod: use a device plugin",
         ),
     ),
-    ("Pod", "spec.dnsConfig.nameservers[]", Rule::Address),
-    ("Pod", "spec.hostAliases[].ip", Rule::Address),
-    ("Pod", "status.podIPs[].ip", Rule::Address),
-    ("Pod", "status.hostIPs[].ip", Rule::Address),
-    ("Lease", "spec.strategy", Rule::NoEffect(NO_ELECTIONS)),
-    ("Lease", "spec.preferredHolder", Rule::NoEffect(NO_ELECTIONS)),
-    (
+    Row::new("Pod", "spec.dnsConfig.nameservers[]", Rule::Address),
+    Row::new("Pod", "spec.hostAliases[].ip", Rule::Address),
+    Row::new("Pod", "status.podIPs[].ip", Rule::Address),
+    Row::new("Pod", "status.hostIPs[].ip", Rule::Address),
+    Row::new("Lease", "spec.strategy", Rule::NoEffect(NO_ELECTIONS)),
+    Row::new("Lease", "spec.preferredHolder", Rule::NoEffect(NO_ELECTIONS)),
+    Row::new(
         "HorizontalPodAutoscaler",
         "spec.metrics",
         Rule::NoEffect(NO_METRICS),
     ),
-    (
+    Row::new(
         "HorizontalPodAutoscaler",
         "spec.behavior",
         Rule::NoEffect(NO_METRICS),
     ),
-    (
+    Row::new(
         "PriorityClass",
         "value",
         Rule::NoEffect("svcnet does not preempt pods"),
     ),
-    (
+    Row::new(
         "GatewayClass",
         "spec.parametersRef",
         Rule::NoEffect("svcnet does not support Gateway parameters"),
     ),
-    (
+    Row::new(
         "ListenerSet",
         "spec.listeners[].tls.options",
         Rule::NoEffect("svcnet does not support TLS options"),
     ),
-    (
+    Row::new(
         "Gateway",
         "spec.listeners[].tls.options",
         Rule::NoEffect("svcnet does not support TLS options"),
@@ -163,20 +178,20 @@ pub(super) fn rows(kind: &Kind, subresource: &str) -> impl Iterator<Item = &'sta
     let of_status = subresource == "status";
     let applies = of_status || subresource.is_empty();
     ROWS.iter()
-        .filter(move |(kind, path, _)| applies && *kind == name && path.starts_with("status.") == of_status)
+        .filter(move |row| applies && row.kind == name && row.is_in_status() == of_status)
 }
 
 /// The paths that the rows about a status read, each up to its first list.
 pub(super) fn status_paths() -> impl Iterator<Item = &'static str> {
     ROWS.iter()
-        .filter(|(_, path, _)| path.starts_with("status."))
-        .filter_map(|(_, path, _)| path.split("[]").next())
+        .filter(|row| row.is_in_status())
+        .filter_map(|row| row.path.split("[]").next())
 }
 
 /// Whether a write can cause a row's warning. For fields without effect, only the write that sets the field
 /// does.
 pub(super) fn sets(
-    (_, path, rule): &Row,
+    Row { path, rule, .. }: &Row,
     before: &LazyCell<Option<Value>, impl FnOnce() -> Option<Value>>,
     now: &Value,
 ) -> bool {
@@ -200,7 +215,7 @@ fn values_at(object: &Value, path: &str) -> Vec<Value> {
 }
 
 /// The warnings of one row about an object.
-pub(super) fn warnings((_, path, rule): &Row, object: &Value) -> Vec<String> {
+pub(super) fn warnings(Row { path, rule, .. }: &Row, object: &Value) -> Vec<String> {
     let mut found = Vec::new();
     visit(object, path, &FieldPath::default(), &mut |at, value| {
         let text = value.as_str().unwrap_or_default();
@@ -274,7 +289,7 @@ mod tests {
         let pod = json!({"spec": {"volumes": [volume("a"), volume("b")]}});
         assert_eq!(
             said("v1", "Pod", &pod),
-            [format!("spec.volumes[0].flocker: {GONE_IN_25}")]
+            [format!("spec.volumes[0].flocker: {REMOVED_IN_1_25}")]
         );
         let lease = json!({"spec": {"strategy": "OldestEmulationVersion", "holderIdentity": "a"}});
         assert_eq!(

@@ -44,12 +44,12 @@ const TOTAL_MAX: usize = 4096;
 /// kube-apiserver's limit on each warning, applied if the total is too long.
 const ITEM_MAX: usize = 256;
 
-/// What the warnings after a write of the status depend on.
+/// The fields that the warnings about a status read.
 static STATUS_FIELDS: LazyLock<Projection> =
     LazyLock::new(|| Projection::of_paths(fields::status_paths().chain(["metadata.labels"])));
 
-/// Returns the warnings about an object as a whole. The flag is true for a new object.
-type Rule = fn(&Value, bool) -> Vec<String>;
+/// Returns the warnings about an object as a whole.
+type Rule = fn(object: &Value, is_new: bool) -> Vec<String>;
 
 fn rule(kind: &Kind) -> Option<Rule> {
     Some(match (kind.group, kind.plural) {
@@ -110,7 +110,13 @@ pub fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written: &Byte
 /// The warnings that fit into a response, without duplicates.
 pub fn bounded(warnings: &[String]) -> Vec<String> {
     let mut seen = HashSet::new();
-    let mut kept: Vec<String> = warnings.iter().filter(|w| seen.insert(*w)).cloned().collect();
+    let mut kept = Vec::new();
+    for warning in warnings {
+        if seen.insert(warning) {
+            kept.push(warning.clone());
+        }
+    }
+
     let total: usize = kept.iter().map(|warning| warning.chars().count()).sum();
     if total <= TOTAL_MAX {
         return kept;
@@ -154,8 +160,8 @@ fn finalizers(object: &Value) -> Vec<String> {
 }
 
 /// kubernetes, pkg/registry/core/resourcequota/strategy.go
-fn of_quota(quota: &Value, creates: bool) -> Vec<String> {
-    if !creates {
+fn of_quota(quota: &Value, is_new: bool) -> Vec<String> {
+    if !is_new {
         return Vec::new();
     }
 
@@ -191,18 +197,18 @@ fn of_csi_driver(driver: &Value, _: bool) -> Vec<String> {
 }
 
 /// kubernetes, pkg/registry/discovery/endpointslice/strategy.go
-fn of_endpoint_slice(slice: &Value, creates: bool) -> Vec<String> {
-    if !creates || slice.text("addressType") != "FQDN" {
+fn of_endpoint_slice(slice: &Value, is_new: bool) -> Vec<String> {
+    if !is_new || slice.text("addressType") != "FQDN" {
         return Vec::new();
     }
     vec!["spec.addressType: FQDN endpoints are deprecated".to_string()]
 }
 
 /// kubernetes, pkg/registry/networking/ingress/strategy.go
-fn of_ingress(ingress: &Value, creates: bool) -> Vec<String> {
+fn of_ingress(ingress: &Value, is_new: bool) -> Vec<String> {
     const CLASS: &str = "kubernetes.io/ingress.class";
     let has_class = ingress.pointer("/spec/ingressClassName").is_some();
-    if !creates || has_class || annotation(ingress, CLASS).is_none() {
+    if !is_new || has_class || annotation(ingress, CLASS).is_none() {
         return Vec::new();
     }
 
@@ -218,11 +224,11 @@ mod tests {
 
     use super::*;
 
-    fn of_kind(version: &str, kind: &str, object: &Value, creates: bool) -> Vec<String> {
+    fn of_kind(version: &str, kind: &str, object: &Value, is_new: bool) -> Vec<String> {
         of(
             registry::by_kind(version, kind).unwrap(),
             "",
-            (!creates).then_some(&Bytes::from_static(b"{}")),
+            (!is_new).then_some(&Bytes::from_static(b"{}")),
             &object.to_string().into(),
         )
     }
@@ -260,7 +266,7 @@ mod tests {
         let annotations = json!({"kubernetes.io/ingress.class": "x"});
         let old = json!({"metadata": {"annotations": annotations}, "spec": {}});
         let both = json!({"metadata": {"annotations": annotations}, "spec": {"ingressClassName": "x"}});
-        let said = |object: &Value, creates| of_kind("networking.k8s.io/v1", "Ingress", object, creates);
+        let said = |object: &Value, is_new| of_kind("networking.k8s.io/v1", "Ingress", object, is_new);
         assert_eq!(
             said(&old, true),
             [

@@ -6,26 +6,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use svcnet_api::{FieldPath, Fields as _};
 
-/// Renamed labels of Nodes: the previous name, the version of the change, the name (kubernetes,
-/// pkg/api/node/util.go).
-const NODE_LABELS: [(&str, &str, &str); 5] = [
-    ("beta.kubernetes.io/arch", "1.14", "kubernetes.io/arch"),
-    ("beta.kubernetes.io/os", "1.14", "kubernetes.io/os"),
-    (
-        "failure-domain.beta.kubernetes.io/region",
-        "1.17",
-        "topology.kubernetes.io/region",
-    ),
-    (
-        "failure-domain.beta.kubernetes.io/zone",
-        "1.17",
-        "topology.kubernetes.io/zone",
-    ),
-    (
-        "beta.kubernetes.io/instance-type",
-        "1.17",
-        "node.kubernetes.io/instance-type",
-    ),
+struct RenamedLabel {
+    previous: &'static str,
+    /// The version of Kubernetes that deprecated `previous`.
+    since: &'static str,
+    name: &'static str,
+}
+
+/// Renamed labels of Nodes (kubernetes, pkg/api/node/util.go).
+const NODE_LABELS: [RenamedLabel; 5] = [
+    RenamedLabel {
+        previous: "beta.kubernetes.io/arch",
+        since: "1.14",
+        name: "kubernetes.io/arch",
+    },
+    RenamedLabel {
+        previous: "beta.kubernetes.io/os",
+        since: "1.14",
+        name: "kubernetes.io/os",
+    },
+    RenamedLabel {
+        previous: "failure-domain.beta.kubernetes.io/region",
+        since: "1.17",
+        name: "topology.kubernetes.io/region",
+    },
+    RenamedLabel {
+        previous: "failure-domain.beta.kubernetes.io/zone",
+        since: "1.17",
+        name: "topology.kubernetes.io/zone",
+    },
+    RenamedLabel {
+        previous: "beta.kubernetes.io/instance-type",
+        since: "1.17",
+        name: "node.kubernetes.io/instance-type",
+    },
 ];
 
 /// A port is compared with this many earlier ones of the same number. More warnings would not fit into a
@@ -38,15 +52,20 @@ pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
     let mut warnings = Vec::new();
 
     let selector = path.child("nodeSelector");
-    for (previous, since, name) in NODE_LABELS {
+    for RenamedLabel {
+        previous,
+        since,
+        name,
+    } in NODE_LABELS
+    {
         if spec["nodeSelector"].get(previous).is_some() {
             let at = selector.key(previous);
             warnings.push(format!("{at}: deprecated since v{since}; use \"{name}\" instead"));
         }
     }
 
-    warnings.extend(repeated(spec, &path, "hostAliases", "ip"));
-    warnings.extend(repeated(spec, &path, "imagePullSecrets", "name"));
+    warnings.extend(duplicates(spec, &path, "hostAliases", "ip"));
+    warnings.extend(duplicates(spec, &path, "imagePullSecrets", "name"));
 
     let containers = containers(spec, &path);
     for (at, container) in &containers {
@@ -66,7 +85,7 @@ pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
 }
 
 /// List items with the key of an earlier one, which `kubectl apply` would merge.
-fn repeated(spec: &Value, path: &FieldPath, field: &str, key: &str) -> Vec<String> {
+fn duplicates(spec: &Value, path: &FieldPath, field: &str, key: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let mut warnings = Vec::new();
     for (index, item) in spec.list(field).iter().enumerate() {
@@ -121,17 +140,17 @@ fn ports(containers: &[(FieldPath, &Value)]) -> Vec<String> {
             let at = path.child("ports").index(index);
             let ip = port.text("hostIP");
             let host = port.number("hostPort");
-            let own = port.number("containerPort");
+            let container_port = port.number("containerPort");
             let protocol = port.text("protocol");
 
             if !ip.is_empty() && host == 0 {
                 let name = port.text("name");
                 warnings.push(format!(
-                    "{at}: hostIP set without hostPort: {{Name:{name} HostPort:0 ContainerPort:{own} Protocol:{protocol} HostIP:{ip}}}"
+                    "{at}: hostIP set without hostPort: {{Name:{name} HostPort:0 ContainerPort:{container_port} Protocol:{protocol} HostIP:{ip}}}"
                 ));
             }
 
-            let same = seen.entry((own, protocol)).or_default();
+            let same = seen.entry((container_port, protocol)).or_default();
             for (other_at, other) in same.iter().take(COMPARED_PORTS_MAX) {
                 let other_ip = other.text("hostIP");
                 let other_host = other.number("hostPort");
@@ -163,11 +182,12 @@ fn port_names(containers: &[(FieldPath, &Value)]) -> Vec<String> {
             }
 
             let at = path.child("ports").index(index);
-            match seen.get(name) {
-                Some(other) => warnings.push(format!(
+            if let Some(other) = seen.get(name) {
+                warnings.push(format!(
                     "{at}: duplicate port name {name:?} with {other}, services and probes that select ports by name will use {other}"
-                )),
-                None => _ = seen.insert(name, at),
+                ));
+            } else {
+                seen.insert(name, at);
             }
         }
     }

@@ -17,44 +17,34 @@ pub(super) fn of_service(service: &Value, _: bool) -> Vec<String> {
 
     let spec = &service["spec"];
     let is_headless = spec["type"] == "ClusterIP" && spec["clusterIP"] == "None";
-    let is_alias = spec["type"] == "ExternalName";
+    let is_external_name = spec["type"] == "ExternalName";
     let has_external_ips = !spec.list("externalIPs").is_empty();
 
-    let rules = [
-        (
-            is_headless && !spec.text("loadBalancerIP").is_empty(),
-            "spec.loadBalancerIP is ignored for headless services",
-        ),
-        (
-            is_headless && has_external_ips,
-            "spec.externalIPs is ignored for headless services",
-        ),
-        (
-            is_headless && spec["sessionAffinity"] == "ClientIP",
-            "spec.SessionAffinity is ignored for headless services",
-        ),
-        (
-            has_external_ips && !is_headless && !is_alias,
-            "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
-        ),
-        (
-            has_external_ips && is_alias,
-            "spec.externalIPs is ignored when spec.type is \"ExternalName\"",
-        ),
-        (
-            !is_alias && !spec.text("externalName").is_empty(),
-            "spec.externalName is ignored when spec.type is not \"ExternalName\"",
-        ),
-        (
-            spec["trafficDistribution"] == "PreferClose",
-            "spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"",
-        ),
-    ];
+    if is_headless && !spec.text("loadBalancerIP").is_empty() {
+        warnings.push("spec.loadBalancerIP is ignored for headless services".to_string());
+    }
+    if is_headless && has_external_ips {
+        warnings.push("spec.externalIPs is ignored for headless services".to_string());
+    }
+    if is_headless && spec["sessionAffinity"] == "ClientIP" {
+        warnings.push("spec.SessionAffinity is ignored for headless services".to_string());
+    }
 
-    for (applies, warning) in rules {
-        if applies {
-            warnings.push(warning.to_string());
-        }
+    if has_external_ips && !is_headless && !is_external_name {
+        warnings.push(
+            "spec.externalIPs is deprecated and may no longer be implemented in some clusters".to_string(),
+        );
+    }
+    if has_external_ips && is_external_name {
+        warnings.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".to_string());
+    }
+    if !is_external_name && !spec.text("externalName").is_empty() {
+        warnings.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".to_string());
+    }
+    if spec["trafficDistribution"] == "PreferClose" {
+        warnings.push(
+            "spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"".to_string(),
+        );
     }
 
     warnings
