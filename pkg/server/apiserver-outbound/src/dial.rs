@@ -10,7 +10,7 @@ use tokio::time::timeout;
 /// Connect timeout for each address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Addresses that are tried before the request fails.
-const TRIES: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 /// Detects a dead host after a minute: followed logs and shells may be idle for days.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
@@ -23,7 +23,7 @@ pub async fn first(
     addresses: &[SocketAddr],
 ) -> Result<(SocketAddr, TcpStream), Option<(SocketAddr, String)>> {
     let mut last = None;
-    for &address in addresses.iter().take(TRIES) {
+    for &address in addresses.iter().take(ATTEMPTS_MAX) {
         let why = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
                 _ = stream.set_nodelay(true);

@@ -9,7 +9,7 @@ use svcnet_api::wellknown::LABEL_SERVICE_NAME;
 use svcnet_store::{Entry, Key, Range, Store};
 
 use super::Error;
-use super::target::Target;
+use super::target::{ServiceRef, Target};
 
 /// Where to connect for a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(super) enum Route {
 }
 
 pub(super) fn route(store: &Store, target: &Target) -> Result<Route, Error> {
-    let Some((namespace, name)) = &target.service else {
+    let Some(ServiceRef { namespace, name }) = &target.service else {
         return Ok(Route::Host(target.server_name.clone(), target.port));
     };
 

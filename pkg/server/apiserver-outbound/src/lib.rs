@@ -107,7 +107,7 @@ impl Outbound {
                 reserve_for_response(budget, &body).await?;
                 return Ok(body);
             }
-            Ok(Ok((status, body))) => return Err(refusal(status, &body).into()),
+            Ok(Ok((status, body))) => return Err(status_error(status, &body).into()),
             Ok(Err(CallError::Overloaded)) => return Err(CallError::Overloaded),
             Ok(Err(CallError::Failed(why))) => why,
             Err(_) if is_connected => "context deadline exceeded".to_string(),
@@ -254,7 +254,7 @@ fn describe(error: &hyper::Error) -> String {
 }
 
 /// The error for a status other than 2xx, in the words of client-go. Redirects are not followed.
-fn refusal(status: StatusCode, body: &[u8]) -> Error {
+fn status_error(status: StatusCode, body: &[u8]) -> Error {
     let text = String::from_utf8_lossy(body.get(..QUOTED_BYTES_MAX).unwrap_or(body));
     Error(match status.as_u16() {
         400 => "the server rejected our request for an unknown reason".to_string(),

@@ -22,7 +22,7 @@ const IDLE_MAX: usize = 64;
 pub(super) struct Connection {
     pub(super) sender: SendRequest<Body>,
     authority: String,
-    /// What the server's certificate was verified against.
+    /// The roots that verified the server's certificate.
     trust: Trust,
     /// The name that was resolved to `peer`. `None` for an endpoint.
     host: Option<String>,
@@ -34,9 +34,16 @@ pub(super) struct Pool(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// With the time of their last use, oldest first.
-    idle: Vec<(Instant, Connection)>,
-    is_swept: bool,
+    /// Oldest first.
+    idle: Vec<Idle>,
+    /// Whether the task that runs [`sweep`] exists.
+    has_sweeper: bool,
+}
+
+#[derive(Debug)]
+struct Idle {
+    since: Instant,
+    connection: Connection,
 }
 
 impl Connection {
@@ -66,11 +73,11 @@ impl Pool {
     /// Takes the most recently used connection whose peer still belongs to the target.
     pub(super) fn take(&self, target: &Target, route: &Route) -> Option<Connection> {
         let idle = &mut self.0.lock().idle;
-        idle.retain(|(_, connection)| !connection.sender.is_closed());
+        idle.retain(|entry| !entry.connection.sender.is_closed());
         let index = idle
             .iter()
-            .rposition(|(_, connection)| connection.serves(target, route))?;
-        Some(idle.remove(index).1)
+            .rposition(|entry| entry.connection.serves(target, route))?;
+        Some(idle.remove(index).connection)
     }
 
     pub(super) fn put(self: &Arc<Self>, connection: Connection) {
@@ -78,10 +85,13 @@ impl Pool {
         if state.idle.len() == IDLE_MAX {
             state.idle.remove(0);
         }
-        state.idle.push((Instant::now(), connection));
+        state.idle.push(Idle {
+            since: Instant::now(),
+            connection,
+        });
 
-        if !state.is_swept {
-            state.is_swept = true;
+        if !state.has_sweeper {
+            state.has_sweeper = true;
             svcnet_runtime::task::spawn(sweep(Arc::downgrade(self)));
         }
     }
@@ -93,9 +103,9 @@ async fn sweep(pool: Weak<Pool>) {
         let Some(pool) = pool.upgrade() else { return };
 
         let mut state = pool.0.lock();
-        state.idle.retain(|(used, _)| used.elapsed() < IDLE_TIMEOUT);
+        state.idle.retain(|entry| entry.since.elapsed() < IDLE_TIMEOUT);
         if state.idle.is_empty() {
-            state.is_swept = false;
+            state.has_sweeper = false;
             return;
         }
     }

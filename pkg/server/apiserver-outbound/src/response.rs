@@ -69,7 +69,7 @@ pub async fn reserve_for_response(budget: &Budget, json: &[u8]) -> Result<(), Ca
         )));
     }
 
-    // The decoded response, and what the object takes from it.
+    // Once for the decoded response, and once for the values that are copied into the object.
     reserve(budget, 2 * weight)
 }
 

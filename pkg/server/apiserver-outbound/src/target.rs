@@ -11,9 +11,15 @@ use super::trust::Trust;
 const HTTPS_PORT: u16 = 443;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ServiceRef {
+    pub(super) namespace: String,
+    pub(super) name: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
-    /// The namespace and name, unless the target is a URL.
-    pub(super) service: Option<(String, String)>,
+    /// `None` if the target is a URL.
+    pub(super) service: Option<ServiceRef>,
     /// The name or address that the certificate must cover.
     pub(super) server_name: String,
     pub(super) port: u16,
@@ -58,7 +64,10 @@ impl Target {
     pub fn service(namespace: &str, name: &str, port: u16, ca_bundle: Option<&[u8]>, insecure: bool) -> Self {
         let server_name = format!("{name}.{namespace}.svc");
         Self {
-            service: Some((namespace.to_string(), name.to_string())),
+            service: Some(ServiceRef {
+                namespace: namespace.to_string(),
+                name: name.to_string(),
+            }),
             authority: format!("{server_name}:{port}"),
             server_name,
             port,

@@ -96,7 +96,7 @@ impl svcnet_tls::Trust for Verifier {
             check_validity(certificate, now)?;
         } else {
             verify_chain(&parsed, &self.roots, intermediates, now)?;
-            refuse_kubelet(certificate)?;
+            reject_kubelet(certificate)?;
         }
 
         verify_server_name(&parsed, server_name)
@@ -115,8 +115,9 @@ fn check_validity(certificate: &[u8], now: UnixTime) -> Result<(), CertificateEr
     }
 }
 
-/// Any node can get a certificate from the cluster's CA for an address outside the cluster.
-fn refuse_kubelet(certificate: &[u8]) -> Result<(), CertificateError> {
+/// Rejects a kubelet's serving certificate: any node can get one from the cluster's CA for an address outside
+/// the cluster.
+fn reject_kubelet(certificate: &[u8]) -> Result<(), CertificateError> {
     let (_, parsed) =
         x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
 
