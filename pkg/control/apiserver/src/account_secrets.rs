@@ -55,7 +55,7 @@ impl TokenSecrets<'_> {
                 return;
             };
             for (_, entry) in all.entries {
-                self.fill(&entry.value).await;
+                self.populate(&entry.value).await;
             }
 
             let Ok(mut secrets) = registry.store.watch(secrets, all.revision) else {
@@ -81,7 +81,7 @@ impl TokenSecrets<'_> {
 
     async fn secrets_changed(&self, changes: Result<Pending, WatchError>) -> Result<(), WatchError> {
         for event in changes?.events.iter().filter(|event| !event.deleted) {
-            self.fill(&event.value).await;
+            self.populate(&event.value).await;
         }
         Ok(())
     }
@@ -96,7 +96,7 @@ impl TokenSecrets<'_> {
                     .registry
                     .entries(self.secrets, Some(event.namespace()));
                 for entry in secrets {
-                    self.fill(&entry.value).await;
+                    self.populate(&entry.value).await;
                 }
             }
         }
@@ -105,7 +105,7 @@ impl TokenSecrets<'_> {
     }
 
     /// Populates a Secret whose ServiceAccount exists.
-    async fn fill(&self, stored: &Bytes) {
+    async fn populate(&self, stored: &Bytes) {
         let Some(secret) = parse(stored) else {
             return;
         };
@@ -133,7 +133,7 @@ impl TokenSecrets<'_> {
         };
 
         let request = WriteRequest::internal("update", self.secrets, namespace, name);
-        let filled = self.server.registry.modify(request, |current| {
+        let populated = self.server.registry.modify(request, |current| {
             let mut new = current.clone();
             // Another server may have populated it already.
             if !new["data"].has("token") {
@@ -148,7 +148,7 @@ impl TokenSecrets<'_> {
             }
             Ok(new)
         });
-        report(filled.await.map(drop), namespace, name);
+        log_failure(populated.await.map(drop), namespace, name);
     }
 
     async fn delete_secrets_of(&self, account: &Event) {
@@ -171,7 +171,7 @@ impl TokenSecrets<'_> {
                 ..DeleteOptions::default()
             };
             let deleted = registry.delete(request, &options).await;
-            report(deleted.map(drop), account.namespace(), name);
+            log_failure(deleted.map(drop), account.namespace(), name);
         }
     }
 }
@@ -186,7 +186,7 @@ fn parse(stored: &Bytes) -> Option<Value> {
     (secret.text("type") == TYPE).then_some(secret)
 }
 
-fn report(done: Result<(), ApiError>, namespace: &str, name: &str) {
+fn log_failure(done: Result<(), ApiError>, namespace: &str, name: &str) {
     if let Err(error) = done
         && !matches!(error.reason, Reason::NotFound | Reason::Conflict)
     {

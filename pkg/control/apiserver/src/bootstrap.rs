@@ -68,7 +68,8 @@ pub(crate) struct Desired<'a> {
 
 impl<'a> Desired<'a> {
     pub(crate) fn new(
-        (group, plural): (&'static str, &'static str),
+        group: &'static str,
+        plural: &'static str,
         namespace: &'a str,
         name: &'static str,
         object: Value,
@@ -117,14 +118,14 @@ pub(crate) async fn repair(server: &Server, port: u16) {
 
 /// Repairs and expires objects until shutdown.
 pub(crate) async fn run(server: Arc<Server>, port: u16) {
-    // Separate, because webhooks are called for these deletions, and may hang.
+    // Overdue objects are deleted in a separate loop, because these deletions call webhooks, which may hang.
     let deleting = server
         .shutdown
-        .run_until_cancelled(keep_deleting_overdue(&server.registry));
-    futures::future::join(keep_repairing(&server, port), deleting).await;
+        .run_until_cancelled(delete_overdue_loop(&server.registry));
+    futures::future::join(repair_loop(&server, port), deleting).await;
 }
 
-async fn keep_deleting_overdue(registry: &Registry) {
+async fn delete_overdue_loop(registry: &Registry) {
     let mut tick = tokio::time::interval(REPAIR_INTERVAL);
     loop {
         tick.tick().await;
@@ -132,7 +133,7 @@ async fn keep_deleting_overdue(registry: &Registry) {
     }
 }
 
-async fn keep_repairing(server: &Server, port: u16) {
+async fn repair_loop(server: &Server, port: u16) {
     let mut repair_tick = tokio::time::interval(REPAIR_INTERVAL);
     let mut expire_tick = tokio::time::interval(EXPIRY_INTERVAL);
     let servers = &server.registry.servers;
@@ -201,7 +202,8 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
     desired.push(proxy_config());
     desired.extend(SYSTEM_PRIORITY_CLASSES.map(priority_class));
     desired.push(Desired::new(
-        ("", "configmaps"),
+        "",
+        "configmaps",
         NAMESPACE_SYSTEM,
         reserved_addresses::CONFIG_MAP,
         address_pools::reservation(registry),
@@ -212,14 +214,15 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
 
 fn namespace(name: &'static str) -> Desired<'static> {
     let labels = json!({"metadata": {"labels": {"kubernetes.io/metadata.name": name}}});
-    Desired::new(("", "namespaces"), "", name, labels)
+    Desired::new("", "namespaces", "", name, labels)
 }
 
 fn priority_class((name, value): (&'static str, i64)) -> Desired<'static> {
     Desired {
         user_owned: true,
         ..Desired::new(
-            ("scheduling.k8s.io", "priorityclasses"),
+            "scheduling.k8s.io",
+            "priorityclasses",
             "",
             name,
             json!({"value": value}),
@@ -231,11 +234,11 @@ fn priority_class((name, value): (&'static str, i64)) -> Desired<'static> {
 /// a user deletes it, it is removed with the last of those Services, and recreated with the new ranges.
 fn service_cidr(cidrs: &[ipnet::IpNet]) -> Desired<'static> {
     let cidrs: Vec<String> = cidrs.iter().map(ToString::to_string).collect();
-    let resource = ("networking.k8s.io", "servicecidrs");
     Desired {
         user_owned: true,
         ..Desired::new(
-            resource,
+            "networking.k8s.io",
+            "servicecidrs",
             "",
             DEFAULT_SERVICE_CIDR_NAME,
             json!({"spec": {"cidrs": cidrs}}),
@@ -251,7 +254,7 @@ fn proxy_config() -> Desired<'static> {
     });
     Desired {
         user_owned: true,
-        ..Desired::new(("", "configmaps"), NAMESPACE_SYSTEM, "kube-proxy", object)
+        ..Desired::new("", "configmaps", NAMESPACE_SYSTEM, "kube-proxy", object)
     }
 }
 
@@ -265,7 +268,7 @@ fn extension_authentication(server: &Server) -> Desired<'static> {
         "requestheader-uid-headers": json_list("X-Remote-Uid"),
         "requestheader-username-headers": json_list("X-Remote-User"),
     }});
-    Desired::new(("", "configmaps"), NAMESPACE_SYSTEM, AUTHENTICATION_INFO, object)
+    Desired::new("", "configmaps", NAMESPACE_SYSTEM, AUTHENTICATION_INFO, object)
 }
 
 fn json_list(item: &str) -> String {
@@ -281,7 +284,7 @@ fn service(
     object["spec"]["clusterIP"] = address.to_string().into();
     Desired {
         immutable: Some("clusterIP"),
-        ..Desired::new(("", "services"), namespace, name, object)
+        ..Desired::new("", "services", namespace, name, object)
     }
 }
 
@@ -344,12 +347,17 @@ fn api_endpoints(servers: &BTreeSet<SocketAddr>) -> [Desired<'static>; 2] {
         "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
     });
 
-    let slices = ("discovery.k8s.io", "endpointslices");
     [
-        Desired::new(("", "endpoints"), "default", "kubernetes", endpoints),
+        Desired::new("", "endpoints", "default", "kubernetes", endpoints),
         Desired {
             immutable: Some("addressType"),
-            ..Desired::new(slices, "default", "kubernetes", slice)
+            ..Desired::new(
+                "discovery.k8s.io",
+                "endpointslices",
+                "default",
+                "kubernetes",
+                slice,
+            )
         },
     ]
 }

@@ -44,7 +44,8 @@ pub(crate) async fn run(server: Arc<Server>) {
 
 async fn restore(registry: &Registry) {
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-    // A class that the user deletes by itself stays deleted.
+    // The StorageClass is restored only if an upstream manifest had adopted it. If the user deletes just the
+    // class, it stays deleted.
     let mut was_adopted = false;
 
     loop {
@@ -65,7 +66,8 @@ async fn restore(registry: &Registry) {
 
         if missing.is_empty() && !lacks_class && !watchers.is_empty() {
             let changes = watchers.iter_mut().map(|watcher| Box::pin(watcher.changed()));
-            if select_all(changes).await.0.is_err() {
+            let (changed, ..) = select_all(changes).await;
+            if changed.is_err() {
                 // The store is closed.
                 return;
             }
@@ -80,7 +82,9 @@ async fn restore(registry: &Registry) {
         }
 
         match result {
-            Ok(()) => _ = backoff.reset(),
+            Ok(()) => {
+                backoff.reset();
+            }
             Err(error) => {
                 let delay = backoff.failed("cannot restore a built-in object, retrying", &error.message);
                 tokio::time::sleep(delay).await;

@@ -36,7 +36,7 @@ pub fn snapshot_store(data_dir: &Path) -> Result<Vec<Bytes>, OpenError> {
     svcnet_store::snapshot_stopped(&data_dir.join("store"), &collection_specs())
 }
 
-/// Reads what remains of a stopped server's store; see [`svcnet_store::salvage`]. Changes nothing.
+/// Reads the intact parts of a stopped server's store; see [`svcnet_store::salvage`]. Changes nothing.
 pub fn salvage_store(data_dir: &Path) -> Result<Salvaged, Error> {
     let store = data_dir.join("store");
     let keyring = existing_keyring(data_dir)?;
@@ -111,7 +111,7 @@ async fn save_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Resu
     Ok(Some(path))
 }
 
-/// Creates a CA in place of one that is lost or damaged. Returns the new path of what remained of `pki`.
+/// Creates a CA in place of one that is lost or damaged. Returns the backup path of the old directory `pki`.
 pub fn replace_lost_ca(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
     let dir = data_dir.join("pki");
     if !has_store(data_dir) && !dir.exists() {
@@ -180,7 +180,7 @@ fn check_ca(data_dir: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Ties the store to the CA in its directory.
+/// Removes the marker that allows a new CA, so that the store requires the CA in its directory from now on.
 pub(crate) fn bind_to_ca(data_dir: &Path) -> anyhow::Result<()> {
     let marker = data_dir.join(NEW_CA_MARKER);
     if marker.exists() {

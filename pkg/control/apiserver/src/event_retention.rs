@@ -1,8 +1,8 @@
 //! Bounds the memory of Events, which otherwise stay for an hour: a large rollout leaves tens of thousands.
 //!
-//! Kubernetes guarantees no retention for Events ("best-effort, supplemental data"). Beyond a limit, the
-//! namespace with the most loses its oldest ones, so that one tenant cannot displace those of another.
-//! Warnings go last.
+//! Kubernetes guarantees no retention for Events ("best-effort, supplemental data"). Above a limit, the
+//! oldest Events of the largest namespace are evicted, so that one tenant cannot displace the Events of
+//! another. Warnings are evicted last.
 
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
-/// Short, because the memory of a peak does not all return to the kernel.
+/// The interval is short, because not all memory of a peak is returned to the kernel afterwards.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval of scans for the Events of deleted objects, while all Events are within their limit.
 const SCAN_INTERVAL: Duration = Duration::from_secs(15);
@@ -37,7 +37,7 @@ struct StoredEvent {
     revision: u64,
     bytes: usize,
     is_warning: bool,
-    /// Whether the object that it is about no longer exists.
+    /// Whether the Event's `involvedObject` no longer exists.
     is_orphaned: bool,
 }
 
@@ -75,8 +75,12 @@ pub(crate) async fn run(registry: Arc<Registry>) {
             .map(|event| delete(&registry, kind, event))
             .buffer_unordered(DELETIONS_MAX);
         match deletions.try_collect::<()>().await {
-            Ok(()) => _ = failures.reset(),
-            Err(error) => _ = failures.failed("cannot delete the oldest Events", &error.to_string()),
+            Ok(()) => {
+                failures.reset();
+            }
+            Err(error) => {
+                failures.failed("cannot delete the oldest Events", &error.to_string());
+            }
         }
     }
 }
@@ -96,7 +100,7 @@ async fn delete(registry: &Registry, kind: &'static Kind, event: StoredEvent) ->
 
 fn stored_events(registry: &Registry, kind: &Kind) -> Vec<StoredEvent> {
     let listed = registry
-        .place(kind)
+        .location(kind)
         .list(&registry.store, &Range::default(), None);
     let mut events = Vec::new();
     for (path, entry) in listed.map(|snapshot| snapshot.entries).unwrap_or_default() {
@@ -105,7 +109,7 @@ fn stored_events(registry: &Registry, kind: &Kind) -> Vec<StoredEvent> {
             revision: entry.revision,
             bytes: entry.value.len(),
             is_warning: memchr::memmem::find(&entry.value, br#""type":"Warning""#).is_some(),
-            is_orphaned: Subject::of(&entry.value).is_some_and(|subject| subject.is_gone(registry)),
+            is_orphaned: Subject::of(&entry.value).is_some_and(|subject| subject.is_deleted(registry)),
         });
     }
     events
@@ -114,16 +118,16 @@ fn stored_events(registry: &Registry, kind: &Kind) -> Vec<StoredEvent> {
 /// The Events to delete.
 fn excess(mut events: Vec<StoredEvent>) -> Vec<StoredEvent> {
     let mut orphaned = events.extract_if(.., |event| event.is_orphaned).collect();
-    let mut excess = remove_beyond(&mut orphaned, ORPHANED_BYTES_MAX);
+    let mut excess = evict_above(&mut orphaned, ORPHANED_BYTES_MAX);
 
     events.append(&mut orphaned);
-    excess.extend(remove_beyond(&mut events, ALL_BYTES_MAX));
+    excess.extend(evict_above(&mut events, ALL_BYTES_MAX));
     excess
 }
 
 /// Removes the oldest Event of the largest namespace, Warnings last, until the rest fits. Returns the removed
 /// ones.
-fn remove_beyond(events: &mut Vec<StoredEvent>, bytes_max: usize) -> Vec<StoredEvent> {
+fn evict_above(events: &mut Vec<StoredEvent>, bytes_max: usize) -> Vec<StoredEvent> {
     let mut total: usize = events.iter().map(|event| event.bytes).sum();
     if total <= bytes_max {
         return Vec::new();
@@ -146,10 +150,14 @@ fn remove_beyond(events: &mut Vec<StoredEvent>, bytes_max: usize) -> Vec<StoredE
     }
 
     let mut removed = Vec::new();
-    while total > bytes_max
-        && let Some((bytes, index)) = sizes.pop()
-        && let Some(oldest) = namespaces[index].pop_front()
-    {
+    while total > bytes_max {
+        let Some((bytes, index)) = sizes.pop() else {
+            break;
+        };
+        let Some(oldest) = namespaces[index].pop_front() else {
+            break;
+        };
+
         total -= oldest.bytes;
         sizes.push((bytes - oldest.bytes, index));
         removed.push(oldest);
@@ -174,8 +182,8 @@ impl Subject {
         Self::deserialize(&mut serde_json::Deserializer::from_slice(&event[brace..])).ok()
     }
 
-    /// False for kinds that this server does not store.
-    fn is_gone(&self, registry: &Registry) -> bool {
+    /// Whether the object has been deleted. False for kinds that this server does not store.
+    fn is_deleted(&self, registry: &Registry) -> bool {
         let (group, _) = self.api_version.split_once('/').unwrap_or_default();
         let built_in = stored_kinds().find(|kind| kind.kind == self.kind && kind.group == group);
         let Some(kind) = built_in.or_else(|| self.custom_kind(registry)) else {

@@ -25,7 +25,7 @@ use tower::ServiceExt as _;
 
 use crate::auth::{self, Role, User};
 use crate::handlers::table;
-use crate::handlers::write_options::Options;
+use crate::handlers::write_options::{Options, WriteMode};
 use crate::http::{Connection, Query, RequestInfo, request_info};
 use crate::object::decode::{self, FieldValidation};
 use crate::object::patch::{self, PatchKind};
@@ -246,8 +246,18 @@ impl Bench {
         let info = info.ok().flatten();
         if let Some(info) = info.as_ref().filter(|info| info.verb != "watch") {
             check_round_trip(info);
-            _ = Options::of("create", false, &Query::parse(query), &HeaderMap::new());
-            _ = Options::of("patch", true, &Query::parse(query), &HeaderMap::new());
+            _ = Options::of(
+                "create",
+                WriteMode::Plain,
+                &Query::parse(query),
+                &HeaderMap::new(),
+            );
+            _ = Options::of(
+                "patch",
+                WriteMode::ServerSideApply,
+                &Query::parse(query),
+                &HeaderMap::new(),
+            );
         }
         let accept = HeaderValue::from_str(line(accept).0).ok();
         if let Ok(uri) = uri.parse::<Uri>() {
@@ -288,7 +298,7 @@ impl Bench {
             }
         }
         let authorizer = &self.server.registry.authorizer;
-        let holder = |token: &str| self.server.tokens.holder(token);
+        let holder = |token: &str| self.server.tokens.check(token);
         if let Ok(caller) = auth::authenticate(
             &self.server.tokens,
             authorizer,

@@ -2,7 +2,7 @@
 //! certificates are renewed before they expire; clients reread the file for each connection.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,20 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// Delay after a failed renewal.
 const RETRY: Duration = Duration::from_secs(10);
+
+/// Writes the kubeconfig at `path` with the client certificate that is stored under the name `file`.
+fn write_one(
+    server: &Server,
+    file: &str,
+    name: ClientName<'_>,
+    subject: CertificateSubject<'_>,
+    path: &Path,
+    address: &str,
+) -> anyhow::Result<()> {
+    let authority = &server.authority;
+    let (cert, key) = authority.client_pair(file, name, server.tokens.revocation_number(subject))?;
+    write_kubeconfig(path, &format!("https://{address}"), authority, (&cert, &key))
+}
 
 /// Where the kubeconfigs are, and the addresses that they may contain.
 #[derive(Debug, Clone)]
@@ -45,50 +59,39 @@ impl Kubeconfigs {
             .iter()
             .find(|address| address.ip().is_loopback() || address.ip().is_unspecified());
         let advertised = SocketAddr::new(server.registry.servers.address(), self.port());
-        let here = match local {
+        let local_address = match local {
             Some(SocketAddr::V4(local)) => format!("127.0.0.1:{}", local.port()),
             Some(SocketAddr::V6(local)) => format!("[::1]:{}", local.port()),
             None => advertised.to_string(),
         };
 
-        let node = format!("system:node:{}", config.node_name);
+        let node = format!("{NODE_PREFIX}{}", config.node_name);
         let advertised =
             SocketAddr::new(self.virtual_address.unwrap_or(advertised.ip()), self.port()).to_string();
 
-        let files = [
-            (
-                "admin",
-                "svcnet-admin",
-                "system:masters",
-                &self.admin,
-                &advertised,
-            ),
-            (
-                "controller",
-                CONTROLLER_USER,
-                GROUP_CONTROLLERS,
-                &self.controller,
-                &here,
-            ),
-            (LOCAL_AGENT, node.as_str(), "system:nodes", &self.agent, &here),
-        ];
+        let admin = ClientName::new("svcnet-admin", "system:masters");
+        let subject = CertificateSubject::User("svcnet-admin");
+        write_one(server, "admin", admin, subject, &self.admin, &advertised)?;
 
-        let authority = &server.authority;
-        for (file, user, group, path, address) in files {
-            let name = ClientName::new(user, group);
-            let subject = match user.strip_prefix(NODE_PREFIX) {
-                Some(node) => CertificateSubject::Node(node),
-                None => CertificateSubject::User(user),
-            };
-            let (cert, key) = authority.client_pair(file, name, server.tokens.revoked_until(subject))?;
-            write_kubeconfig(path, &format!("https://{address}"), authority, (&cert, &key))?;
-        }
-        Ok(())
+        let controller = ClientName::new(CONTROLLER_USER, GROUP_CONTROLLERS);
+        let subject = CertificateSubject::User(CONTROLLER_USER);
+        write_one(
+            server,
+            "controller",
+            controller,
+            subject,
+            &self.controller,
+            &local_address,
+        )?;
+
+        let agent = ClientName::new(&node, "system:nodes");
+        let subject = CertificateSubject::Node(&config.node_name);
+        write_one(server, LOCAL_AGENT, agent, subject, &self.agent, &local_address)
     }
 
     /// Renews the certificates of the server and its clients until shutdown.
     pub(crate) async fn run(self, server: Arc<Server>) {
-        let every =
+        let interval =
             (server.config.certificates_last / 12).clamp(Duration::from_millis(200), CHECK_INTERVAL_MAX);
         let mut failing = false;
         let mut revocations = server.tokens.changes();
@@ -97,12 +100,14 @@ impl Kubeconfigs {
         loop {
             let revoked = async {
                 match &mut revocations {
-                    Some(changes) => _ = changes.changed().await,
+                    Some(changes) => {
+                        _ = changes.changed().await;
+                    }
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                () = tokio::time::sleep(if failing { every.min(RETRY) } else { every }) => {}
+                () = tokio::time::sleep(if failing { interval.min(RETRY) } else { interval }) => {}
                 () = revoked => {}
                 () = server.authority.clock_changed() => {}
                 Ok(()) = advertised.changed() => {}

@@ -48,7 +48,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use futures::FutureExt as _;
 use rustls::ServerConfig;
 pub use svcnet_apiserver_auth::IngressSecrets;
@@ -167,11 +167,7 @@ impl ApiServer {
         )?);
         server.set_virtual_address(virtual_address);
 
-        server.registry.restore_admissions().map_err(|(resource, path)| {
-            anyhow!(
-                "the stored object {resource} {path} is damaged; restore the data directory from a backup"
-            )
-        })?;
+        server.registry.restore_admissions()?;
         server.registry.complete_stored().await;
         server.tokens.share().await.context(NOT_WRITTEN)?;
 
@@ -202,7 +198,7 @@ impl ApiServer {
         Ok(started)
     }
 
-    /// Serves until `shutdown` is cancelled. Then leaves the endpoints of the Service `kubernetes`, ends
+    /// Serves until `shutdown` is cancelled. Then leaves the endpoints of the Service `kubernetes`, closes
     /// watches, finishes the requests in flight, and closes the store.
     ///
     /// # Errors
@@ -358,7 +354,7 @@ impl ApiServer {
     }
 }
 
-/// Failures are logged, and repaired while the server runs.
+/// Creates the objects that every cluster has. Failures are logged, and repaired while the server runs.
 async fn publish_built_in_objects(server: &Arc<Server>, port: u16) {
     bootstrap::repair(server, port).await;
     _ = default_roles::reconcile(&server.registry).await;

@@ -49,10 +49,38 @@ pub(crate) async fn run(server: Arc<Server>) {
 
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
-    /// The revision at which each object was last checked, by namespace and kind.
-    checked: HashMap<(String, &'static str), u64>,
+    /// The revision at which each object was last checked.
+    checked: HashMap<ObjectId, u64>,
     /// Objects whose failure was logged.
-    failing: BTreeSet<(String, &'static str)>,
+    failing: BTreeSet<ObjectId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct ObjectId {
+    namespace: String,
+    object: DefaultObject,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum DefaultObject {
+    ServiceAccount,
+    RootCa,
+}
+
+impl DefaultObject {
+    fn plural(self) -> &'static str {
+        match self {
+            Self::ServiceAccount => "serviceaccounts",
+            Self::RootCa => "configmaps",
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::ServiceAccount => DEFAULT,
+            Self::RootCa => NAME,
+        }
+    }
 }
 
 impl Publisher {
@@ -66,18 +94,26 @@ impl Publisher {
             }
 
             let namespace = object::meta_text(&namespace, "name");
-            for (plural, name) in [("serviceaccounts", DEFAULT), ("configmaps", NAME)] {
-                let Some(kind) = by_resource("", "v1", plural) else {
+            for object in [DefaultObject::ServiceAccount, DefaultObject::RootCa] {
+                let Some(kind) = by_resource("", "v1", object.plural()) else {
                     continue;
                 };
-                let revision = registry.get(kind, namespace, name).map(|entry| entry.revision);
-                let place = (namespace.to_string(), plural);
-                let is_known = revision.is_some() && self.checked.get(&place) == revision.as_ref();
-                // An object that is written here has a newer revision, and is checked again next time.
-                if (is_known || self.ensure(server, &place, name).await)
-                    && let Some(revision) = revision
-                {
-                    checked.insert(place, revision);
+
+                let revision = registry
+                    .get(kind, namespace, object.name())
+                    .map(|entry| entry.revision);
+                let id = ObjectId {
+                    namespace: namespace.to_string(),
+                    object,
+                };
+                let is_unchanged = revision.is_some() && self.checked.get(&id) == revision.as_ref();
+                if !is_unchanged && !self.ensure(server, &id).await {
+                    continue;
+                }
+
+                // An object that was just written has a newer revision, and is checked again next time.
+                if let Some(revision) = revision {
+                    checked.insert(id, revision);
                 }
             }
         }
@@ -85,21 +121,21 @@ impl Publisher {
     }
 
     /// Creates or repairs an object, and returns whether that succeeded.
-    async fn ensure(&mut self, server: &Server, place: &(String, &'static str), name: &'static str) -> bool {
-        let (namespace, plural) = place;
-        let plural = *plural;
-        let object = match plural {
-            "configmaps" => json!({
+    async fn ensure(&mut self, server: &Server, id: &ObjectId) -> bool {
+        let namespace = &id.namespace;
+        let name = id.object.name();
+        let object = match id.object {
+            DefaultObject::RootCa => json!({
                 "metadata": {"annotations": {"kubernetes.io/description": DESCRIPTION}},
                 "data": {"ca.crt": server.authority.pem()},
             }),
-            // The other fields are left to users.
-            _ => json!({}),
+            // The account's fields are left to users.
+            DefaultObject::ServiceAccount => json!({}),
         };
 
-        let desired = Desired::new(("", plural), namespace, name, object);
+        let desired = Desired::new("", id.object.plural(), namespace, name, object);
         let Err(error) = bootstrap::ensure(&server.registry, &desired).await else {
-            self.failing.remove(place);
+            self.failing.remove(id);
             return true;
         };
 
@@ -108,7 +144,12 @@ impl Publisher {
             error.reason,
             Reason::AlreadyExists | Reason::Conflict | Reason::Forbidden | Reason::NotFound
         );
-        if !is_expected && self.failing.insert(place.clone()) {
+        if is_expected {
+            return false;
+        }
+
+        let is_first_failure = self.failing.insert(id.clone());
+        if is_first_failure {
             tracing::warn!(object.ns = namespace, object.name = name, reason = %error, "cannot create a namespace's default object");
         }
         false

@@ -1,8 +1,8 @@
 //! Wakes a watch of one node's pods only for changes that may concern that node.
 //!
 //! Each kubelet has such a watch, so waking all of them would make the cost of a change grow with the cluster.
-//! One task searches each change for node names instead. It hands over no events: a watch still reads the
-//! store's history, and only learns from here how much of it to skip.
+//! One task searches each change for node names instead. It forwards no events: a watch still reads the
+//! store's history, and its subscription only reports how much of the history it can skip.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -107,7 +107,8 @@ impl NodeWatches {
 }
 
 impl Subscription {
-    /// Moves a watcher past the changes that concern only other nodes, which may have left the history by now.
+    /// Advances a watcher past the changes that concern only other nodes, which may have been compacted by
+    /// now.
     pub(crate) fn skip(&mut self, watcher: &mut Watcher) {
         let covers_watcher = self.covers(watcher);
         let index = &self.dispatcher.index;
@@ -118,7 +119,7 @@ impl Subscription {
         self.since = state.position;
         drop(state);
 
-        // If the target has left the history, so has the watcher's position, and its next read reports that.
+        // If the target is compacted, so is the watcher's position, and its next read reports that.
         if covers_watcher
             && target > watcher.position()
             && let Ok(moved) = index.store.watch(index.pods, target)
@@ -127,7 +128,7 @@ impl Subscription {
         }
     }
 
-    /// Whether all changes that concern the node and that the watcher has not taken are signalled.
+    /// Whether the signal covers all changes of the node's pods that the watcher has not read yet.
     pub(crate) fn covers(&self, watcher: &Watcher) -> bool {
         watcher.position() >= self.since
     }
@@ -164,7 +165,8 @@ impl Index {
                 }
             }
 
-            // The missed changes may concern any node. Each watch finds out whether it has missed them too.
+            // The dispatcher has missed changes, which may concern any node. Each watch checks the history
+            // itself.
             self.state.lock().signal_all(self.store.revision());
             tokio::task::yield_now().await;
         }

@@ -1,4 +1,4 @@
-//! What the loops that maintain the server's own objects have in common.
+//! Retry and change detection for the loops that reconcile the server's own objects.
 
 use std::time::Duration;
 

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::auth::{self, CertificateSubject};
 use crate::object::{self, meta_text};
-use crate::pki::{self, CLIENT_SIGNER, SigningRequest, Terms};
+use crate::pki::{self, CLIENT_SIGNER, CertificateOptions, SigningRequest};
 use crate::registry::{DeleteOptions, WriteRequest};
 use crate::server::Server;
 
@@ -114,13 +114,16 @@ impl Signer<'_> {
             }
         }
 
-        // Repeated failures are logged once.
         let next = self.due.values().min().map(|due| (due - now).clamp(1, SLEEP_MAX));
-        self.is_failing &= next.is_some_and(|next| next <= RETRY_DELAY);
+
+        // Repeated failures are logged once, until no retry is pending.
+        if next.is_none_or(|next| next > RETRY_DELAY) {
+            self.is_failing = false;
+        }
         next.map(|seconds| Duration::from_secs(seconds.unsigned_abs()))
     }
 
-    /// Signs or deletes a request if it is time. Otherwise returns when it expires.
+    /// Signs or deletes a request if that is due. Returns when the request expires, unless it is gone.
     async fn handle(&self, name: &str, now: i64) -> Result<Option<i64>, ApiError> {
         let registry = &self.server.registry;
         let Some(entry) = registry.get(self.kind, "", name) else {
@@ -143,7 +146,7 @@ impl Signer<'_> {
         }
 
         if awaits_signature(&stored) {
-            // The stored resourceVersion makes the write fail if another server was first.
+            // The stored resourceVersion makes the write fail if another server signs the request first.
             let mut new = stored;
             match self.sign(&new["spec"]) {
                 Ok(pem) => new["status"]["certificate"] = STANDARD.encode(pem).into(),
@@ -182,16 +185,16 @@ impl Signer<'_> {
             bail!("the group {group} is not allowed");
         }
 
-        let mut terms = Terms::default();
-        terms.signs = usages.contains(&"digital signature");
-        terms.enciphers = usages.contains(&"key encipherment");
-        terms.lifetime = spec["expirationSeconds"].as_i64();
-        terms.after = self
+        let mut options = CertificateOptions::default();
+        options.signs = usages.contains(&"digital signature");
+        options.enciphers = usages.contains(&"key encipherment");
+        options.lifetime = spec["expirationSeconds"].as_i64();
+        options.after = self
             .server
             .tokens
-            .revoked_until(CertificateSubject::User(request.user()));
+            .revocation_number(CertificateSubject::User(request.user()));
 
-        self.server.authority.sign_request(&request, terms)
+        self.server.authority.sign_request(&request, options)
     }
 }
 
@@ -210,7 +213,7 @@ fn has_condition(status: &Value, type_: &str) -> bool {
         .any(|condition| condition["type"] == type_)
 }
 
-/// When a request is deleted, as Unix time in seconds. One that has only conditions of other types is kept.
+/// When a request is deleted, as Unix time in seconds. A request that has only unknown conditions is kept.
 fn expiry(request: &Value) -> Option<i64> {
     let conditions = request["status"].list("conditions");
     if conditions.is_empty() {

@@ -43,7 +43,8 @@ impl Standbys {
         receiver
     }
 
-    /// `None` if the agent has no connection to this server.
+    /// Takes the agent's idle connection, or waits for its next one. `None` if it has no connection to this
+    /// server.
     async fn take(&self, node: &str) -> Option<DuplexStream> {
         loop {
             let opened = self.opened.notified();

@@ -15,12 +15,12 @@ use crate::object;
 use crate::pki::hex;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
-/// A node can request tokens for the ServiceAccount of its pods. That of `kube-system` is often granted
-/// permissions; that of this namespace is not.
+/// The namespace of test pods. It is not `kube-system`, whose default ServiceAccount is often granted
+/// permissions, because a node can request tokens for the ServiceAccount of its pods.
 const NAMESPACE: &str = NAMESPACE_NODE_LEASE;
 const PORT: u16 = 8080;
 const LABEL: &str = "svcnet.io/test-pod";
-/// When the server deletes the objects of a caller that was interrupted.
+/// The age at which the server deletes the objects that an interrupted caller has left behind.
 const TTL: Duration = Duration::from_secs(15 * 60);
 /// The length of the part of an object's name that identifies the node. Service names have at most 63
 /// characters, node names 253.

@@ -1,4 +1,4 @@
-//! What the election for the virtual address (`--api-address`) needs from the API server.
+//! The API server's interface for the election of the virtual address's holder (`--api-address`).
 
 use std::io;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use svcnet_sync::Mutex;
 use tokio::net::TcpListener;
 
-use crate::http::drain::{Gate, VirtualConnections};
+use crate::http::drain::{ListenerHandle, VirtualConnections};
 use crate::server::Server;
 
 /// The API server's side of the virtual address.
@@ -14,8 +14,8 @@ use crate::server::Server;
 pub struct VirtualAddress {
     server: Arc<Server>,
     connections: Arc<VirtualConnections>,
-    /// They keep the ports open, so the drain closes them.
-    gates: Mutex<Vec<Gate>>,
+    /// Duplicates of the listening sockets. They keep the ports open, so the drain drops them.
+    handles: Mutex<Vec<ListenerHandle>>,
 }
 
 impl VirtualAddress {
@@ -24,11 +24,14 @@ impl VirtualAddress {
             return Ok(None);
         };
 
-        let gates = listeners.iter().map(Gate::new).collect::<io::Result<_>>()?;
+        let handles = listeners
+            .iter()
+            .map(ListenerHandle::new)
+            .collect::<io::Result<_>>()?;
         Ok(Some(Self {
             server: server.clone(),
             connections: connections.clone(),
-            gates: Mutex::new(gates),
+            handles: Mutex::new(handles),
         }))
     }
 
@@ -50,7 +53,7 @@ impl VirtualAddress {
     /// Closes the connections to the address gracefully, in about six seconds at most, and leaves new ones
     /// unanswered from then on. The server must still be running.
     pub async fn drain(&self) {
-        let gates = std::mem::take(&mut *self.gates.lock());
-        self.connections.drain(&gates).await;
+        let handles = std::mem::take(&mut *self.handles.lock());
+        self.connections.drain(&handles).await;
     }
 }

@@ -40,7 +40,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS: u32 = 3;
 /// The delay between the starts of the attempts.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// Minimum interval between checks of the Service, because any Service's change wakes the task.
+/// Minimum interval between checks of the Service, because a change of any Service wakes the task.
 const PASS_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum size of a discovery document or OpenAPI index, in bytes.
 const DOCUMENT_MAX: usize = 1 << 20;
@@ -70,7 +70,7 @@ struct OpenApiPath {
     url: Option<String>,
 }
 
-/// Runs until it is dropped.
+/// Probes the APIService and updates its condition until the future is dropped.
 pub(super) async fn run(registry: Arc<Registry>, remote: Arc<Remote>) {
     let name = remote.api.name();
     let mut backoff = Backoff::new(RETRY_MIN, PROBE_INTERVAL);
@@ -116,8 +116,8 @@ pub(super) async fn run(registry: Arc<Registry>, remote: Arc<Remote>) {
             backoff.reset();
             PROBE_INTERVAL
         };
-        let outdated = outdated(&registry, &remote, &checked, written.is_ok());
-        _ = timeout(delay, outdated).await;
+        let wait_until_outdated = wait_until_outdated(&registry, &remote, &checked, written.is_ok());
+        _ = timeout(delay, wait_until_outdated).await;
     }
 }
 
@@ -129,8 +129,13 @@ fn slices() -> Option<&'static Kind> {
     by_resource("discovery.k8s.io", "v1", "endpointslices")
 }
 
-/// Waits until [`check_objects`] has another result, or a user has removed the condition that was written.
-async fn outdated(registry: &Registry, remote: &Remote, checked: &Result<(), Unavailable>, is_written: bool) {
+/// Waits until the result of [`check_objects`] changes, or a user removes the condition that was written.
+async fn wait_until_outdated(
+    registry: &Registry,
+    remote: &Remote,
+    checked: &Result<(), Unavailable>,
+    is_written: bool,
+) {
     loop {
         sleep(PASS_INTERVAL).await;
         let changed = next_change(registry, &[services(), slices(), api_services()]);
@@ -147,7 +152,7 @@ fn get(registry: &Registry, kind: Option<&Kind>, namespace: &str, name: &str) ->
     object::parse(&registry.get(kind?, namespace, name)?).ok()
 }
 
-/// The checks that need no request.
+/// Checks the Service and its EndpointSlices, without sending a request to the backend.
 fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> {
     if remote.is_ignored {
         let message = format!(
@@ -157,11 +162,11 @@ fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable
         return Err(Unavailable::new("BuiltInGroup", message));
     }
 
-    let what = format!("service/{} in {:?}", remote.service, remote.namespace);
+    let description = format!("service/{} in {:?}", remote.service, remote.namespace);
     let Some(service) = get(registry, services(), &remote.namespace, &remote.service) else {
         return Err(Unavailable::new(
             "ServiceNotFound",
-            format!("{what} is not present"),
+            format!("{description} is not present"),
         ));
     };
     if service["spec"]["type"] != "ClusterIP" {
@@ -170,7 +175,7 @@ fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable
 
     let ports = service["spec"].list("ports");
     let Some(port) = ports.iter().find(|port| port["port"] == remote.port) else {
-        let message = format!("{what} is not listening on port {}", remote.port);
+        let message = format!("{description} is not listening on port {}", remote.port);
         return Err(Unavailable::new("ServicePortError", message));
     };
 
@@ -179,13 +184,13 @@ fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable
         .filter(|slice| slice["metadata"]["labels"][LABEL_SERVICE_NAME] == remote.service)
         .peekable();
     if slices.peek().is_none() {
-        let message = format!("cannot find endpointslices for {what}");
+        let message = format!("cannot find endpointslices for {description}");
         return Err(Unavailable::new("EndpointsNotFound", message));
     }
 
     let name = port.text("name");
     if !slices.any(|slice| serves(&slice, name)) {
-        let message = format!("endpointslices for {what} have no addresses with port name {name:?}");
+        let message = format!("endpointslices for {description} have no addresses with port name {name:?}");
         return Err(Unavailable::new("MissingEndpoints", message));
     }
 
@@ -293,8 +298,8 @@ async fn write_condition(
     };
     registry
         .modify(request, |old| {
-            // The result says nothing about an APIService whose spec has changed since.
-            if !remote.is_of(old) {
+            // The probe's result does not apply if the APIService's spec has changed since.
+            if !remote.matches_spec(old) {
                 return Ok(old.clone());
             }
             Ok(with_condition(old, status, reason, message))

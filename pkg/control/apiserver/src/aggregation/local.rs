@@ -1,7 +1,8 @@
 //! The APIServices of the group versions that this server provides itself. They are informational: routing does
 //! not depend on them.
 //!
-//! The built-in resource metrics have none, because Helm would refuse to install metrics-server's over it.
+//! The built-in resource metrics API has no APIService, because Helm would refuse to install that of
+//! metrics-server over it.
 
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -33,7 +34,7 @@ enum Operation {
     Delete {
         revision: String,
     },
-    /// For an APIService that has lost its Service.
+    /// Marks a local APIService as available, such as one whose `spec.service` was removed.
     MarkAvailable,
 }
 
@@ -73,7 +74,7 @@ fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operati
     for (api, name) in desired.iter().zip(&names) {
         let operation = match observed.iter().find(|object| meta_text(object, "name") == name) {
             None => Operation::Create(object(api)),
-            Some(stored) if !managed(stored).is_empty() && !has_spec_of(stored, api) => {
+            Some(stored) if managed(stored) != Managed::No && !has_spec_of(stored, api) => {
                 Operation::Restore { spec: spec(api) }
             }
             Some(_) => continue,
@@ -83,7 +84,11 @@ fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operati
 
     for stored in observed {
         let name = meta_text(stored, "name");
-        let is_ours = managed(stored) == "true" || managed(stored) == "onstart" && pass == Pass::First;
+        let is_ours = match managed(stored) {
+            Managed::Always => true,
+            Managed::OnStart => pass == Pass::First,
+            Managed::No | Managed::Unknown => false,
+        };
         if is_ours && !names.iter().any(|desired| desired == name) {
             let revision = meta_text(stored, "resourceVersion").to_string();
             plan.push((name.to_string(), Operation::Delete { revision }));
@@ -97,8 +102,22 @@ fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operati
     plan
 }
 
-fn managed(object: &Value) -> &str {
-    object["metadata"]["labels"].text(MANAGED)
+/// The value of the label [`MANAGED`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Managed {
+    No,
+    OnStart,
+    Always,
+    Unknown,
+}
+
+fn managed(object: &Value) -> Managed {
+    match object["metadata"]["labels"].text(MANAGED) {
+        "" => Managed::No,
+        "onstart" => Managed::OnStart,
+        "true" => Managed::Always,
+        _ => Managed::Unknown,
+    }
 }
 
 fn has_spec_of(stored: &Value, api: &Api) -> bool {

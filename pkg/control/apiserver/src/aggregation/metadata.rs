@@ -1,7 +1,8 @@
-//! Reduces the responses of extension API servers to what garbage collection needs.
+//! Reduces the responses of extension API servers to the metadata that garbage collection needs.
 //!
 //! A backend may ignore the request for metadata and return whole objects, and metadata has large fields too.
-//! [`Pruned`] therefore drops all other fields while the response arrives. The rest is decoded into structs.
+//! [`PrunedJson`] therefore drops all other fields while the response arrives. The rest is decoded into
+//! structs.
 
 use std::ops::Range;
 
@@ -44,7 +45,7 @@ const KEPT_FIELDS: [&str; 19] = [
 
 /// A JSON document in which all values but those of [`KEPT_FIELDS`] are replaced by `null`.
 #[derive(Debug, Default)]
-pub(super) struct Pruned {
+pub(super) struct PrunedJson {
     text: Vec<u8>,
     bytes_max: usize,
     received_bytes: usize,
@@ -57,9 +58,16 @@ pub(super) struct Pruned {
     depth: usize,
     /// Whether the document's current field is `items` or `object`.
     is_in_objects: bool,
-    /// The depth and offset at which the current object of that field starts.
-    object_start: Option<(usize, usize)>,
+    /// Where the current object of that field starts.
+    object_start: Option<ObjectStart>,
     objects: Vec<Range<usize>>,
+}
+
+#[derive(Debug)]
+struct ObjectStart {
+    depth: usize,
+    /// The offset in [`PrunedJson::text`].
+    offset: usize,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -142,7 +150,7 @@ struct OwnerReference {
     block_owner_deletion: Option<bool>,
 }
 
-impl Pruned {
+impl PrunedJson {
     /// `bytes_max` limits the text that is kept.
     pub(super) fn new(bytes_max: usize) -> Self {
         Self {
@@ -155,8 +163,8 @@ impl Pruned {
         &self.text
     }
 
-    /// The items of a list, or the object of an event. Each is decoded separately, so that it cannot fail the
-    /// others.
+    /// The items of a list, or the object of an event. Each is decoded separately, so that an invalid item
+    /// does not affect the others.
     pub(super) fn objects(&self) -> impl Iterator<Item = &[u8]> {
         self.objects.iter().map(|range| &self.text[range.clone()])
     }
@@ -199,14 +207,17 @@ impl Pruned {
             b'"' => self.string_start = self.text.len(),
             b'{' | b'[' => {
                 if byte == b'{' && self.is_in_objects && self.object_start.is_none() {
-                    self.object_start = Some((self.depth, self.text.len() - 1));
+                    self.object_start = Some(ObjectStart {
+                        depth: self.depth,
+                        offset: self.text.len() - 1,
+                    });
                 }
                 self.depth += 1;
             }
             b'}' | b']' => {
                 self.depth = self.depth.saturating_sub(1);
-                if let Some((_, start)) = self.object_start.take_if(|(depth, _)| *depth == self.depth) {
-                    self.objects.push(start..self.text.len());
+                if let Some(start) = self.object_start.take_if(|start| start.depth == self.depth) {
+                    self.objects.push(start.offset..self.text.len());
                 }
             }
             _ => {}
@@ -264,7 +275,7 @@ impl Event {
 }
 
 impl Page {
-    pub(super) fn decode(pruned: &Pruned) -> anyhow::Result<Self> {
+    pub(super) fn decode(pruned: &PrunedJson) -> anyhow::Result<Self> {
         serde_json::from_slice(pruned.text())
             .map_err(|why| anyhow!("the response is not a valid list: {why}"))
     }
@@ -272,7 +283,7 @@ impl Page {
 
 impl Status {
     /// Returns `None` if the response is not an API object.
-    pub(super) fn decode(pruned: &Pruned) -> Option<Self> {
+    pub(super) fn decode(pruned: &PrunedJson) -> Option<Self> {
         decode_object(pruned.text()).ok()?;
         serde_json::from_slice(pruned.text()).ok()
     }
@@ -296,8 +307,8 @@ pub(super) fn decode_object(text: &[u8]) -> anyhow::Result<Value> {
 mod tests {
     use super::*;
 
-    fn prune(text: &str, chunk_bytes: usize) -> anyhow::Result<Pruned> {
-        let mut pruned = Pruned::new(1000);
+    fn prune(text: &str, chunk_bytes: usize) -> anyhow::Result<PrunedJson> {
+        let mut pruned = PrunedJson::new(1000);
         for chunk in text.as_bytes().chunks(chunk_bytes) {
             pruned.extend(chunk)?;
         }

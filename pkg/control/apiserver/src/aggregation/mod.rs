@@ -10,7 +10,7 @@
 //! | [`priority`] | the order of groups and versions |
 //! | [`resource`] | the entries of discovery documents |
 //!
-//! Discovery reads only what the probes have left in memory, so it never waits for a backend. Requests are
+//! Discovery reads only the cached results of the probes, so it never waits for a backend. Requests are
 //! forwarded by `handlers::proxy::aggregated`.
 
 mod availability;
@@ -34,7 +34,7 @@ use svcnet_sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::local::are_built_ins_registered;
-pub(crate) use self::priority::{Api, METRICS};
+pub(crate) use self::priority::{Api, METRICS_GROUP, METRICS_VERSION};
 pub(crate) use self::remote::{Remote, set_identity};
 pub(crate) use self::resource::Resource;
 use crate::object::meta_text;
@@ -64,7 +64,7 @@ impl Aggregator {
         })
     }
 
-    /// Prepares for the first request. Failed writes are repeated and logged by [`run`].
+    /// Loads the APIServices before the first request is served. [`run`] retries and logs failed writes.
     pub(crate) async fn start(&self, registry: &Registry) {
         self.load(registry);
         _ = local::reconcile(registry, local::Pass::First).await;
@@ -113,7 +113,9 @@ impl Aggregator {
             }
 
             let name = meta_text(&object, "name");
-            let is_unchanged = before.get(name).is_some_and(|remote| remote.is_of(&object));
+            let is_unchanged = before
+                .get(name)
+                .is_some_and(|remote| remote.matches_spec(&object));
             let remote = if is_unchanged && let Some(remote) = before.remove(name) {
                 remote
             } else {

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::metadata::{
-    Event, EventType, OBJECT_BYTES_MAX, PAGE_BYTES_MAX, Page, Pruned, Status, decode_object,
+    Event, EventType, OBJECT_BYTES_MAX, PAGE_BYTES_MAX, Page, PrunedJson, Status, decode_object,
 };
 use super::remote::{Remote, set_identity};
 use super::resource::Resource;
@@ -34,16 +34,17 @@ use crate::reconcile::{RETRY_MAX, RETRY_MIN, next_change};
 use crate::registry::Registry;
 use crate::registry::garbage_collector::{AggregatedKind, Backend, Meta};
 
-/// How long a start waits for the first lists. kube-controller-manager waits as long for its caches.
+/// How long the server waits at startup for the first lists. kube-controller-manager waits as long for its
+/// caches.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay after a change of an APIService, in which it is loaded and probed.
+/// The delay after a change of an APIService, which allows the aggregator to load and probe it.
 const CHANGE_DELAY: Duration = Duration::from_millis(250);
 /// How often the resources that the probes have found are compared with the watched ones.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Objects in one page of a list.
-const PAGE: usize = 500;
+const PAGE_SIZE: usize = 500;
 /// Limit on the pages of a list, in case a backend never sends the last one.
 const PAGES_MAX: usize = 1000;
 /// Limit on the metadata of all pages of a list: about 100,000 objects.
@@ -89,8 +90,9 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
 
                 task.abort();
                 _ = task.await;
-                // Otherwise the objects stay until the new list replaces them: a dependent that is unknown
-                // while its owner is deleted with the policy `Orphan` would be deleted later.
+                // If the resource is still desired, its objects stay until the new list replaces them. A
+                // dependent that is unknown while its owner is deleted with the policy `Orphan` would be
+                // deleted later.
                 if !desired.contains_key(&resource) {
                     registry.aggregated.remove(&watched.kind).await;
                 }
@@ -181,17 +183,17 @@ impl Watched {
         );
 
         loop {
-            let mut reached = self.list(&registry).await.map(Some);
-            while let Ok(Some(revision)) = reached {
-                reached = self.watch(&registry, revision).await;
-                if matches!(reached, Ok(Some(_))) {
+            let mut revision_result = self.list(&registry).await.map(Some);
+            while let Ok(Some(revision)) = revision_result {
+                revision_result = self.watch(&registry, revision).await;
+                if matches!(revision_result, Ok(Some(_))) {
                     backoff.reset();
                     // Bounds the requests to a backend that closes each watch at once.
                     sleep(RETRY_MIN).await;
                 }
             }
 
-            let delay = match reached {
+            let delay = match revision_result {
                 Ok(_) => backoff.next_delay(),
                 Err(error) => backoff.failed(&message, &error.message),
             };
@@ -207,19 +209,19 @@ impl Watched {
     async fn list(&self, registry: &Registry) -> Result<String, ApiError> {
         let mut objects = Vec::new();
         let mut bytes = 0;
-        let mut path = format!("{}?limit={PAGE}", self.path());
+        let mut path = format!("{}?limit={PAGE_SIZE}", self.path());
 
         for _ in 0..PAGES_MAX {
             let pruned = timeout(REQUEST_TIMEOUT, self.read_page(registry, &path))
                 .await
                 .map_err(|_| timed_out())??;
-            let page = Page::decode(&pruned).map_err(failed)?;
+            let page = Page::decode(&pruned).map_err(backend_error)?;
 
             for item in pruned.objects() {
                 bytes += item.len() + size_of::<Meta>();
                 if bytes > LIST_BYTES_MAX {
                     let why = format!("the list has more than {LIST_BYTES_MAX} bytes of metadata");
-                    return Err(failed(why));
+                    return Err(backend_error(why));
                 }
                 if let Ok(object) = decode_object(item)
                     && let Some(meta) = Meta::of(&object)
@@ -235,17 +237,17 @@ impl Watched {
             }
 
             let token = utf8_percent_encode(&token, NON_ALPHANUMERIC);
-            let next = format!("{}?limit={PAGE}&continue={token}", self.path());
+            let next = format!("{}?limit={PAGE_SIZE}&continue={token}", self.path());
             if next == path {
-                return Err(failed("the list repeats a page"));
+                return Err(backend_error("the list repeats a page"));
             }
             path = next;
         }
 
-        Err(failed(format!("the list has more than {PAGES_MAX} pages")))
+        Err(backend_error(format!("the list has more than {PAGES_MAX} pages")))
     }
 
-    async fn read_page(&self, registry: &Registry, path: &str) -> Result<Pruned, ApiError> {
+    async fn read_page(&self, registry: &Registry, path: &str) -> Result<PrunedJson, ApiError> {
         let request = Request::get(path)
             .header(ACCEPT, METADATA_LIST)
             .body(Body::empty())
@@ -274,23 +276,23 @@ impl Watched {
             .map_err(|_| timed_out())??;
 
         let mut chunks = body.into_data_stream();
-        let mut line = Pruned::new(OBJECT_BYTES_MAX);
+        let mut line = PrunedJson::new(OBJECT_BYTES_MAX);
         while let Ok(Some(chunk)) = timeout(WATCH_TIMEOUT + REQUEST_TIMEOUT, chunks.next()).await {
-            let chunk = chunk.map_err(failed)?;
+            let chunk = chunk.map_err(backend_error)?;
             for part in chunk.split_inclusive(|byte| *byte == b'\n') {
-                line.extend(part).map_err(failed)?;
+                line.extend(part).map_err(backend_error)?;
                 if !part.ends_with(b"\n") {
                     continue;
                 }
 
-                let complete = std::mem::replace(&mut line, Pruned::new(OBJECT_BYTES_MAX));
-                let event: Event = serde_json::from_slice(complete.text()).map_err(failed)?;
+                let complete = std::mem::replace(&mut line, PrunedJson::new(OBJECT_BYTES_MAX));
+                let event: Event = serde_json::from_slice(complete.text()).map_err(backend_error)?;
                 let text = complete.objects().next().unwrap_or_default();
                 if event.event_type() == EventType::Error {
                     let status: Status = serde_json::from_slice(text).unwrap_or_default();
                     return match status.code {
                         410 => Ok(None),
-                        _ => Err(failed(status.message)),
+                        _ => Err(backend_error(status.message)),
                     };
                 }
 
@@ -298,12 +300,8 @@ impl Watched {
                     continue;
                 };
                 match (event.event_type(), Meta::of(&object)) {
-                    (EventType::Changed, Some(meta)) => {
-                        registry.aggregated.change(&self.kind, meta, false).await
-                    }
-                    (EventType::Deleted, Some(meta)) => {
-                        registry.aggregated.change(&self.kind, meta, true).await
-                    }
+                    (EventType::Changed, Some(meta)) => registry.aggregated.upsert(&self.kind, meta).await,
+                    (EventType::Deleted, Some(meta)) => registry.aggregated.delete(&self.kind, meta).await,
                     _ => {}
                 }
                 revision = meta_text(&object, "resourceVersion").to_string();
@@ -344,7 +342,7 @@ async fn exchange(remote: &Remote, registry: &Registry, request: Request<Body>) 
     let exchanging = async {
         let body = open(remote, registry, request).await?;
         let pruned = prune(body, OBJECT_BYTES_MAX).await?;
-        decode_object(pruned.text()).map_err(failed)
+        decode_object(pruned.text()).map_err(backend_error)
     };
     timeout(REQUEST_TIMEOUT, exchanging)
         .await
@@ -354,7 +352,7 @@ async fn exchange(remote: &Remote, registry: &Registry, request: Request<Body>) 
 /// Sends a request as this server, and returns the body of a successful response.
 async fn open(remote: &Remote, registry: &Registry, mut request: Request<Body>) -> Result<Body, ApiError> {
     if remote.retired.is_cancelled() || !remote.observed().is_available {
-        return Err(failed(format!(
+        return Err(backend_error(format!(
             "the APIService {} is unavailable",
             remote.api.name()
         )));
@@ -369,14 +367,15 @@ async fn open(remote: &Remote, registry: &Registry, mut request: Request<Body>) 
     let response = remote
         .send(registry, request, Reuse::Allowed)
         .await
-        .map_err(failed)?;
+        .map_err(backend_error)?;
     let code = response.status();
     let body = Body::new(response.into_body());
     if code.is_success() {
         return Ok(body);
     }
 
-    // Only a Status says that an object is gone. Any other 404 may come from a backend that is starting.
+    // Only a 404 with a Status body means that the object is gone. Any other may come from a backend that is
+    // starting.
     let pruned = prune(body, OBJECT_BYTES_MAX).await.unwrap_or_default();
     let status = Status::decode(&pruned).unwrap_or_default();
     let reason = match status.reason.as_str() {
@@ -388,19 +387,21 @@ async fn open(remote: &Remote, registry: &Registry, mut request: Request<Body>) 
     Err(ApiError::new(reason, message))
 }
 
-async fn prune(body: Body, bytes_max: usize) -> Result<Pruned, ApiError> {
+async fn prune(body: Body, bytes_max: usize) -> Result<PrunedJson, ApiError> {
     let mut chunks = body.into_data_stream();
-    let mut pruned = Pruned::new(bytes_max);
+    let mut pruned = PrunedJson::new(bytes_max);
     while let Some(chunk) = chunks.next().await {
-        pruned.extend(&chunk.map_err(failed)?).map_err(failed)?;
+        pruned
+            .extend(&chunk.map_err(backend_error)?)
+            .map_err(backend_error)?;
     }
     Ok(pruned)
 }
 
-fn failed(why: impl ToString) -> ApiError {
+fn backend_error(why: impl ToString) -> ApiError {
     ApiError::new(Reason::ServiceUnavailable, why.to_string())
 }
 
 fn timed_out() -> ApiError {
-    failed(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))
+    backend_error(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))
 }

@@ -8,7 +8,8 @@ use svcnet_api::{Kind, registry};
 use svcnet_sort::CompactSort as _;
 
 /// The group version of `kubectl top`.
-pub(crate) const METRICS: (&str, &str) = ("metrics.k8s.io", "v1beta1");
+pub(crate) const METRICS_GROUP: &str = "metrics.k8s.io";
+pub(crate) const METRICS_VERSION: &str = "v1beta1";
 
 /// The group versions that have only reviews, which are not in the table of kinds.
 const REVIEWS: [(&str, &str); 3] = [
@@ -78,7 +79,7 @@ impl Api {
 
     /// The priorities are those of metrics-server.
     pub(super) fn metrics() -> Self {
-        Self::new(METRICS.0, METRICS.1, 100, 100)
+        Self::new(METRICS_GROUP, METRICS_VERSION, 100, 100)
     }
 
     pub(super) fn new(group: &str, version: &str, group_priority: i64, version_priority: i64) -> Self {
@@ -145,16 +146,39 @@ pub(super) fn sort(apis: &mut [Api]) {
     });
 }
 
-/// Stability, major and minor number of a version like `v2beta1`. `None` for any other form.
-fn maturity(version: &str) -> Option<(u8, u64, u64)> {
+/// A parsed version like `v2beta1`. The order of the fields is their precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Maturity {
+    stability: Stability,
+    major: u64,
+    minor: u64,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Stability {
+    Alpha,
+    Beta,
+    Stable,
+}
+
+/// Returns `None` for a version that does not follow Kubernetes' naming convention.
+fn maturity(version: &str) -> Option<Maturity> {
     let numbers = version.strip_prefix('v')?;
-    for (stability, word) in [(0, "alpha"), (1, "beta")] {
+    for (stability, word) in [(Stability::Alpha, "alpha"), (Stability::Beta, "beta")] {
         if let Some((major, minor)) = numbers.split_once(word) {
-            return Some((stability, major.parse().ok()?, minor.parse().ok()?));
+            return Some(Maturity {
+                stability,
+                major: major.parse().ok()?,
+                minor: minor.parse().ok()?,
+            });
         }
     }
 
-    Some((2, numbers.parse().ok()?, 0))
+    Some(Maturity {
+        stability: Stability::Stable,
+        major: numbers.parse().ok()?,
+        minor: 0,
+    })
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ const PAGES_IN_FLIGHT_MAX: usize = 2;
 #[derive(Debug)]
 pub(crate) struct Remote {
     pub(crate) api: Api,
-    /// Whether it names a built-in group, which cannot be delegated.
+    /// Whether the APIService is for a built-in group, which cannot be delegated.
     pub(super) is_ignored: bool,
     pub(super) namespace: String,
     pub(super) service: String,
@@ -49,7 +49,7 @@ pub(crate) struct Remote {
     observed: Mutex<Observed>,
 }
 
-/// What this server's probes have found.
+/// The results of this server's probes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Observed {
     pub(crate) is_available: bool,
@@ -104,11 +104,11 @@ impl Remote {
         }
     }
 
-    pub(super) fn is_of(&self, object: &Value) -> bool {
+    pub(super) fn matches_spec(&self, object: &Value) -> bool {
         meta_text(object, "uid") == self.uid && object["spec"] == self.spec
     }
 
-    /// Returns true only for the first caller.
+    /// Whether the caller must start the probing task. Returns true only for the first caller.
     pub(super) fn claim_probing(&self) -> bool {
         !self.is_probed.swap(true, Ordering::Relaxed)
     }

@@ -17,7 +17,7 @@ use svcnet_api::registry::by_kind;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 use svcnet_store::Watcher;
 
-use crate::auth::{self, Account, CertificateSubject, Issue, TokenCheck, TokenHeld, User, has_identity};
+use crate::auth::{self, Account, CertificateSubject, HeldToken, Issue, TokenCheck, User, has_identity};
 use crate::http::{RequestInfo, response};
 use crate::object::{self, meta_text};
 use crate::server::Server;
@@ -76,7 +76,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route(KEYS, get(keys))
 }
 
-/// For services that verify tokens themselves (OpenID Connect Discovery 1.0).
+/// The OpenID Connect Discovery 1.0 document, for services that verify tokens themselves.
 async fn configuration(State(server): State<Arc<Server>>) -> Response {
     let address = server.registry.servers.address();
     let port = server.config.listen.first().map_or(0, std::net::SocketAddr::port);
@@ -102,29 +102,30 @@ pub(super) fn issuer(server: &Server) -> String {
 }
 
 /// Authenticates a bearer token for this API.
-pub(super) fn holder(server: &Server, token: &str) -> TokenCheck {
-    authenticate_for_audiences(server, token, &[issuer(server)]).0
+pub(super) fn check_token(server: &Server, token: &str) -> TokenCheck {
+    let (check, _) = authenticate_for_audiences(server, token, &[issuer(server)]);
+    check
 }
 
 /// Authenticates a token for one of these audiences, and returns the audiences that match.
 pub(super) fn authenticate_for_audiences(
     server: &Server,
     token: &str,
-    wanted: &[String],
+    accepted: &[String],
 ) -> (TokenCheck, Vec<String>) {
     let Some(claims) = server.signing_key.verify(token) else {
         // Tokens of users and nodes are only valid for this API.
         let own = issuer(server);
-        if !wanted.contains(&own) {
+        if !accepted.contains(&own) {
             return (TokenCheck::Unknown, Vec::new());
         }
-        return (server.tokens.holder(token), vec![own]);
+        return (server.tokens.check(token), vec![own]);
     };
 
     let given = claims.list("aud");
-    let audiences: Vec<String> = wanted
+    let audiences: Vec<String> = accepted
         .iter()
-        .filter(|wanted| given.iter().any(|given| given == *wanted))
+        .filter(|accepted| given.iter().any(|given| given == *accepted))
         .cloned()
         .collect();
     if audiences.is_empty() || claims.text("iss") != issuer(server) {
@@ -163,14 +164,14 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
         return TokenCheck::Unknown;
     }
 
-    let about = Account::new(
+    let identity = Account::new(
         account.text("uid").to_string(),
         name_and_uid(&objects["pod"]),
         name_and_uid(&objects["node"]),
     );
-    let mut user = User::account(namespace, account.text("name"), about);
-    user.token = Some(TokenHeld::of_account(id, end, claims.clone()));
-    TokenCheck::Good(Box::new(user))
+    let mut user = User::account(namespace, account.text("name"), identity);
+    user.token = Some(HeldToken::of_account(id, end, claims.clone()));
+    TokenCheck::Valid(Box::new(user))
 }
 
 /// Whether the token is bound to an object of this kind that no longer keeps it valid.
@@ -221,7 +222,7 @@ fn is_node_revoked(server: &Server, claims: &Value, pod: &Value) -> bool {
 }
 
 /// Returns once the token of a ServiceAccount is no longer valid. Never returns for other tokens.
-pub(super) async fn invalidated(server: &Server, token: &TokenHeld) {
+pub(super) async fn invalidated(server: &Server, token: &HeldToken) {
     let Some(claims) = &token.claims else {
         return std::future::pending().await;
     };
@@ -236,7 +237,7 @@ pub(super) async fn invalidated(server: &Server, token: &TokenHeld) {
     let mut revocations = server.tokens.changes();
     let is_bound = Bound::ALL.iter().any(|bound| claims[OBJECTS].has(bound.claim()));
 
-    while matches!(check(server, claims, Timestamp::now()), TokenCheck::Good(_)) {
+    while matches!(check(server, claims, Timestamp::now()), TokenCheck::Valid(_)) {
         tokio::select! {
             Some(()) = changed(&mut accounts) => {}
             Some(()) = changed(&mut revocations) => {}
@@ -414,7 +415,7 @@ fn bind(
         if let Some((_, node)) = stored(server, "Node", "", node) {
             claims[OBJECTS]["node"] = reference(&node);
         }
-        if let Some(after) = server.tokens.revoked_until(CertificateSubject::Node(node)) {
+        if let Some(after) = server.tokens.revocation_number(CertificateSubject::Node(node)) {
             claims[ISSUED_AFTER] = after.into();
         }
     }

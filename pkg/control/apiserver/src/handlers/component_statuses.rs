@@ -85,7 +85,8 @@ fn is_held(lease: &Value, now: Timestamp) -> bool {
     !spec.text("holderIdentity").is_empty() && now.duration_since(renewed) <= duration
 }
 
-/// Fails unless one of the held Leases is that of the controller, or without one of any controller.
+/// A failure message unless one of the held Leases covers `controller`. With `None`, any controller's Lease
+/// will do.
 fn lease_failure(held: &[Value], controller: Option<&str>) -> Option<String> {
     if held
         .iter()
@@ -98,13 +99,14 @@ fn lease_failure(held: &[Value], controller: Option<&str>) -> Option<String> {
     ))
 }
 
-/// A process that runs only some controllers appends their names to that of the Lease.
+/// Whether the holder of a Lease runs the controller. A process that runs only some controllers appends their
+/// names to the name of the Lease.
 fn covers(lease: &str, controller: Option<&str>) -> bool {
     let Some(suffix) = lease.strip_prefix(LEASE_CONTROLLER) else {
         return false;
     };
     match suffix.strip_prefix('-') {
-        // A standby requests the Lease with this one.
+        // A standby process uses the Lease with this suffix to request leadership.
         Some("handover") => false,
         Some(selected) => controller.is_none_or(|name| selected.split('-').any(|word| word == name)),
         None => suffix.is_empty(),

@@ -19,7 +19,7 @@ use svcnet_api::{Kind, registry};
 
 use super::reviews::Review;
 use super::{openapi, resource_metrics, verbs};
-use crate::aggregation::{Api, METRICS, Resource};
+use crate::aggregation::{Api, METRICS_GROUP, METRICS_VERSION, Resource};
 use crate::http::errors::not_found;
 use crate::http::{ErrorResponse, negotiate, response};
 use crate::pki::hex;
@@ -110,7 +110,7 @@ async fn groups(State(server): State<Arc<Server>>, headers: HeaderMap) -> Respon
     let apis = apis(&server);
     let groups: Vec<Value> = by_group(&apis)
         .filter(|(name, _)| !name.is_empty())
-        .map(described)
+        .map(|(name, versions)| api_group(name, versions))
         .collect();
     response::json(
         200,
@@ -123,8 +123,10 @@ async fn group(
     Path(name): Path<String>,
 ) -> Result<Response, ErrorResponse> {
     let apis = apis(&server);
-    let found = by_group(&apis).find(|(group, _)| *group == name);
-    let mut group = described(found.ok_or_else(not_found)?);
+    let (_, versions) = by_group(&apis)
+        .find(|(group, _)| *group == name)
+        .ok_or_else(not_found)?;
+    let mut group = api_group(&name, versions);
     group["kind"] = "APIGroup".into();
     group["apiVersion"] = "v1".into();
     Ok(response::json(200, &group))
@@ -141,7 +143,7 @@ async fn group_resources(
     resource_list(&format!("{group}/{version}"), &resources)
 }
 
-fn described((group, versions): (&str, &[Api])) -> Value {
+fn api_group(group: &str, versions: &[Api]) -> Value {
     let versions: Vec<Value> = versions
         .iter()
         .map(|api| json!({"groupVersion": format!("{group}/{}", api.version), "version": api.version}))
@@ -161,7 +163,7 @@ fn resource_list(group_version: &str, resources: &[Resource]) -> Result<Response
 
 /// The resources of a group version that this server provides itself.
 fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource> {
-    if (group, version) == METRICS {
+    if group == METRICS_GROUP && version == METRICS_VERSION {
         return resource_metrics::resources();
     }
 
@@ -245,7 +247,7 @@ fn owned(texts: &[&str]) -> Vec<String> {
 fn aggregated(server: &Server, headers: &HeaderMap, is_selected: fn(&str) -> bool) -> Response {
     let custom = server.registry.catalog.custom_kinds();
 
-    // Each group is serialized at once, because its parsed form is ten times as large.
+    // Each group is serialized immediately, because its parsed form is ten times as large.
     let apis = server.aggregator.apis(&custom);
     let items: Vec<String> = by_group(&apis)
         .filter(|(group, _)| is_selected(group))
@@ -305,17 +307,20 @@ fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
         // Adapters for custom metrics list only subresources, such as `pods/requests_per_second`. Clients do not
         // list a parent whose kind is empty.
         let existing = nested.iter().position(|entry| entry["resource"] == parent);
-        let at = existing.unwrap_or_else(|| {
-            nested.push(json!({
-                "resource": parent, "responseKind": {"group": "", "version": "", "kind": ""},
-                "scope": scope(resource), "singularResource": "", "verbs": [],
-            }));
-            nested.len() - 1
-        });
+        let index = match existing {
+            Some(index) => index,
+            None => {
+                nested.push(json!({
+                    "resource": parent, "responseKind": {"group": "", "version": "", "kind": ""},
+                    "scope": scope(resource), "singularResource": "", "verbs": [],
+                }));
+                nested.len() - 1
+            }
+        };
 
         let kind = response_kind(api, resource);
         let entry = json!({"subresource": name, "responseKind": kind, "verbs": resource.verbs});
-        match &mut nested[at]["subresources"] {
+        match &mut nested[index]["subresources"] {
             Value::Array(subresources) => subresources.push(entry),
             missing => *missing = json!([entry]),
         }

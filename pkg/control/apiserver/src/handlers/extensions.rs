@@ -1,5 +1,5 @@
-//! For `svcnet status`: the webhooks whose last call from this server failed, those that it skips, and the
-//! infrastructure writes that policies have denied.
+//! Reports for `svcnet status` the webhooks whose last call from this server failed, the webhooks that it
+//! skips, and the infrastructure writes that policies have denied.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::method_not_allowed;
 use crate::auth::{Attributes, Caller};
@@ -31,21 +31,27 @@ async fn failures(
         ("admissionregistration.k8s.io", "validatingwebhookconfigurations"),
         ("apiextensions.k8s.io", "customresourcedefinitions"),
     ] {
-        let wanted = Attributes::new("list", group, resource);
-        server.registry.authorizer.authorize(&caller.user, &wanted)?;
+        let attributes = Attributes::new("list", group, resource);
+        server.registry.authorizer.authorize(&caller.user, &attributes)?;
     }
 
-    let failures: Vec<Value> = server.registry.outbound.failures().into_iter()
-.map(|failure| json!({"caller": failure.caller, "message": failure.message, "since": failure.since.to_string()}))
-        .collect();
+    let mut failures = Vec::new();
+    for failure in server.registry.outbound.failures() {
+        let since = failure.since.to_string();
+        failures.push(json!({"caller": failure.caller, "message": failure.message, "since": since}));
+    }
     let skipped = replaced::skipped_webhooks(&server.registry);
     let mut body = json!({"failures": failures, "skipped": skipped});
 
     // Denials contain the names and messages of policies.
     let mut readable = vec!["mutatingadmissionpolicies", "validatingadmissionpolicies"];
     readable.retain(|resource| {
-        let wanted = Attributes::new("list", "admissionregistration.k8s.io", resource);
-        server.registry.authorizer.decide(&caller.user, &wanted).is_ok()
+        let attributes = Attributes::new("list", "admissionregistration.k8s.io", resource);
+        server
+            .registry
+            .authorizer
+            .decide(&caller.user, &attributes)
+            .is_ok()
     });
     if !readable.is_empty() {
         let mut denials = server.registry.interceptors.denials();

@@ -34,12 +34,12 @@ pub(super) struct Lister<'a> {
     pub(super) output: Output,
 }
 
-/// What a response consists of, in the order of its cost.
+/// How the objects of a response are encoded, in ascending order of memory cost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Output {
-    /// The bytes of the objects, which it shares with the store.
+    /// The stored bytes of the objects, which the response shares with the store.
     Stored,
-    /// JSON that is about as long.
+    /// Re-encoded JSON of about the same length.
     Rendered,
     Yaml,
 }
@@ -100,8 +100,8 @@ impl Window {
         })
     }
 
-    /// Keeps the history for the next pages of a list. Clients ask for a single object to learn whether there are
-    /// any, and rarely continue.
+    /// Protects the history from compaction until the last page of a list is read. Lists with `limit=1` are
+    /// exempt: clients use them to learn whether there are any objects, and rarely continue.
     pub(super) fn track_pagination(&self, registry: &Registry, page: &Page) {
         if self.limit == Some(1) {
             return;
@@ -146,11 +146,11 @@ impl Lister<'_> {
         job.release();
         download.reserve(cost).await?;
         let page = self.select(&job, window).await?;
-        download.settle(self.cost(&download, &page));
+        download.resize(self.cost(&download, &page));
         Ok((page, download))
     }
 
-    /// Brings the objects of a page into the requested version.
+    /// Converts the objects of a page to the requested version.
     pub(super) async fn serve(&self, page: &mut Page) -> Result<(), ApiError> {
         if self.selection.reads_content() {
             return Ok(());
@@ -173,7 +173,8 @@ impl Lister<'_> {
         }
     }
 
-    /// The objects to scan. A scan with selectors keeps them while it waits for its turns.
+    /// The objects to scan. A scan with selectors holds them while it waits for CPU permits, so it reserves
+    /// memory.
     async fn snapshot(&self, job: &Job, window: &Window) -> Result<Snapshot, ApiError> {
         let mut range = Range {
             after: window.after.clone(),
@@ -200,9 +201,9 @@ impl Lister<'_> {
     }
 
     fn list(&self, range: &Range, window: &Window) -> Result<Snapshot, ApiError> {
-        let place = self.registry.place(self.info.kind);
+        let location = self.registry.location(self.info.kind);
         self.registry
-            .list_at(&place, range, window.revision)
+            .list_at(&location, range, window.revision)
             .map_err(|error| list_error(error, window.after.as_deref()))
     }
 
@@ -319,10 +320,10 @@ pub(super) fn number(query: &Query, name: &str) -> Result<Option<u64>, ApiError>
 fn exact_revision(registry: &Registry, query: &Query) -> Result<Option<u64>, ApiError> {
     let revision = reached_revision(registry, query)?;
     // A paginated list has exactly the specified revision, unless the client requests otherwise.
-    let pages = number(query, "limit")?.is_some_and(|limit| limit > 0);
+    let is_paginated = number(query, "limit")?.is_some_and(|limit| limit > 0);
     let exact = match query.get("resourceVersionMatch") {
         Some(matching) => matching == "Exact",
-        None => pages,
+        None => is_paginated,
     };
     if exact { Ok(revision) } else { Ok(None) }
 }

@@ -111,7 +111,7 @@ impl<'a> ListForm<'a> {
 
         pieces.push_back(Bytes::from_static(b"]}"));
         let mut response = response::new(200, response::JSON, ChunkedBody::body(pieces));
-        response::notes(&mut response).is_pretty = self.is_pretty;
+        response::response_info(&mut response).is_pretty = self.is_pretty;
         Ok(response)
     }
 

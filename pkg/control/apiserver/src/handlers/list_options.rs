@@ -7,17 +7,21 @@ use crate::object;
 
 const MATCH: &str = "resourceVersionMatch";
 
-/// Checks that the parameters are compatible, or fails with 422 and all errors.
-pub(crate) fn check(query: &Query, watches: bool) -> Result<(), ApiError> {
-    let errors = if watches {
-        watch_errors(query)
-    } else {
-        list_errors(query)
-    };
+/// Checks that the parameters of a list are compatible, or fails with 422 and all errors.
+pub(crate) fn check_list(query: &Query) -> Result<(), ApiError> {
+    into_result(&list_errors(query))
+}
+
+/// Like [`check_list`], for a watch.
+pub(crate) fn check_watch(query: &Query) -> Result<(), ApiError> {
+    into_result(&watch_errors(query))
+}
+
+fn into_result(errors: &[FieldError]) -> Result<(), ApiError> {
     if errors.is_empty() {
         return Ok(());
     }
-    Err(object::invalid_options("ListOptions", &errors))
+    Err(object::invalid_options("ListOptions", errors))
 }
 
 fn forbidden(field: &str, detail: &str) -> FieldError {
@@ -140,9 +144,8 @@ mod tests {
                  sendInitialEvents is provided",
             ),
         ] {
-            let said = check(&Query::parse(Some(query)), watches)
-                .err()
-                .map(|e| e.message);
+            let check = if watches { check_watch } else { check_list };
+            let said = check(&Query::parse(Some(query))).err().map(|e| e.message);
             let expect = (!words.is_empty()).then(|| format!("{head}{words}"));
             assert_eq!(said, expect, "{query}");
         }

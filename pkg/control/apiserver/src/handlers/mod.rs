@@ -44,13 +44,13 @@ use crate::budget::Allowance;
 use crate::http::connections::Frontend;
 use crate::http::measurements::Labels;
 use crate::http::{
-    AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestInfo, RequestKind, errors,
-    pipeline, request_info, response,
+    AuditLevel, AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestInfo, RequestKind,
+    errors, pipeline, request_info, response,
 };
 use crate::registry::{Registry, unavailable};
 use crate::server::Server;
 
-/// What a request reserves for a document whose length is not known yet.
+/// The bytes that a request reserves for a document whose length is not known yet.
 const DOCUMENT_BYTES: usize = 64 << 10;
 
 pub(crate) fn frontend(server: &Arc<Server>) -> Frontend {
@@ -120,7 +120,8 @@ async fn unknown_path(
     errors::not_found().into()
 }
 
-/// These paths are read-only, so a user who may get one is told that other methods are not allowed.
+/// Authorizes a request for a read-only path. A user who may get it passes with any method, and so gets 405
+/// instead of 403.
 fn may_read_path(server: &Server, caller: &Caller, request: &Request) -> Result<(), ApiError> {
     let authorizer = &server.registry.authorizer;
     let path = request.uri().path();
@@ -163,13 +164,18 @@ async fn authenticate(
     match &info {
         Some(info) if !info.verb.is_empty() => {
             let object = ObjectRef::of(info.kind, &info.namespace, &info.name, &info.subresource);
-            trail.set_object(info.verb, object, info.kind.volatile);
+            let level = if info.kind.volatile {
+                AuditLevel::FailuresOnly
+            } else {
+                AuditLevel::Default
+            };
+            trail.set_object(info.verb, object, level);
         }
         Some(_) => {}
         None => {
             if let Some((review, namespace)) = Review::at(path) {
                 // Reviews change nothing.
-                trail.set_object("create", review.object_ref(namespace), true);
+                trail.set_object("create", review.object_ref(namespace), AuditLevel::FailuresOnly);
             }
         }
     }
@@ -177,12 +183,12 @@ async fn authenticate(
     let limit = server.config.limits.request_max;
     let deadline = Deadline::of(request.method(), info.as_ref(), &query, limit)?;
     let store = &server.registry.store;
-    let waits = store.is_shared() && needs_latest(&server.registry, path, info.as_ref(), &query);
+    let needs_sync = store.is_shared() && needs_latest(&server.registry, path, info.as_ref(), &query);
     let labels = metrics::of_request(&request, info.as_ref(), &query);
     let started = Instant::now();
 
     let response = async {
-        if waits {
+        if needs_sync {
             store.sync().await.map_err(unavailable)?;
         }
         let caller = caller(&server, &connection, &trail, &request)?;
@@ -219,7 +225,7 @@ fn served_kind(server: &Server, group: &str, version: &str, plural: &str) -> Opt
 /// not, nor do reads at a revision that this server has reached, or at any revision (`resourceVersion=0`).
 fn needs_latest(registry: &Registry, path: &str, info: Option<&RequestInfo>, query: &Query) -> bool {
     match info {
-        // These report that the datastore is down.
+        // ComponentStatuses must be readable while the datastore is down, in order to report that.
         Some(info) if std::ptr::eq(info.kind, &COMPONENT_STATUS) => false,
         Some(info) if matches!(info.verb, "get" | "list" | "watch") => {
             match query.get("resourceVersion").and_then(|r| r.parse::<u64>().ok()) {
@@ -246,7 +252,7 @@ fn caller(
     let authorizer = &server.registry.authorizer;
 
     let authenticated = auth::authenticate(&server.tokens, authorizer, peer, request.headers(), |token| {
-        accounts::holder(server, token)
+        accounts::check_token(server, token)
     });
 
     let caller = match authenticated {
@@ -283,17 +289,17 @@ async fn limit(
 ) -> Result<Response, ErrorResponse> {
     let client = caller.impersonator.as_ref().unwrap_or(&caller.user);
     let info = request.extensions().get::<RequestInfo>();
-    let what = match info {
+    let kind = match info {
         Some(info) if info.verb == "watch" || auth::is_long_running(&info.subresource) => RequestKind::Watch,
         _ => RequestKind::Request,
     };
 
     let address = connection.from.map(|from| from.ip());
-    let permit = server.in_flight.enter(client, address, what)?;
+    let permit = server.in_flight.enter(client, address, kind)?;
     let mut allowance = allowance(&server, &connection, &caller);
-    if info
-        .is_some_and(|info| info.kind.volatile && matches!(info.verb, "get" | "create" | "update" | "patch"))
-    {
+    let is_heartbeat = info
+        .is_some_and(|info| info.kind.volatile && matches!(info.verb, "get" | "create" | "update" | "patch"));
+    if is_heartbeat {
         allowance = allowance.for_heartbeats();
     }
 
@@ -304,7 +310,7 @@ async fn limit(
     request.extensions_mut().insert(allowance.clone());
 
     let mut response = next.run(request).await;
-    response::notes(&mut response).allowance = Some(allowance);
+    response::response_info(&mut response).allowance = Some(allowance);
     Ok(permit.hold(response))
 }
 
@@ -322,8 +328,8 @@ async fn limit_documents(
     download.reserve(DOCUMENT_BYTES).await?;
 
     let mut response = next.run(request).await;
-    download.settle(response::length(&response));
-    response::notes(&mut response).allowance = Some(allowance);
+    download.resize(response::length(&response));
+    response::response_info(&mut response).allowance = Some(allowance);
     Ok(response::hold(response, download))
 }
 

@@ -24,13 +24,13 @@ use svcnet_api::{ApiError, Reason};
 use svcnet_crd::schema::Schema;
 use svcnet_store::Entry;
 
-use super::write_options::Options;
+use super::write_options::{Options, WriteMode};
 use super::{accounts, component_statuses, kubelet, list_options, proxy, read, verbs, watch};
 use crate::auth::{self, Caller, PROXY, TOKEN, User};
 use crate::budget::{Allowance, Download, body_cost};
 use crate::http::errors::{method_not_allowed, not_found};
 use crate::http::request_info::VERB_OPTIONS;
-use crate::http::response::{self, notes};
+use crate::http::response::{self, response_info};
 use crate::http::{
     AuditTrail, Connection, ErrorResponse, Form, Permit, Query, RequestInfo, negotiate, request_body,
 };
@@ -55,7 +55,7 @@ pub(super) struct Call {
     query: Query,
     headers: HeaderMap,
     form: Form,
-    /// Present over HTTP/1.1.
+    /// The pending protocol upgrade, which only HTTP/1.1 offers.
     upgrade: Option<OnUpgrade>,
     permit: Option<Arc<Permit>>,
     admission: AdmissionNotes,
@@ -110,7 +110,7 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
             .map_err(ErrorResponse)
             .into_response();
         // Otherwise kubectl retries for ten seconds before it reports the error.
-        if notes(&mut response).refusal.is_some() {
+        if response_info(&mut response).error.is_some() {
             response.headers_mut().remove(RETRY_AFTER);
         }
         return response;
@@ -120,9 +120,11 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
     let is_eviction = call.info.subresource == verbs::EVICTION;
     let admission = call.admission.clone();
     let mut response = call.respond(body).await.map_err(ErrorResponse).into_response();
-    // A refused write has not taken the warnings of admission.
-    notes(&mut response).warnings.extend(admission.take_warnings());
-    notes(&mut response).webhook_duration = admission.webhook_duration();
+    // A rejected write has not moved the admission warnings into its response.
+    response_info(&mut response)
+        .warnings
+        .extend(admission.take_warnings());
+    response_info(&mut response).webhook_duration = admission.webhook_duration();
 
     if is_eviction {
         // Clients would retry the request immediately. `kubectl drain` reports that it is waiting, and
@@ -130,7 +132,9 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
         response.headers_mut().remove(RETRY_AFTER);
     }
     if let Some(warning) = deprecated {
-        notes(&mut response).warnings.insert(0, warning.to_string());
+        response_info(&mut response)
+            .warnings
+            .insert(0, warning.to_string());
     }
     response
 }
@@ -188,17 +192,18 @@ impl Call {
         if verb.is_empty() {
             return Err(method_not_allowed());
         }
-        let lists = matches!(verb, "list" | "watch");
 
-        self.authorize(lists)?;
+        self.authorize()?;
         negotiate::acceptable(&self.headers)?;
         let allowed = verbs::verbs(info.kind, &info.subresource).ok_or_else(not_found)?;
         if !allowed.contains(&verb) {
             return Err(method_not_allowed());
         }
 
-        if lists {
-            list_options::check(query, verb == "watch")?;
+        match verb {
+            "list" => list_options::check_list(query)?,
+            "watch" => list_options::check_watch(query)?,
+            _ => {}
         }
         if std::ptr::eq(info.kind, &COMPONENT_STATUS) {
             return component_statuses::serve(&server.registry, info, query, &self.headers).await;
@@ -233,7 +238,7 @@ impl Call {
             _ => {
                 let download = self.reserve_response(0).await?;
                 let response = read::get(registry, info, custom, query, self.form).await?;
-                Ok(settled(response, download))
+                Ok(with_download(response, download))
             }
         }
     }
@@ -264,15 +269,15 @@ impl Call {
             let written = match self.allowance.job().run(pin!(self.write(&body))).await {
                 // That response has a reservation of its own.
                 Ok(response) if self.info.verb == "deletecollection" => Ok(response),
-                written => written.map(|response| settled(response, download)),
+                written => written.map(|response| with_download(response, download)),
             };
 
-            let (code, refusal) = match &written {
+            let (code, error) = match &written {
                 Ok(response) => (response.status().as_u16(), None),
                 Err(error) => (error.reason.code(), Some(error.clone())),
             };
             self.trail.set_admission(self.admission.take_annotations());
-            self.trail.end(code, refusal.as_ref()).await;
+            self.trail.end(code, error.as_ref()).await;
             written
         });
 
@@ -281,29 +286,31 @@ impl Call {
             .unwrap_or_else(|_| Err(ApiError::internal("the request handler failed")))
     }
 
-    fn authorize(&self, lists: bool) -> Result<(), ApiError> {
+    fn authorize(&self) -> Result<(), ApiError> {
         let info = &self.info;
+        let is_collection = matches!(info.verb, "list" | "watch");
+
         // As in kube-apiserver, a list of one name counts as a request for that object.
-        let name = if lists {
+        let name = if is_collection {
             read::selected_name(&self.query)
         } else {
             None
         };
         // Agents select the namespace of their ConfigMaps in the same way.
-        let is_of_agent =
+        let is_from_agent =
             self.user.node().is_some() && info.kind.plural == "configmaps" && info.namespace.is_empty();
-        let namespace = if lists && is_of_agent {
+        let namespace = if is_collection && is_from_agent {
             read::selected(info.kind, &self.query, "metadata.namespace")
         } else {
             None
         };
 
-        let of_path = info.attributes();
-        let wanted = of_path
-            .with_namespace(namespace.as_deref().unwrap_or(of_path.namespace))
-            .with_name(name.as_deref().unwrap_or(of_path.name));
-        self.trail.set_name(wanted.name);
-        self.server.registry.authorizer.authorize(&self.user, &wanted)
+        let from_path = info.attributes();
+        let attributes = from_path
+            .with_namespace(namespace.as_deref().unwrap_or(from_path.namespace))
+            .with_name(name.as_deref().unwrap_or(from_path.name));
+        self.trail.set_name(attributes.name);
+        self.server.registry.authorizer.authorize(&self.user, &attributes)
     }
 
     async fn write(&self, body: &[u8]) -> Result<Response, ApiError> {
@@ -345,8 +352,17 @@ impl Call {
         }
     }
 
-    fn options(&self, applies: bool) -> Result<Options, ApiError> {
-        Options::of(self.info.verb, applies, &self.query, &self.headers)
+    fn options(&self) -> Result<Options, ApiError> {
+        Options::of(self.info.verb, WriteMode::Plain, &self.query, &self.headers)
+    }
+
+    fn apply_options(&self) -> Result<Options, ApiError> {
+        Options::of(
+            self.info.verb,
+            WriteMode::ServerSideApply,
+            &self.query,
+            &self.headers,
+        )
     }
 
     fn request(&self, options: &Options) -> WriteRequest {
@@ -370,8 +386,9 @@ impl Call {
 
     /// The result of a write. A custom resource is in the requested version.
     async fn served(&self, done: &WriteResult) -> Result<Bytes, ApiError> {
-        self.server.registry.budget.job().note_commit();
-        // What was just written has the current defaults.
+        self.server.registry.budget.job().record_commit();
+        // An object that was just written has the current defaults, so it is passed with the highest
+        // revision.
         let revision = if done.outcome == Outcome::Deleted {
             0
         } else {
@@ -392,7 +409,7 @@ impl Call {
     /// Adds warnings to a response, followed by those of admission.
     fn with_warnings(&self, mut response: Response, mut warnings: Vec<String>) -> Response {
         warnings.extend(self.admission.take_warnings());
-        notes(&mut response).warnings = warnings;
+        response_info(&mut response).warnings = warnings;
         response
     }
 
@@ -446,7 +463,7 @@ impl Call {
     }
 
     async fn create(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let options = self.options(false)?;
+        let options = self.options()?;
         let (object, warnings) = self.object(body, &options)?;
         self.trail.set_name(object::meta_text(&object, "name"));
         let generates = object::meta_text(&object, "name").is_empty();
@@ -464,24 +481,20 @@ impl Call {
 
     async fn issue_token(&self, body: &[u8]) -> Result<Response, ApiError> {
         let (mut request, _) = decode::value(request_body::media_type(&self.headers), body)?;
-        self.intercept(
-            &self.request(&self.options(false)?),
-            Operation::Create,
-            &mut request,
-        )
-        .await?;
+        self.intercept(&self.request(&self.options()?), Operation::Create, &mut request)
+            .await?;
         let issued = accounts::issue(&self.server, &self.user, &self.info, request)?;
         Ok(response::json(201, &issued))
     }
 
     /// An update or apply that creates its object needs the verb `create` too.
     fn authorize_create(&self) -> Result<(), ApiError> {
-        let wanted = self.info.attributes().with_verb("create");
-        self.server.registry.authorizer.authorize(&self.user, &wanted)
+        let attributes = self.info.attributes().with_verb("create");
+        self.server.registry.authorizer.authorize(&self.user, &attributes)
     }
 
     async fn update(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let options = self.options(false)?;
+        let options = self.options()?;
         let (object, warnings) = self.object(body, &options)?;
         let registry = &self.server.registry;
         let kind = self.info.kind;
@@ -518,7 +531,7 @@ impl Call {
         self.written(&done, warnings).await
     }
 
-    /// A second attempt decodes the body again, so that the first needs no copy.
+    /// Takes the decoded object. A retry decodes the body again, so that the first attempt needs no copy.
     fn take_object(
         &self,
         decoded: &mut Option<Value>,
@@ -527,14 +540,14 @@ impl Call {
     ) -> Result<Value, ApiError> {
         match decoded.take() {
             Some(object) => Ok(object),
-            None => Ok(self.object(body, options)?.0),
+            None => self.object(body, options).map(|(object, _)| object),
         }
     }
 }
 
-/// Keeps as much of a reservation as the response needs.
-fn settled(response: Response, mut download: Download) -> Response {
-    download.settle(response::length(&response));
+/// Resizes a reservation to the length of the response, and attaches it to the response.
+fn with_download(response: Response, mut download: Download) -> Response {
+    download.resize(response::length(&response));
     response::hold(response, download)
 }
 

@@ -82,14 +82,17 @@ impl CallerAccess {
         mut request: http::Request<kube::client::Body>,
     ) -> Result<http::Response<Incoming>, BoxError> {
         let Connection {
-            user, from, until, ..
+            user,
+            from,
+            expires_at,
+            ..
         } = &*self.connection;
-        if until.is_some_and(|until| until <= Timestamp::now().as_second()) {
+        if expires_at.is_some_and(|expires_at| expires_at <= Timestamp::now().as_second()) {
             return Err("the client certificate has expired".into());
         }
 
         let mut connection = Connection::new(user.clone(), *from);
-        connection.until = *until;
+        connection.expires_at = *expires_at;
         let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
         svcnet_runtime::task::spawn(serve_requests(self.frontend.clone(), server_end, connection));
 

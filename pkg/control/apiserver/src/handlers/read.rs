@@ -105,7 +105,7 @@ pub(crate) fn render(
         }
     };
 
-    response::notes(&mut response).is_pretty = query.pretty();
+    response::response_info(&mut response).is_pretty = query.pretty();
     Ok(response)
 }
 
@@ -137,7 +137,7 @@ pub(crate) async fn list(
     let objects = page.entries.into_iter().map(|entry| entry.value).collect();
     let response = form.render(&registry.budget.job(), objects, &metadata).await?;
     if form.output() != Output::Stored {
-        download.settle(response::length(&response));
+        download.resize(response::length(&response));
     }
     Ok(response::hold(response, download))
 }

@@ -21,12 +21,12 @@ use svcnet_sort::CompactSort as _;
 use super::proxy::usage::{Kubelets, Outcome, Summary, Usage};
 use super::selection::{field_selector, label_selector};
 use super::{method_not_allowed, read, table};
-use crate::aggregation::{METRICS, Resource};
+use crate::aggregation::{METRICS_GROUP, METRICS_VERSION, Resource};
 use crate::auth::{Attributes, Caller};
 use crate::budget::Allowance;
 use crate::http::errors::{self, not_found};
-use crate::http::response::{self, notes};
-use crate::http::{AuditTrail, ErrorResponse, Form, ObjectRef, Query, negotiate};
+use crate::http::response::{self, response_info};
+use crate::http::{AuditLevel, AuditTrail, ErrorResponse, Form, ObjectRef, Query, negotiate};
 use crate::object::{self, meta_text};
 use crate::server::Server;
 
@@ -45,6 +45,14 @@ struct Subject {
     name: String,
 }
 
+/// A selected node or running pod.
+struct Selected {
+    /// The node whose kubelet reports the usage.
+    node: String,
+    /// The `metadata` of the NodeMetrics or PodMetrics.
+    metadata: Value,
+}
+
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .route(&format!("{ROOT}{{*path}}"), get(handle))
@@ -55,16 +63,18 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 /// The entries in discovery.
 pub(super) fn resources() -> Vec<Resource> {
     vec![
-        resource("nodes", "NodeMetrics", false),
-        resource("pods", "PodMetrics", true),
+        resource("nodes", "NodeMetrics"),
+        Resource {
+            namespaced: true,
+            ..resource("pods", "PodMetrics")
+        },
     ]
 }
 
-fn resource(name: &str, kind: &str, namespaced: bool) -> Resource {
+fn resource(name: &str, kind: &str) -> Resource {
     Resource {
         name: name.to_string(),
         kind: kind.to_string(),
-        namespaced,
         verbs: vec!["get".to_string(), "list".to_string()],
         ..Resource::default()
     }
@@ -83,10 +93,10 @@ async fn handle(
     subject.authorize(&server, &caller, &trail, &query)?;
     negotiate::acceptable(&headers)?;
 
-    // Only what is needed is kept of each object while the kubelets respond.
+    // Only the node and the metadata of each object stay in memory while the kubelets respond.
     let selected = allowance.job().run(pin!(subject.select(&server, &query))).await?;
     let mut pending = BTreeMap::new();
-    for (node, _) in &selected {
+    for Selected { node, .. } in &selected {
         pending
             .entry(node.as_str())
             .or_insert_with(|| kubelets.summary(&server, node));
@@ -95,7 +105,7 @@ async fn handle(
     let outcomes: BTreeMap<&str, Outcome> = pending.into_keys().zip(outcomes).collect();
 
     let mut items = Vec::new();
-    for (node, metadata) in &selected {
+    for Selected { node, metadata } in &selected {
         if let Some(Ok(Some(summary))) = outcomes.get(node.as_str())
             && let Some(item) = subject.metrics(summary, metadata)
         {
@@ -119,7 +129,7 @@ async fn handle(
         } else {
             format!("cannot get the metrics of node {node}: {why}")
         };
-        notes(&mut response).warnings.push(warning);
+        response_info(&mut response).warnings.push(warning);
     }
     Ok(response)
 }
@@ -161,22 +171,21 @@ impl Subject {
         };
         let object = ObjectRef {
             namespace: self.namespace.clone(),
-            ..ObjectRef::new((METRICS.0, METRICS.1, self.kind.plural), name)
+            ..ObjectRef::new(METRICS_GROUP, METRICS_VERSION, self.kind.plural, name)
         };
-        trail.set_object(verb, object, false);
+        trail.set_object(verb, object, AuditLevel::Default);
 
-        let wanted = Attributes::new(verb, METRICS.0, self.kind.plural)
+        let attributes = Attributes::new(verb, METRICS_GROUP, self.kind.plural)
             .with_namespace(&self.namespace)
             .with_name(name);
-        server.registry.authorizer.authorize(&caller.user, &wanted)?;
+        server.registry.authorizer.authorize(&caller.user, &attributes)?;
         if verb == "watch" {
             return Err(errors::method_not_allowed());
         }
         Ok(())
     }
 
-    /// The node and the metrics' metadata of each selected node or running pod.
-    async fn select(&self, server: &Server, query: &Query) -> Result<Vec<(String, Value)>, ApiError> {
+    async fn select(&self, server: &Server, query: &Query) -> Result<Vec<Selected>, ApiError> {
         let kind = self.kind;
         let registry = &server.registry;
         let job = registry.budget.job();
@@ -186,7 +195,7 @@ impl Subject {
                 .ok_or_else(|| ApiError::not_found(kind, &self.name))?;
             job.prepare_read(&entry.value).await?;
             let object = object::parse(&entry)?;
-            return Ok(self.place(&object).into_iter().collect());
+            return Ok(self.summarize(&object).into_iter().collect());
         }
 
         let labels = label_selector(query)?;
@@ -202,16 +211,17 @@ impl Subject {
             if let Ok(object) = object::parse(&entry)
                 && labels.matches_object(&object)
                 && fields.matches(&object)
-                && let Some(placed) = self.place(&object)
+                && let Some(item) = self.summarize(&object)
             {
-                selected.push(placed);
+                selected.push(item);
             }
         }
 
         Ok(selected)
     }
 
-    fn place(&self, object: &Value) -> Option<(String, Value)> {
+    /// Returns `None` for a pod that is not running.
+    fn summarize(&self, object: &Value) -> Option<Selected> {
         let name = meta_text(object, "name");
         let mut metadata = json!({"name": name, "creationTimestamp": object::now()});
         for field in ["namespace", "labels"] {
@@ -220,51 +230,63 @@ impl Subject {
             }
         }
         if !self.kind.namespaced {
-            return Some((name.to_string(), metadata));
+            return Some(Selected {
+                node: name.to_string(),
+                metadata,
+            });
         }
 
         let node = object["spec"].text("nodeName");
         if node.is_empty() || object["status"]["phase"] != "Running" {
             return None;
         }
-        Some((node.to_string(), metadata))
+        Some(Selected {
+            node: node.to_string(),
+            metadata,
+        })
     }
 
-    /// The NodeMetrics or PodMetrics. A pod has none while any of its containers has none.
+    /// The NodeMetrics or PodMetrics, and the total usage. A pod has no metrics until all its containers have
+    /// some.
     fn metrics(&self, summary: &Summary, metadata: &Value) -> Option<(Value, Usage)> {
-        let (field, content, total) = if self.kind.namespaced {
-            let pod = summary.pods.iter().flatten().find(|pod| {
-                pod.pod_ref.name == metadata.text("name")
-                    && pod.pod_ref.namespace == metadata.text("namespace")
-            })?;
-            let mut containers: Vec<_> = pod
-                .containers
-                .iter()
-                .flatten()
-                .map(|stats| Some((&stats.name, stats.usage()?)))
-                .collect::<Option<_>>()?;
-            containers.compact_sort_by_key(|(name, _)| *name);
-
-            let total = containers.iter().map(|(_, usage)| *usage).reduce(|a, b| Usage {
-                time: a.time.min(b.time),
-                nanocores: a.nanocores.saturating_add(b.nanocores),
-                bytes: a.bytes.saturating_add(b.bytes),
-            })?;
-            let each = containers
-                .iter()
-                .map(|(name, usage)| json!({"name": name, "usage": quantities(usage)}));
-            ("containers", each.collect(), total)
-        } else {
+        if !self.kind.namespaced {
             let usage = summary.node.usage()?;
-            ("usage", quantities(&usage), usage)
-        };
+            let mut item = self.item(metadata, &usage);
+            item["usage"] = quantities(&usage);
+            return Some((item, usage));
+        }
 
-        let mut item = json!({
+        let pod = summary.pods.iter().flatten().find(|pod| {
+            pod.pod_ref.name == metadata.text("name") && pod.pod_ref.namespace == metadata.text("namespace")
+        })?;
+        let mut containers: Vec<_> = pod
+            .containers
+            .iter()
+            .flatten()
+            .map(|stats| Some((&stats.name, stats.usage()?)))
+            .collect::<Option<_>>()?;
+        containers.compact_sort_by_key(|(name, _)| *name);
+
+        let total = containers.iter().map(|(_, usage)| *usage).reduce(|a, b| Usage {
+            time: a.time.min(b.time),
+            nanocores: a.nanocores.saturating_add(b.nanocores),
+            bytes: a.bytes.saturating_add(b.bytes),
+        })?;
+
+        let mut item = self.item(metadata, &total);
+        item["containers"] = containers
+            .iter()
+            .map(|(name, usage)| json!({"name": name, "usage": quantities(usage)}))
+            .collect();
+        Some((item, total))
+    }
+
+    /// The fields that NodeMetrics and PodMetrics have in common.
+    fn item(&self, metadata: &Value, total: &Usage) -> Value {
+        json!({
             "kind": format!("{}Metrics", self.kind.kind), "apiVersion": API_VERSION, "metadata": metadata,
             "timestamp": format!("{:.0}", total.time), "window": WINDOW,
-        });
-        item[field] = content;
-        Some((item, total))
+        })
     }
 
     /// The response's body. `None` if a single object has no metrics.
@@ -310,9 +332,9 @@ impl Subject {
             "" => self.name.clone(),
             namespace => format!("{namespace}/{}", self.name),
         };
-        let message = format!("{resource}.{} \"{name}\" not found", METRICS.0);
+        let message = format!("{resource}.{METRICS_GROUP} \"{name}\" not found");
         let mut error = ApiError::new(Reason::NotFound, message);
-        error.details = Some(json!({"name": name, "group": METRICS.0, "kind": resource}));
+        error.details = Some(json!({"name": name, "group": METRICS_GROUP, "kind": resource}));
         error
     }
 }

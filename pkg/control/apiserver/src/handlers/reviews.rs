@@ -13,7 +13,7 @@ use http::request::Parts;
 use serde_json::{Value, json};
 use svcnet_api::{ApiError, Fields as _, Kind, Reason, registry, unstored};
 
-use super::write_options::Options;
+use super::write_options::{Options, WriteMode};
 use super::{accounts, method_not_allowed};
 use crate::auth::{Attributes, Caller, TokenCheck, User};
 use crate::budget::{Allowance, body_cost};
@@ -29,7 +29,7 @@ pub(super) struct Review {
     pub(super) kind: &'static Kind,
     /// The version in the URL. Webhooks see that of the kind, which has the same fields.
     pub(super) version: &'static str,
-    answer: fn(&Server, &Caller, &Value) -> Result<Value, Problem>,
+    evaluate: fn(&Server, &Caller, &Value) -> Result<Value, Problem>,
 }
 
 /// Why a review is invalid.
@@ -63,12 +63,12 @@ static REVIEWS: [Review; 7] = [
 const fn review(
     kind: &'static Kind,
     version: &'static str,
-    answer: fn(&Server, &Caller, &Value) -> Result<Value, Problem>,
+    evaluate: fn(&Server, &Caller, &Value) -> Result<Value, Problem>,
 ) -> Review {
     Review {
         kind,
         version,
-        answer,
+        evaluate,
     }
 }
 
@@ -81,12 +81,12 @@ pub(super) fn routes() -> Router<Arc<Server>> {
             ""
         };
         let path = format!("/apis/{}{namespace}/{}", review.api_version(), review.kind.plural);
-        router = router.route(&path, post(answer));
+        router = router.route(&path, post(handle));
     }
     router.method_not_allowed_fallback(method_not_allowed)
 }
 
-async fn answer(
+async fn handle(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
     Extension(query): Extension<Query>,
@@ -96,11 +96,11 @@ async fn answer(
 ) -> Result<Response, ErrorResponse> {
     let (Parts { uri, headers, .. }, body) = request.into_parts();
     let (review, namespace) = Review::at(uri.path()).ok_or_else(errors::not_found)?;
-    let wanted = Attributes::of("create", review.kind, namespace, "");
-    server.registry.authorizer.authorize(&caller.user, &wanted)?;
+    let attributes = Attributes::of("create", review.kind, namespace, "");
+    server.registry.authorizer.authorize(&caller.user, &attributes)?;
     negotiate::acceptable_as_plain(&headers)?;
 
-    let options = Options::of("create", false, &query, &headers)?;
+    let options = Options::of("create", WriteMode::Plain, &query, &headers)?;
     let request = WriteRequest {
         user: caller.user.clone(),
         dry_run: options.dry_run,
@@ -113,18 +113,18 @@ async fn answer(
     let mut download = allowance.download();
     download.reserve(body.len()).await?;
     let job = allowance.job();
-    let answer = pin!(async {
+    let evaluation = pin!(async {
         let media = request_body::media_type(&headers);
         body_cost::reserve_for_unstored(&job, media, &body, None).await?;
-        let (question, _) = decode::value(media, &body)?;
-        let answer = review.answer(&server, &caller, &request, question).await?;
-        Ok::<_, ApiError>(response::json(201, &answer))
+        let (object, _) = decode::value(media, &body)?;
+        let reviewed = review.evaluate(&server, &caller, &request, object).await?;
+        Ok::<_, ApiError>(response::json(201, &reviewed))
     });
-    let response = job.run(answer).await;
+    let response = job.run(evaluation).await;
     trail.set_admission(request.notes.take_annotations());
 
     let mut response = response?;
-    response::notes(&mut response).warnings = request.notes.take_warnings();
+    response::response_info(&mut response).warnings = request.notes.take_warnings();
     Ok(response)
 }
 
@@ -158,52 +158,53 @@ impl Review {
     pub(super) fn object_ref(&self, namespace: &str) -> ObjectRef {
         ObjectRef {
             namespace: namespace.to_string(),
-            ..ObjectRef::new((self.kind.group, self.version, self.kind.plural), "")
+            ..ObjectRef::new(self.kind.group, self.version, self.kind.plural, "")
         }
     }
 
     /// The review with its status.
-    async fn answer(
+    async fn evaluate(
         &self,
         server: &Server,
         caller: &Caller,
         request: &WriteRequest,
-        mut question: Value,
+        mut object: Value,
     ) -> Result<Value, ApiError> {
-        self.check_type(&question)?;
-        question["apiVersion"] = self.kind.api_version().into();
-        question["kind"] = self.kind.kind.into();
-        set_namespace(request, &mut question)?;
+        self.check_type(&object)?;
+        object["apiVersion"] = self.kind.api_version().into();
+        object["kind"] = self.kind.kind.into();
+        set_namespace(request, &mut object)?;
 
         let registry = &server.registry;
         let chain = Chain::of(registry, request, Operation::Create);
         if let Some(chain) = &chain {
             registry.budget.job().offload().await;
-            chain.mutate(registry, request, None, Some(&mut question)).await?;
+            chain.mutate(registry, request, None, Some(&mut object)).await?;
         }
 
         let namespace = &request.namespace;
-        if self.kind.namespaced && text(&question, "/spec/resourceAttributes/namespace") != namespace {
+        if self.kind.namespaced && text(&object, "/spec/resourceAttributes/namespace") != namespace {
             return Err(ApiError::bad_request(format!(
                 "spec.resourceAttributes.namespace must match namespace: {namespace}"
             )));
         }
-        // This also validates the review, which precedes the validating webhooks. They do not see the status.
-        let status = (self.answer)(server, caller, &question).map_err(|problem| self.invalid(problem))?;
+        // Evaluating the review also validates it, which must precede the validating webhooks. Webhooks do
+        // not see the status.
+        let status = (self.evaluate)(server, caller, &object).map_err(|problem| self.invalid(problem))?;
         if let Some(chain) = &chain {
-            chain.validate(registry, request, None, Some(&question)).await?;
+            chain.validate(registry, request, None, Some(&object)).await?;
         }
 
-        question["apiVersion"] = self.api_version().into();
-        question["metadata"] = json!({"creationTimestamp": object::now()});
-        question["status"] = status;
-        Ok(question)
+        object["apiVersion"] = self.api_version().into();
+        object["metadata"] = json!({"creationTimestamp": object::now()});
+        object["status"] = status;
+        Ok(object)
     }
 
-    fn check_type(&self, question: &Value) -> Result<(), ApiError> {
-        let version = text(question, "/apiVersion");
-        let kind = text(question, "/kind");
-        if !question.is_object()
+    fn check_type(&self, object: &Value) -> Result<(), ApiError> {
+        let version = text(object, "/apiVersion");
+        let kind = text(object, "/kind");
+        if !object.is_object()
             || !version.is_empty() && version != self.api_version()
             || !kind.is_empty() && kind != self.kind.kind
         {
@@ -231,8 +232,8 @@ impl Review {
 }
 
 /// The strings in a list of the review's `spec`.
-fn spec_strings(question: &Value, field: &str) -> Vec<String> {
-    question["spec"]
+fn spec_strings(object: &Value, field: &str) -> Vec<String> {
+    object["spec"]
         .list(field)
         .iter()
         .filter_map(Value::as_str)
@@ -246,34 +247,36 @@ fn self_subject(_: &Server, caller: &Caller, _: &Value) -> Result<Value, Problem
 
 /// A service that specifies itself as the audience must only accept tokens that were issued for it
 /// (pkg/registry/authentication/tokenreview).
-fn token(server: &Server, _: &Caller, question: &Value) -> Result<Value, Problem> {
-    let token = text(question, "/spec/token");
+fn token(server: &Server, _: &Caller, object: &Value) -> Result<Value, Problem> {
+    let token = text(object, "/spec/token");
     if token.is_empty() {
         return Err(Problem::Request(
             "token is required for TokenReview in authentication".to_string(),
         ));
     }
 
-    let mut wanted = spec_strings(question, "audiences");
-    if wanted.is_empty() {
-        wanted.push(accounts::issuer(server));
+    let mut accepted = spec_strings(object, "audiences");
+    if accepted.is_empty() {
+        accepted.push(accounts::issuer(server));
     }
 
-    let (check, audiences) = accounts::authenticate_for_audiences(server, token, &wanted);
+    let (check, audiences) = accounts::authenticate_for_audiences(server, token, &accepted);
     Ok(match check {
-        TokenCheck::Good(user) => json!({"authenticated": true, "user": user.info(), "audiences": audiences}),
+        TokenCheck::Valid(user) => {
+            json!({"authenticated": true, "user": user.info(), "audiences": audiences})
+        }
         TokenCheck::Expired(..) => json!({"user": {}, "error": "[invalid bearer token, token has expired]"}),
         _ => json!({"user": {}, "error": "invalid bearer token"}),
     })
 }
 
-fn self_access(server: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {
-    access(server, &caller.user, question)
+fn self_access(server: &Server, caller: &Caller, object: &Value) -> Result<Value, Problem> {
+    access(server, &caller.user, object)
 }
 
-fn subject_access(server: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {
-    let user = text(question, "/spec/user");
-    let groups = spec_strings(question, "groups");
+fn subject_access(server: &Server, caller: &Caller, object: &Value) -> Result<Value, Problem> {
+    let user = text(object, "/spec/user");
+    let groups = spec_strings(object, "groups");
 
     if user.is_empty() && groups.is_empty() {
         return Err(Problem::Field(
@@ -283,8 +286,8 @@ fn subject_access(server: &Server, caller: &Caller, question: &Value) -> Result<
     }
 
     let user = User::with_exact_groups(user, groups);
-    let status = access(server, &user, question)?;
-    if is_about_certificate(&caller.user, question) && server.tokens.is_revoked_by_groups(&user) {
+    let status = access(server, &user, object)?;
+    if is_about_certificate(&caller.user, object) && server.tokens.is_revoked_by_groups(&user) {
         let reason = format!("the certificate of {} is revoked", user.name);
         return Ok(json!({"allowed": false, "denied": true, "reason": reason}));
     }
@@ -293,18 +296,18 @@ fn subject_access(server: &Server, caller: &Caller, question: &Value) -> Result<
 
 /// Whether the reviewer has authenticated its client by a certificate. Kubelets trust the cluster's CA and do
 /// not support revocation lists, and before 1.32 they identify the credential only if it is a token.
-fn is_about_certificate(reviewer: &User, question: &Value) -> bool {
-    match question["spec"]["extra"]["authentication.kubernetes.io/credential-id"][0].as_str() {
+fn is_about_certificate(reviewer: &User, object: &Value) -> bool {
+    match object["spec"]["extra"]["authentication.kubernetes.io/credential-id"][0].as_str() {
         Some(credential) => credential.starts_with("X509"),
         None => reviewer.node().is_some(),
     }
 }
 
-fn access(server: &Server, user: &User, question: &Value) -> Result<Value, Problem> {
-    let resource = question
+fn access(server: &Server, user: &User, object: &Value) -> Result<Value, Problem> {
+    let resource = object
         .pointer("/spec/resourceAttributes")
         .filter(|attributes| attributes.is_object());
-    let path = question
+    let path = object
         .pointer("/spec/nonResourceAttributes")
         .filter(|attributes| attributes.is_object());
 
@@ -343,18 +346,22 @@ fn access(server: &Server, user: &User, question: &Value) -> Result<Value, Probl
     })
 }
 
-fn decide_resource(server: &Server, user: &User, asked: &Value) -> Decision {
-    let wanted = Attributes::new(asked.text("verb"), asked.text("group"), asked.text("resource"))
-        .with_subresource(asked.text("subresource"))
-        .with_namespace(asked.text("namespace"))
-        .with_name(asked.text("name"));
-    if server.registry.authorizer.decide(user, &wanted).is_err() {
+fn decide_resource(server: &Server, user: &User, resource: &Value) -> Decision {
+    let attributes = Attributes::new(
+        resource.text("verb"),
+        resource.text("group"),
+        resource.text("resource"),
+    )
+    .with_subresource(resource.text("subresource"))
+    .with_namespace(resource.text("namespace"))
+    .with_name(resource.text("name"));
+    if server.registry.authorizer.decide(user, &attributes).is_err() {
         return Decision::Denied;
     }
 
     match user.node() {
-        Some(node) if matches!(wanted.verb, "delete" | "patch" | "update") => {
-            decide_node_write(server, user, node, &wanted)
+        Some(node) if matches!(attributes.verb, "delete" | "patch" | "update") => {
+            decide_node_write(server, user, node, &attributes)
         }
         _ => Decision::Allowed,
     }
@@ -362,36 +369,36 @@ fn decide_resource(server: &Server, user: &User, asked: &Value) -> Decision {
 
 /// Also applies NodeRestriction, so that `kubectl auth can-i` matches what the node can do to the stored
 /// object.
-fn decide_node_write(server: &Server, user: &User, node: &str, wanted: &Attributes<'_>) -> Decision {
+fn decide_node_write(server: &Server, user: &User, node: &str, attributes: &Attributes<'_>) -> Decision {
     let Some(kind) = registry::kinds()
         .iter()
-        .find(|kind| kind.group == wanted.group && kind.plural == wanted.resource)
+        .find(|kind| kind.group == attributes.group && kind.plural == attributes.resource)
     else {
         return Decision::Allowed;
     };
-    if wanted.name.is_empty() && matches!(kind.plural, "nodes" | "pods") {
+    if attributes.name.is_empty() && matches!(kind.plural, "nodes" | "pods") {
         return Decision::Restricted(format!(
             "node \"{node}\" may only do this to its own {}",
             kind.plural
         ));
     }
 
-    let namespace = if kind.namespaced { wanted.namespace } else { "" };
+    let namespace = if kind.namespaced { attributes.namespace } else { "" };
     let stored = server
         .registry
-        .get(kind, namespace, wanted.name)
+        .get(kind, namespace, attributes.name)
         .and_then(|entry| object::parse(&entry).ok());
     let old = stored.as_ref();
-    let new = if wanted.verb == "delete" { None } else { old };
+    let new = if attributes.verb == "delete" { None } else { old };
 
-    match server.registry.authorizer.admit(user, wanted, old, new) {
+    match server.registry.authorizer.admit(user, attributes, old, new) {
         Ok(()) => Decision::Allowed,
         Err(error) => Decision::Restricted(error.message),
     }
 }
 
-fn self_rules(server: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {
-    let namespace = text(question, "/spec/namespace");
+fn self_rules(server: &Server, caller: &Caller, object: &Value) -> Result<Value, Problem> {
+    let namespace = text(object, "/spec/namespace");
     if namespace.is_empty() {
         return Err(Problem::Request("no namespace on request".to_string()));
     }

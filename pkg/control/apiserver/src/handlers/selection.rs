@@ -63,12 +63,12 @@ impl Selection {
 
     /// The node that the selection requires, if its name is stored without escapes.
     pub(crate) fn node(&self) -> Option<&str> {
-        // With this field, there is a required text only for such a name.
+        // For a selector on `spec.nodeName`, `required_text` is set only if the name needs no escapes.
         self.required_text.as_ref()?;
         self.fields.required("spec.nodeName")
     }
 
-    /// False if a stored object certainly does not match. It is not parsed.
+    /// A fast prefilter that searches the JSON text: false if a stored object certainly does not match.
     pub(crate) fn may_select(&self, stored: &[u8]) -> bool {
         self.required_text.as_ref().is_none_or(|text| text.is_in(stored))
     }

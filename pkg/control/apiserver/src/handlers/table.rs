@@ -9,7 +9,7 @@ use svcnet_api::{ApiError, Kind};
 use crate::http::Query;
 use crate::registry::catalog::CustomKind;
 
-/// `includeObject`: what a row contains of its object.
+/// The query parameter `includeObject`: how much of its object a row contains.
 pub(crate) fn include(query: &Query) -> Result<IncludeObject, ApiError> {
     let text = query.get("includeObject").unwrap_or_default();
     IncludeObject::parse(text).ok_or_else(|| {
@@ -33,7 +33,7 @@ pub(crate) fn table(
     table
 }
 
-/// `columnDefinitions`
+/// The `columnDefinitions` of a kind's Table.
 pub(crate) fn definitions(kind: &Kind, custom: Option<&CustomKind>) -> Value {
     let mut definitions = columns::definitions(kind);
     let Some(custom) = custom else {
@@ -64,7 +64,7 @@ pub(crate) fn definitions(kind: &Kind, custom: Option<&CustomKind>) -> Value {
     definitions
 }
 
-/// `now` is Unix time in seconds.
+/// The row of an object. `now` is Unix time in seconds.
 pub(crate) fn row(
     kind: &Kind,
     custom: Option<&CustomKind>,

@@ -59,30 +59,38 @@ pub(super) fn subresources(kind: &Kind) -> impl Iterator<Item = (&'static str, &
     const CREATE: &[&str] = &["create"];
     const MODIFY: &[&str] = &["get", "patch", "update"];
 
-    let is_signing_request = kind.group == "certificates.k8s.io" && kind.kind == "CertificateSigningRequest";
     let all = [
-        (is_signing_request, "approval", MODIFY),
-        (kind.binds, "attach", CONNECT),
-        (kind.binds, BINDING, CREATE),
-        (kind.binds, EPHEMERAL_CONTAINERS, MODIFY),
-        (kind.binds, EVICTION, CREATE),
-        (kind.binds, "exec", CONNECT),
-        (kind.finalize, "finalize", &["update"]),
-        (kind.binds, LOG, &["get"]),
-        (kind.binds, "portforward", CONNECT),
-        (
-            kind.forwards,
-            PROXY,
-            &["create", "delete", "get", "patch", "update"],
-        ),
-        (kind.binds, "resize", MODIFY),
-        (kind.scales, SCALE, MODIFY),
-        (kind.status, "status", MODIFY),
-        (kind.issues_tokens, TOKEN, CREATE),
+        ("approval", MODIFY),
+        ("attach", CONNECT),
+        (BINDING, CREATE),
+        (EPHEMERAL_CONTAINERS, MODIFY),
+        (EVICTION, CREATE),
+        ("exec", CONNECT),
+        ("finalize", &["update"]),
+        (LOG, &["get"]),
+        ("portforward", CONNECT),
+        (PROXY, &["create", "delete", "get", "patch", "update"]),
+        ("resize", MODIFY),
+        (SCALE, MODIFY),
+        ("status", MODIFY),
+        (TOKEN, CREATE),
     ];
-    all.into_iter()
-        .filter(|(is_served, ..)| *is_served)
-        .map(|(_, name, verbs)| (name, verbs))
+    all.into_iter().filter(|(name, _)| has_subresource(kind, name))
+}
+
+fn has_subresource(kind: &Kind, subresource: &str) -> bool {
+    match subresource {
+        "approval" => kind.group == "certificates.k8s.io" && kind.kind == "CertificateSigningRequest",
+        "attach" | BINDING | EPHEMERAL_CONTAINERS | EVICTION | "exec" | LOG | "portforward" | "resize" => {
+            kind.binds
+        }
+        "finalize" => kind.finalize,
+        PROXY => kind.forwards,
+        SCALE => kind.scales,
+        "status" => kind.status,
+        TOKEN => kind.issues_tokens,
+        _ => false,
+    }
 }
 
 /// The kind of a subresource's objects, if it has a group of its own.

@@ -25,10 +25,10 @@ use crate::budget::{Allowance, Download};
 use crate::http::{Form, Query, RequestInfo, response};
 use crate::node_watches::Subscription;
 use crate::registry::catalog::CustomKind;
-use crate::registry::{Place, Registry};
+use crate::registry::{Location, Registry};
 use crate::server::Server;
 
-/// Interval of bookmarks, which tell the client the revision that it has reached.
+/// Interval of bookmarks, which report the revision that the watch has reached.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum duration of a watch for which the client sets no limit (kube-apiserver's --min-request-timeout).
 const TIMEOUT_MIN_SECS: u64 = 1800;
@@ -47,7 +47,7 @@ struct Watch {
     subscription: Option<Subscription>,
     kind: &'static Kind,
     custom: Option<CustomKind>,
-    place: Place,
+    location: Location,
     namespace: String,
     selection: Selection,
     bookmarks: bool,
@@ -86,9 +86,9 @@ struct Batch {
     more: bool,
 }
 
-/// Why a watch ends.
-enum End {
-    /// It has expired, or its client or the server has gone.
+/// Why a watch terminates.
+enum Termination {
+    /// The watch has timed out, its client has disconnected, or the server is shutting down.
     Closed,
     /// The client gets an event with this error.
     Failed(ApiError),
@@ -138,11 +138,11 @@ pub(crate) async fn watch(
         from = registry.store.revision();
     }
 
-    let place = registry.place(info.kind);
-    let watcher = match registry.store.watch(place.collection, from) {
+    let location = registry.location(info.kind);
+    let watcher = match registry.store.watch(location.collection, from) {
         Ok(watcher) => watcher,
         // As in kube-apiserver, the only event is the error.
-        Err(error) => return Ok(response::events(Body::from(error_event(&gone(error))))),
+        Err(error) => return Ok(response::events(Body::from(error_event(&expired_error(error))))),
     };
 
     let mut subscription = None;
@@ -153,7 +153,7 @@ pub(crate) async fn watch(
         subscription = Some(
             server
                 .node_watches
-                .subscribe(&registry.store, place.collection, node),
+                .subscribe(&registry.store, location.collection, node),
         );
     }
 
@@ -164,7 +164,7 @@ pub(crate) async fn watch(
         subscription,
         kind: info.kind,
         custom,
-        place,
+        location,
         namespace: info.namespace.clone(),
         selection,
         bookmarks: query.flag("allowWatchBookmarks"),
@@ -195,8 +195,8 @@ fn duration(query: &Query) -> Result<Duration, ApiError> {
 }
 
 /// The error of a watch that cannot continue from its revision. A revision that the store has not reached comes
-/// from another store: a client that gets `Gone` relists, while one that is told to wait would wait forever.
-fn gone(error: ListError) -> ApiError {
+/// from another store, so it is reported as `Gone` too: the client then relists instead of retrying forever.
+fn expired_error(error: ListError) -> ApiError {
     let why = match error {
         ListError::Compacted(compacted) => compacted.to_string(),
         ListError::Future { asked, current } => format!("too old resource version: {asked} ({current})"),
@@ -204,7 +204,7 @@ fn gone(error: ListError) -> ApiError {
     ApiError::new(Reason::Expired, why)
 }
 
-/// Returns once a custom kind is no longer served as it was.
+/// Returns once the definition of a custom kind is changed or deleted.
 async fn redefined(registry: &Registry, custom: Option<CustomKind>) {
     let Some(before) = custom.map(|custom| custom.installed) else {
         return std::future::pending().await;
@@ -221,14 +221,14 @@ impl Watch {
     async fn run(&mut self, user: &User, initial: Option<Box<Initial>>) {
         let gauge = self.server.measurements.watches(self.kind);
         gauge.add(1.0);
-        if let Err(End::Failed(error)) = self.serve(user, initial).await {
+        if let Err(Termination::Failed(error)) = self.serve(user, initial).await {
             self.encoder.error(&error);
             _ = self.flush(self.allowance.download()).await;
         }
         gauge.add(-1.0);
     }
 
-    async fn serve(&mut self, user: &User, initial: Option<Box<Initial>>) -> Result<(), End> {
+    async fn serve(&mut self, user: &User, initial: Option<Box<Initial>>) -> Result<(), Termination> {
         // Boxed, so that a watch does not keep the memory of this step.
         if let Some(initial) = initial {
             Box::pin(self.send_initial(*initial)).await?;
@@ -243,7 +243,7 @@ impl Watch {
         }
     }
 
-    async fn send_initial(&mut self, initial: Initial) -> Result<(), End> {
+    async fn send_initial(&mut self, initial: Initial) -> Result<(), Termination> {
         let download = Arc::new(initial.download);
         let mut entries = initial.entries.into_iter().peekable();
         while entries.peek().is_some() {
@@ -262,7 +262,7 @@ impl Watch {
         }
 
         if initial.marks_end {
-            self.encoder.bookmark(self.watcher.position(), true);
+            self.encoder.initial_events_end(self.watcher.position());
         }
         self.sender.send(self.encoder.take(), &download).await
     }
@@ -280,7 +280,7 @@ impl Watch {
         Ok(())
     }
 
-    async fn follow(&mut self) -> Result<(), End> {
+    async fn follow(&mut self) -> Result<(), Termination> {
         let mut bookmarks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
         bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let server = self.server.clone();
@@ -297,7 +297,7 @@ impl Watch {
             }
             // Only now does the watcher's position match what was sent.
             if is_bookmark_due && !batch.more {
-                self.encoder.bookmark(self.watcher.position(), false);
+                self.encoder.bookmark(self.watcher.position());
                 is_bookmark_due = false;
             }
             self.flush(batch.download).await?;
@@ -311,17 +311,18 @@ impl Watch {
             }
 
             tokio::select! {
-                // The deletions that preceded that of the definition are still sent.
+                // One more pass sends the deletions of objects that preceded the deletion of their
+                // definition.
                 () = &mut redefined => is_last = true,
                 result = changed(&mut self.watcher, self.subscription.as_ref()) => result?,
                 _ = bookmarks.tick(), if self.bookmarks => is_bookmark_due = true,
-                () = ended(&server, self.deadline, &self.sender) => return Ok(()),
+                () = wait_for_close(&server, self.deadline, &self.sender) => return Ok(()),
             }
         }
     }
 
     /// Takes the next changes, once the client has room for them.
-    async fn next_batch(&mut self) -> Result<Batch, End> {
+    async fn next_batch(&mut self) -> Result<Batch, Termination> {
         let mut download = self.allowance.download();
         loop {
             if let Some(subscription) = &mut self.subscription {
@@ -332,8 +333,8 @@ impl Watch {
             let mut pending = self
                 .watcher
                 .pending()
-                .map_err(|compacted| gone(ListError::Compacted(compacted)))?;
-            pending.events.retain(|event| self.may_concern(event));
+                .map_err(|compacted| expired_error(ListError::Compacted(compacted)))?;
+            pending.events.retain(|event| self.may_match(event));
 
             let bytes = pending
                 .events
@@ -351,17 +352,19 @@ impl Watch {
 
             drop(pending);
             let store = &self.server.registry.store;
-            self.watcher = store.watch(self.place.collection, position).map_err(gone)?;
+            self.watcher = store
+                .watch(self.location.collection, position)
+                .map_err(expired_error)?;
             tokio::select! {
-                // A watch is not refused. It tries again until its changes have left the history.
+                // A watch never gets 429. It retries until its changes are compacted out of the history.
                 _ = Box::pin(download.reserve(cost)) => {}
-                () = ended(&self.server, self.deadline, &self.sender) => return Err(End::Closed),
+                () = wait_for_close(&self.server, self.deadline, &self.sender) => return Err(Termination::Closed),
             }
         }
     }
 
-    fn may_concern(&self, event: &Event) -> bool {
-        if !self.place.concerns(event, &self.namespace) {
+    fn may_match(&self, event: &Event) -> bool {
+        if !self.location.concerns(event, &self.namespace) {
             return false;
         }
         let previous = event.previous.as_ref();
@@ -388,7 +391,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Brings changes of custom resources into the requested version.
+    /// Converts the changed custom resources to the requested version.
     async fn convert(&self, events: &mut [Arc<Event>]) -> Result<(), ApiError> {
         // The previous states matter only to selectors. A deleted object may be older than its revision says.
         let selects = !self.selection.is_everything();
@@ -419,29 +422,29 @@ impl Watch {
         Ok(())
     }
 
-    async fn flush(&mut self, mut download: Download) -> Result<(), End> {
+    async fn flush(&mut self, mut download: Download) -> Result<(), Termination> {
         let chunks = self.encoder.take();
         if chunks.is_empty() {
             return Ok(());
         }
-        download.settle(self.cost(&download, chunks.iter().map(Bytes::len).sum()));
+        download.resize(self.cost(&download, chunks.iter().map(Bytes::len).sum()));
         self.sender.send(chunks, &Arc::new(download)).await
     }
 }
 
 /// Waits for changes that may concern a watch.
-async fn changed(watcher: &mut Watcher, subscription: Option<&Subscription>) -> Result<(), End> {
+async fn changed(watcher: &mut Watcher, subscription: Option<&Subscription>) -> Result<(), Termination> {
     match subscription {
         Some(subscription) if subscription.covers(watcher) => {
             subscription.signalled().await;
             Ok(())
         }
-        _ => watcher.changed().await.map_err(|_| End::Closed),
+        _ => watcher.changed().await.map_err(|_| Termination::Closed),
     }
 }
 
-/// Returns when a watch is over, whatever changes are pending.
-async fn ended(server: &Server, deadline: Instant, sender: &Sender) {
+/// Returns when the watch must be closed, even if changes are pending.
+async fn wait_for_close(server: &Server, deadline: Instant, sender: &Sender) {
     tokio::select! {
         () = sleep_until(deadline) => {}
         () = server.shutdown.cancelled() => {}
@@ -450,7 +453,7 @@ async fn ended(server: &Server, deadline: Instant, sender: &Sender) {
     }
 }
 
-impl From<ApiError> for End {
+impl From<ApiError> for Termination {
     fn from(error: ApiError) -> Self {
         Self::Failed(error)
     }
@@ -467,15 +470,15 @@ struct Sender {
 impl Sender {
     /// A client that does not read is disconnected: other HTTP/2 streams could otherwise keep its connection,
     /// and the queued data, alive.
-    async fn send(&self, chunks: Vec<Bytes>, download: &Arc<Download>) -> Result<(), End> {
+    async fn send(&self, chunks: Vec<Bytes>, download: &Arc<Download>) -> Result<(), Termination> {
         for chunk in chunks {
             let sending = self.chunks.send(download.attach(chunk));
             let Ok(sent) = tokio::time::timeout(self.unread_max, sending).await else {
                 metrics::counter!("svcnet_apiserver_slow_readers_total").increment(1);
                 self.abort.cancel();
-                return Err(End::Closed);
+                return Err(Termination::Closed);
             };
-            sent.map_err(|_| End::Closed)?;
+            sent.map_err(|_| Termination::Closed)?;
         }
         Ok(())
     }

@@ -90,7 +90,12 @@ impl Encoder {
         }
     }
 
-    pub(super) async fn event(&mut self, job: &Job, what: &str, stored: &Bytes) -> Result<(), ApiError> {
+    pub(super) async fn event(
+        &mut self,
+        job: &Job,
+        event_type: &str,
+        stored: &Bytes,
+    ) -> Result<(), ApiError> {
         if self.is_rendered() {
             job.prepare_read(stored).await?;
         }
@@ -107,7 +112,7 @@ impl Encoder {
             }
         };
 
-        self.write(format!("{{\"type\":\"{what}\",\"object\":").as_bytes());
+        self.write(format!("{{\"type\":\"{event_type}\",\"object\":").as_bytes());
         if object.len() < CHUNK {
             self.write(&object);
         } else {
@@ -121,10 +126,19 @@ impl Encoder {
         Ok(())
     }
 
-    pub(super) fn bookmark(&mut self, revision: u64, ends_initial: bool) {
+    pub(super) fn bookmark(&mut self, revision: u64) {
+        self.write_bookmark(revision, None);
+    }
+
+    /// Adds the bookmark that follows the initial events.
+    pub(super) fn initial_events_end(&mut self, revision: u64) {
+        self.write_bookmark(revision, Some(json!({"k8s.io/initial-events-end": "true"})));
+    }
+
+    fn write_bookmark(&mut self, revision: u64, annotations: Option<Value>) {
         let mut meta = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
-        if ends_initial {
-            meta["annotations"] = json!({"k8s.io/initial-events-end": "true"});
+        if let Some(annotations) = annotations {
+            meta["annotations"] = annotations;
         }
 
         let object = match self.form {

@@ -22,14 +22,20 @@ pub(crate) struct Options {
     pub(crate) force: bool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteMode {
+    Plain,
+    ServerSideApply,
+}
+
 impl Options {
-    /// Parses the options of a request. `applies` is set for server-side apply.
     pub(crate) fn of(
         verb: &str,
-        applies: bool,
+        mode: WriteMode,
         query: &Query,
         headers: &HeaderMap,
     ) -> Result<Self, ApiError> {
+        let applies = mode == WriteMode::ServerSideApply;
         let mut errors = Vec::new();
         let manager = query.get("fieldManager").unwrap_or_default();
         let path = FieldPath::new("fieldManager");
@@ -48,9 +54,9 @@ impl Options {
         if manager.len() > MANAGER_MAX {
             errors.push(FieldError::too_long(path.clone(), MANAGER_MAX));
         }
-        for (at, letter) in manager.char_indices() {
-            if !is_printable(letter) {
-                let detail = format!("invalid character {} (at position {at})", code_point(letter));
+        for (at, character) in manager.char_indices() {
+            if !is_printable(character) {
+                let detail = format!("invalid character {} (at position {at})", code_point(character));
                 errors.push(FieldError::invalid(path.clone(), manager, detail));
             }
         }
@@ -81,7 +87,7 @@ impl Options {
 
         let manager = if manager.is_empty() {
             let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
-            of_agent(agent.unwrap_or_default())
+            manager_from_user_agent(agent.unwrap_or_default())
         } else {
             manager.to_string()
         };
@@ -118,28 +124,28 @@ fn kind_of(verb: &str) -> &'static str {
 }
 
 /// The printable text before the first slash of a `User-Agent` (`prefixFromUserAgent`).
-fn of_agent(agent: &str) -> String {
+fn manager_from_user_agent(agent: &str) -> String {
     let first = agent.split('/').next().unwrap_or_default();
     let mut name = String::new();
-    for letter in first.chars().filter(|letter| is_printable(*letter)) {
-        if name.len() + letter.len_utf8() > MANAGER_MAX {
+    for character in first.chars().filter(|character| is_printable(*character)) {
+        if name.len() + character.len_utf8() > MANAGER_MAX {
             break;
         }
-        name.push(letter);
+        name.push(character);
     }
     name
 }
 
 /// Approximates Go's `unicode.IsPrint`: the only printable white space is the space.
-fn is_printable(letter: char) -> bool {
-    letter == ' ' || !(letter.is_control() || letter.is_whitespace())
+fn is_printable(character: char) -> bool {
+    character == ' ' || !(character.is_control() || character.is_whitespace())
 }
 
 /// A character in the format of Go's `%#U`.
-fn code_point(letter: char) -> String {
-    let number = format!("U+{:04X}", u32::from(letter));
-    if is_printable(letter) {
-        format!("{number} '{letter}'")
+fn code_point(character: char) -> String {
+    let number = format!("U+{:04X}", u32::from(character));
+    if is_printable(character) {
+        format!("{number} '{character}'")
     } else {
         number
     }
@@ -152,7 +158,12 @@ mod tests {
     fn of(verb: &str, applies: bool, query: &str, agent: &str) -> Result<Options, String> {
         let mut headers = HeaderMap::new();
         headers.insert(USER_AGENT, agent.parse().unwrap());
-        Options::of(verb, applies, &Query::parse(Some(query)), &headers).map_err(|e| e.message)
+        let mode = if applies {
+            WriteMode::ServerSideApply
+        } else {
+            WriteMode::Plain
+        };
+        Options::of(verb, mode, &Query::parse(Some(query)), &headers).map_err(|e| e.message)
     }
 
     #[test]

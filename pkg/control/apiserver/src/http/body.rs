@@ -23,14 +23,14 @@ pub(super) const CHUNK: usize = 64 << 10;
 pub(crate) struct ChunkedBody {
     pieces: VecDeque<Bytes>,
     /// Bytes that are not sent yet.
-    left: u64,
+    remaining: u64,
 }
 
 impl ChunkedBody {
     pub(crate) fn body(pieces: impl Into<VecDeque<Bytes>>) -> Body {
         let pieces = pieces.into();
-        let left = pieces.iter().map(|p| p.len() as u64).sum();
-        Body::new(Self { pieces, left })
+        let remaining = pieces.iter().map(|p| p.len() as u64).sum();
+        Body::new(Self { pieces, remaining })
     }
 
     fn chunk(&mut self) -> Option<Bytes> {
@@ -61,16 +61,16 @@ impl HttpBody for ChunkedBody {
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let chunk = self.chunk();
-        self.left -= chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
+        self.remaining -= chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
         Poll::Ready(chunk.map(|chunk| Ok(Frame::data(chunk))))
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.left)
+        SizeHint::with_exact(self.remaining)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.left == 0
+        self.remaining == 0
     }
 }
 
@@ -111,7 +111,8 @@ impl HttpBody for Gzip {
             return Poll::Ready(None);
         };
         // Compression is slow, so other tasks run after each chunk.
-        if std::mem::take(&mut this.must_yield) {
+        if this.must_yield {
+            this.must_yield = false;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -136,7 +137,7 @@ impl HttpBody for Gzip {
     }
 }
 
-/// Another body, whose memory stays reserved until the connection has written all of it.
+/// Wraps a body, and keeps its memory reserved until the connection has written all of it.
 #[derive(Debug)]
 pub(super) struct Charged {
     pub(super) body: Body,

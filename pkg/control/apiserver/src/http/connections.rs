@@ -37,7 +37,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of the headers of an HTTP/2 request: selectors may be long (Go's
 /// `http.DefaultMaxHeaderBytes`).
 const HEADERS_MAX: u32 = 1 << 20;
-/// What an HTTP/2 stream may buffer for a client that does not read, in bytes.
+/// The bytes that an HTTP/2 stream may buffer for a client that does not read.
 const SEND_BUFFER_MAX: usize = 128 << 10;
 /// Interval of pings on idle HTTP/2 connections.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -67,12 +67,12 @@ pub(crate) struct Connection {
     pub(crate) user: User,
     pub(crate) from: Option<SocketAddr>,
     /// When the client certificate expires, as Unix time in seconds.
-    pub(crate) until: Option<i64>,
+    pub(crate) expires_at: Option<i64>,
     /// SHA-256 of the client certificate.
     pub(crate) certificate: Option<[u8; 32]>,
     /// Closes the connection when cancelled.
     pub(crate) abort: CancellationToken,
-    /// Begins before the address that the client has connected to moves to another server.
+    /// Drains the connection before the address that the client has connected to moves to another server.
     pub(crate) closing: Closing,
     /// Tracks the WebSocket or tunnel that the connection was upgraded to.
     pub(crate) sockets: TaskTracker,
@@ -85,7 +85,7 @@ impl Connection {
         Self {
             user,
             from,
-            until: None,
+            expires_at: None,
             certificate: None,
             abort: CancellationToken::new(),
             closing: Closing::default(),
@@ -197,14 +197,14 @@ async fn serve_connection(
     acceptor: Option<TlsAcceptor>,
 ) {
     _ = stream.set_nodelay(true);
-    let reached = stream.local_addr();
+    let local_addr = stream.local_addr();
     _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
 
     let mut connection = Connection::new(User::unsecured(), Some(from));
     if let Some(connections) = &frontend.virtual_connections
-        && let Ok(reached) = &reached
+        && let Ok(local_addr) = &local_addr
     {
-        connections.enrol(reached.ip(), &mut connection.closing, &mut connection.abort);
+        connections.register(local_addr.ip(), &mut connection.closing, &mut connection.abort);
     }
 
     let stream = WriteTimeout::new(stream, frontend.unread_max, connection.is_tunnel.clone());
@@ -212,10 +212,10 @@ async fn serve_connection(
         return serve_requests(frontend, stream, connection).await;
     };
 
-    if let Ok(reached) = reached
-        && let Err(error) = frontend.serving.cover(reached.ip())
+    if let Ok(local_addr) = local_addr
+        && let Err(error) = frontend.serving.cover(local_addr.ip())
     {
-        tracing::warn!(address = %reached.ip(), reason = %error, "the server's certificate lacks an address of this host");
+        tracing::warn!(address = %local_addr.ip(), reason = %error, "the server's certificate lacks an address of this host");
     }
 
     // Boxed, because the task would otherwise keep room for several copies of the TLS state.
@@ -233,9 +233,9 @@ async fn serve_connection(
     let certificate = session.peer_certificates().and_then(|chain| chain.first());
     connection.certificate = certificate.map(|der| Sha256::digest(der).into());
     match certificate.and_then(|der| auth::from_certificate(der, &frontend.serving.authority)) {
-        Some((user, until)) => {
+        Some((user, expires_at)) => {
             connection.user = user;
-            connection.until = Some(until);
+            connection.expires_at = Some(expires_at);
         }
         None => connection.user = User::anonymous(),
     }
@@ -243,7 +243,7 @@ async fn serve_connection(
     // hyper's timeout for the headers begins with their first byte.
     let first = tokio::select! {
         first = tokio::time::timeout(frontend.unread_max, stream.fill_buf()) => first,
-        () = expired(connection.until) => return,
+        () = expired(connection.expires_at) => return,
         () = connection.abort.cancelled() => return,
         () = frontend.shutdown.cancelled() => return,
     };
@@ -254,11 +254,11 @@ async fn serve_connection(
 
 /// Returns when a client certificate expires. The connection is then closed, and the client reconnects with
 /// its new certificate. The time is checked repeatedly, because a sleep does not notice clock changes.
-async fn expired(until: Option<i64>) {
-    let Some(until) = until else {
+async fn expired(expires_at: Option<i64>) {
+    let Some(expires_at) = expires_at else {
         return std::future::pending().await;
     };
-    while let Ok(left @ 1..) = u64::try_from(until - jiff::Timestamp::now().as_second()) {
+    while let Ok(left @ 1..) = u64::try_from(expires_at - jiff::Timestamp::now().as_second()) {
         tokio::time::sleep(Duration::from_secs(left).min(CHECK_INTERVAL_MAX)).await;
     }
 }
@@ -300,28 +300,28 @@ where
 
     // If the certificate is already revoked, each request is rejected instead.
     let was_valid = !tokens.is_revoked(&connection.user);
-    let over = async {
+    let should_drain = async {
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = connection.closing.due() => {}
-            () = expired(connection.until) => {}
+            () = expired(connection.expires_at) => {}
             () = tokens.certificate_revoked(&connection.user), if was_valid => {}
         }
     };
 
-    let ended = tokio::select! {
-        ended = http.as_mut() => ended,
+    let result = tokio::select! {
+        result = http.as_mut() => result,
         () = connection.abort.cancelled() => return,
-        () = over => {
+        () = should_drain => {
             http.as_mut().graceful_shutdown();
             tokio::select! {
-                ended = http => ended,
+                result = http => result,
                 () = connection.abort.cancelled() => return,
             }
         }
     };
 
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::trace!(reason = %error, "a connection broke");
     }
 
@@ -332,7 +332,7 @@ where
 
 /// Attaches the connection to a request, and strips trailing slashes from its path, which routes do not have.
 pub(super) fn prepare<B>(mut request: Request<B>, connection: Arc<Connection>) -> Request<B> {
-    connection.closing.note_request(request.version());
+    connection.closing.record_request(request.version());
     request.extensions_mut().insert(connection);
 
     // The path after `proxy` belongs to the pod.

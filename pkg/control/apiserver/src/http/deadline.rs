@@ -49,11 +49,11 @@ impl Deadline {
             _ => limit,
         };
 
-        let wanted = query.get("timeout").map(duration).transpose().map_err(|why| {
+        let requested = query.get("timeout").map(duration).transpose().map_err(|why| {
             let why = format!("invalid timeout specified in the request URL - {why}");
             ApiError::bad_request(why)
         })?;
-        let time = match wanted {
+        let time = match requested {
             Some(time) if !time.is_zero() => time.min(limit),
             // Zero selects the server's timeout.
             _ => limit,
@@ -73,9 +73,9 @@ impl Deadline {
             } else {
                 "Timeout: request did not complete within the allotted timeout"
             };
-            let mut late = ApiError::new(Reason::Timeout, why);
-            late.details = Some(json!({}));
-            late
+            let mut error = ApiError::new(Reason::Timeout, why);
+            error.details = Some(json!({}));
+            error
         })
     }
 }
@@ -137,12 +137,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn late_responses_are_refused_in_kubernetes_words() {
-        let late = |writes| {
+        let error = |writes| {
             let time = Duration::from_secs(1);
             let never = std::future::pending::<()>();
             Deadline::After { time, writes }.within(never)
         };
-        let (read, written) = (late(false).await.unwrap_err(), late(true).await.unwrap_err());
+        let (read, written) = (error(false).await.unwrap_err(), error(true).await.unwrap_err());
         assert_eq!(read.reason.code(), 504);
         assert_eq!(
             read.message,

@@ -1,8 +1,8 @@
-//! Closes the connections to the virtual address (`--api-address`) before another server takes it.
+//! Drains the connections to the virtual address (`--api-address`) before another server takes it over.
 //!
-//! Once the address has moved, no packet of these connections arrives, so they must end first. New
-//! connections are held back meanwhile: the listeners drop their SYN, and the retransmission reaches the next
-//! holder. The kernel decides when a connection has ended, because it also knows about handshakes and about
+//! Once the address has moved, no packet of these connections arrives, so they must be closed first. New
+//! connections are delayed meanwhile: the listeners drop their SYN, and the retransmission reaches the next
+//! holder. The kernel's socket table shows when a connection is closed, because it also covers handshakes and
 //! data that the client has not acknowledged.
 
 use std::collections::BTreeSet;
@@ -24,10 +24,10 @@ use super::syn_filter::syn_filter;
 
 /// Timeout for draining in-flight requests at shutdown.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long slow clients may hold back new ones at a time. A SYN is retransmitted after a second.
+/// How long new connections are delayed at a time while others drain. A SYN is retransmitted after a second.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(700);
-/// How long an idle HTTP/1 connection stays open. Its client may be sending a request, and cannot be told to
-/// stop except in a response.
+/// How long an idle HTTP/1 connection stays open. Its client may be sending a request, and HTTP/1 can
+/// announce a close only in a response.
 const IDLE_GRACE: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -49,26 +49,29 @@ pub(crate) struct VirtualConnections {
 /// The graceful close of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Closing {
-    /// Cancelled when responses without an end, such as watches, must end.
+    /// Cancelled when unbounded responses, such as watches, must be closed.
     pub(crate) begun: CancellationToken,
-    /// Known from the first request.
+    /// The HTTP version, which is known after the first request.
     version: watch::Sender<Option<Version>>,
 }
 
-/// A second descriptor of a listener.
+/// A duplicated descriptor of a listener, to which the SYN filter is attached.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct ListenerHandle {
     socket: Socket,
     port: u16,
 }
 
 impl Closing {
-    pub(super) fn note_request(&self, version: Version) {
-        self.version
-            .send_if_modified(|known| known.replace(version).is_none());
+    pub(super) fn record_request(&self, version: Version) {
+        self.version.send_if_modified(|known| {
+            let is_first = known.is_none();
+            *known = Some(version);
+            is_first
+        });
     }
 
-    /// Tells an HTTP/1 client not to send another request. HTTP/2 has GOAWAY for that.
+    /// Adds `Connection: close` for an HTTP/1 client while the connection drains. HTTP/2 uses GOAWAY instead.
     pub(super) fn mark_last<B>(&self, mut response: Response<B>) -> Response<B> {
         let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         if self.begun.is_cancelled() && !self.is_http2() && !is_upgrade {
@@ -94,7 +97,7 @@ impl Closing {
     }
 }
 
-impl Gate {
+impl ListenerHandle {
     pub(crate) fn new(listener: &TcpListener) -> io::Result<Self> {
         Ok(Self {
             socket: SockRef::from(listener).try_clone()?,
@@ -112,7 +115,7 @@ impl VirtualConnections {
     }
 
     /// Adds a connection, if its local address is the virtual one.
-    pub(super) fn enrol(&self, local: IpAddr, closing: &mut Closing, abort: &mut CancellationToken) {
+    pub(super) fn register(&self, local: IpAddr, closing: &mut Closing, abort: &mut CancellationToken) {
         if local.to_canonical() == self.address {
             let generation = self.current.lock();
             closing.begun = generation.closing.child_token();
@@ -120,15 +123,15 @@ impl VirtualConnections {
         }
     }
 
-    /// Closes the present connections at once.
+    /// Closes the open connections immediately.
     pub(crate) fn abort(&self) {
         self.next_generation().abort.cancel();
     }
 
-    /// Closes the connections gracefully. Afterwards, new ones are held back permanently.
-    pub(crate) async fn drain(&self, gates: &[Gate]) {
+    /// Closes the connections gracefully. Afterwards, the listeners drop the SYNs of new ones permanently.
+    pub(crate) async fn drain(&self, handles: &[ListenerHandle]) {
         let begun = Instant::now();
-        self.hold_back(gates);
+        self.drop_syns(handles);
         if !is_local(self.address) {
             // Connections from when this server held the address cannot finish.
             self.abort();
@@ -136,27 +139,31 @@ impl VirtualConnections {
         }
 
         self.current.lock().closing.cancel();
-        let is_drained = self.until(gates, begun + HOLD_TIMEOUT, BTreeSet::is_empty).await;
+        let is_drained = self
+            .wait_until(handles, begun + HOLD_TIMEOUT, BTreeSet::is_empty)
+            .await;
         if is_drained {
             return;
         }
 
         // A slow or dead client must not cause an outage, so new ones are served while it finishes.
-        let slow = self.clients(gates).unwrap_or_default();
+        let slow = self.clients(handles).unwrap_or_default();
         let first = self.next_generation();
-        for gate in gates {
-            _ = gate.socket.detach_filter();
+        for handle in handles {
+            _ = handle.socket.detach_filter();
         }
         let has_first_ended = self
-            .until(gates, begun + DRAIN_TIMEOUT, |open| open.is_disjoint(&slow))
+            .wait_until(handles, begun + DRAIN_TIMEOUT, |open| open.is_disjoint(&slow))
             .await;
 
         // The kernel keeps the sockets of dead clients after they are closed.
-        self.hold_back(gates);
+        self.drop_syns(handles);
         first.abort.cancel();
         self.current.lock().closing.cancel();
         let deadline = Instant::now() + HOLD_TIMEOUT;
-        let has_second_ended = self.until(gates, deadline, |open| open.is_subset(&slow)).await;
+        let has_second_ended = self
+            .wait_until(handles, deadline, |open| open.is_subset(&slow))
+            .await;
 
         if !has_first_ended || !has_second_ended {
             tracing::info!("closed connections to the API address with requests in flight");
@@ -166,36 +173,37 @@ impl VirtualConnections {
         }
     }
 
-    fn hold_back(&self, gates: &[Gate]) {
+    fn drop_syns(&self, handles: &[ListenerHandle]) {
         let filter = syn_filter(self.address);
-        for gate in gates {
-            if let Err(error) = gate.socket.attach_filter(&filter) {
+        for handle in handles {
+            if let Err(error) = handle.socket.attach_filter(&filter) {
                 tracing::warn!(reason = %error, "cannot delay new connections to the API address");
             }
         }
     }
 
-    /// Whether the clients with open connections met the condition before the deadline.
-    async fn until(
+    /// Polls until the addresses of the connected clients meet the condition. Returns false at the deadline.
+    async fn wait_until(
         &self,
-        gates: &[Gate],
+        handles: &[ListenerHandle],
         deadline: Instant,
         condition: impl Fn(&BTreeSet<SocketAddr>) -> bool,
     ) -> bool {
         while Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            if self.clients(gates).is_some_and(|open| condition(&open)) {
+            if self.clients(handles).is_some_and(|open| condition(&open)) {
                 return true;
             }
         }
         false
     }
 
-    /// `None` if the kernel cannot list sockets. The drain then takes its full time.
-    fn clients(&self, gates: &[Gate]) -> Option<BTreeSet<SocketAddr>> {
+    /// The addresses of the connected clients, or `None` if the kernel cannot list sockets. The drain then
+    /// runs until its timeout.
+    fn clients(&self, handles: &[ListenerHandle]) -> Option<BTreeSet<SocketAddr>> {
         let mut clients = BTreeSet::new();
-        for gate in gates {
-            clients.extend(clients_of(SocketAddr::new(self.address, gate.port)).ok()?);
+        for handle in handles {
+            clients.extend(clients_of(SocketAddr::new(self.address, handle.port)).ok()?);
         }
         Some(clients)
     }

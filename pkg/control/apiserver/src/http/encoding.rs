@@ -31,23 +31,23 @@ impl Encoding {
         }
     }
 
-    pub(super) async fn apply(self, mut response: Response, notes: ResponseInfo) -> Response {
+    pub(super) async fn apply(self, mut response: Response, info: ResponseInfo) -> Response {
         // A watch is always JSON, and reserves the memory of its events itself.
-        if notes.events {
+        if info.events {
             return response;
         }
 
         let endpoint_length = response::length(&response);
         if self.is_yaml {
-            response = yaml::convert(response, notes.allowance.as_ref()).await;
+            response = yaml::convert(response, info.allowance.as_ref()).await;
         }
         let length = response::length(&response);
-        let mut unreserved = match notes.download {
+        let mut unreserved = match info.download {
             Some(_) => length.saturating_sub(endpoint_length),
             None => length,
         };
 
-        if notes.is_pretty && !self.is_yaml {
+        if info.is_pretty && !self.is_yaml {
             response = response.map(|body| Body::new(Pretty::new(body)));
             unreserved += ENCODER_BYTES;
         }
@@ -58,14 +58,14 @@ impl Encoding {
             unreserved += ENCODER_BYTES;
         }
 
-        if let Some(download) = notes.download {
+        if let Some(download) = info.download {
             response = charged(response, download);
         }
-        if let Some(allowance) = notes.allowance
+        if let Some(allowance) = info.allowance
             && unreserved > 0
         {
             let mut download = allowance.download();
-            download.settle(unreserved);
+            download.resize(unreserved);
             response = charged(response, Arc::new(download));
         }
         response

@@ -20,10 +20,10 @@ use tower::{BoxError, ServiceExt as _};
 use super::connections::{Connection, prepare};
 use crate::auth::User;
 
-/// As in svcnet's other clients. Its first word is the manager of the written fields.
+/// The user agent of svcnet's other clients. Its first word becomes the field manager of writes.
 const AGENT: HeaderValue = HeaderValue::from_static(concat!("svcnet/", env!("CARGO_PKG_VERSION")));
 
-/// Must be called in the runtime.
+/// A client with the identity of `user`. Must be called within a tokio runtime.
 pub(crate) fn client(router: Router, user: User) -> kube::Client {
     let service = tower::service_fn(move |request| send(router.clone(), user.clone(), request));
     kube::Client::new(service, "default")
@@ -39,7 +39,8 @@ async fn send(router: Router, user: User, mut request: Request<Body>) -> Result<
     Ok(handler.await??.map(copied))
 }
 
-/// A chunk holds its share of the memory budget, and a client keeps the last one of a watch until the next.
+/// Copies each chunk of a body. The original holds a share of the memory budget, and a client keeps the last
+/// chunk of a watch until the next one arrives.
 fn copied(body: axum::body::Body) -> axum::body::Body {
     let copies = body.map_frame(|frame| frame.map_data(|chunk| Bytes::copy_from_slice(&chunk)));
     axum::body::Body::new(copies)

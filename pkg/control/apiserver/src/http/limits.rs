@@ -28,8 +28,14 @@ pub(crate) enum RequestKind {
     Watch,
 }
 
-/// Requests and watches by client.
-type Counts = Arc<Mutex<HashMap<(String, RequestKind), usize>>>;
+/// The requests and watches in flight.
+type Counts = Arc<Mutex<HashMap<CountKey, usize>>>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct CountKey {
+    client: String,
+    kind: RequestKind,
+}
 
 /// Counts the requests of all clients.
 #[derive(Debug)]
@@ -42,7 +48,7 @@ pub(crate) struct InFlight {
 #[derive(Debug)]
 pub(crate) struct Permit {
     counts: Counts,
-    counted: (String, RequestKind),
+    key: CountKey,
     running: Option<Running>,
     memory: Option<Share>,
 }
@@ -60,28 +66,28 @@ impl InFlight {
         &self,
         user: &User,
         from: Option<IpAddr>,
-        what: RequestKind,
+        kind: RequestKind,
     ) -> Result<Permit, ApiError> {
         let client = match from {
             Some(from) if user.is_anonymous() => from.to_string(),
             _ => user.name.clone(),
         };
-        let limit = match what {
+        let limit = match kind {
             RequestKind::Request => self.limits.requests_max,
             RequestKind::Watch => self.limits.watches_max,
         };
 
-        let counted = (client, what);
+        let key = CountKey { client, kind };
         let mut counts = self.counts.lock();
-        let count = counts.get(&counted).copied().unwrap_or_default();
+        let count = counts.get(&key).copied().unwrap_or_default();
         if count >= limit {
             return Err(too_many_requests());
         }
-        counts.insert(counted.clone(), count + 1);
+        counts.insert(key.clone(), count + 1);
 
         Ok(Permit {
             counts: self.counts.clone(),
-            counted,
+            key,
             running: None,
             memory: None,
         })
@@ -105,7 +111,7 @@ impl Permit {
         let query_bytes = request.uri().query().map_or(0, str::len);
         let bytes = header_bytes + request.uri().path().len() + QUERY_FACTOR * query_bytes;
 
-        self.memory = Some(match self.counted.1 {
+        self.memory = Some(match self.key.kind {
             RequestKind::Request => allowance.request(bytes)?,
             RequestKind::Watch => allowance.watch(bytes)?,
         });
@@ -127,10 +133,10 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self.counts.lock();
-        if let Some(count) = counts.get_mut(&self.counted) {
+        if let Some(count) = counts.get_mut(&self.key) {
             *count -= 1;
             if *count == 0 {
-                counts.remove(&self.counted);
+                counts.remove(&self.key);
             }
         }
     }

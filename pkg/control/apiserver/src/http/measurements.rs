@@ -1,7 +1,7 @@
 //! Counts and times requests by the labels of kube-apiserver's metrics.
 //!
-//! The process's recorder is not used, because it never removes a series. No label contains text of a client:
-//! all come from the table of kinds, or from the CustomResourceDefinitions.
+//! The process's recorder is not used, because it never removes a series. No label contains client-supplied
+//! text: all values come from the table of kinds, or from the CustomResourceDefinitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -121,7 +121,7 @@ impl Histogram {
         }
     }
 
-    /// One for each bound, and one for the values above the last.
+    /// The count of each bucket: one for each bound, and one for the values above the last.
     pub(crate) fn counts(&self) -> &[u64] {
         &self.counts[..=self.bounds.len()]
     }
@@ -218,7 +218,7 @@ impl Measurements {
         })))
     }
 
-    /// The number of watches of a kind. The series of a custom kind goes with its last watch.
+    /// The gauge of a kind's watches. The series of a custom kind is removed with its last watch.
     pub(crate) fn watches(&self, kind: &Kind) -> Gauge {
         let labels = series::Labels::new(&[("resource", kind.plural)]);
         let gauge = Gauge::join("svcnet_apiserver_watches", &labels);

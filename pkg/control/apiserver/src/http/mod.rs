@@ -1,5 +1,5 @@
-//! What all endpoints share: connections, request and response encoding, limits, deadlines, and the audit
-//! log. This module does not depend on any endpoint.
+//! The HTTP layer that all endpoints share: connections, request and response encoding, limits, deadlines,
+//! and the audit log. This module does not depend on any endpoint.
 
 mod audit;
 mod body;
@@ -23,7 +23,7 @@ mod websocket;
 mod write_timeout;
 pub(crate) mod yaml;
 
-pub(crate) use self::audit::{Audit, AuditTrail, ObjectRef};
+pub(crate) use self::audit::{Audit, AuditLevel, AuditTrail, ObjectRef};
 pub(crate) use self::connections::Connection;
 pub(crate) use self::deadline::Deadline;
 pub(crate) use self::limits::{InFlight, Permit, RequestKind};

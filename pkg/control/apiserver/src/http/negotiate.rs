@@ -99,12 +99,12 @@ fn range(range: &str) -> Option<Form> {
 
 /// Whether the client prefers YAML to JSON. Streams are always JSON.
 pub(crate) fn yaml(headers: &HeaderMap) -> bool {
-    first(headers, &["application/yaml"])
+    prefers(headers, &["application/yaml"])
 }
 
 /// Whether the client prefers protobuf to JSON. It gets JSON nevertheless.
 pub(crate) fn protobuf(headers: &HeaderMap) -> bool {
-    first(headers, &["application/vnd.kubernetes.protobuf"])
+    prefers(headers, &["application/vnd.kubernetes.protobuf"])
 }
 
 /// Whether the client prefers `/openapi/v2` in protobuf, by any of its names, to JSON.
@@ -113,13 +113,13 @@ pub(crate) fn openapi_protobuf(headers: &HeaderMap) -> bool {
         "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
         "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
     ];
-    first(headers, &names)
+    prefers(headers, &names)
 }
 
 /// Whether one of these media types precedes JSON in the `Accept` header.
-fn first(headers: &HeaderMap, wanted: &[&str]) -> bool {
+fn prefers(headers: &HeaderMap, media_types: &[&str]) -> bool {
     for media in ranges(headers).map(media_type) {
-        if wanted.contains(&media) {
+        if media_types.contains(&media) {
             return true;
         }
         if matches!(media, "application/json" | "application/*" | "*/*") {

@@ -38,12 +38,12 @@ pub(crate) async fn pipeline(
         Err(error) => (None, ErrorResponse(error).into_response()),
     };
 
-    let notes: ResponseInfo = response.extensions_mut().remove().unwrap_or_default();
-    if let Some(refusal) = &notes.refusal {
-        tracing::debug!(%method, path, reason = %refusal, "refused");
+    let info: ResponseInfo = response.extensions_mut().remove().unwrap_or_default();
+    if let Some(error) = &info.error {
+        tracing::debug!(%method, path, reason = %error, "refused");
     }
     let code = response.status().as_u16();
-    trail.end(code, notes.refusal.as_ref()).await;
+    trail.end(code, info.error.as_ref()).await;
 
     let verb = metric_label(&method);
     metrics::counter!("svcnet_apiserver_requests_total", "code" => code.to_string(), "verb" => verb)
@@ -52,20 +52,20 @@ pub(crate) async fn pipeline(
         .record(started.elapsed().as_secs_f64());
 
     response = match handshake {
-        Some(handshake) if notes.is_output => {
+        Some(handshake) if info.is_output => {
             let framing = handshake.output();
             handshake.accept(framing, response.into_body(), &connection)
         }
-        Some(handshake) if notes.events => {
+        Some(handshake) if info.events => {
             handshake.accept(Framing::Events, response.into_body(), &connection)
         }
-        _ if notes.is_forwarded || notes.is_output => response,
+        _ if info.is_forwarded || info.is_output => response,
         _ => {
-            response::add_warnings(&mut response, &notes.warnings);
+            response::add_warnings(&mut response, &info.warnings);
             let headers = response.headers_mut();
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
             headers.insert(VARY, HeaderValue::from_static("Accept-Encoding, Accept"));
-            encoding.apply(response, notes).await
+            encoding.apply(response, info).await
         }
     };
 

@@ -45,21 +45,21 @@ impl Upload {
             shares: Vec::new(),
             reserved: 0,
         };
-        // A declared length is refused without reading the body.
+        // Reserve for the `Content-Length` first, so that an oversized body is rejected without being read.
         let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        upload.make_room(declared, allowance)?;
+        upload.reserve(declared, allowance)?;
 
         while let Some(frame) = body.frame().await {
             let frame = frame
                 .map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;
             let data = frame.into_data().unwrap_or_default();
-            upload.make_room(upload.bytes.len() + data.len(), allowance)?;
+            upload.reserve(upload.bytes.len() + data.len(), allowance)?;
             upload.bytes.extend_from_slice(&data);
         }
         Ok(upload)
     }
 
-    fn make_room(&mut self, length: usize, allowance: &Allowance) -> Result<(), ApiError> {
+    fn reserve(&mut self, length: usize, allowance: &Allowance) -> Result<(), ApiError> {
         if length > BODY_MAX {
             return Err(ApiError::new(
                 Reason::RequestEntityTooLarge,
@@ -70,10 +70,10 @@ impl Upload {
             return Ok(());
         }
 
-        let room = length.max(2 * self.reserved).min(BODY_MAX);
-        self.shares.push(allowance.upload(room - self.reserved)?);
-        self.reserved = room;
-        self.bytes.reserve_exact(room - self.bytes.len());
+        let capacity = length.max(2 * self.reserved).min(BODY_MAX);
+        self.shares.push(allowance.upload(capacity - self.reserved)?);
+        self.reserved = capacity;
+        self.bytes.reserve_exact(capacity - self.bytes.len());
         Ok(())
     }
 }
@@ -152,12 +152,12 @@ impl Drop for RequestBody {
 }
 
 async fn discard(mut body: Incoming) {
-    let mut left = DRAIN_BYTES_MAX;
+    let mut remaining = DRAIN_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
-        let read = frame.data_ref().map_or(0, Bytes::len);
-        let Some(less) = left.checked_sub(read) else {
+        let length = frame.data_ref().map_or(0, Bytes::len);
+        if length > remaining {
             return;
-        };
-        left = less;
+        }
+        remaining -= length;
     }
 }

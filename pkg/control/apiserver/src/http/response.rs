@@ -33,16 +33,16 @@ pub(crate) struct ResponseInfo {
     pub(crate) is_output: bool,
     /// Whether to indent the body, which is compact JSON.
     pub(crate) is_pretty: bool,
-    /// Pays for the memory of the body. Health checks have none.
+    /// The allowance that the body's memory is charged to. Health checks have none.
     pub(crate) allowance: Option<Allowance>,
     /// The memory of the body, if the endpoint has reserved it.
     pub(super) download: Option<Arc<Download>>,
-    pub(crate) refusal: Option<ApiError>,
+    pub(crate) error: Option<ApiError>,
     /// How long the request has waited for admission webhooks.
     pub(crate) webhook_duration: Duration,
 }
 
-pub(crate) fn notes(response: &mut Response) -> &mut ResponseInfo {
+pub(crate) fn response_info(response: &mut Response) -> &mut ResponseInfo {
     response.extensions_mut().get_or_insert_default()
 }
 
@@ -60,14 +60,14 @@ pub(crate) fn length(response: &Response) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX)
 }
 
-/// Ties a reservation to a body that is final. Other bodies use [`hold`].
+/// Ties a reservation to a body that is already encoded. Other bodies use [`hold`].
 pub(crate) fn charged(response: Response, download: Arc<Download>) -> Response {
     response.map(|body| Body::new(Charged { body, download }))
 }
 
 /// Keeps memory reserved until the response is encoded and sent.
 pub(crate) fn hold(mut response: Response, download: Download) -> Response {
-    notes(&mut response).download = Some(Arc::new(download));
+    response_info(&mut response).download = Some(Arc::new(download));
     response
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn json(code: u16, value: &Value) -> Response {
 /// The events of a watch.
 pub(crate) fn events(body: Body) -> Response {
     let mut response = new(200, JSON, body);
-    notes(&mut response).events = true;
+    response_info(&mut response).events = true;
     response
 }
 
@@ -117,7 +117,7 @@ impl IntoResponse for ErrorResponse {
             _ => {}
         }
 
-        notes(&mut response).refusal = Some(error);
+        response_info(&mut response).error = Some(error);
         response
     }
 }

@@ -17,18 +17,36 @@ const TCP_FLAGS: u32 = 13;
 const SYN: u32 = 0x02;
 const ACK: u32 = 0x10;
 
+struct HeaderLayout {
+    /// The first byte, masked to its upper four bits.
+    version: u32,
+    source_offset: u32,
+    destination_offset: u32,
+}
+
+const IPV4: HeaderLayout = HeaderLayout {
+    version: 0x40,
+    source_offset: 12,
+    destination_offset: 16,
+};
+const IPV6: HeaderLayout = HeaderLayout {
+    version: 0x60,
+    source_offset: 8,
+    destination_offset: 24,
+};
+
 /// A classic BPF program that drops each SYN to `address`. It accepts those whose source is `address` too:
 /// such a client is on this host, and could not retransmit once the address is gone.
 pub(super) fn syn_filter(address: IpAddr) -> Vec<SockFilter> {
-    let (version, source_at, destination_at, octets) = match address {
-        IpAddr::V4(address) => (0x40, 12, 16, address.octets().to_vec()),
-        IpAddr::V6(address) => (0x60, 8, 24, address.octets().to_vec()),
+    let (header, octets) = match address {
+        IpAddr::V4(address) => (IPV4, address.octets().to_vec()),
+        IpAddr::V6(address) => (IPV6, address.octets().to_vec()),
     };
 
     let mut program = Vec::new();
     program.extend(require(LOAD_BYTE, TCP_FLAGS, SYN | ACK, SYN, ACCEPT));
-    program.extend(require(LOAD_BYTE, IP_HEADER, 0xf0, version, ACCEPT));
-    for (start, otherwise) in [(destination_at, ACCEPT), (source_at, DROP)] {
+    program.extend(require(LOAD_BYTE, IP_HEADER, 0xf0, header.version, ACCEPT));
+    for (start, otherwise) in [(header.destination_offset, ACCEPT), (header.source_offset, DROP)] {
         for (index, word) in (0..).zip(octets.as_chunks().0) {
             let offset = IP_HEADER + start + 4 * index;
             let word = u32::from_be_bytes(*word);

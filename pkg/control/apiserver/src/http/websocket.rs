@@ -59,13 +59,13 @@ pub(crate) struct Handshake {
 /// Parses the WebSocket handshake of a request, if any. A token among its subprotocols becomes its bearer
 /// token. Fails with 400 for an invalid handshake, and with 401 for an invalid token.
 pub(crate) fn handshake<B>(request: &mut Request<B>) -> Result<Option<Handshake>, ApiError> {
-    let asked = svcnet_websocket::handshake(request.method(), request.headers())
+    let offer = svcnet_websocket::handshake(request.method(), request.headers())
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let Some(asked) = asked else {
+    let Some(offer) = offer else {
         return Ok(None);
     };
 
-    let (token, others) = split_token(&asked.protocols)?;
+    let (token, others) = split_token(&offer.protocols)?;
     if let Some(token) = token
         && !request.headers().contains_key(AUTHORIZATION)
     {
@@ -85,7 +85,7 @@ pub(crate) fn handshake<B>(request: &mut Request<B>) -> Result<Option<Handshake>
     request.extensions_mut().insert(upgrade.clone());
     Ok(Some(Handshake {
         upgrade,
-        request: asked,
+        request: offer,
         protocol,
     }))
 }
@@ -100,10 +100,10 @@ fn split_token(offered: &[String]) -> Result<(Option<HeaderValue>, Vec<&str>), A
     let token = match tokens[..] {
         [] => return Ok((None, others)),
         [token] => token.strip_prefix(BEARER).unwrap_or_default(),
-        _ => return Err(refused("several subprotocols contain a token")),
+        _ => return Err(unauthorized("several subprotocols contain a token")),
     };
     if others.is_empty() {
-        return Err(refused(
+        return Err(unauthorized(
             "offer another subprotocol besides the one with the token",
         ));
     }
@@ -112,11 +112,11 @@ fn split_token(offered: &[String]) -> Result<(Option<HeaderValue>, Vec<&str>), A
         .decode(token)
         .ok()
         .and_then(|token| HeaderValue::from_bytes(&[b"Bearer ", &token[..]].concat()).ok())
-        .ok_or_else(|| refused("the token in the subprotocol is not base64url without padding"))?;
+        .ok_or_else(|| unauthorized("the token in the subprotocol is not base64url without padding"))?;
     Ok((Some(token), others))
 }
 
-fn refused(why: &str) -> ApiError {
+fn unauthorized(why: &str) -> ApiError {
     ApiError::new(Reason::Unauthorized, format!("Unauthorized: {why}"))
 }
 
@@ -160,10 +160,16 @@ enum Control {
     Close(Bytes),
 }
 
+/// The side that initiated the closing handshake, or disconnected.
+enum ClosedBy {
+    Client,
+    Server,
+}
+
 /// Sends the content until it ends, or the client closes or disconnects.
 async fn serve<S: AsyncRead + AsyncWrite>(connection: S, framing: Framing, content: Body) {
     let (reader, mut writer) = io::split(connection);
-    let (controls, mut asked) = mpsc::channel(CONTROLS_MAX);
+    let (controls, mut received) = mpsc::channel(CONTROLS_MAX);
     let listening = async {
         listen(reader, controls).await;
         // This closes the sending half's channel, which makes it exit.
@@ -171,9 +177,9 @@ async fn serve<S: AsyncRead + AsyncWrite>(connection: S, framing: Framing, conte
     };
     let sending = async {
         // Fails if the client has disconnected, or does not read (`WriteTimeout`).
-        if let Ok(true) = send(&mut writer, framing, content, &mut asked).await {
+        if let Ok(ClosedBy::Server) = send(&mut writer, framing, content, &mut received).await {
             // The client closes the connection after its own closing frame.
-            let closed = async { while !matches!(asked.recv().await, None | Some(Control::Close(_))) {} };
+            let closed = async { while !matches!(received.recv().await, None | Some(Control::Close(_))) {} };
             _ = timeout(CLOSE_TIMEOUT, closed).await;
         }
         _ = writer.shutdown().await;
@@ -185,29 +191,29 @@ async fn serve<S: AsyncRead + AsyncWrite>(connection: S, framing: Framing, conte
     }
 }
 
-/// Returns whether the server closed first.
+/// Sends the content and pings, and responds to control frames.
 async fn send<W: AsyncWrite + Unpin>(
     writer: &mut W,
     framing: Framing,
     mut content: Body,
-    asked: &mut mpsc::Receiver<Control>,
-) -> io::Result<bool> {
+    received: &mut mpsc::Receiver<Control>,
+) -> io::Result<ClosedBy> {
     let mut pings = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            control = asked.recv() => match control {
+            control = received.recv() => match control {
                 Some(Control::Ping(data)) => write(writer, Frame::Pong, &data).await?,
                 Some(Control::Close(status)) => {
                     write(writer, Frame::Close, &status).await?;
-                    return Ok(false);
+                    return Ok(ClosedBy::Client);
                 }
-                None => return Ok(false),
+                None => return Ok(ClosedBy::Client),
             },
             chunk = content.frame() => {
                 let Some(Ok(chunk)) = chunk else {
                     write(writer, Frame::Close, &NORMAL).await?;
-                    return Ok(true);
+                    return Ok(ClosedBy::Server);
                 };
                 let chunk = chunk.into_data().unwrap_or_default();
                 match framing {
@@ -262,7 +268,7 @@ mod tests {
         request.body(()).unwrap()
     }
 
-    fn refusal(headers: &[(&'static str, &str)]) -> (u16, String) {
+    fn error(headers: &[(&'static str, &str)]) -> (u16, String) {
         let error = handshake(&mut asking(headers)).err().unwrap();
         (error.reason.code(), error.message)
     }
@@ -275,8 +281,8 @@ mod tests {
             "sec-websocket-protocol",
             &format!("{token}, base64.binary.k8s.io, x"),
         )]);
-        let asked = handshake(&mut request).unwrap().unwrap();
-        assert_eq!(asked.protocol.as_deref(), Some("base64.binary.k8s.io"));
+        let received = handshake(&mut request).unwrap().unwrap();
+        assert_eq!(received.protocol.as_deref(), Some("base64.binary.k8s.io"));
         assert_eq!(request.headers()[AUTHORIZATION], "Bearer a.b");
         assert_eq!(request.headers()[PROTOCOL], "base64.binary.k8s.io, x");
         for (offered, words) in [
@@ -284,7 +290,7 @@ mod tests {
             (format!("{token}, {token}, x"), "several subprotocols"),
             (format!("{BEARER}YS5i==, x"), "not base64url"),
         ] {
-            let (code, why) = refusal(&[("sec-websocket-protocol", &offered)]);
+            let (code, why) = error(&[("sec-websocket-protocol", &offered)]);
             assert!(code == 401 && why.contains(words), "{code} {why}");
         }
     }

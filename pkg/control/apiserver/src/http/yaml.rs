@@ -22,7 +22,7 @@ pub(crate) const GROWTH_MAX: usize = 4;
 /// Shorter documents that are not items of a list may grow by any factor.
 const SHORT_BYTES: usize = 64 << 10;
 
-/// Converts a JSON response. Without an allowance, it is a short error or health check.
+/// Converts a JSON response to YAML. Responses without an allowance are short errors or health checks.
 pub(super) async fn convert(response: Response, allowance: Option<&Allowance>) -> Response {
     let headers = response.headers();
     if headers.get(CONTENT_TYPE).is_none_or(|t| t != JSON) || headers.contains_key(CONTENT_ENCODING) {

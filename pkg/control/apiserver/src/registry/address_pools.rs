@@ -31,7 +31,8 @@ pub(super) fn conflicts(registry: &Registry, new: &Value, old: Option<&Value>) -
     }
 
     let neighbours = neighbours(registry, &pool);
-    // Searching all pools for each range is quadratic, so only ranges that overlap one search for it.
+    // Searching all pools for each range is quadratic, so they are searched only for a range that overlaps
+    // one.
     let pooled = Coverage::of(neighbours.pools.iter().flat_map(|(_, ranges)| ranges));
     let others = Neighbours {
         pools: Vec::new(),
@@ -123,10 +124,10 @@ fn competing_pools(registry: &Registry, pool: &IPAddressPool) -> Vec<(String, Ve
         // A pool in another namespace has lower precedence: this may be the same pool, being moved to the
         // right namespace.
         let rank = Rank::of(&other.metadata);
-        let itself = rank.namespace() == own.namespace() && rank.name() == own.name();
-        let counts = rank.standing() != NamespaceEffect::Ignored && rank.standing() <= own.standing();
-        if counts
-            && !itself
+        let is_same_pool = rank.namespace() == own.namespace() && rank.name() == own.name();
+        let competes = rank.standing() != NamespaceEffect::Ignored && rank.standing() <= own.standing();
+        if competes
+            && !is_same_pool
             && let Ok(ranges) = other.ranges()
         {
             pools.push((rank.name().to_string(), ranges));

@@ -31,7 +31,7 @@ pub(super) struct Stored {
 }
 
 /// Why a write was not committed.
-pub(super) enum Stop {
+pub(super) enum WriteError {
     Refused(ApiError),
     /// A concurrent write won: retry.
     Conflict,
@@ -72,7 +72,7 @@ impl<'a> Attempt<'a> {
         }
 
         loop {
-            if !attempt.calls_out() {
+            if !attempt.may_call_webhook() {
                 attempt.lock = Some(registry.lock(&attempt.key).await);
             }
             let stored = registry.store.get(&attempt.key);
@@ -85,16 +85,16 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Whether the write compiles or evaluates schemas, patterns or CEL, whose cost its size does not tell.
+    /// Whether the write compiles or evaluates schemas, patterns or CEL, whose cost is unrelated to its size.
     fn evaluates_user_code(&self, request: &WriteRequest) -> bool {
-        // Heartbeats and elections do not wait for other work, even if a policy matches them, unless it has
-        // yet to be compiled.
+        // Heartbeats and leader elections are not offloaded, so that they do not queue behind other work. A
+        // matching policy offloads them only if it has yet to be compiled.
         let is_intercepted = self.chain.is_some() && !request.kind.volatile;
         is_intercepted || self.custom.is_some() || rules::is_definition(request.kind)
     }
 
     /// Whether the write may wait for a webhook.
-    pub(super) fn calls_out(&self) -> bool {
+    pub(super) fn may_call_webhook(&self) -> bool {
         self.chain.is_some()
             || self
                 .custom
@@ -102,8 +102,8 @@ impl<'a> Attempt<'a> {
                 .is_some_and(|custom| custom.installed.definition.conversion.is_some())
     }
 
-    /// Locks the object, which must still be as it was read.
-    pub(super) async fn lock(&mut self, read: Option<&Stored>) -> Result<(), Stop> {
+    /// Locks the object. Fails with a conflict if it has changed since it was read.
+    pub(super) async fn lock(&mut self, read: Option<&Stored>) -> Result<(), WriteError> {
         if self.lock.is_some() {
             return Ok(());
         }
@@ -114,7 +114,7 @@ impl<'a> Attempt<'a> {
         if current == read.map(|stored| stored.entry.revision) {
             Ok(())
         } else {
-            Err(Stop::Conflict)
+            Err(WriteError::Conflict)
         }
     }
 
@@ -135,7 +135,9 @@ impl<'a> Attempt<'a> {
             Some(custom) if custom.is_current(&entry) => {}
             Some(custom) => custom.installed.refresh(&mut object)?,
             // A server of an earlier release may have written it since this one started.
-            None => _ = schema::complete(request.kind, &mut object),
+            None => {
+                schema::complete(request.kind, &mut object);
+            }
         }
 
         Ok(Stored { entry, object })
@@ -150,7 +152,7 @@ impl<'a> Attempt<'a> {
     }
 }
 
-impl Stop {
+impl WriteError {
     pub(super) fn into_error(self) -> ApiError {
         match self {
             Self::Refused(error) => error,
@@ -162,7 +164,7 @@ impl Stop {
     }
 }
 
-impl From<ApiError> for Stop {
+impl From<ApiError> for WriteError {
     fn from(error: ApiError) -> Self {
         Self::Refused(error)
     }

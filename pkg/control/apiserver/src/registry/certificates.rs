@@ -104,7 +104,7 @@ pub(super) fn check(
 }
 
 fn is_signing_request(kind: &Kind) -> bool {
-    (kind.group, kind.plural) == (GROUP, "certificatesigningrequests")
+    kind.group == GROUP && kind.plural == "certificatesigningrequests"
 }
 
 fn condition<'a>(status: &'a Value, type_: &str) -> Option<&'a Value> {
@@ -117,10 +117,10 @@ fn condition<'a>(status: &'a Value, type_: &str) -> Option<&'a Value> {
 /// Copies fields, and removes those that the source lacks.
 fn copy(into: &mut Value, from: &Value, fields: &[&str]) {
     for &field in fields {
-        match (from.get(field), into.as_object_mut()) {
-            (Some(value), _) => into[field] = value.clone(),
-            (None, Some(into)) => drop(into.remove(field)),
-            (None, None) => {}
+        if let Some(value) = from.get(field) {
+            into[field] = value.clone();
+        } else if let Some(into) = into.as_object_mut() {
+            into.remove(field);
         }
     }
 }
@@ -191,8 +191,8 @@ fn validate_status(subresource: &str, before: &Value, status: &Value) -> Vec<Fie
 fn authorize(registry: &Registry, request: &WriteRequest, verb: &str, signer: &str) -> Result<(), ApiError> {
     let all = format!("{}/*", signer.split('/').next().unwrap_or_default());
     for name in [signer, all.as_str()] {
-        let wanted = Attributes::new(verb, GROUP, "signers").with_name(name);
-        if registry.authorizer.decide(&request.user, &wanted).is_ok() {
+        let attributes = Attributes::new(verb, GROUP, "signers").with_name(name);
+        if registry.authorizer.decide(&request.user, &attributes).is_ok() {
             return Ok(());
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use svcnet_api::{ApiError, Operation, Reason, Reservation};
 use svcnet_store::{Change, CommitError, SyncError, Write};
 
-use super::attempt::{Attempt, Stop, Stored};
+use super::attempt::{Attempt, Stored, WriteError};
 use super::{Outcome, Registry, WriteRequest, WriteResult};
 use crate::object;
 
@@ -15,7 +15,7 @@ const CONFLICT_DELAY_MAX: Duration = Duration::from_millis(5);
 /// Maximum attempts of a write that conflicts with changes of its namespace, or with another server's writes
 /// of the same object. Each conflict means that another write succeeded, so the limit is reached only under
 /// extreme contention.
-pub(super) const GUARD_TRIES: usize = 100;
+pub(super) const ATTEMPTS_MAX: usize = 100;
 pub(super) const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
 
@@ -29,7 +29,7 @@ impl Registry {
         write: Write,
         reservations: Vec<Box<dyn Reservation>>,
         charges: &[Write],
-    ) -> Result<Bytes, Stop> {
+    ) -> Result<Bytes, WriteError> {
         let allocations = self.allocations.writes(request, &reservations);
         let mut writes = vec![durable(request, write)];
         writes.extend(allocations.iter().chain(charges).cloned());
@@ -42,8 +42,8 @@ impl Registry {
             }
             Err(error) => {
                 drop(reservations);
-                self.allocations.refused(&allocations).await;
-                Err(self.stop(request, operation, error))
+                self.allocations.resync_after_failure(&allocations).await;
+                Err(self.write_error(request, operation, error))
             }
         }
     }
@@ -62,7 +62,7 @@ impl Registry {
         request: &WriteRequest,
         mut attempt: Attempt<'_>,
         stored: Stored,
-    ) -> Result<WriteResult, Stop> {
+    ) -> Result<WriteResult, WriteError> {
         attempt.lock(Some(&stored)).await?;
         let admission = request.admission(Operation::Delete, Some(&stored.object));
         let reservations = self.admit(&admission, None)?;
@@ -83,14 +83,14 @@ impl Registry {
         Ok(WriteResult::new(Outcome::Deleted, object))
     }
 
-    fn stop(&self, request: &WriteRequest, operation: Operation, error: CommitError) -> Stop {
-        let refused = match error {
-            CommitError::Guard { .. } => return Stop::Conflict,
+    fn write_error(&self, request: &WriteRequest, operation: Operation, error: CommitError) -> WriteError {
+        let error = match error {
+            CommitError::Guard { .. } => return WriteError::Conflict,
             CommitError::Conflict { .. } if operation == Operation::Create => {
                 ApiError::already_exists(request.kind, &request.name)
             }
             // The conflict is with another server: this server's writers hold the object's lock.
-            CommitError::Conflict { .. } if self.store.is_shared() => return Stop::Conflict,
+            CommitError::Conflict { .. } if self.store.is_shared() => return WriteError::Conflict,
             CommitError::Conflict { .. } => ApiError::conflict(request.kind, &request.name, MODIFIED),
             CommitError::Disk(_) => ApiError::internal(error),
             CommitError::Unavailable(_) => ApiError::new(Reason::ServiceUnavailable, error.to_string()),
@@ -98,7 +98,7 @@ impl Registry {
             CommitError::Closed => ApiError::new(Reason::ServiceUnavailable, "the server is shutting down"),
         };
 
-        Stop::Refused(refused)
+        WriteError::Refused(error)
     }
 }
 

@@ -14,7 +14,7 @@ use svcnet_store::{Compacted, ListError, Range, Snapshot};
 use svcnet_sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{Place, Registry};
+use super::{Location, Registry};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 /// A superseded revision that is in the history can be listed for this many intervals: five minutes,
@@ -24,7 +24,7 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 /// The history of a busy kind stays for this many intervals: 75 s, as in kube-apiserver's watch cache. That
 /// exceeds the timeout of a list, so a client can watch from the revision of its slowest one.
 const TRIM_SAMPLES_KEPT: usize = 15;
-/// Further unfinished lists do not keep the history.
+/// Paginated lists at more than this many revisions do not protect the history from trimming.
 const UNFINISHED_REVISIONS_MAX: usize = 1024;
 
 /// The number of paginated lists that have further pages, by revision. They need the history since then.
@@ -48,7 +48,7 @@ impl UnfinishedLists {
         }
     }
 
-    /// The revision of the oldest one. Forgets those that have expired.
+    /// The revision of the oldest unfinished list. Drops the lists that have expired.
     fn oldest(&self, oldest_listable: u64) -> Option<u64> {
         let mut lists = self.0.lock();
         lists.retain(|revision, _| *revision >= oldest_listable);
@@ -62,7 +62,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(both).await;
 }
 
-/// Frees what the history and the authorizer's indexes keep of replaced and deleted objects.
+/// Periodically drops replaced and deleted objects from the history and from the authorizer's indexes.
 async fn trim_history(registry: &Registry) {
     let mut samples = VecDeque::new();
     let mut ticks = svcnet_runtime::ticks::every(TRIM_INTERVAL);
@@ -100,7 +100,7 @@ impl Registry {
     /// Lists objects for a client, now or at a revision that has not expired.
     pub(crate) fn list_at(
         &self,
-        place: &Place,
+        location: &Location,
         range: &Range,
         at: Option<u64>,
     ) -> Result<Snapshot, ListError> {
@@ -112,7 +112,7 @@ impl Registry {
 
         match at {
             Some(asked) if asked < oldest => Err(ListError::Compacted(Compacted { asked, oldest })),
-            _ => place.list(&self.store, range, at),
+            _ => location.list(&self.store, range, at),
         }
     }
 }

@@ -13,10 +13,11 @@ use crate::object::conversion_review::Review;
 use crate::object::{self, weight};
 use crate::outbound::{CallError, Target};
 
-/// Kubernetes waits for the whole request's timeout. This is the longest that it allows admission webhooks.
+/// The maximum timeout of admission webhooks in Kubernetes. For conversion, it waits as long as for the
+/// request.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The weight of the objects that are parsed, and sent to a webhook, at a time. A batch fits into the pool of
-/// the budget, so that a slow webhook does not hold the overdraft.
+/// the budget, so that a slow webhook does not hold the overflow slot.
 const BATCH_WEIGHT: usize = 1 << 20;
 
 /// The name under which `svcnet status` reports the webhook of a definition, followed by its name.
@@ -54,7 +55,7 @@ impl Registry {
         Ok(object)
     }
 
-    /// Brings stored custom resources into a version, with the defaults of the current schema. Objects that
+    /// Converts stored custom resources to a version, with the defaults of the current schema. Objects that
     /// were written in that version under that schema are not parsed. `to` is `None` for a built-in kind.
     pub(crate) async fn serve(&self, to: Option<&CustomKind>, entries: &mut [Entry]) -> Result<(), ApiError> {
         let Some(to) = to else {
@@ -94,10 +95,10 @@ impl Registry {
     }
 
     async fn convert_all(&self, objects: &mut [Value], to: &CustomKind) -> Result<(), ApiError> {
-        let wanted = to.kind().api_version();
+        let desired = to.kind().api_version();
         let mut others: Vec<&mut Value> = objects
             .iter_mut()
-            .filter(|o| o.text("apiVersion") != wanted)
+            .filter(|o| o.text("apiVersion") != desired)
             .collect();
         if others.is_empty() {
             return Ok(());
@@ -123,7 +124,7 @@ impl Registry {
 
         let schema = to.schema()?;
         for object in others {
-            object["apiVersion"] = wanted.as_str().into();
+            object["apiVersion"] = desired.as_str().into();
             schema.prune(object);
         }
         Ok(())

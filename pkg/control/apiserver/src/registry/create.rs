@@ -3,16 +3,16 @@
 use serde_json::Value;
 use svcnet_api::{ApiError, Reason};
 
-use super::attempt::{Attempt, Stop};
-use super::commit::GUARD_TRIES;
-use super::mutation::clear_server_fields;
+use super::attempt::{Attempt, WriteError};
+use super::commit::ATTEMPTS_MAX;
+use super::mutation::{NameSource, clear_server_fields};
 use super::update::{name_mismatch, set_namespace};
 use super::write::{has_revision, revision_on_create};
 use super::{Registry, WriteRequest, WriteResult, interception, namespace};
 use crate::object;
 
 /// Maximum attempts to generate an unused name.
-const GENERATE_TRIES: usize = 8;
+const GENERATE_ATTEMPTS_MAX: usize = 8;
 
 /// A new object that can be retried. A retry decodes it from JSON, which needs much less memory than a cloned
 /// `Value`.
@@ -64,16 +64,20 @@ impl Registry {
             given.clone_from(&request.name);
         }
 
-        let generates = given.is_empty() && !prefix.is_empty();
+        let name_source = if given.is_empty() && !prefix.is_empty() {
+            NameSource::Generated
+        } else {
+            NameSource::Client
+        };
         let mut new = Draft::new(new);
-        for _ in 0..GENERATE_TRIES {
-            request.name = if generates {
-                object::generated_name(&prefix)
-            } else {
-                given.clone()
+        for _ in 0..GENERATE_ATTEMPTS_MAX {
+            request.name = match name_source {
+                NameSource::Generated => object::generated_name(&prefix),
+                NameSource::Client => given.clone(),
             };
-            match self.create_named(&request, !generates, &mut new).await {
-                Err(error) if error.reason == Reason::AlreadyExists && generates => {}
+            match self.create_named(&request, name_source, &mut new).await {
+                Err(error)
+                    if error.reason == Reason::AlreadyExists && name_source == NameSource::Generated => {}
                 done => return done,
             }
         }
@@ -84,12 +88,12 @@ impl Registry {
     async fn create_named(
         &self,
         request: &WriteRequest,
-        is_named: bool,
+        name_source: NameSource,
         draft: &mut Draft,
     ) -> Result<WriteResult, ApiError> {
         let uid = uuid::Uuid::new_v4().to_string();
         let now = object::now();
-        for _ in 0..GUARD_TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let mut new = draft.take()?;
             clear_server_fields(request, &mut new);
             let metadata = object::metadata(&mut new);
@@ -100,9 +104,9 @@ impl Registry {
                 metadata.insert("generation".to_string(), 1.into());
             }
 
-            match self.create_once(request, is_named, new).await {
-                Err(Stop::Conflict) => self.catch_up().await?,
-                done => return done.map_err(Stop::into_error),
+            match self.create_once(request, name_source, new).await {
+                Err(WriteError::Conflict) => self.catch_up().await?,
+                done => return done.map_err(WriteError::into_error),
             }
         }
 
@@ -115,9 +119,9 @@ impl Registry {
     async fn create_once(
         &self,
         request: &WriteRequest,
-        is_named: bool,
+        name_source: NameSource,
         new: Value,
-    ) -> Result<WriteResult, Stop> {
+    ) -> Result<WriteResult, WriteError> {
         let guards = namespace::guard(self, request)?;
         let mut attempt = Attempt::begin(self, request, interception::Operation::Create).await?;
         attempt.guards.extend(guards);
@@ -137,7 +141,7 @@ impl Registry {
             }
 
             // As in Kubernetes, the other errors of a duplicate take precedence.
-            let new = self.mutate(request, &attempt, None, is_named, new).await?;
+            let new = self.mutate(request, &attempt, None, name_source, new).await?;
             self.check(request, &attempt, None, &new).await?;
             if has_revision(request, &new) {
                 self.review(request, &attempt, None, &new).await?;
@@ -148,7 +152,7 @@ impl Registry {
             return Err(duplicate.into());
         }
 
-        let new = self.mutate(request, &attempt, None, is_named, new).await?;
+        let new = self.mutate(request, &attempt, None, name_source, new).await?;
         let name = object::meta_text(&new, "name");
         if name == request.name {
             return self.finish(request, attempt, None, new).await;

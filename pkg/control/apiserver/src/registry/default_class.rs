@@ -24,8 +24,9 @@ pub(super) fn set(registry: &Registry, kind: &Kind, new: &mut Value) {
 
     // StorageClasses may still have the annotation's beta name.
     let beta = rule.marked_by.replace("storageclass.", "storageclass.beta.");
+    let (api_version, class_kind) = rule.class;
     let defaults = registry
-        .objects(by_kind(rule.class.0, rule.class.1), None)
+        .objects(by_kind(api_version, class_kind), None)
         .filter(|class| {
             annotation(class, rule.marked_by) == Some("true") || annotation(class, &beta) == Some("true")
         });
@@ -35,7 +36,7 @@ pub(super) fn set(registry: &Registry, kind: &Kind, new: &mut Value) {
     }
 }
 
-/// Timestamps in metadata have one format, so their text sorts by time.
+/// The name of the newest class. Timestamps in metadata have one format, so their text sorts by time.
 fn newest(classes: impl Iterator<Item = Value>) -> Option<String> {
     classes
         .map(|class| {

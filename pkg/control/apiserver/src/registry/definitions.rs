@@ -31,12 +31,12 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
         return;
     };
 
-    // Separate, so that a long deletion does not delay new definitions.
-    let loops = futures::future::join(keep_status(&registry, kind), keep_deleting(&registry, kind));
+    // The loops are separate, so that a long deletion does not delay new definitions.
+    let loops = futures::future::join(status_loop(&registry, kind), deletion_loop(&registry, kind));
     shutdown.run_until_cancelled(loops).await;
 }
 
-async fn keep_status(registry: &Registry, kind: &'static Kind) {
+async fn status_loop(registry: &Registry, kind: &'static Kind) {
     // The revisions whose status is up to date, by name.
     let mut reconciled: HashMap<String, u64> = HashMap::new();
     let mut is_failing = false;
@@ -74,7 +74,7 @@ async fn keep_status(registry: &Registry, kind: &'static Kind) {
             is_failing,
             "cannot write the status of a CustomResourceDefinition",
         );
-        wait(changes, is_failing).await;
+        wait(changes, is_failing.then_some(RETRY_INTERVAL)).await;
     }
 }
 
@@ -123,7 +123,7 @@ async fn update_status(
     Ok(())
 }
 
-async fn keep_deleting(registry: &Registry, kind: &'static Kind) {
+async fn deletion_loop(registry: &Registry, kind: &'static Kind) {
     let mut is_failing = false;
     loop {
         let changes = registry.catalog.changes();
@@ -142,7 +142,12 @@ async fn keep_deleting(registry: &Registry, kind: &'static Kind) {
             is_failing,
             "cannot delete the objects of a CustomResourceDefinition",
         );
-        wait(changes, !terminating.is_empty()).await;
+        let timeout = if terminating.is_empty() {
+            None
+        } else {
+            Some(RETRY_INTERVAL)
+        };
+        wait(changes, timeout).await;
     }
 }
 
@@ -201,7 +206,8 @@ async fn delete_parsed(registry: &Registry, kind: &'static Kind, object: Value) 
     let namespace = meta_text(&object, "namespace");
     let name = meta_text(&object, "name");
 
-    // As in Kubernetes. An operator's webhook is usually gone by the time its definitions are deleted.
+    // As in Kubernetes, admission is skipped: an operator's webhook is usually gone by the time its
+    // definitions are deleted.
     let request = WriteRequest {
         is_admitted: true,
         ..WriteRequest::internal("delete", kind, namespace, name)
@@ -228,7 +234,8 @@ fn report(failure: Option<(String, ApiError)>, was_failing: bool, message: &str)
     failure.is_some()
 }
 
-async fn wait(changes: Option<Watcher>, retries: bool) {
+/// Waits for a change of any definition, or for the timeout.
+async fn wait(changes: Option<Watcher>, timeout: Option<Duration>) {
     let Some(mut changes) = changes else {
         return sleep(RETRY_INTERVAL).await;
     };
@@ -237,6 +244,6 @@ async fn wait(changes: Option<Watcher>, retries: bool) {
         changed = changes.next() => if changed.is_err() {
             sleep(RETRY_INTERVAL).await;
         },
-        () = sleep(RETRY_INTERVAL), if retries => {}
+        () = svcnet_runtime::if_any(timeout.map(sleep)) => {}
     }
 }

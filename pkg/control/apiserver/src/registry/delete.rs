@@ -20,8 +20,8 @@ use svcnet_api::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY, is_ku
 use svcnet_api::{ApiError, Fields as _, Kind, Operation, Reason};
 use svcnet_store::{Change, Write};
 
-use super::attempt::{Attempt, Stop};
-use super::commit::GUARD_TRIES;
+use super::attempt::{Attempt, WriteError};
+use super::commit::ATTEMPTS_MAX;
 use super::garbage_collector::Propagation;
 use super::update::{bump_generation, metadata_generation, preconditions};
 use super::{Outcome, Registry, WriteRequest, WriteResult, interception, rules};
@@ -69,11 +69,11 @@ impl DeleteOptions {
 /// When an object may be deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum GracePeriod {
-    /// Now.
+    /// The object may be deleted now.
     Over,
-    /// At the time that an earlier deletion has set.
+    /// The deadline that an earlier deletion has set still applies.
     Pending,
-    /// At this time, after a grace period of this many seconds.
+    /// The object gets this deadline, and a grace period of this many seconds.
     Until(Timestamp, i64),
 }
 
@@ -92,12 +92,12 @@ pub(super) fn deletion_time(object: &Value) -> Option<Timestamp> {
 }
 
 /// Adds a duration that an object or a client has chosen, and that may therefore be out of range.
-pub(super) fn later(time: Timestamp, by: SignedDuration) -> Timestamp {
+pub(super) fn saturating_add(time: Timestamp, by: SignedDuration) -> Timestamp {
     time.saturating_add(by).unwrap_or(Timestamp::MAX)
 }
 
-/// Whether a kubelet is responsible for a pod. That depends on what the node last reported, not on whether it
-/// is reachable.
+/// Whether a kubelet is responsible for a pod. That depends on the node's last reported status, not on
+/// whether the node is reachable.
 fn has_kubelet(pod: &Value, node: &Value) -> bool {
     let metadata = &pod["metadata"];
     // The first release did not annotate the Pods that its CNI daemon registered.
@@ -128,14 +128,14 @@ fn is_overdue(pod: &Value, node: Option<&Value>, now: Timestamp) -> bool {
             .iter()
             .any(|c| c["type"] == "Ready" && c["status"] == "Unknown");
 
-    !has_kubelet(pod, node) && !may_run_twice && now > later(deadline, OVERDUE)
+    !has_kubelet(pod, node) && !may_run_twice && now > saturating_add(deadline, OVERDUE)
 }
 
 fn grace(
     kind: &Kind,
     object: &Value,
     node: Option<&Value>,
-    asked: Option<i64>,
+    requested: Option<i64>,
     now: Timestamp,
 ) -> GracePeriod {
     if !kind.graceful {
@@ -145,15 +145,15 @@ fn grace(
     if object::is_terminating(object) {
         let current = grace_period(object);
         let deadline = deletion_time(object).unwrap_or(now);
-        return match asked {
+        return match requested {
             _ if current == 0 => GracePeriod::Over,
             // A later deletion can only shorten the period.
             Some(0) => GracePeriod::Over,
-            Some(asked) if asked < current => {
-                match later(deadline, SignedDuration::from_secs(asked - current)) {
+            Some(requested) if requested < current => {
+                match saturating_add(deadline, SignedDuration::from_secs(requested - current)) {
                     // The shorter period has passed already, but only zero would skip the node's confirmation.
                     shortened if shortened < now => GracePeriod::Until(now, 1),
-                    shortened => GracePeriod::Until(shortened, asked),
+                    shortened => GracePeriod::Until(shortened, requested),
                 }
             }
             _ => GracePeriod::Pending,
@@ -172,11 +172,11 @@ fn grace(
     }
 
     let own = object["spec"]["terminationGracePeriodSeconds"].as_i64();
-    match asked.or(own).unwrap_or_default() {
+    match requested.or(own).unwrap_or_default() {
         0 => GracePeriod::Over,
         seconds => {
             let seconds = if seconds < 0 { 1 } else { seconds };
-            GracePeriod::Until(later(now, SignedDuration::from_secs(seconds)), seconds)
+            GracePeriod::Until(saturating_add(now, SignedDuration::from_secs(seconds)), seconds)
         }
     }
 }
@@ -213,13 +213,13 @@ impl Registry {
     ) -> Result<WriteResult, ApiError> {
         let job = self.budget.job();
         job.run(pin!(async {
-            for _ in 0..GUARD_TRIES {
+            for _ in 0..ATTEMPTS_MAX {
                 match self.delete_once(&request, options).await {
-                    Err(Stop::Conflict) => self.catch_up().await?,
-                    done => return done.map_err(Stop::into_error),
+                    Err(WriteError::Conflict) => self.catch_up().await?,
+                    done => return done.map_err(WriteError::into_error),
                 }
             }
-            Err(Stop::Conflict.into_error())
+            Err(WriteError::Conflict.into_error())
         }))
         .await
     }
@@ -228,7 +228,7 @@ impl Registry {
         &self,
         request: &WriteRequest,
         options: &DeleteOptions,
-    ) -> Result<WriteResult, Stop> {
+    ) -> Result<WriteResult, WriteError> {
         let mut attempt = Attempt::begin(self, request, interception::Operation::Delete).await?;
         let mut stored = attempt.read(request)?;
         self.authorizer
@@ -296,16 +296,22 @@ impl Registry {
         Ok(WriteResult::new(Outcome::Terminating, object))
     }
 
-    /// Deletes the terminating pods whose deletion nothing will confirm.
+    /// Deletes the terminating pods whose deletion no kubelet will confirm.
     pub(crate) async fn delete_overdue(&self) {
         for kind in stored_kinds().filter(|kind| kind.graceful) {
             for entry in self.entries(kind, None) {
                 // Few objects are being deleted: the others are not parsed.
-                if mentions(&entry.value, b"\"deletionTimestamp\"")
-                    && let Ok(object) = object::parse(&entry)
-                    && let Ok(node) = self.node_of(&object)
-                    && is_overdue(&object, node.as_ref(), Timestamp::now())
-                {
+                if !contains_bytes(&entry.value, b"\"deletionTimestamp\"") {
+                    continue;
+                }
+                let Ok(object) = object::parse(&entry) else {
+                    continue;
+                };
+                let Ok(node) = self.node_of(&object) else {
+                    continue;
+                };
+
+                if is_overdue(&object, node.as_ref(), Timestamp::now()) {
                     self.delete_unconfirmed(kind, &object).await;
                 }
             }
@@ -353,8 +359,8 @@ impl Registry {
     }
 }
 
-pub(super) fn mentions(bytes: &Bytes, wanted: &[u8]) -> bool {
-    memchr::memmem::find(bytes, wanted).is_some()
+pub(super) fn contains_bytes(bytes: &Bytes, needle: &[u8]) -> bool {
+    memchr::memmem::find(bytes, needle).is_some()
 }
 
 #[cfg(test)]
@@ -374,7 +380,7 @@ mod tests {
         let now: Timestamp = "2026-11-27T00:00:00Z".parse().unwrap();
         let until = |seconds: i64| GracePeriod::Until(now + SignedDuration::from_secs(seconds), seconds);
         let bound = pod(json!({"nodeName": "n1", "terminationGracePeriodSeconds": 30}));
-        for (object, asked, expect) in [
+        for (object, requested, expect) in [
             (&bound, None, until(30)),
             (&bound, Some(5), until(5)),
             (&bound, Some(0), GracePeriod::Over),
@@ -386,9 +392,9 @@ mod tests {
             (&pod(json!({"nodeName": "n1"})), None, GracePeriod::Over),
         ] {
             assert_eq!(
-                grace(pods, object, None, asked, now),
+                grace(pods, object, None, requested, now),
                 expect,
-                "{object} {asked:?}"
+                "{object} {requested:?}"
             );
         }
         let mut by_hand = bound.clone();
@@ -402,18 +408,27 @@ mod tests {
             dying["metadata"],
             json!({"name": "p", "deletionTimestamp": "2026-11-27T00:00:30Z", "deletionGracePeriodSeconds": 30})
         );
-        let later = now + SignedDuration::from_secs(10);
-        assert_eq!(grace(pods, &dying, None, None, later), GracePeriod::Pending);
-        assert_eq!(grace(pods, &dying, None, Some(60), later), GracePeriod::Pending);
-        assert_eq!(grace(pods, &dying, None, Some(0), later), GracePeriod::Over);
+        let saturating_add = now + SignedDuration::from_secs(10);
         assert_eq!(
-            grace(pods, &dying, None, Some(20), later),
+            grace(pods, &dying, None, None, saturating_add),
+            GracePeriod::Pending
+        );
+        assert_eq!(
+            grace(pods, &dying, None, Some(60), saturating_add),
+            GracePeriod::Pending
+        );
+        assert_eq!(
+            grace(pods, &dying, None, Some(0), saturating_add),
+            GracePeriod::Over
+        );
+        assert_eq!(
+            grace(pods, &dying, None, Some(20), saturating_add),
             until(20),
             "counted from the first deletion"
         );
         assert_eq!(
-            grace(pods, &dying, None, Some(5), later),
-            GracePeriod::Until(later, 1)
+            grace(pods, &dying, None, Some(5), saturating_add),
+            GracePeriod::Until(saturating_add, 1)
         );
         assert_eq!(
             grace(pods, &bound, None, Some(i64::MAX), now),
@@ -469,9 +484,9 @@ mod tests {
                 "deletionTimestamp": "2026-11-27T00:00:00Z", "deletionGracePeriodSeconds": 0,
             })
         );
-        let later = now + SignedDuration::from_secs(10);
+        let saturating_add = now + SignedDuration::from_secs(10);
         assert_eq!(
-            marked(dying.clone(), kind, &GracePeriod::Over, later),
+            marked(dying.clone(), kind, &GracePeriod::Over, saturating_add),
             dying,
             "marked once"
         );

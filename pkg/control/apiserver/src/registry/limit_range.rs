@@ -73,6 +73,7 @@ pub(super) fn check(
             }
         }
 
+        // Several containers may have the same violation.
         let mut seen = HashSet::new();
         violations.retain(|violation| seen.insert(violation.clone()));
         let why = match &violations[..] {
@@ -119,18 +120,9 @@ fn set_defaults(spec: &mut Value, limit: &Value) -> Vec<String> {
     for (list, noun) in LISTS {
         let containers = spec.get_mut(list).and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
-            for (defaults, part, what) in [
-                ("defaultRequest", "requests", "request"),
-                ("default", "limits", "limit"),
-            ] {
-                let mut names = Vec::new();
-                for (name, amount) in limit.entries(defaults) {
-                    if !container["resources"][part].has(name) {
-                        container["resources"][part][name] = amount.into();
-                        names.push(name.as_str());
-                    }
-                }
-
+            let requests = fill_missing(container, "requests", limit, "defaultRequest");
+            let limits = fill_missing(container, "limits", limit, "default");
+            for (what, names) in [("request", requests), ("limit", limits)] {
                 if !names.is_empty() {
                     notes.push(format!(
                         "{} {what} for {noun} {}",
@@ -142,6 +134,19 @@ fn set_defaults(spec: &mut Value, limit: &Value) -> Vec<String> {
         }
     }
     notes
+}
+
+/// Copies the amounts that the container's `resources.PART` lacks from the limit's field `defaults`. Returns
+/// their names.
+fn fill_missing<'a>(container: &mut Value, part: &str, limit: &'a Value, defaults: &str) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for (name, amount) in limit.entries(defaults) {
+        if !container["resources"][part].has(name) {
+            container["resources"][part][name] = amount.into();
+            names.push(name.as_str());
+        }
+    }
+    names
 }
 
 /// The parts of an object that a type of limit applies to.
@@ -185,7 +190,8 @@ impl Amounts {
 
         for (name, min) in limit.entries("min") {
             let bound = Total::of(min).millis();
-            if let Some(why) = beyond(self.request(name), self.limit(name), &|millis| millis < bound) {
+            if let Some(why) = bound_violation(self.request(name), self.limit(name), &|millis| millis < bound)
+            {
                 violations.push(format!("minimum {name} usage per {type_} is {min}{why}"));
             }
         }
@@ -197,7 +203,7 @@ impl Amounts {
             } else {
                 self.limit(name)
             };
-            if let Some(why) = beyond(required, self.request(name), &|millis| millis > bound) {
+            if let Some(why) = bound_violation(required, self.request(name), &|millis| millis > bound) {
                 violations.push(format!("maximum {name} usage per {type_} is {max}{why}"));
             }
         }
@@ -209,7 +215,7 @@ impl Amounts {
         for (name, max) in limit.entries("maxLimitRequestRatio") {
             let request = self.requests.get(name).copied().unwrap_or_default();
             let limit = self.limits.get(name).copied().unwrap_or_default();
-            if let Some(why) = beyond_ratio(request, limit, Total::of(max)) {
+            if let Some(why) = ratio_violation(request, limit, Total::of(max)) {
                 violations.push(format!(
                     "{name} max limit to request ratio per {type_} is {max}, but {why}"
                 ));
@@ -222,10 +228,10 @@ impl Amounts {
 
 /// The end of the message if the required amount is missing, or either amount is beyond a bound. Like
 /// kube-apiserver, this compares thousandths.
-fn beyond(
+fn bound_violation(
     required: (&str, Option<Total>),
     optional: (&str, Option<Total>),
-    is_beyond: &dyn Fn(u128) -> bool,
+    violates: &dyn Fn(u128) -> bool,
 ) -> Option<String> {
     if let (what, None) = required {
         return Some(format!(".  No {what} is specified"));
@@ -233,7 +239,7 @@ fn beyond(
 
     for (what, amount) in [required, optional] {
         if let Some(amount) = amount
-            && is_beyond(amount.millis())
+            && violates(amount.millis())
         {
             return Some(format!(", but {what} is {amount}"));
         }
@@ -241,7 +247,7 @@ fn beyond(
     None
 }
 
-fn beyond_ratio(request: Total, limit: Total, max: Total) -> Option<String> {
+fn ratio_violation(request: Total, limit: Total, max: Total) -> Option<String> {
     for (what, amount) in [("request", request), ("limit", limit)] {
         if amount.millis() == 0 {
             return Some(format!("no {what} is specified or {what} is 0"));

@@ -45,7 +45,7 @@ impl<K: Eq + Hash + Clone> Locks<K> {
             lock.mutex.clone()
         };
 
-        // The guard exists first, so that a waiter that is cancelled leaves no entry.
+        // Create the guard before waiting, so that a cancelled waiter leaves no entry behind.
         let mut guard = Guard {
             locks: self,
             key,

@@ -17,7 +17,8 @@ use crate::object;
 const IN_FLIGHT_MAX: usize = 64;
 
 impl Registry {
-    /// A failure is logged: the remaining objects are completed by their next write, or at the next start.
+    /// Migrates all stored objects. A failure is only logged: the remaining objects are completed by their
+    /// next write, or at the next start.
     pub(crate) async fn complete_stored(&self) {
         if let Err(error) = self.rewrite_incomplete().await {
             tracing::warn!(%error, "cannot migrate the objects of an earlier release");
@@ -74,9 +75,10 @@ fn complete(kind: &Kind, stored: &mut Value) -> bool {
         return false;
     }
 
-    match before.get("status") {
-        Some(status) => stored["status"] = status.clone(),
-        None => _ = stored.as_object_mut().and_then(|fields| fields.remove("status")),
+    if let Some(status) = before.get("status") {
+        stored["status"] = status.clone();
+    } else if let Some(fields) = stored.as_object_mut() {
+        fields.remove("status");
     }
     *stored != before
 }

@@ -39,6 +39,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use anyhow::anyhow;
 use serde_json::Value;
 use svcnet_api::Kind;
 use svcnet_api::registry::stored_kinds;
@@ -48,7 +49,7 @@ pub(crate) use self::commit::unavailable;
 pub(crate) use self::delete::DeleteOptions;
 use self::locks::{Guard, Locks};
 pub(crate) use self::notes::AdmissionNotes;
-pub(crate) use self::place::Place;
+pub(crate) use self::place::Location;
 pub use self::servers::Advertiser;
 use self::servers::Servers;
 use self::shared_allocations::SharedAllocations;
@@ -143,15 +144,17 @@ impl Registry {
         }
     }
 
-    /// Restores the admission hooks' state from the store. Fails with the resource and path of a damaged
-    /// object.
-    pub(crate) fn restore_admissions(&self) -> Result<(), (String, String)> {
+    /// Restores the admission hooks' state from the store. Fails if an object is damaged.
+    pub(crate) fn restore_admissions(&self) -> anyhow::Result<()> {
         // Cluster-scoped kinds come first, so that address ranges precede the Services that use them.
         let (global, namespaced): (Vec<&'static Kind>, Vec<_>) = stored_kinds().partition(|k| !k.namespaced);
         for kind in global.into_iter().chain(namespaced) {
             let snapshot = self.store.list(self.collection(kind), &Range::default(), None);
             for (path, entry) in snapshot.map(|s| s.entries).unwrap_or_default() {
-                let object = object::parse(&entry).map_err(|_| (kind.resource(), path.to_string()))?;
+                let object = object::parse(&entry).map_err(|_| {
+let resource = kind.resource();
+anyhow!("the stored object {resource} {path} is damaged; restore the data directory from a backup")
+})?;
                 for admission in &self.config.admissions {
                     admission.restore(kind, &object);
                 }
@@ -162,22 +165,22 @@ impl Registry {
         Ok(())
     }
 
-    pub(crate) fn place(&self, kind: &Kind) -> Place {
+    pub(crate) fn location(&self, kind: &Kind) -> Location {
         if kind.defined.is_some() {
-            return Place::custom(&self.shared_collections, kind);
+            return Location::custom(&self.shared_collections, kind);
         }
         let kind = kind.stored();
         // The store was opened with a collection for each kind.
-        Place::built_in(self.collections[&(kind.group, kind.plural)])
+        Location::built_in(self.collections[&(kind.group, kind.plural)])
     }
 
     /// The collection to watch for changes. A custom kind shares it with others.
     pub(crate) fn collection(&self, kind: &Kind) -> Collection {
-        self.place(kind).collection
+        self.location(kind).collection
     }
 
     pub(crate) fn key(&self, kind: &Kind, namespace: &str, name: &str) -> Key {
-        self.place(kind).key(namespace, name)
+        self.location(kind).key(namespace, name)
     }
 
     pub(crate) fn get(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Entry> {
@@ -194,7 +197,7 @@ impl Registry {
             namespace: namespace.map(str::to_string),
             ..Range::default()
         };
-        let snapshot = self.place(kind).list(&self.store, &range, None);
+        let snapshot = self.location(kind).list(&self.store, &range, None);
         let entries = snapshot.map(|s| s.entries).unwrap_or_default();
         entries.into_iter().map(|(_, entry)| entry)
     }

@@ -7,7 +7,7 @@ use svcnet_api::{ApiError, Kind};
 use super::attempt::{Attempt, Stored};
 use super::catalog::CustomKind;
 use super::interception::Chain;
-use super::update::{bump_generation, counts, prepare, set_namespace};
+use super::update::{bump_generation, changes_generation, prepare, set_namespace};
 use super::{
     Registry, WriteRequest, certificates, default_class, limit_range, namespace, replaced, rules,
     runtime_class, service_account, topology_labels,
@@ -21,13 +21,21 @@ const IDENTITY: [&str; 3] = ["uid", "creationTimestamp", "generation"];
 /// How much heavier than its limit an object may be before its managed fields are updated, in bytes.
 const WEIGHT_SLACK: usize = 1 << 20;
 
-/// What the managed fields of a write are derived from.
+/// Who chose the name of an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NameSource {
+    Client,
+    /// The server, from `metadata.generateName`.
+    Generated,
+}
+
+/// The state that the managed fields of a write are derived from.
 enum Before<'a> {
     Stored(&'a Value),
     Given(managed::Given),
 }
 
-/// Removes what a client cannot set on a new object.
+/// Removes the fields that a client cannot set on a new object.
 pub(super) fn clear_server_fields(request: &WriteRequest, new: &mut Value) {
     let metadata = object::metadata(new);
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"]
@@ -46,13 +54,12 @@ pub(super) fn clear_server_fields(request: &WriteRequest, new: &mut Value) {
 }
 
 impl Registry {
-    /// `is_named` tells whether the client has chosen the name of a new object.
     pub(super) async fn mutate(
         &self,
         request: &WriteRequest,
         attempt: &Attempt<'_>,
         stored: Option<&Stored>,
-        is_named: bool,
+        name_source: NameSource,
         mut new: Value,
     ) -> Result<Value, ApiError> {
         let old = stored.map(|stored| &stored.object);
@@ -68,7 +75,7 @@ impl Registry {
         // Omitting a default is not a change, and neither is a default that an earlier release did not set.
         // A custom resource is read with its defaults, so one that only the written version has is a change.
         let mut is_edited = custom.is_some() && request.subresource.is_empty()
-            || old.is_some_and(|old| counts(request, old, &new));
+            || old.is_some_and(|old| changes_generation(request, old, &new));
         rules::default(request, custom, &mut new, old)?;
         self.check_growth(request.kind, old, &new)?;
         track_fields(request, custom, before, &mut new)?;
@@ -76,16 +83,17 @@ impl Registry {
         self.set_built_in(request, old, &mut new)?;
 
         if let Some(chain) = &attempt.chain {
-            // As text, which takes a fraction of the memory of a copy.
+            // Kept as text, which takes a fraction of the memory of a cloned `Value`.
             let unpatched = new.to_string();
             new = match stored {
                 Some(stored) => self.intercept_update(request, chain, custom, stored, new).await?,
-                None => self.intercept_create(request, chain, is_named, new).await?,
+                None => self.intercept_create(request, chain, name_source, new).await?,
             };
             let patched = new.to_string();
             if patched != unpatched {
                 if !is_edited && old.is_some() {
-                    is_edited = counts(request, &object::parse_bytes(unpatched.as_bytes())?, &new);
+                    is_edited =
+                        changes_generation(request, &object::parse_bytes(unpatched.as_bytes())?, &new);
                 }
                 rules::default(request, custom, &mut new, old)?;
                 self.check_growth(request.kind, old, &new)?;
@@ -99,14 +107,14 @@ impl Registry {
             namespace::add_finalizer(request.kind, &mut new);
         }
 
-        if is_edited && old.is_some_and(|old| counts(request, old, &new)) {
+        if is_edited && old.is_some_and(|old| changes_generation(request, old, &new)) {
             bump_generation(&mut new);
         }
         Ok(new)
     }
 
-    /// Defaults and patches can make an object much heavier than the request. This stops such an object before
-    /// it is copied, and has the budget cover it.
+    /// Defaults and patches can make an object much heavier than the request. This rejects an oversized
+    /// object before it is copied, and reserves memory for any other.
     fn check_growth(&self, kind: &Kind, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
         let weight_max = size::weight_max(kind, self.budget.weight_max());
         let weight = size::check_weight(old, new, weight_max, WEIGHT_SLACK)?;
@@ -147,7 +155,7 @@ impl Registry {
         &self,
         request: &WriteRequest,
         chain: &Chain,
-        is_named: bool,
+        name_source: NameSource,
         mut new: Value,
     ) -> Result<Value, ApiError> {
         let metadata = object::metadata(&mut new);
@@ -157,7 +165,7 @@ impl Registry {
             .collect();
 
         let mut shown = request.clone();
-        if !is_named {
+        if name_source == NameSource::Generated {
             metadata.remove("name");
             shown.name.clear();
         }
@@ -194,9 +202,11 @@ impl Registry {
         if request.subresource == "scale" {
             let paths = custom.and_then(|custom| custom.version().scale.as_ref());
             let old = scale::of(&stored.object, paths);
-            let mut wanted = scale::of(&new, paths);
-            chain.mutate(self, request, Some(&old), Some(&mut wanted)).await?;
-            return scale::apply(&new, &wanted, paths);
+            let mut desired = scale::of(&new, paths);
+            chain
+                .mutate(self, request, Some(&old), Some(&mut desired))
+                .await?;
+            return scale::apply(&new, &desired, paths);
         }
 
         let is_changed = chain

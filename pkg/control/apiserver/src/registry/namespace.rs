@@ -1,11 +1,12 @@
-//! New objects need a namespace that exists and is not being deleted, and a namespace outlasts its objects.
+//! Namespace lifecycle admission: new objects need a namespace that exists and is not terminating, and a
+//! finalizer keeps a namespace until its objects are gone.
 
 use serde_json::{Value, json};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Fields as _, Kind};
 use svcnet_store::Key;
 
-use super::delete::mentions;
+use super::delete::contains_bytes;
 use super::{Registry, WriteRequest};
 use crate::object;
 
@@ -43,7 +44,9 @@ pub(super) fn guard(registry: &Registry, request: &WriteRequest) -> Result<Vec<(
     };
 
     // Few namespaces are being deleted: the others are not parsed.
-    if mentions(&entry.value, b"\"deletionTimestamp\"") && object::is_terminating(&object::parse(&entry)?) {
+    if contains_bytes(&entry.value, b"\"deletionTimestamp\"")
+        && object::is_terminating(&object::parse(&entry)?)
+    {
         let why =
             format!("unable to create new content in namespace {namespace} because it is being terminated");
         let mut error = ApiError::forbidden(request.kind, &request.name, &why);

@@ -8,17 +8,18 @@ use svcnet_api::Kind;
 use svcnet_fnv::{BASIS_32, fnv1a_32};
 use svcnet_store::{Collection, Event, Key, ListError, Range, Snapshot, Store};
 
-/// Kinds in one collection share its history, and wake each other's watches. Part of the store's format.
+/// The number of collections for custom resources, which is part of the store's format. Kinds in one
+/// collection share its history, and wake each other's watches.
 const SHARED_COLLECTIONS: u32 = 16;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) collection: Collection,
     /// Empty for built-in kinds.
     prefix: String,
 }
 
-impl Place {
+impl Location {
     pub(super) fn built_in(collection: Collection) -> Self {
         Self {
             collection,

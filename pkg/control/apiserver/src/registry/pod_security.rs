@@ -23,7 +23,7 @@ pub(super) async fn admit(
     new: &Value,
 ) -> Result<(), ApiError> {
     let kind = request.kind;
-    if (kind.group, kind.plural) == ("", "namespaces") {
+    if kind.group.is_empty() && kind.plural == "namespaces" {
         return admit_namespace(registry, request, old, new).await;
     }
 

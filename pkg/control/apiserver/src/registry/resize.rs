@@ -11,22 +11,22 @@ use crate::object;
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
-/// The stored Pod with the resources and resize policies of `wanted`. A list whose containers differ from the
-/// stored ones is taken as it is, for validation to reject.
-pub(super) fn merged(old: &Value, wanted: &Value) -> Value {
+/// The stored Pod with the resources and resize policies of `desired`. A list whose containers differ from
+/// the stored ones is taken as it is, for validation to reject.
+pub(super) fn merged(old: &Value, desired: &Value) -> Value {
     let mut new = old.clone();
-    if let Some(owners) = wanted["metadata"].get("managedFields") {
+    if let Some(owners) = desired["metadata"].get("managedFields") {
         new["metadata"]["managedFields"] = owners.clone();
     }
 
-    let mut given = json!({"resources": wanted["spec"]["resources"]});
+    let mut given = json!({"resources": desired["spec"]["resources"]});
     if given.has("resources") || old["spec"].has("resources") {
         super::update::take(&mut new["spec"], &mut given, "resources");
     }
 
     for list in LISTS {
         let stored = old["spec"].list(list);
-        let given = wanted["spec"].list(list);
+        let given = desired["spec"].list(list);
         if !stored.iter().map(name).eq(given.iter().map(name)) {
             new["spec"][list] = given.into();
             continue;
@@ -66,7 +66,11 @@ pub(super) fn check(
 
     let nodes = by_resource("", "v1", "nodes");
     let Some(entry) = nodes.and_then(|kind| registry.get(kind, "", name)) else {
-        return Err(refusal(request, &format!("node {name:?} not found"), None));
+        return Err(forbidden_with_cause(
+            request,
+            &format!("node {name:?} not found"),
+            None,
+        ));
     };
     let node = object::parse(&entry)?;
 
@@ -76,26 +80,27 @@ pub(super) fn check(
     if !lacking.is_empty() {
         let features = lacking.join(", ");
         let why = format!("pod update requires features {features} which are not available on node {name:?}");
-        return Err(refusal(request, &why, None));
+        return Err(forbidden_with_cause(request, &why, None));
     }
 
     if let Some(os) = node["metadata"]["labels"]["kubernetes.io/os"].as_str()
         && os != "linux"
     {
         let why = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
-        return Err(refusal(request, &why, Some("UnsupportedPlatform")));
+        return Err(forbidden_with_cause(request, &why, Some("UnsupportedPlatform")));
     }
 
     let shortages = shortages(&new["spec"], &node).join("; ");
     if !shortages.is_empty() {
         let why = format!("node didn't have enough allocatable resources: {shortages}");
-        return Err(refusal(request, &why, Some("NodeCapacity")));
+        return Err(forbidden_with_cause(request, &why, Some("NodeCapacity")));
     }
 
     Ok(())
 }
 
-/// The requests that exceed the whole node. As for the scheduler, an amount that it does not report is no limit.
+/// The requests that exceed the node's allocatable resources. As in the scheduler, a resource that the node
+/// does not report is unlimited.
 fn shortages(spec: &Value, node: &Value) -> Vec<String> {
     let declared = quota::declared(spec, "requests");
     let overhead = quota::listed(spec, "overhead");
@@ -120,8 +125,8 @@ fn shortages(spec: &Value, node: &Value) -> Vec<String> {
     shortages
 }
 
-/// Autoscalers read the cause to decide whether to evict the Pod instead.
-fn refusal(request: &WriteRequest, why: &str, cause: Option<&str>) -> ApiError {
+/// 403 with an optional cause, which autoscalers read to decide whether to evict the Pod instead.
+fn forbidden_with_cause(request: &WriteRequest, why: &str, cause: Option<&str>) -> ApiError {
     let mut error = ApiError::forbidden(request.kind, &request.name, why);
     if let Some(cause) = cause
         && let Some(details) = &mut error.details

@@ -19,7 +19,7 @@ const ERRORS_MAX: usize = 1000;
 const GROUP_ADMISSION: &str = "admissionregistration.k8s.io";
 
 pub(super) fn is_definition(kind: &Kind) -> bool {
-    (kind.group, kind.plural) == ("apiextensions.k8s.io", "customresourcedefinitions")
+    kind.group == "apiextensions.k8s.io" && kind.plural == "customresourcedefinitions"
 }
 
 pub(super) fn default(
@@ -47,7 +47,9 @@ pub(super) fn default(
 /// rest of the object.
 fn default_custom(custom: &CustomKind, subresource: &str, new: &mut Value) -> Result<(), ApiError> {
     match subresource {
-        "scale" => _ = custom.schema()?.prune(new),
+        "scale" => {
+            custom.schema()?.prune(new);
+        }
         "status" => {
             let mut completed = new.clone();
             custom.complete(&mut completed)?;

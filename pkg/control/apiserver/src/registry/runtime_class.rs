@@ -37,7 +37,7 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
         .map_err(|why| ApiError::forbidden(request.kind, &request.name, &why.to_string()))
 }
 
-/// Requires the overhead of the class, either of which a mutating webhook may have changed.
+/// Requires that a Pod's overhead equals that of its class. A mutating webhook may have changed either.
 pub(super) fn check(
     registry: &Registry,
     request: &WriteRequest,
@@ -61,7 +61,7 @@ pub(super) fn check(
     Err(ApiError::forbidden(request.kind, &request.name, why))
 }
 
-/// Null for a Pod without a class.
+/// The Pod's RuntimeClass, or null if it has none.
 fn class_of(registry: &Registry, request: &WriteRequest, pod: &Value) -> Result<Value, ApiError> {
     let Some(name) = pod["spec"]["runtimeClassName"].as_str() else {
         return Ok(Value::Null);

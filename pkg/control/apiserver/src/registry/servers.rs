@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::records::{self, Records};
 
 pub(crate) const COLLECTION: &str = "masterleases.svcnet.io";
-/// The field of a record that says that the server signs the heartbeats of `--api-address`.
+/// The field of a record that is set if the server signs the heartbeats of `--api-address`.
 const SIGNS_HEARTBEATS: &str = "signsHeartbeats";
 
 /// Changes a server's advertised address.
@@ -26,8 +26,11 @@ impl Advertiser {
     /// Sets the address. The server's certificate, the administrator's kubeconfig, and the endpoint of the
     /// Service `kubernetes` are updated to match.
     pub fn set(&self, address: IpAddr) {
-        self.0
-            .send_if_modified(|now| std::mem::replace(now, address) != address);
+        self.0.send_if_modified(|current| {
+            let is_changed = *current != address;
+            *current = address;
+            is_changed
+        });
     }
 }
 
@@ -78,9 +81,10 @@ impl Servers {
         let present = self.records.store.present(&key, &record);
 
         let mut announced = self.announced.lock();
-        if let Some(previous) = std::mem::replace(&mut *announced, present) {
+        if let Some(previous) = announced.take() {
             previous.cancel();
         }
+        *announced = present;
     }
 
     /// Withdraws this server's record, before it stops.
@@ -138,7 +142,8 @@ impl Servers {
         all
     }
 
-    /// The names in the certificates of the servers that have a record. Those of earlier releases report none.
+    /// The names in the certificates of the servers that have a record. Servers of earlier releases report
+    /// none.
     pub(crate) fn announced_names(&self) -> Vec<String> {
         self.records
             .all()

@@ -37,14 +37,23 @@ struct KnownRecords {
     paths: BTreeSet<Arc<str>>,
 }
 
+/// A record that was created or deleted.
+struct RecordChange {
+    path: Arc<str>,
+    exists: bool,
+}
+
 impl KnownRecords {
-    /// The records that changed since the last call, and whether each exists now.
-    fn changes(&mut self, records: &Records) -> Vec<(Arc<str>, bool)> {
+    /// The changes since the last call.
+    fn changes(&mut self, records: &Records) -> Vec<RecordChange> {
         let mut changes = Vec::new();
         while let Some(watcher) = &mut self.watcher {
             match watcher.pending() {
                 Ok(pending) => {
-                    changes.extend(pending.events.iter().map(|e| (e.path.clone(), !e.deleted)));
+                    changes.extend(pending.events.iter().map(|event| RecordChange {
+                        path: event.path.clone(),
+                        exists: !event.deleted,
+                    }));
                     if !pending.more {
                         break;
                     }
@@ -53,7 +62,7 @@ impl KnownRecords {
             }
         }
 
-        for (path, exists) in &changes {
+        for RecordChange { path, exists } in &changes {
             if *exists {
                 self.paths.insert(path.clone());
             } else {
@@ -68,15 +77,21 @@ impl KnownRecords {
         changes
     }
 
-    fn relist(&mut self, records: &Records) -> Vec<(Arc<str>, bool)> {
+    fn relist(&mut self, records: &Records) -> Vec<RecordChange> {
         let Some(snapshot) = records.snapshot() else {
             return Vec::new();
         };
 
         self.watcher = records.watch(Some(snapshot.revision));
         let paths: BTreeSet<Arc<str>> = snapshot.entries.into_iter().map(|(path, _)| path).collect();
-        let gone = self.paths.difference(&paths).map(|path| (path.clone(), false));
-        let new = paths.difference(&self.paths).map(|path| (path.clone(), true));
+        let gone = self.paths.difference(&paths).map(|path| RecordChange {
+            path: path.clone(),
+            exists: false,
+        });
+        let new = paths.difference(&self.paths).map(|path| RecordChange {
+            path: path.clone(),
+            exists: true,
+        });
         let changes = gone.chain(new).collect();
         self.paths = paths;
         changes
@@ -99,7 +114,7 @@ impl SharedAllocations {
         }
 
         let mut known = self.known.lock();
-        for (path, exists) in known.changes(&self.records) {
+        for RecordChange { path, exists } in known.changes(&self.records) {
             self.observe(records::name(&path), exists);
         }
     }
@@ -157,7 +172,7 @@ impl SharedAllocations {
 
     /// Marks the allocations that belong to other objects as taken again. Call this after a failed write has
     /// released its reservations.
-    pub(super) async fn refused(&self, writes: &[Write]) {
+    pub(super) async fn resync_after_failure(&self, writes: &[Write]) {
         if writes.is_empty() {
             return;
         }

@@ -34,29 +34,33 @@ pub(super) fn name_mismatch(object: &str, url: &str) -> ApiError {
     ))
 }
 
-/// The object to store: `wanted`, with the stored values of all fields that a client cannot change (through
+/// The object to store: `desired`, with the stored values of all fields that a client cannot change (through
 /// this subresource).
-pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value) -> Result<Value, ApiError> {
+pub(super) fn prepare(
+    request: &WriteRequest,
+    stored: &Stored,
+    mut desired: Value,
+) -> Result<Value, ApiError> {
     let old = &stored.object;
-    set_namespace(request, &mut wanted)?;
+    set_namespace(request, &mut desired)?;
 
-    let name = object::meta_text(&wanted, "name");
+    let name = object::meta_text(&desired, "name");
     if !name.is_empty() && name != request.name {
         return Err(name_mismatch(name, &request.name));
     }
 
-    let revision = object::meta_text(&wanted, "resourceVersion");
+    let revision = object::meta_text(&desired, "resourceVersion");
     if !revision.is_empty() && revision != stored.entry.revision.to_string() {
         return Err(ApiError::conflict(request.kind, &request.name, MODIFIED));
     }
 
-    let uid = object::meta_text(&wanted, "uid");
+    let uid = object::meta_text(&desired, "uid");
     let old_uid = object::meta_text(old, "uid");
     if !uid.is_empty() && uid != old_uid {
         return Err(uid_conflict(request, uid, old_uid));
     }
 
-    let metadata = object::metadata(&mut wanted);
+    let metadata = object::metadata(&mut desired);
     for field in [
         "name",
         "uid",
@@ -72,74 +76,74 @@ pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value
     }
 
     if request.subresource.is_empty() && request.kind.is_pod() {
-        same_ephemeral_containers(old, &wanted)
+        same_ephemeral_containers(old, &desired)
             .map_err(|error| ApiError::invalid(request.kind, &request.name, &[error]))?;
     }
 
-    let mut new = merged(request, old, wanted);
+    let mut new = merged(request, old, desired);
     for field in ["apiVersion", "kind"] {
         new[field] = old[field].clone();
     }
     Ok(new)
 }
 
-/// The stored object with those parts of `wanted` that the subresource writes.
-fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
+/// The stored object with those parts of `desired` that the subresource writes.
+fn merged(request: &WriteRequest, old: &Value, mut desired: Value) -> Value {
     match request.subresource.as_str() {
         "status" | "approval" => {
-            let mut new = unwritten_fields(old, &mut wanted);
+            let mut new = unwritten_fields(old, &mut desired);
             if request.kind.is_custom() {
                 copy(&mut new, old, "metadata");
                 // A status write changes only the managed fields in a custom resource's metadata.
-                take(&mut new["metadata"], &mut wanted["metadata"], "managedFields");
+                take(&mut new["metadata"], &mut desired["metadata"], "managedFields");
             } else {
-                new["metadata"] = wanted["metadata"].take();
+                new["metadata"] = desired["metadata"].take();
                 for field in request.kind.status_keeps {
                     copy(&mut new["metadata"], &old["metadata"], field);
                 }
             }
-            take(&mut new, &mut wanted, "status");
+            take(&mut new, &mut desired, "status");
             new
         }
         "finalize" => {
             let mut new = old.clone();
-            new["metadata"] = wanted["metadata"].take();
-            new["spec"]["finalizers"] = wanted["spec"]["finalizers"].take();
+            new["metadata"] = desired["metadata"].take();
+            new["spec"]["finalizers"] = desired["spec"]["finalizers"].take();
             new
         }
         "ephemeralcontainers" => {
             let mut new = old.clone();
-            new["metadata"] = wanted["metadata"].take();
-            take(&mut new["spec"], &mut wanted["spec"], "ephemeralContainers");
+            new["metadata"] = desired["metadata"].take();
+            take(&mut new["spec"], &mut desired["spec"], "ephemeralContainers");
             new
         }
-        "resize" => super::resize::merged(old, &wanted),
+        "resize" => super::resize::merged(old, &desired),
         // The server itself has changed the object.
-        "binding" => wanted,
+        "binding" => desired,
         _ => {
             if request.kind.status {
-                copy(&mut wanted, old, "status");
+                copy(&mut desired, old, "status");
             }
             if request.kind.finalize
                 && let Some(kept) = old["spec"].get("finalizers")
             {
-                wanted["spec"]["finalizers"] = kept.clone();
+                desired["spec"]["finalizers"] = kept.clone();
             }
-            wanted
+            desired
         }
     }
 }
 
-/// The fields of `old` but its metadata and status. A patch has copied them already, so they are taken from
-/// `wanted` where it has the same.
-fn unwritten_fields(old: &Value, wanted: &mut Value) -> Value {
+/// The fields of `old` except its metadata and status. Equal fields are moved out of `desired` instead of
+/// being cloned, because a patch has already copied them.
+fn unwritten_fields(old: &Value, desired: &mut Value) -> Value {
     let mut fields = Map::new();
     for (name, value) in old.as_object().into_iter().flatten() {
         if matches!(name.as_str(), "metadata" | "status") {
             continue;
         }
 
-        let value = match wanted.get_mut(name) {
+        let value = match desired.get_mut(name) {
             Some(same) if same == value => same.take(),
             _ => value.clone(),
         };
@@ -160,7 +164,7 @@ fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError>
 }
 
 /// Whether a change increments `metadata.generation`.
-pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
+pub(super) fn changes_generation(request: &WriteRequest, old: &Value, new: &Value) -> bool {
     let relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
     let is_reannotated = request.kind.annotations_count()
         && request.subresource.is_empty()
@@ -168,12 +172,12 @@ pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
 
     // Binding by a scheduler does not count as a change of the spec. A custom resource's status does, unless it
     // has a subresource.
-    let is_restated =
+    let is_status_changed =
         request.kind.defined.is_some() && !request.kind.status && old["status"] != new["status"];
 
     let is_changed = relabelled
         || is_reannotated
-        || is_restated
+        || is_status_changed
         || request.subresource != "binding" && object::spec_differs(old, new);
     is_changed && metadata_generation(old).is_some()
 }
@@ -205,8 +209,12 @@ fn copy(into: &mut Value, from: &Value, field: &str) {
 fn set(fields: &mut Map<String, Value>, field: &str, value: Option<&Value>) {
     match value {
         Some(value) if fields.get(field) == Some(value) => {}
-        Some(value) => _ = fields.insert(field.to_string(), value.clone()),
-        None => _ = fields.remove(field),
+        Some(value) => {
+            fields.insert(field.to_string(), value.clone());
+        }
+        None => {
+            fields.remove(field);
+        }
     }
 }
 
@@ -245,8 +253,8 @@ pub(crate) fn no_uid(request: &WriteRequest, new: &Value) -> Result<(), ApiError
     Err(ApiError::conflict(request.kind, &request.name, &why))
 }
 
-fn uid_conflict(request: &WriteRequest, wanted: &str, actual: &str) -> ApiError {
-    let why = format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {actual}");
+fn uid_conflict(request: &WriteRequest, desired: &str, actual: &str) -> ApiError {
+    let why = format!("Precondition failed: UID in precondition: {desired}, UID in object meta: {actual}");
     ApiError::conflict(request.kind, &request.name, &why)
 }
 
@@ -260,11 +268,11 @@ pub(super) fn preconditions(
         return Err(uid_conflict(request, &options.uid, uid));
     }
 
-    let wanted = &options.revision;
+    let desired = &options.revision;
     let actual = stored.entry.revision.to_string();
-    if !wanted.is_empty() && *wanted != actual {
+    if !desired.is_empty() && *desired != actual {
         let why = format!(
-            "Precondition failed: ResourceVersion in precondition: {wanted}, ResourceVersion in object meta: {actual}"
+            "Precondition failed: ResourceVersion in precondition: {desired}, ResourceVersion in object meta: {actual}"
         );
         return Err(ApiError::conflict(request.kind, &request.name, &why));
     }
@@ -281,9 +289,9 @@ mod tests {
     #[test]
     fn a_status_write_keeps_the_other_stored_fields() {
         let old = json!({"kind": "Pod", "metadata": {}, "spec": {"a": [1]}, "status": {}});
-        for mut wanted in [old.clone(), json!({"spec": {"a": [2]}, "other": 1}), json!({})] {
+        for mut desired in [old.clone(), json!({"spec": {"a": [2]}, "other": 1}), json!({})] {
             assert_eq!(
-                unwritten_fields(&old, &mut wanted),
+                unwritten_fields(&old, &mut desired),
                 json!({"kind": "Pod", "spec": {"a": [1]}})
             );
         }

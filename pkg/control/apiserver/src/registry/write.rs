@@ -6,8 +6,9 @@ use serde_json::Value;
 use svcnet_api::{ApiError, Kind, Operation, Reason, Request, Reservation};
 use svcnet_store::{Change, Write};
 
-use super::attempt::{Attempt, Stop, Stored};
-use super::commit::GUARD_TRIES;
+use super::attempt::{Attempt, Stored, WriteError};
+use super::commit::ATTEMPTS_MAX;
+use super::mutation::NameSource;
 use super::update::prepare;
 use super::{
     Outcome, Registry, WriteRequest, WriteResult, certificates, delete, interception, limit_range,
@@ -24,13 +25,13 @@ impl Registry {
     ) -> Result<WriteResult, ApiError> {
         let job = self.budget.job();
         job.run(pin!(async {
-            for _ in 0..GUARD_TRIES {
+            for _ in 0..ATTEMPTS_MAX {
                 match self.modify_once(&request, &mut change).await {
-                    Err(Stop::Conflict) => self.catch_up().await?,
-                    done => return done.map_err(Stop::into_error),
+                    Err(WriteError::Conflict) => self.catch_up().await?,
+                    done => return done.map_err(WriteError::into_error),
                 }
             }
-            Err(Stop::Conflict.into_error())
+            Err(WriteError::Conflict.into_error())
         }))
         .await
     }
@@ -39,16 +40,18 @@ impl Registry {
         &self,
         request: &WriteRequest,
         change: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
-    ) -> Result<WriteResult, Stop> {
+    ) -> Result<WriteResult, WriteError> {
         let mut attempt = Attempt::begin(self, request, interception::Operation::Update).await?;
         let mut stored = attempt.read(request)?;
         stored.object = attempt.in_requested_version(stored.object).await?;
-        let wanted = change(&stored.object)?;
-        let new = prepare(request, &stored, wanted)?;
+        let desired = change(&stored.object)?;
+        let new = prepare(request, &stored, desired)?;
 
         let is_last = delete::is_done(&new, request.kind) && !request.dry_run;
         let only_releases = is_last && changes_only_finalizers(request.kind, &stored.object, &new);
-        let mut new = self.mutate(request, &attempt, Some(&stored), true, new).await?;
+        let mut new = self
+            .mutate(request, &attempt, Some(&stored), NameSource::Client, new)
+            .await?;
         if !is_last || !delete::is_done(&new, request.kind) {
             return self.finish(request, attempt, Some(stored), new).await;
         }
@@ -77,7 +80,7 @@ impl Registry {
         attempt: &mut Attempt<'_>,
         stored: &Stored,
         new: &mut Value,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), WriteError> {
         let old = Some(&stored.object);
         attempt.lock(Some(stored)).await?;
         self.allocations.follow();
@@ -85,7 +88,7 @@ impl Registry {
         self.check(request, attempt, old, new).await?;
         drop(reservations);
 
-        if attempt.calls_out() {
+        if attempt.may_call_webhook() {
             attempt.unlock();
             self.review(request, attempt, old, new).await?;
         }
@@ -99,7 +102,7 @@ impl Registry {
         mut attempt: Attempt<'_>,
         stored: Option<Stored>,
         mut new: Value,
-    ) -> Result<WriteResult, Stop> {
+    ) -> Result<WriteResult, WriteError> {
         let old = stored.as_ref().map(|stored| &stored.object);
         let (operation, outcome) = match old {
             Some(_) => (Operation::Update, Outcome::Updated),
@@ -112,7 +115,7 @@ impl Registry {
         let mut reservations = self.admit(&admission, Some(&mut new))?;
         self.check(request, &attempt, old, &new).await?;
 
-        if attempt.calls_out() {
+        if attempt.may_call_webhook() {
             reservations.clear();
             attempt.unlock();
             self.review(request, &attempt, old, &new).await?;
@@ -126,13 +129,13 @@ impl Registry {
             new = self.encode(new, custom).await?;
         }
 
-        if attempt.calls_out() {
+        if attempt.may_call_webhook() {
             attempt.lock(stored.as_ref()).await?;
-            // The object now names what was allocated. Another write may have taken that meanwhile.
+            // The object now specifies its addresses and ports. Another write may have taken them meanwhile.
             self.allocations.follow();
             reservations = self
                 .admit(&admission, Some(&mut new))
-                .map_err(|_| Stop::Conflict)?;
+                .map_err(|_| WriteError::Conflict)?;
         }
 
         let charge = self.within_quota(request, old, &new).await?;
@@ -148,7 +151,7 @@ impl Registry {
             return Ok(WriteResult { before, ..unchanged });
         }
 
-        self.fit(request, old, &mut new)?;
+        self.enforce_size_limit(request, old, &mut new)?;
         let object = if request.dry_run {
             new.to_string().into()
         } else {
@@ -169,26 +172,36 @@ impl Registry {
         })
     }
 
-    /// Refuses an object that is too large. As in kube-apiserver, a write other than an apply rather loses the
+    /// Rejects an object that is too large. As in kube-apiserver, a write other than an apply first drops the
     /// managed fields.
-    fn fit(&self, request: &WriteRequest, old: Option<&Value>, new: &mut Value) -> Result<(), ApiError> {
+    fn enforce_size_limit(
+        &self,
+        request: &WriteRequest,
+        old: Option<&Value>,
+        new: &mut Value,
+    ) -> Result<(), ApiError> {
         let weight_max = size::weight_max(request.kind, self.budget.weight_max());
         let Err(too_large) = size::check(request.kind, old, new, weight_max) else {
             return Ok(());
         };
 
-        // The owners of other writes are limited in number, so these cannot add up.
+        // An object has a limited number of update managers, so small status updates cannot grow it without
+        // bound.
         let is_status_update = request.subresource == "status" && !request.applies;
         if is_status_update && old.is_some_and(|old| size::is_small_status_change(old, new)) {
             return Ok(());
         }
 
-        // A pod is bound only once, so these cannot add up either.
+        // A pod is bound only once, so bindings cannot either.
         if request.subresource == "binding" && old.is_some_and(|old| size::is_small_binding(old, new)) {
             return Ok(());
         }
 
-        if request.applies || object::metadata(new).remove("managedFields").is_none() {
+        if request.applies {
+            return Err(too_large);
+        }
+        let dropped = object::metadata(new).remove("managedFields");
+        if dropped.is_none() {
             return Err(too_large);
         }
 
@@ -198,7 +211,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Validation, and the built-in validating admission.
+    /// Runs validation, and the built-in validating admission.
     pub(super) async fn check(
         &self,
         request: &WriteRequest,
@@ -218,7 +231,7 @@ impl Registry {
         pod_security::admit(self, request, old, new).await
     }
 
-    /// Policies and validating webhooks.
+    /// Runs the validating policies and webhooks.
     pub(super) async fn review(
         &self,
         request: &WriteRequest,

@@ -11,7 +11,7 @@ use http::{HeaderMap, Uri};
 use svcnet_api::ApiError;
 use svcnet_join::install::Request;
 
-use super::note;
+use super::audit;
 use crate::auth::{Caller, Role};
 use crate::http::{AuditTrail, ErrorResponse, errors};
 use crate::pki::Token;
@@ -27,7 +27,7 @@ pub(super) async fn respond(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    note(&trail, "get", "install", &path);
+    audit(&trail, "get", "install", &path);
     let installer = server.installer.get().ok_or_else(errors::not_found)?;
 
     let servers = &server.registry.servers;
@@ -45,7 +45,7 @@ pub(super) async fn respond(
     Ok(installer.respond(request).await?)
 }
 
-/// HTTP/2 has it in the URI, and HTTP/1.1 in a header.
+/// The host and port that the client addressed. HTTP/2 has them in the URI, and HTTP/1.1 in a header.
 fn authority(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     match uri.authority() {
         Some(authority) => Some(authority.to_string()),

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 use svcnet_api::{ApiError, Reason, names};
 
-use super::{duplicate_node, forbidden, note, read, wrong_token};
+use super::{audit, duplicate_node, forbidden, read_json, wrong_token};
 use crate::auth::{Caller, CertificateSubject, Role};
 use crate::http::{AuditTrail, ErrorResponse, response};
 use crate::pki::ClientName;
@@ -38,11 +38,11 @@ pub(super) async fn join(
     Extension(trail): Extension<AuditTrail>,
     request: Request,
 ) -> Result<Response, ErrorResponse> {
-    note(&trail, "create", "nodes", "");
+    audit(&trail, "create", "nodes", "");
     let Role::Bootstrapper(only) = &caller.user.role else {
         return Err(wrong_token().into());
     };
-    let JoinRequest { node, csr, host } = read(request, "request to join").await?;
+    let JoinRequest { node, csr, host } = read_json(request, "request to join").await?;
     trail.set_name(&node);
 
     if let Some(problem) = names::dns_subdomain(&node).first() {
@@ -92,8 +92,8 @@ pub(super) async fn renew(
         Role::Node(node) if caller.impersonator.is_none() => node,
         _ => return Err(forbidden(&caller, "post", "/svcnet/v1/renew").into()),
     };
-    let wanted: RenewRequest = read(request, "request for a certificate").await?;
-    let certificate = sign(&server, &caller, node, &wanted.csr)?;
+    let parameters: RenewRequest = read_json(request, "request for a certificate").await?;
+    let certificate = sign(&server, &caller, node, &parameters.csr)?;
     tracing::info!(node, "renewed a node's certificate");
     Ok(response::json(200, &json!({"certificate": certificate})))
 }
@@ -105,20 +105,21 @@ fn sign(server: &Server, caller: &Caller, node: &str, csr: &str) -> Result<Strin
     let request = CertificateSigningRequestParams::from_pem(csr)
         .map_err(|e| ApiError::bad_request(format!("cannot parse the certificate request: {e}")))?;
 
-    let named = match request.params.distinguished_name.get(&DnType::CommonName) {
+    let is_for_node = match request.params.distinguished_name.get(&DnType::CommonName) {
         Some(DnValue::Utf8String(name)) => name.as_str() == user,
         Some(DnValue::PrintableString(name)) => name.as_str() == user,
         _ => false,
     };
-    if !named {
+    if !is_for_node {
         return Err(ApiError::bad_request(format!(
             "the certificate request must be for {user}"
         )));
     }
     let name = ClientName::new(&user, "system:nodes");
 
-    // In this order: a revocation between the two steps covers the new certificate.
-    let after = server.tokens.revoked_until(CertificateSubject::Node(node));
+    // Read the revocation number first, so that a revocation between these two steps covers the new
+    // certificate.
+    let after = server.tokens.revocation_number(CertificateSubject::Node(node));
     if !server.tokens.is_current(&caller.user) {
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
     }

@@ -25,7 +25,7 @@ use super::proxy::agents;
 use crate::auth::{Caller, CertificateSubject, NewToken};
 use crate::budget::Allowance;
 use crate::http::response::{self, ChunkedBody};
-use crate::http::{AuditTrail, ErrorResponse, ObjectRef, request_body};
+use crate::http::{AuditLevel, AuditTrail, ErrorResponse, ObjectRef, request_body};
 use crate::server::Server;
 
 pub(super) const ROOT: &str = "/svcnet/";
@@ -38,8 +38,8 @@ pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
         .route("/svcnet/v1/renew", post(join::renew))
         .route(kubelet_certificate::PATH, post(kubelet_certificate::issue))
         .route("/svcnet/v1/heartbeat-key", get(heartbeat_keys))
-        .route("/svcnet/v1/standby", get(agents::stand_by))
-        .route("/svcnet/v1/standby/{node}", get(agents::hand_over))
+        .route("/svcnet/v1/standby", get(agents::open_standby))
+        .route("/svcnet/v1/standby/{node}", get(agents::transfer_standby))
         .route(test_pod::PATH, post(test_pod::ensure).delete(test_pod::remove))
         .route("/svcnet/v1/tokens", get(list_tokens).post(create_token))
         .route("/svcnet/v1/tokens/{id}", delete(revoke_token))
@@ -89,12 +89,16 @@ fn forbidden(caller: &Caller, method: &str, path: &str) -> ApiError {
 }
 
 /// Records a resource of the cluster API in the audit log.
-fn note(trail: &AuditTrail, verb: &str, resource: &str, name: &str) {
-    trail.set_object(verb, ObjectRef::new(("svcnet.io", "v1", resource), name), false);
+fn audit(trail: &AuditTrail, verb: &str, resource: &str, name: &str) {
+    trail.set_object(
+        verb,
+        ObjectRef::new("svcnet.io", "v1", resource, name),
+        AuditLevel::Default,
+    );
 }
 
 /// Reads a JSON body. `what` describes the expected body in the error message.
-async fn read<T: DeserializeOwned>(request: Request, what: &str) -> Result<T, ApiError> {
+async fn read_json<T: DeserializeOwned>(request: Request, what: &str) -> Result<T, ApiError> {
     let (head, body) = request.into_parts();
     let allowance = head
         .extensions
@@ -119,9 +123,9 @@ async fn create_token(
     Extension(trail): Extension<AuditTrail>,
     request: Request,
 ) -> Result<Response, ErrorResponse> {
-    note(&trail, "create", "tokens", "");
-    let wanted: NewToken = read(request, "request for a token").await?;
-    let token = server.tokens.create(wanted, &server.authority).await?;
+    audit(&trail, "create", "tokens", "");
+    let parameters: NewToken = read_json(request, "request for a token").await?;
+    let token = server.tokens.create(parameters, &server.authority).await?;
     trail.set_name(token["id"].as_str().unwrap_or_default());
     tracing::info!(token = %token["id"], role = %token["role"], by = caller.user.name, "created a token");
     Ok(response::json(201, &token))
@@ -133,7 +137,7 @@ async fn revoke_token(
     Extension(trail): Extension<AuditTrail>,
     Path(id): Path<String>,
 ) -> Result<Response, ErrorResponse> {
-    note(&trail, "delete", "tokens", &id);
+    audit(&trail, "delete", "tokens", &id);
     server.tokens.revoke(&id, &server.authority).await?;
     tracing::info!(token = id, by = caller.user.name, "revoked a token");
     Ok(revoked("tokens", &id))
@@ -145,7 +149,7 @@ async fn revoke_node(
     Extension(trail): Extension<AuditTrail>,
     Path(name): Path<String>,
 ) -> Result<Response, ErrorResponse> {
-    note(&trail, "delete", "nodes", &name);
+    audit(&trail, "delete", "nodes", &name);
     server
         .tokens
         .revoke_all(CertificateSubject::Node(&name), &server.authority)
@@ -160,7 +164,7 @@ async fn revoke_user(
     Extension(trail): Extension<AuditTrail>,
     Path(name): Path<String>,
 ) -> Result<Response, ErrorResponse> {
-    note(&trail, "delete", "users", &name);
+    audit(&trail, "delete", "users", &name);
     server
         .tokens
         .revoke_all(CertificateSubject::User(&name), &server.authority)
@@ -199,7 +203,7 @@ async fn store_snapshot(
     State(server): State<Arc<Server>>,
     Extension(trail): Extension<AuditTrail>,
 ) -> Result<Response, ErrorResponse> {
-    note(&trail, "get", "store", "snapshot");
+    audit(&trail, "get", "store", "snapshot");
     let pieces = server.registry.store.snapshot().map_err(ApiError::internal)?;
     let body = ChunkedBody::body(VecDeque::from(pieces));
     // The pieces are shared with the store, and only administrators get them.

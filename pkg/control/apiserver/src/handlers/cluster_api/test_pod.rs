@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 use svcnet_api::ApiError;
 
-use super::{forbidden, note, read};
+use super::{audit, forbidden, read_json};
 use crate::auth::Caller;
 use crate::http::{AuditTrail, ErrorResponse, response};
 use crate::server::Server;
@@ -33,8 +33,8 @@ pub(super) async fn ensure(
     request: Request,
 ) -> Result<Response, ErrorResponse> {
     let node = node_of(&caller, "post")?;
-    note(&trail, "create", "testpods", node);
-    let TestRequest { image } = read(request, "request for a test pod").await?;
+    audit(&trail, "create", "testpods", node);
+    let TestRequest { image } = read_json(request, "request for a test pod").await?;
     if image.len() > IMAGE_LEN_MAX {
         return Err(
             ApiError::bad_request(format!("image: must have at most {IMAGE_LEN_MAX} characters")).into(),
@@ -51,7 +51,7 @@ pub(super) async fn remove(
     Extension(trail): Extension<AuditTrail>,
 ) -> Result<Response, ErrorResponse> {
     let node = node_of(&caller, "delete")?;
-    note(&trail, "delete", "testpods", node);
+    audit(&trail, "delete", "testpods", node);
     test_pod::remove(&server.registry, node).await?;
     Ok(response::json(200, &json!({})))
 }

@@ -1,8 +1,8 @@
 //! The health checks, under kube-apiserver's names.
 //!
-//! Its `poststarthook` checks pass once a step of its start has completed, and never fail afterwards. svcnet
-//! completes these steps before it accepts requests, so its checks test whether their results still exist.
-//! Those checks do not decide the response: neither a restart nor another server repairs a deleted object.
+//! kube-apiserver's `poststarthook` checks pass once a startup step has completed, and never fail afterwards.
+//! svcnet completes these steps before it accepts requests, so its checks test whether their results still
+//! exist. These checks are informational: neither a restart nor another server repairs a deleted object.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(super) enum Endpoint {
     Readyz,
 }
 
-/// What a check tests.
+/// The condition that a check tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Probe {
     Ping,
@@ -94,7 +94,7 @@ impl Endpoint {
             Probe::Ping | Probe::Shutdown => true,
             // A restart repairs neither a full disk nor etcd.
             Probe::Store => self != Self::Livez,
-            // A blocked log is among these: it drops lines, and delays no request.
+            // The others are informational. So is a blocked log, which drops lines but delays no request.
             _ => false,
         }
     }
@@ -118,13 +118,14 @@ impl Probe {
             ),
             Self::Running(task) => (server.is_running(task), "its task is not running"),
             Self::ApiService => (
-                exists(registry, ("", "services"), "default", "kubernetes"),
+                exists(registry, "", "services", "default", "kubernetes"),
                 "the Service default/kubernetes does not exist",
             ),
             Self::AuthenticationInfo => (
                 exists(
                     registry,
-                    ("", "configmaps"),
+                    "",
+                    "configmaps",
                     NAMESPACE_SYSTEM,
                     bootstrap::AUTHENTICATION_INFO,
                 ),
@@ -137,7 +138,8 @@ impl Probe {
             Self::DefaultRoles => (
                 exists(
                     registry,
-                    ("rbac.authorization.k8s.io", "clusterroles"),
+                    "rbac.authorization.k8s.io",
+                    "clusterroles",
                     "",
                     "cluster-admin",
                 ),
@@ -154,7 +156,8 @@ impl Probe {
             Self::ServiceRange => (
                 exists(
                     registry,
-                    ("networking.k8s.io", "servicecidrs"),
+                    "networking.k8s.io",
+                    "servicecidrs",
                     "",
                     DEFAULT_SERVICE_CIDR_NAME,
                 ),
@@ -169,15 +172,15 @@ impl Probe {
 fn has_priority_classes(registry: &Registry) -> bool {
     SYSTEM_PRIORITY_CLASSES
         .iter()
-        .all(|(name, _)| exists(registry, ("scheduling.k8s.io", "priorityclasses"), "", name))
+        .all(|(name, _)| exists(registry, "scheduling.k8s.io", "priorityclasses", "", name))
 }
 
 fn has_namespaces(registry: &Registry) -> bool {
     bootstrap::NAMESPACES
         .iter()
-        .all(|name| exists(registry, ("", "namespaces"), "", name))
+        .all(|name| exists(registry, "", "namespaces", "", name))
 }
 
-fn exists(registry: &Registry, (group, plural): (&str, &str), namespace: &str, name: &str) -> bool {
+fn exists(registry: &Registry, group: &str, plural: &str, namespace: &str, name: &str) -> bool {
     by_resource(group, "v1", plural).is_some_and(|kind| registry.get(kind, namespace, name).is_some())
 }

@@ -22,16 +22,24 @@ use crate::server::Server;
 /// The default of kube-apiserver's `--etcd-readycheck-timeout`.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Whether the failure of a check fails the endpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Severity {
+    Required,
+    Informational,
+}
+
 /// The checks of one request.
 struct Report<'a> {
     server: &'a Server,
-    /// Several checks share a probe, which runs once.
+    /// The failure of each probe that has run. Several checks share a probe, which runs only once.
     results: Vec<(Probe, Option<String>)>,
     lines: String,
     has_failed: bool,
 }
 
-/// `ok`, or the checks that decide the response. With `verbose`, each check has a line.
+/// Serves a health endpoint: `ok`, or a line for each required check if one fails. With `verbose`, every
+/// check has a line.
 pub(super) async fn health(
     State(server): State<Arc<Server>>,
     Extension(query): Extension<Query>,
@@ -57,7 +65,7 @@ pub(super) async fn health(
                 .checks()
                 .find(|(name, _)| *name == only)
                 .ok_or_else(|| ApiError::new(Reason::NotFound, "no such check"))?;
-            report.check(name, probe, true).await;
+            report.check(name, probe, Severity::Required).await;
         }
         None => report.check_all(endpoint, &query).await,
     }
@@ -73,30 +81,34 @@ pub(super) async fn health(
 
 impl Report<'_> {
     async fn check_all(&mut self, endpoint: Endpoint, query: &Query) {
-        // The store has several names, and a probe that excludes one does not want to depend on it.
+        // Several checks test the store. A client that excludes one of them means to exclude all.
         let excludes_store = endpoint
             .checks()
             .any(|(name, probe)| probe == Probe::Store && is_excluded(query, name));
 
         for (name, probe) in endpoint.checks() {
-            let is_decisive = endpoint.depends_on(probe);
             if is_excluded(query, name) || probe == Probe::Store && excludes_store {
                 _ = writeln!(self.lines, "[+]{name} excluded: ok");
-            } else if is_decisive || query.has("verbose") {
-                self.check(name, probe, is_decisive).await;
+            } else if endpoint.depends_on(probe) {
+                self.check(name, probe, Severity::Required).await;
+            } else if query.has("verbose") {
+                self.check(name, probe, Severity::Informational).await;
             }
         }
     }
 
-    async fn check(&mut self, name: &str, probe: Probe, is_decisive: bool) {
+    async fn check(&mut self, name: &str, probe: Probe, severity: Severity) {
         let Some(why) = self.failure(probe).await else {
             _ = writeln!(self.lines, "[+]{name} ok");
             return;
         };
 
-        let note = if is_decisive { "" } else { " (informational)" };
-        _ = writeln!(self.lines, "[-]{name} failed: {why}{note}");
-        self.has_failed |= is_decisive;
+        if severity == Severity::Required {
+            _ = writeln!(self.lines, "[-]{name} failed: {why}");
+            self.has_failed = true;
+        } else {
+            _ = writeln!(self.lines, "[-]{name} failed: {why} (informational)");
+        }
     }
 
     async fn failure(&mut self, probe: Probe) -> Option<String> {

@@ -16,7 +16,7 @@ use crate::http::measurements::{Labels, Sample, Verb};
 use crate::http::response::ResponseInfo;
 use crate::http::{Connection, Query, RequestInfo};
 
-/// The paths that are the label `subresource` of their requests.
+/// The non-resource paths that are reported in the label `subresource`.
 const PATHS: [&str; 7] = [
     "/healthz",
     "/livez",
@@ -115,11 +115,13 @@ fn of_kind(kind: &Kind, verb: Verb, scope: &'static str) -> Labels {
 }
 
 pub(in crate::handlers) fn sample(response: &Response, started: Instant, connection: &Connection) -> Sample {
-    let notes = response.extensions().get::<ResponseInfo>();
+    let info = response.extensions().get::<ResponseInfo>();
     Sample {
         status: response.status(),
         duration: started.elapsed(),
-        webhook_duration: notes.map(|notes| notes.webhook_duration).unwrap_or_default(),
-        certificate_lifetime: connection.until.map(|until| until - Timestamp::now().as_second()),
+        webhook_duration: info.map(|info| info.webhook_duration).unwrap_or_default(),
+        certificate_lifetime: connection
+            .expires_at
+            .map(|expires_at| expires_at - Timestamp::now().as_second()),
     }
 }

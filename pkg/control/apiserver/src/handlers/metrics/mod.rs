@@ -66,9 +66,9 @@ fn write_objects(text: &mut String, registry: &Registry, custom: &[&'static Kind
     let mut seen = BTreeSet::new();
     let mut counts = Vec::new();
     for kind in stored_kinds().chain(custom.iter().copied()) {
-        if seen.insert((kind.group, kind.plural))
-            && let Some(count) = count(registry, kind)
-        {
+        // A custom kind is listed once for each of its versions.
+        let is_new = seen.insert((kind.group, kind.plural));
+        if is_new && let Some(count) = count(registry, kind) {
             counts.push((kind, count));
         }
     }
@@ -94,7 +94,7 @@ fn count(registry: &Registry, kind: &Kind) -> Option<usize> {
         limit: Some(0),
         ..Range::default()
     };
-    let listed = registry.place(kind).list(&registry.store, &none, None).ok()?;
+    let listed = registry.location(kind).list(&registry.store, &none, None).ok()?;
     Some(listed.remaining)
 }
 
@@ -102,7 +102,7 @@ fn write_api_services(text: &mut String, server: &Server) {
     text.push_str("# TYPE aggregator_unavailable_apiservice gauge\n");
     for remote in server.aggregator.remotes() {
         let name = remote.api.name();
-        let value = u8::from(!remote.observed().is_available);
+        let value = if remote.observed().is_available { 0 } else { 1 };
         _ = writeln!(text, "aggregator_unavailable_apiservice{{name={name:?}}} {value}");
     }
 }

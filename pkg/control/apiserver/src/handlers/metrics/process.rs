@@ -1,5 +1,5 @@
-//! The standard `process_*` metrics of Prometheus' client libraries. One that `/proc` does not provide is
-//! omitted.
+//! The standard `process_*` metrics of Prometheus' client libraries. A metric is omitted if `/proc` does not
+//! provide its value.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -22,27 +22,28 @@ pub(super) fn write(text: &mut String) {
     let start = value(&system, "btime").zip(seconds(&stat, START_TIME));
     // The listing has a descriptor of its own.
     let open = fs::read_dir("/proc/self/fd").map(|files| files.count().saturating_sub(1) as f64);
-    let metrics = [
-        (
-            "cpu_seconds_total",
-            "counter",
-            cpu.map(|(user, system)| user + system),
-        ),
-        ("resident_memory_bytes", "gauge", bytes(&status, "VmRSS:")),
-        ("virtual_memory_bytes", "gauge", bytes(&status, "VmSize:")),
-        ("open_fds", "gauge", open.ok()),
-        ("max_fds", "gauge", Some(files_max() as f64)),
-        (
-            "start_time_seconds",
-            "gauge",
-            start.map(|(boot, since)| boot + since),
-        ),
-    ];
 
-    for (name, type_, value) in metrics {
-        if let Some(value) = value {
-            _ = writeln!(text, "# TYPE process_{name} {type_}\nprocess_{name} {value}");
-        }
+    write_metric(
+        text,
+        "cpu_seconds_total",
+        "counter",
+        cpu.map(|(user, system)| user + system),
+    );
+    write_metric(text, "resident_memory_bytes", "gauge", bytes(&status, "VmRSS:"));
+    write_metric(text, "virtual_memory_bytes", "gauge", bytes(&status, "VmSize:"));
+    write_metric(text, "open_fds", "gauge", open.ok());
+    write_metric(text, "max_fds", "gauge", Some(files_max() as f64));
+    write_metric(
+        text,
+        "start_time_seconds",
+        "gauge",
+        start.map(|(boot, since)| boot + since),
+    );
+}
+
+fn write_metric(text: &mut String, name: &str, type_: &str, value: Option<f64>) {
+    if let Some(value) = value {
+        _ = writeln!(text, "# TYPE process_{name} {type_}\nprocess_{name} {value}");
     }
 }
 

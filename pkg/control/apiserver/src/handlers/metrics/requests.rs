@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::handlers::verbs::EVICTION;
 use crate::http::measurements::{Histogram, Labels, Series, Totals, Verb};
 
-/// The number of label sets in a chunk. That of a histogram has about 5 KB.
+/// The number of label sets in a chunk. A histogram takes about 5 KB for each label set.
 const CHUNK_LABEL_SETS: usize = 8;
 
 /// A metric that has series for each label set.
@@ -95,9 +95,10 @@ fn write_codes(text: &mut String, name: &str, labels: &Labels, series: &Series) 
     }
 }
 
-/// The requests that this server has ended because of a limit or a timeout.
+/// Counts the requests that this server has terminated because of a limit or a timeout.
 fn write_terminations(text: &mut String, name: &str, labels: &Labels, series: &Series) {
-    // There, the same codes come from a pod or a disruption budget. Dry runs would repeat a label set.
+    // For proxied requests and evictions, these codes come from a pod or a disruption budget. Dry runs would
+    // repeat a label set.
     if labels.verb == Verb::Connect || labels.subresource == EVICTION || labels.is_dry_run {
         return;
     }

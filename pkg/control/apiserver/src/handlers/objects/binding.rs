@@ -15,15 +15,16 @@ use crate::registry::{WriteRequest, set_namespace};
 
 impl Call {
     pub(super) async fn bind(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let request = self.request(&self.options(false)?);
+        let request = self.request(&self.options()?);
         let (mut given, _) = decode::value(request_body::media_type(&self.headers), body)?;
         self.intercept(&request, Operation::Create, &mut given).await?;
         self.assign(request, &given, Vec::new()).await
     }
 
-    /// The Binding names its Pod. Authorization and admission see the resource `bindings`.
+    /// Creates a Binding that has the name of its Pod. Authorization and admission see the resource
+    /// `bindings`.
     pub(super) async fn create_binding(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let options = self.options(false)?;
+        let options = self.options()?;
         let request = self.request(&options);
         let (mut given, warnings) = self.object(body, &options)?;
         set_namespace(&request, &mut given)?;

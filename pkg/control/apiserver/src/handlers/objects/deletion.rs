@@ -28,10 +28,13 @@ impl Call {
     /// The options of a deletion are in its body: `DeleteOptions` in JSON, YAML or protobuf. Without a body
     /// they are in the query.
     fn deletion(&self, body: &[u8]) -> Result<(WriteRequest, DeleteOptions), ApiError> {
-        let mut request = self.request(&self.options(false)?);
+        let mut request = self.request(&self.options()?);
         let given = match body {
             [] => delete_parameters(&self.query)?,
-            body => decode::value(request_body::media_type(&self.headers), body)?.0,
+            body => {
+                let (value, _) = decode::value(request_body::media_type(&self.headers), body)?;
+                value
+            }
         };
 
         let options = DeleteOptions::of(&given)?;

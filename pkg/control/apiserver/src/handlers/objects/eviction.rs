@@ -8,14 +8,14 @@ use svcnet_api::{ApiError, Kind};
 
 use super::{Call, request_body};
 use crate::http::response;
-use crate::object::eviction::{Decision, decide, take_one};
+use crate::object::eviction::{Decision, consume_disruption, decide};
 use crate::object::{self, decode, meta_text};
 use crate::registry::interception::Operation;
 use crate::registry::{DeleteOptions, WriteRequest};
 
 impl Call {
     pub(super) async fn evict(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let options = self.options(false)?;
+        let options = self.options()?;
         let media = request_body::media_type(&self.headers);
         let (mut eviction, _) = decode::object(&EVICTION, None, media, body, options.validation)?;
         self.intercept(&self.request(&options), Operation::Create, &mut eviction)
@@ -51,13 +51,13 @@ impl Call {
             }
         }
         let all = registry.objects(budgets, Some(&info.namespace));
-        if let Decision::Takes(name) = decide(&pod, all)?
+        if let Decision::Consumes(name) = decide(&pod, all)?
             && let Some(kind) = budgets
         {
-            self.take_from(kind, &name, &pod, is_dry_run).await?;
+            self.record_disruption(kind, &name, &pod, is_dry_run).await?;
         }
 
-        self.mark(&mut deletion, is_dry_run).await?;
+        self.mark_disrupted(&mut deletion, is_dry_run).await?;
         let request = WriteRequest {
             verb: "delete",
             is_admitted: true,
@@ -73,7 +73,7 @@ impl Call {
     }
 
     /// Records the disruption in the pod's status, so that a Job can ignore the failure.
-    async fn mark(&self, deletion: &mut DeleteOptions, is_dry_run: bool) -> Result<(), ApiError> {
+    async fn mark_disrupted(&self, deletion: &mut DeleteOptions, is_dry_run: bool) -> Result<(), ApiError> {
         let info = &self.info;
         let request = WriteRequest {
             subresource: "status".to_string(),
@@ -105,7 +105,7 @@ impl Call {
     }
 
     /// Counts the eviction in the budget's status, unless a concurrent eviction changed it first.
-    async fn take_from(
+    async fn record_disruption(
         &self,
         kind: &'static Kind,
         name: &str,
@@ -120,7 +120,7 @@ impl Call {
         };
         self.server
             .registry
-            .modify(request, |budget| take_one(budget, pod))
+            .modify(request, |budget| consume_disruption(budget, pod))
             .await?;
         Ok(())
     }

@@ -21,12 +21,15 @@ const APPLY_TRIES: usize = 4;
 impl Call {
     pub(super) async fn patch(&self, body: &[u8]) -> Result<Response, ApiError> {
         let kind = self.info.kind;
-        let how = patch::PatchKind::of(request_body::media_type(&self.headers))?;
-        let options = self.options(how == patch::PatchKind::Apply)?;
-        let (patch, strict_errors) = patch::parse(how, body)?;
-        if how == patch::PatchKind::Apply {
+        let patch_kind = patch::PatchKind::of(request_body::media_type(&self.headers))?;
+        if patch_kind == patch::PatchKind::Apply {
+            let options = self.apply_options()?;
+            let (patch, strict_errors) = patch::parse(patch_kind, body)?;
             return self.apply(patch, &strict_errors, &options).await;
         }
+
+        let options = self.options()?;
+        let (patch, strict_errors) = patch::parse(patch_kind, body)?;
 
         self.reserve_for_copies(patch::copies(&patch)).await?;
 
@@ -37,9 +40,9 @@ impl Call {
             .registry
             .modify(self.request(&options), |current| {
                 let served = kind.is_view().then(|| kind.to_served(current.clone()));
-                let mut new = patch::apply(kind, how, &patch, served.as_ref().unwrap_or(current))?;
+                let mut new = patch::apply(kind, patch_kind, &patch, served.as_ref().unwrap_or(current))?;
                 warnings = decode::check_schema(kind, schema, &mut new, &strict_errors, options.validation)
-                    .map_err(|why| patch::unreadable(how, &patch, &new, &why))?;
+                    .map_err(|why| patch::unreadable(patch_kind, &patch, &new, &why))?;
                 warnings.extend(owner_references::dedup(&mut new, DuplicateSource::InPatched));
                 Ok(kind.to_stored(new))
             })
@@ -106,7 +109,8 @@ impl Call {
                     let mut new =
                         self.merged(&managed::empty(kind), patch, schema, strict_errors, options)?;
                     no_uid(&request, &new)?;
-                    // In Kubernetes this is an update, whose storage layer ignores it for a missing object.
+                    // Kubernetes treats this as an update, whose resourceVersion is ignored if the object is
+                    // missing.
                     object::metadata(&mut new).remove("resourceVersion");
                     registry.create(request.clone(), new).await
                 }

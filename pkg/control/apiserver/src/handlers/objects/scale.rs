@@ -38,12 +38,12 @@ impl Call {
             return self.apply_scale(body).await;
         }
 
-        let options = self.options(false)?;
+        let options = self.options()?;
         let change: Change = if self.info.verb == "patch" {
-            let how = PatchKind::of(media)?;
-            let (patch, _) = patch::parse(how, body)?;
+            let patch_kind = PatchKind::of(media)?;
+            let (patch, _) = patch::parse(patch_kind, body)?;
             Box::new(move |current| {
-                let mut new = patch::apply(&SCALE, how, &patch, current)?;
+                let mut new = patch::apply(&SCALE, patch_kind, &patch, current)?;
                 decode::checked(&SCALE, None, &mut new, &[], FieldValidation::Ignore)?;
                 Ok(new)
             })
@@ -66,7 +66,7 @@ impl Call {
 
     /// Applies a Scale. Its field belongs to the same managers as `spec.replicas` of the workload.
     async fn apply_scale(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let options = self.options(true)?;
+        let options = self.apply_options()?;
         let (patch, strict_errors) = patch::parse(PatchKind::Apply, body)?;
         patch::check_applied(&SCALE, &patch)?;
         managed::check(&SCALE, None, &patch)?;

@@ -23,7 +23,7 @@ use crate::server::Server;
 /// Timeout for the agent's response headers. A followed log may then be idle indefinitely.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What runs a Pod in place of a kubelet.
+/// The component that runs a Pod in place of a kubelet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Runner {
     Ingress,
@@ -38,16 +38,15 @@ impl Runner {
     pub(super) fn of(pod: &Value) -> Option<Self> {
         let annotations = &pod["metadata"]["annotations"];
         annotations.get(ANNOTATION_NOT_FOR_KUBELETS)?;
-        Some(if annotations[ANNOTATION_MIRROR] == "svcnet" {
-            Self::Ingress
-        } else if pod["spec"]["containers"][0]
-            .text("image")
-            .starts_with("(process ")
-        {
-            Self::Process
+
+        let image = pod["spec"]["containers"][0].text("image");
+        if annotations[ANNOTATION_MIRROR] == "svcnet" {
+            Some(Self::Ingress)
+        } else if image.starts_with("(process ") {
+            Some(Self::Process)
         } else {
-            Self::Runtime
-        })
+            Some(Self::Runtime)
+        }
     }
 
     /// The agent's route for the log.

@@ -26,7 +26,7 @@ use super::tunnel::{self, Client};
 use super::upstream::Upstream;
 use super::{kubelet, requests_upgrade};
 use crate::auth::{Caller, Role};
-use crate::http::response::notes;
+use crate::http::response::response_info;
 use crate::http::{Connection, ErrorResponse, Query};
 use crate::server::Server;
 use crate::standby::AGENT_TIMEOUT;
@@ -35,7 +35,7 @@ use crate::standby::AGENT_TIMEOUT;
 const INSPECT_ONLY: &str = "inspectOnly";
 
 /// `GET /svcnet/v1/standby`: an agent opens its connection.
-pub(in crate::handlers) async fn stand_by(
+pub(in crate::handlers) async fn open_standby(
     State(server): State<Arc<Server>>,
     Extension(connection): Extension<Arc<Connection>>,
     Extension(caller): Extension<Caller>,
@@ -60,7 +60,7 @@ pub(in crate::handlers) async fn stand_by(
 }
 
 /// `GET /svcnet/v1/standby/NODE`: another server takes the connection of an agent.
-pub(in crate::handlers) async fn hand_over(
+pub(in crate::handlers) async fn transfer_standby(
     State(server): State<Arc<Server>>,
     Extension(connection): Extension<Arc<Connection>>,
     Extension(caller): Extension<Caller>,
@@ -127,13 +127,13 @@ fn unsupported_forwarding() -> ApiError {
 pub(super) async fn connect(server: &Server, node: &str, access: Access) -> Option<Box<dyn Stream>> {
     match server.standbys.connect(node, access).await {
         Some(agent) => Some(Box::new(agent)),
-        None => of_other_servers(server, node, access).await,
+        None => connect_via_other_servers(server, node, access).await,
     }
 }
 
 /// Gets the agent's connection from the server that holds it. This server is queried too, and refuses
 /// immediately.
-async fn of_other_servers(server: &Server, node: &str, access: Access) -> Option<Box<dyn Stream>> {
+async fn connect_via_other_servers(server: &Server, node: &str, access: Access) -> Option<Box<dyn Stream>> {
     let nodes = by_resource("", "v1", "nodes")?;
     if !server.registry.store.is_shared() || server.registry.get(nodes, "", node).is_none() {
         return None;
@@ -147,7 +147,7 @@ async fn of_other_servers(server: &Server, node: &str, access: Access) -> Option
         .into_iter()
         .map(|address| {
             let upstream = Upstream {
-                what: "another server".to_string(),
+                description: "another server".to_string(),
                 addresses: vec![address],
                 tls: Some(tls.clone()),
             };
@@ -203,7 +203,7 @@ pub(super) fn switching(headers: HeaderMap) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;
-    notes(&mut response).is_forwarded = true;
+    response_info(&mut response).is_forwarded = true;
     response
 }
 

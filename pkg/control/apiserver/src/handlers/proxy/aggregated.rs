@@ -25,8 +25,10 @@ use crate::budget::Allowance;
 use crate::handlers::{read, watch};
 use crate::http::errors::not_found;
 use crate::http::query::well_formed;
-use crate::http::response::{self, notes};
-use crate::http::{AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestKind};
+use crate::http::response::{self, response_info};
+use crate::http::{
+    AuditLevel, AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestKind,
+};
 use crate::outbound::forward::Reuse;
 use crate::server::Server;
 
@@ -105,7 +107,7 @@ impl Delegated {
 
     pub(in crate::handlers) fn audit(&self, trail: &AuditTrail) {
         if let Some((verb, object)) = &self.resource {
-            trail.set_object(verb, object.clone(), false);
+            trail.set_object(verb, object.clone(), AuditLevel::Default);
             if auth::is_pod_or_node_access(&object.subresource) {
                 trail.set_side_effects();
             }
@@ -205,7 +207,7 @@ impl Delegated {
             permit.hold(response.map(|body| bounded(body, server.clone(), connection, caller.user, timeout)))
         };
 
-        notes(&mut response).is_forwarded = true;
+        response_info(&mut response).is_forwarded = true;
         Ok(response)
     }
 
@@ -216,11 +218,11 @@ impl Delegated {
             return authorizer.authorize_path(user, request.uri().path(), &verb);
         };
 
-        let wanted = Attributes::new(verb, &object.group, &object.resource)
+        let attributes = Attributes::new(verb, &object.group, &object.resource)
             .with_subresource(&object.subresource)
             .with_namespace(&object.namespace)
             .with_name(&object.name);
-        authorizer.authorize(user, &wanted)
+        authorizer.authorize(user, &attributes)
     }
 
     fn outgoing(&self, request: Request, user: &User, connection: &Connection) -> Result<Request, ApiError> {
@@ -308,7 +310,8 @@ fn resource(
     Ok(Some((verb, object)))
 }
 
-/// Counts the buffers through which a backend's response is streamed. Only a read can still be refused.
+/// Reserves memory for the buffers through which a backend's response is streamed. Only a read waits for it
+/// and may get 429, because a write has already happened.
 async fn within_allowance(
     response: Response,
     allowance: &Allowance,
@@ -322,7 +325,7 @@ async fn within_allowance(
     if is_read {
         download.reserve(bytes).await?;
     } else {
-        download.settle(bytes);
+        download.resize(bytes);
     }
     Ok(response::charged(response, Arc::new(download)))
 }

@@ -1,8 +1,8 @@
 //! An HTTP/1 connection that carries one request, and joins the small chunks of its response.
 //!
 //! A kubelet sends each line of a log as a chunk, and hyper passes one chunk at a time from a connection to
-//! its body. If those are separate tasks, each line waits for its turn on a busy server. The body therefore
-//! drives the connection itself, and returns all chunks that have arrived as one frame.
+//! its body. If those are separate tasks, each line waits to be scheduled on a busy server. The body
+//! therefore drives the connection itself, and returns all chunks that have arrived as one frame.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -21,7 +21,7 @@ const BATCH_SIZE: usize = 16 * 1024;
 /// A connection whose response has begun. It makes progress only through one of its methods.
 pub(super) struct Connection {
     /// `None` if the connection has ended.
-    work: Option<Driver>,
+    driver: Option<Driver>,
 }
 
 /// Sends a request, and returns when the head of its response has arrived.
@@ -29,15 +29,15 @@ pub(super) async fn send(
     stream: Box<dyn Stream>,
     request: Request<Body>,
 ) -> hyper::Result<(Response<Incoming>, Connection)> {
-    let (response, work) = http1::start(stream, request).await?;
-    Ok((response, Connection { work }))
+    let (response, driver) = http1::start(stream, request).await?;
+    Ok((response, Connection { driver }))
 }
 
 impl Connection {
     /// Continues in a task, which exits when the response body is complete or dropped.
     pub(super) fn detach(&mut self) {
-        if let Some(work) = self.work.take() {
-            svcnet_runtime::task::spawn(work);
+        if let Some(driver) = self.driver.take() {
+            svcnet_runtime::task::spawn(driver);
         }
     }
 
@@ -58,10 +58,10 @@ impl Connection {
     }
 
     fn drive(&mut self, context: &mut Context<'_>) {
-        if let Some(work) = &mut self.work
-            && work.poll_unpin(context).is_ready()
+        if let Some(driver) = &mut self.driver
+            && driver.poll_unpin(context).is_ready()
         {
-            self.work = None;
+            self.driver = None;
         }
     }
 }
@@ -72,7 +72,7 @@ type Next = Option<hyper::Result<Frame<Bytes>>>;
 struct Batched {
     connection: Connection,
     body: Incoming,
-    /// What ended the last batch, to be returned next.
+    /// The item that terminated the last batch, to be returned next.
     after_batch: Option<Next>,
     /// Whether an error follows the last batch. On an error, hyper discards the data that it has not sent yet.
     must_flush: bool,
@@ -99,7 +99,8 @@ impl hyper::body::Body for Batched {
     type Error = hyper::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Next> {
-        if std::mem::take(&mut self.must_flush) {
+        if self.must_flush {
+            self.must_flush = false;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -20,7 +20,7 @@ use super::translation::Translation;
 use super::tunnel::Client;
 use super::{agents, ingress_pod, outgoing, requests_upgrade};
 use crate::auth::{LOG, agent_of};
-use crate::http::response::notes;
+use crate::http::response::response_info;
 use crate::http::{Query, RequestInfo};
 use crate::object;
 use crate::server::Server;
@@ -41,8 +41,8 @@ pub(in crate::handlers) async fn serve(
         Some(entry) => object::parse(&entry)?,
         None => return Err(ApiError::not_found(info.kind, &info.name)),
     };
-    let reads = info.subresource == LOG;
-    if !reads && !requests_upgrade(request.headers()) {
+    let is_log = info.subresource == LOG;
+    if !is_log && !requests_upgrade(request.headers()) {
         return Err(ApiError::bad_request("Upgrade request required"));
     }
 
@@ -50,7 +50,7 @@ pub(in crate::handlers) async fn serve(
     let node = pod["spec"].text("nodeName");
     if node.is_empty() {
         // A container that has not started has no logs.
-        if reads {
+        if is_log {
             return Ok(Response::default());
         }
         let why = format!("pod {} does not have a host assigned", info.name);
@@ -59,20 +59,22 @@ pub(in crate::handlers) async fn serve(
 
     let closing = client.connection.closing.begun.clone();
     let runner = Runner::of(&pod);
-    if reads && let Some(route) = runner.and_then(Runner::log_route) {
+    if is_log && let Some(route) = runner.and_then(Runner::log_route) {
         let options = path.split_once('?').map_or("", |(_, options)| options);
         let response = agent_logs::request(server, route, &pod, options).await?;
         return log(info.kind, query, response, closing).await;
     }
-    if runner == Some(Runner::Ingress) && info.subresource == "portforward" && ingress_pod::is_genuine(&pod) {
+    if runner == Some(Runner::Ingress)
+        && info.subresource == "portforward"
+        && ingress_pod::is_node_ingress(&pod)
+    {
         return ingress_pod::forward(server, &pod, client, &request);
     }
     if let Some(runner) = runner {
         return Err(runner.unsupported(&info.name, alternative(&info.subresource)));
     }
 
-    let skips = reads && query.flag("insecureSkipTLSVerifyBackend");
-    let trust = if skips {
+    let trust = if is_log && query.flag("insecureSkipTLSVerifyBackend") {
         TlsVerification::Any
     } else {
         TlsVerification::Verified
@@ -83,17 +85,17 @@ pub(in crate::handlers) async fn serve(
     }
 
     let uri = request.uri().clone();
-    let request = if reads { plain(request) } else { request };
+    let request = if is_log { plain(request) } else { request };
     let (_, mut response) = upstream
         .send(server, client, |address| outgoing(request, address, &path, &uri))
         .await?;
     if response.status() == StatusCode::UNAUTHORIZED {
-        return Err(kubelet::distrust(&upstream));
+        return Err(kubelet::unauthorized_error(&upstream));
     }
-    if reads {
+    if is_log {
         return log(info.kind, query, response, closing).await;
     }
-    notes(&mut response).is_forwarded = true;
+    response_info(&mut response).is_forwarded = true;
     Ok(response)
 }
 
@@ -122,11 +124,11 @@ async fn log(
         let mut text = Response::new(body);
         let plain = header::HeaderValue::from_static("text/plain");
         text.headers_mut().insert(header::CONTENT_TYPE, plain);
-        notes(&mut text).is_output = true;
+        response_info(&mut text).is_output = true;
         return Ok(text);
     }
 
-    let mut error = kubelet::refusal(response).await;
+    let mut error = kubelet::error_from_response(response).await;
     error.details = Some(serde_json::json!({"kind": kind.plural}));
     Err(error)
 }
@@ -189,12 +191,12 @@ fn log_parameters(pod: &str, query: &Query, parameters: &mut Serializer<'_, Stri
         }
     }
 
-    for (name, least) in [("limitBytes", 1), ("sinceSeconds", 1), ("tailLines", 0)] {
+    for (name, min) in [("limitBytes", 1), ("sinceSeconds", 1), ("tailLines", 0)] {
         let Some(value) = query.get(name) else { continue };
-        if value.parse::<i64>().is_ok_and(|number| number >= least) {
+        if value.parse::<i64>().is_ok_and(|number| number >= min) {
             parameters.append_pair(name, value);
         } else {
-            let why = format!("must be a number greater than or equal to {least}");
+            let why = format!("must be a number greater than or equal to {min}");
             return Err(invalid_log_option(pod, name, value, &why));
         }
     }

@@ -21,14 +21,16 @@ use crate::object::meta_text;
 use crate::outbound::dial;
 use crate::server::Server;
 
-/// The ports of the ingress. Users who can write Pods in its namespace must not reach others of the node.
+/// The ports of the ingress. Users who can write Pods in its namespace must not reach other ports of the
+/// node.
 const PORTS: [u16; 4] = [80, 443, 10080, 10443];
 
 /// The addresses of each of the Pod's ports.
 type Ports = BTreeMap<u16, Vec<SocketAddr>>;
 
-/// Anyone can give a Pod the annotations of the ingress, and must not reach the node's ports with it.
-pub(super) fn is_genuine(pod: &Value) -> bool {
+/// Whether the Pod has the namespace and name of a node's ingress Pod. Any user can add the ingress's
+/// annotations to a Pod, and must not reach the node's ports that way.
+pub(super) fn is_node_ingress(pod: &Value) -> bool {
     meta_text(pod, "namespace") == NAMESPACE
         && meta_text(pod, "name") == format!("{CONTROLLER}-{}", pod["spec"].text("nodeName"))
 }

@@ -59,7 +59,7 @@ pub(super) fn of_reference(
     let port = kubelet_port(&node);
     match reference.number() {
         Some(other) if Some(other) != port => Ok(Upstream {
-            what: format!("node {name}"),
+            description: format!("node {name}"),
             addresses: addresses(&node, other)?,
             tls: super::tls_for(reference),
         }),
@@ -106,24 +106,24 @@ fn of_node(
     };
 
     Ok(Upstream {
-        what: format!("the kubelet of node {name}"),
+        description: format!("the kubelet of node {name}"),
         addresses: addresses(node, port)?,
         tls: Some(tls(server, node, trust)?),
     })
 }
 
 /// The error for a kubelet that responds with 401.
-pub(super) fn distrust(upstream: &Upstream) -> ApiError {
+pub(super) fn unauthorized_error(upstream: &Upstream) -> ApiError {
     let why = format!(
         "{} does not accept this server's certificate: its configuration needs the cluster's CA in \
          authentication.x509.clientCAFile",
-        upstream.what
+        upstream.description
     );
     ApiError::new(Reason::InternalError, why)
 }
 
 /// The error with the message of a kubelet's response.
-pub(super) async fn refusal(response: Response) -> ApiError {
+pub(super) async fn error_from_response(response: Response) -> ApiError {
     let status = response.status();
     let body = to_bytes(response.into_body(), REASON_MAX).await;
     let why = String::from_utf8_lossy(&body.unwrap_or_default())
@@ -152,7 +152,7 @@ fn kubelet_port(node: &Value) -> Option<u16> {
 
 /// A node's WireGuard tunnel address, if this host is a peer. The node's own addresses may be on a private
 /// network.
-fn in_tunnel(node: &Value) -> Option<IpAddr> {
+fn tunnel_address(node: &Value) -> Option<IpAddr> {
     node["metadata"]["annotations"].get(wireguard::ANNOTATION)?;
     let address = node["spec"].text("podCIDR").split('/').next()?.parse().ok()?;
     let mut rt = Rtnl::open().ok()?;
@@ -164,7 +164,7 @@ fn in_tunnel(node: &Value) -> Option<IpAddr> {
 /// The addresses of a node in order: tunnel, internal, external.
 pub(super) fn addresses(node: &Value, port: u16) -> Result<Vec<SocketAddr>, ApiError> {
     let mut found = Vec::new();
-    if let Some(ip) = in_tunnel(node) {
+    if let Some(ip) = tunnel_address(node) {
         found.push(SocketAddr::new(ip, port));
     }
     for type_ in ["InternalIP", "ExternalIP"] {
@@ -203,7 +203,9 @@ fn client_identity(server: &Server) -> Result<Arc<CertifiedKey>, ApiError> {
     let user = User::apiserver();
     let group = user.groups.first().map_or("", String::as_str);
     let name = ClientName::new(&user.name, group);
-    let revoked = server.tokens.revoked_until(CertificateSubject::User(&user.name));
+    let revoked = server
+        .tokens
+        .revocation_number(CertificateSubject::User(&user.name));
     let (certificate, key) = server
         .authority
         .client_pair(KUBELET_CLIENT, name, revoked)
@@ -219,10 +221,10 @@ fn client_identity(server: &Server) -> Result<Arc<CertifiedKey>, ApiError> {
 #[derive(Debug)]
 struct KubeletVerifier {
     node: String,
-    /// SHA-256 in hexadecimal; may be empty.
+    /// The SHA-256 of the certificate that the node has reported, in hexadecimal. Empty if there is none.
     reported: String,
     roots: RootCertStore,
-    members: Arc<dyn ClientCertVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
     authority: Arc<Authority>,
     revocation: Option<Revocation>,
 }
@@ -240,7 +242,7 @@ impl KubeletVerifier {
                 .text(ANNOTATION_KUBELET_CERTIFICATE)
                 .to_string(),
             roots,
-            members: authority.client_verifier().map_err(ApiError::internal)?,
+            client_verifier: authority.client_verifier().map_err(ApiError::internal)?,
             authority: authority.clone(),
             revocation: server.tokens.revocation(CertificateSubject::Node(name)),
         })
@@ -276,7 +278,11 @@ impl Trust for KubeletVerifier {
                 let why = format!("its certificate was issued to {}, or has been revoked", user.name);
                 return Err(rustls::Error::General(why));
             }
-            if self.members.verify_client_cert(certificate, &[], now).is_ok() {
+            if self
+                .client_verifier
+                .verify_client_cert(certificate, &[], now)
+                .is_ok()
+            {
                 return Ok(());
             }
         }

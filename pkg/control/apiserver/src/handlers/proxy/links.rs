@@ -147,15 +147,15 @@ impl Decoder {
         let output = match self {
             Self::Identity => return Ok(input.split_to(input.len().min(STEP_MAX))),
             Self::Gzip(decoder) => {
-                feed(decoder, input)?;
+                decode_chunk(decoder, input)?;
                 decoder.get_mut()
             }
             Self::Zlib(decoder) => {
-                feed(decoder, input)?;
+                decode_chunk(decoder, input)?;
                 decoder.get_mut()
             }
             Self::RawDeflate(decoder) => {
-                feed(decoder, input)?;
+                decode_chunk(decoder, input)?;
                 decoder.get_mut()
             }
         };
@@ -173,7 +173,7 @@ impl Decoder {
     }
 }
 
-fn feed(decoder: &mut dyn Write, input: &mut Bytes) -> io::Result<()> {
+fn decode_chunk(decoder: &mut dyn Write, input: &mut Bytes) -> io::Result<()> {
     match decoder.write(input)? {
         // Discard data after the end of the compressed stream.
         0 => input.clear(),

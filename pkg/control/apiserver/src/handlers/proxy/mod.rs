@@ -39,7 +39,7 @@ pub(super) use self::tunnel::Client;
 use self::upstream::Upstream;
 use crate::http::RequestInfo;
 use crate::http::request_info::proxied;
-use crate::http::response::notes;
+use crate::http::response::response_info;
 use crate::object;
 use crate::outbound::endpoints;
 use crate::registry::Registry;
@@ -113,7 +113,7 @@ pub(super) async fn forward(
         response = links.apply(response);
     }
 
-    notes(&mut response).is_forwarded = true;
+    response_info(&mut response).is_forwarded = true;
     Ok(response)
 }
 
@@ -123,7 +123,7 @@ fn upstream(server: &Server, info: &RequestInfo, reference: &Reference<'_>) -> R
     }
 
     Ok(Upstream {
-        what: "service".to_string(),
+        description: "service".to_string(),
         addresses: targets(server, info, reference)?,
         tls: tls_for(reference),
     })
@@ -266,7 +266,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Relative links need the slash after `proxy`.
+/// Redirects to the path with a slash after `proxy`, which relative links need.
 fn redirect(path: &str, uri: &Uri) -> Result<Response, ApiError> {
     let location = HeaderValue::from_str(&format!("{path}{}", query(uri)))
         .map_err(|error| ApiError::bad_request(error.to_string()))?;

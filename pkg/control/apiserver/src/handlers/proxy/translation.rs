@@ -104,7 +104,10 @@ async fn connect(upstream: &Upstream, path: &str, protocol: &str) -> Result<Box<
     timeout(UPGRADE_TIMEOUT, upgrade(upstream, path, protocol))
         .await
         .unwrap_or_else(|_| {
-            let why = format!("{} did not respond within {UPGRADE_TIMEOUT:?}", upstream.what);
+            let why = format!(
+                "{} did not respond within {UPGRADE_TIMEOUT:?}",
+                upstream.description
+            );
             Err(ApiError::new(Reason::Timeout, why))
         })
 }
@@ -123,23 +126,25 @@ async fn upgrade(upstream: &Upstream, path: &str, protocol: &str) -> Result<Box<
         .await?;
 
     if response.status() == StatusCode::UNAUTHORIZED {
-        return Err(kubelet::distrust(upstream));
+        return Err(kubelet::unauthorized_error(upstream));
     }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        let mut error = kubelet::refusal(response.map(Body::new)).await;
+        let mut error = kubelet::error_from_response(response.map(Body::new)).await;
         error.message = format!("unable to upgrade connection: {}", error.message);
         return Err(error);
     }
 
-    let what = &upstream.what;
+    let description = &upstream.description;
     let chosen = response.headers().get(PROTOCOL_VERSION);
     if chosen.is_none_or(|chosen| chosen != protocol) {
-        return Err(ApiError::internal(format!("{what} does not support {protocol}")));
+        return Err(ApiError::internal(format!(
+            "{description} does not support {protocol}"
+        )));
     }
     match hyper::upgrade::on(response).await {
         Ok(upgraded) => Ok(Box::new(TokioIo::new(upgraded))),
         Err(error) => Err(ApiError::internal(format!(
-            "the connection to {what} failed: {error}"
+            "the connection to {description} failed: {error}"
         ))),
     }
 }

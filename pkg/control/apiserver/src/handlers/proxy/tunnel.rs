@@ -20,7 +20,7 @@ const BUFFER: usize = 32 << 10;
 pub(in crate::handlers) struct Client {
     pub(in crate::handlers) user: User,
     pub(in crate::handlers) connection: Arc<Connection>,
-    /// Present over HTTP/1.1, where the client may request an upgrade.
+    /// The pending protocol upgrade, which only HTTP/1.1 offers.
     pub(in crate::handlers) upgrade: Option<OnUpgrade>,
     /// Counts the tunnel against the client's request limit.
     pub(in crate::handlers) permit: Option<Arc<Permit>>,
@@ -43,11 +43,11 @@ impl Drop for TunnelGauge {
 }
 
 /// Connects the client to an upstream that has accepted the upgrade, until either side closes the tunnel.
-pub(super) fn open(server: &Arc<Server>, client: Client, theirs: OnUpgrade) -> Result<(), ApiError> {
-    serve(server, client, async move |ours| {
-        if let Ok(theirs) = theirs.await {
+pub(super) fn open(server: &Arc<Server>, client: Client, upstream: OnUpgrade) -> Result<(), ApiError> {
+    serve(server, client, async move |downstream| {
+        if let Ok(upstream) = upstream.await {
             let _counted = TunnelGauge::new();
-            exchange(ours, TokioIo::new(theirs)).await;
+            exchange(downstream, TokioIo::new(upstream)).await;
         }
     })
 }
@@ -65,7 +65,7 @@ pub(super) fn serve<F: Future<Output = ()> + Send>(
         upgrade,
         permit,
     } = client;
-    let ours = upgrade.ok_or_else(|| ApiError::bad_request("protocol upgrades require HTTP/1.1"))?;
+    let downstream = upgrade.ok_or_else(|| ApiError::bad_request("protocol upgrades require HTTP/1.1"))?;
     let server = server.clone();
     let abort = connection.abort.clone();
 
@@ -73,9 +73,9 @@ pub(super) fn serve<F: Future<Output = ()> + Send>(
     connection.sockets.spawn(async move {
         let _permit = permit;
         // Fails if the client disconnects before it has the response.
-        let Ok(ours) = ours.await else { return };
+        let Ok(downstream) = downstream.await else { return };
         tokio::select! {
-            () = session(TokioIo::new(ours)) => {}
+            () = session(TokioIo::new(downstream)) => {}
             () = watch::invalidated(&server, &user) => {}
             () = server.shutdown.cancelled() => {}
             () = abort.cancelled() => {}
@@ -85,15 +85,15 @@ pub(super) fn serve<F: Future<Output = ()> + Send>(
 }
 
 /// Copies in both directions until either is closed. Data received by then is delivered.
-pub(super) async fn exchange(ours: impl AsyncRead + AsyncWrite, theirs: impl AsyncRead + AsyncWrite) {
-    let (our_reader, mut our_writer) = tokio::io::split(ours);
-    let (their_reader, mut their_writer) = tokio::io::split(theirs);
+pub(super) async fn exchange(downstream: impl AsyncRead + AsyncWrite, upstream: impl AsyncRead + AsyncWrite) {
+    let (downstream_reader, mut downstream_writer) = tokio::io::split(downstream);
+    let (upstream_reader, mut upstream_writer) = tokio::io::split(upstream);
     tokio::select! {
-        _ = copy(their_reader, &mut our_writer) => {}
-        _ = copy(our_reader, &mut their_writer) => {}
+        _ = copy(upstream_reader, &mut downstream_writer) => {}
+        _ = copy(downstream_reader, &mut upstream_writer) => {}
     }
-    _ = our_writer.shutdown().await;
-    _ = their_writer.shutdown().await;
+    _ = downstream_writer.shutdown().await;
+    _ = upstream_writer.shutdown().await;
 }
 
 async fn copy(reader: impl AsyncRead, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<u64> {
@@ -111,8 +111,8 @@ mod tests {
     #[tokio::test]
     async fn the_last_bytes_of_either_side_arrive() {
         for client_closes in [false, true] {
-            let ((client, ours), (theirs, kubelet)) = (duplex(16), duplex(16));
-            let tunnel = tokio::spawn(exchange(ours, theirs));
+            let ((client, downstream), (upstream, kubelet)) = (duplex(16), duplex(16));
+            let tunnel = tokio::spawn(exchange(downstream, upstream));
             let (mut from, mut to) = if client_closes {
                 (client, kubelet)
             } else {

@@ -27,10 +27,17 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Where a request is forwarded to.
 pub(super) struct Upstream {
     /// The upstream's description in errors: `service` or `the kubelet of node n1`.
-    pub(super) what: String,
+    pub(super) description: String,
     /// The addresses to try, in order.
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) tls: Option<Arc<ClientConfig>>,
+}
+
+/// A response whose head has arrived, and the connection that carries its body.
+struct Exchange {
+    address: SocketAddr,
+    response: Response<Incoming>,
+    connection: Connection,
 }
 
 impl Upstream {
@@ -42,7 +49,11 @@ impl Upstream {
         client: Client,
         request: impl FnOnce(SocketAddr) -> Result<Request<Body>, ApiError>,
     ) -> Result<(SocketAddr, Response), ApiError> {
-        let (address, mut response, mut connection) = self.exchange(request).await?;
+        let Exchange {
+            address,
+            mut response,
+            mut connection,
+        } = self.exchange(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             connection.detach();
             let upgraded = hyper::upgrade::on(&mut response);
@@ -65,7 +76,11 @@ impl Upstream {
         &self,
         request: impl FnOnce(SocketAddr) -> Result<Request<Body>, ApiError>,
     ) -> Result<(SocketAddr, Response<Incoming>), ApiError> {
-        let (address, response, mut connection) = self.exchange(request).await?;
+        let Exchange {
+            address,
+            response,
+            mut connection,
+        } = self.exchange(request).await?;
         connection.detach();
         Ok((address, response))
     }
@@ -73,14 +88,18 @@ impl Upstream {
     async fn exchange(
         &self,
         request: impl FnOnce(SocketAddr) -> Result<Request<Body>, ApiError>,
-    ) -> Result<(SocketAddr, Response<Incoming>, Connection), ApiError> {
+    ) -> Result<Exchange, ApiError> {
         let (address, stream) = self.connect().await?;
         let stream = self.secure(address, stream).await?;
 
         let (response, connection) = connection::send(stream, request(address)?)
             .await
             .map_err(|error| self.unreachable(address, &reason(&error)))?;
-        Ok((address, response, connection))
+        Ok(Exchange {
+            address,
+            response,
+            connection,
+        })
     }
 
     async fn connect(&self) -> Result<(SocketAddr, TcpStream), ApiError> {
@@ -107,7 +126,7 @@ impl Upstream {
     }
 
     fn unreachable(&self, address: SocketAddr, why: &str) -> ApiError {
-        let message = format!("error trying to reach {}: {address}: {why}", self.what);
+        let message = format!("error trying to reach {}: {address}: {why}", self.description);
         ApiError::new(Reason::ServiceUnavailable, message)
     }
 }

@@ -26,7 +26,7 @@ const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
 /// Concurrent requests to kubelets, over all clients.
 const REQUESTS_MAX: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a request may wait for its turn.
+/// How long a request may wait for a permit.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a result is reused, which bounds the load that clients can put on a kubelet.
 const RESULT_TTL: Duration = Duration::from_secs(5);

@@ -7,13 +7,19 @@ use std::path::{Path, PathBuf};
 
 use crate::config::AuditConfig;
 
-/// An audit log with rotation. While the file cannot be written, requests continue unaudited; the server's
-/// log says so once, and again when writing works, with the number of lost lines.
+/// An audit log with rotation. While the file cannot be written, requests continue unaudited. The server logs
+/// the first failure, and the number of lost lines once writing works again.
 #[derive(Debug)]
 pub(super) struct LogFile {
     config: AuditConfig,
-    open: Option<(File, u64)>,
+    open: Option<OpenFile>,
     lost: usize,
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    file: File,
+    size: u64,
 }
 
 impl LogFile {
@@ -61,7 +67,7 @@ impl LogFile {
         if self
             .open
             .as_ref()
-            .is_some_and(|(_, size)| *size > 0 && size + length > self.config.bytes_max)
+            .is_some_and(|open| open.size > 0 && open.size + length > self.config.bytes_max)
         {
             self.open = None;
             self.rotate()?;
@@ -70,7 +76,7 @@ impl LogFile {
         if self.open.is_none() {
             self.open = Some(open(&self.config.path)?);
         }
-        if let Some((file, size)) = &mut self.open {
+        if let Some(OpenFile { file, size }) = &mut self.open {
             file.write_all(lines.as_bytes())?;
             *size += length;
         }
@@ -107,14 +113,14 @@ fn backup(path: &Path, number: usize) -> PathBuf {
 }
 
 /// Opens the file with owner-only permissions, as it reveals who changed what.
-fn open(path: &Path) -> io::Result<(File, u64)> {
+fn open(path: &Path) -> io::Result<OpenFile> {
     let file = OpenOptions::new()
         .append(true)
         .create(true)
         .mode(0o600)
         .open(path)?;
     let size = file.metadata()?.len();
-    Ok((file, size))
+    Ok(OpenFile { file, size })
 }
 
 #[cfg(test)]

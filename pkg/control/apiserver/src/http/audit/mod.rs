@@ -16,7 +16,7 @@ use anyhow::Context as _;
 use tokio::sync::{mpsc, oneshot};
 
 pub(super) use trail::{AUDIT_ID, request_id};
-pub(crate) use trail::{AuditTrail, ObjectRef};
+pub(crate) use trail::{AuditLevel, AuditTrail, ObjectRef};
 
 use crate::config::AuditConfig;
 
@@ -53,7 +53,7 @@ impl Audit {
         _ = self.requests.send(Request::Line(line)).await;
     }
 
-    /// Returns once all queued lines are written, and ends the thread.
+    /// Returns once all queued lines are written, and stops the thread.
     pub(crate) async fn close(&self) {
         let (done, written) = oneshot::channel();
         if self.requests.send(Request::Close(done)).await.is_ok() {

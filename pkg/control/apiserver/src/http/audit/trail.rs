@@ -41,7 +41,15 @@ pub(crate) fn request_id(headers: &HeaderMap) -> String {
     }
 }
 
-/// Collects what the audit event of a request needs. Does nothing without an audit log.
+/// Which outcomes of a write are logged.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum AuditLevel {
+    #[default]
+    Default,
+    FailuresOnly,
+}
+
+/// Collects the details for the audit event of a request. Does nothing without an audit log.
 #[derive(Debug, Clone)]
 pub(crate) struct AuditTrail(Option<Arc<Record>>);
 
@@ -52,9 +60,9 @@ struct Record {
     uri: String,
     from: Option<SocketAddr>,
     agent: Option<String>,
-    begun: Timestamp,
+    started: Timestamp,
     writes: bool,
-    seen: Mutex<AuditDetails>,
+    details: Mutex<AuditDetails>,
     recorded: AtomicBool,
 }
 
@@ -67,8 +75,7 @@ struct AuditDetails {
     reason: Option<String>,
     /// Annotations of admission, which runs after authorization.
     admission: Vec<(String, String)>,
-    /// Whether to log failures only.
-    quiet: bool,
+    level: AuditLevel,
     /// Whether the request can have side effects although it is a GET.
     has_side_effects: bool,
 }
@@ -89,9 +96,9 @@ impl AuditTrail {
                 uri: uri.map(ToString::to_string).unwrap_or_default(),
                 from,
                 agent: agent.map(str::to_string),
-                begun: Timestamp::now(),
+                started: Timestamp::now(),
                 writes: !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
-                seen: Mutex::new(AuditDetails {
+                details: Mutex::new(AuditDetails {
                     verb: request.method().as_str().to_lowercase(),
                     ..AuditDetails::default()
                 }),
@@ -101,32 +108,32 @@ impl AuditTrail {
     }
 
     pub(crate) fn set_caller(&self, user: &User, impersonator: Option<&User>) {
-        self.with(|seen| {
-            seen.user = Some(user.clone());
-            seen.impersonator = impersonator.cloned();
+        self.with(|details| {
+            details.user = Some(user.clone());
+            details.impersonator = impersonator.cloned();
         });
     }
 
     pub(crate) fn set_reason(&self, reason: &str) {
-        self.with(|seen| seen.reason = Some(reason.to_string()));
+        self.with(|details| details.reason = Some(reason.to_string()));
     }
 
     pub(crate) fn set_admission(&self, annotations: Vec<(String, String)>) {
-        self.with(|seen| seen.admission = annotations);
+        self.with(|details| details.admission = annotations);
     }
 
-    pub(crate) fn set_object(&self, verb: &str, object: ObjectRef, quiet: bool) {
-        self.with(|seen| {
-            seen.verb = verb.to_string();
-            seen.object = Some(object);
-            seen.quiet = quiet;
+    pub(crate) fn set_object(&self, verb: &str, object: ObjectRef, level: AuditLevel) {
+        self.with(|details| {
+            details.verb = verb.to_string();
+            details.object = Some(object);
+            details.level = level;
         });
     }
 
     /// Sets the name of a new object, which the URL lacks.
     pub(crate) fn set_name(&self, name: &str) {
-        self.with(|seen| {
-            if let Some(object) = &mut seen.object
+        self.with(|details| {
+            if let Some(object) = &mut details.object
                 && !name.is_empty()
             {
                 object.name = name.to_string();
@@ -136,70 +143,80 @@ impl AuditTrail {
 
     /// Logs the request although it is a GET: a WebSocket may open a session in a pod.
     pub(crate) fn set_side_effects(&self) {
-        self.with(|seen| seen.has_side_effects = true);
+        self.with(|details| details.has_side_effects = true);
     }
 
     fn with(&self, update: impl FnOnce(&mut AuditDetails)) {
         if let Self(Some(record)) = self {
-            update(&mut record.seen.lock());
+            update(&mut record.details.lock());
         }
     }
 
-    /// Logs the outcome of the request, unless it is one that is not logged. Only the first call counts.
-    pub(crate) async fn end(&self, code: u16, refusal: Option<&ApiError>) {
+    /// Logs the outcome of the request, if such requests are audited. Only the first call has an effect.
+    pub(crate) async fn end(&self, code: u16, error: Option<&ApiError>) {
         let Self(Some(record)) = self else { return };
-        let refused = matches!(code, 401 | 403 | 429);
-        let due = refused || {
-            let seen = record.seen.lock();
-            (record.writes || seen.has_side_effects) && (code >= 400 || !seen.quiet)
-        };
-        if due && !record.recorded.swap(true, Ordering::Relaxed) {
-            record.audit.record(record.event(code, refusal).to_string()).await;
+        if !record.should_log(code) {
+            return;
+        }
+
+        let was_recorded = record.recorded.swap(true, Ordering::Relaxed);
+        if !was_recorded {
+            record.audit.record(record.event(code, error).to_string()).await;
         }
     }
 }
 
 impl Record {
-    fn event(&self, code: u16, refusal: Option<&ApiError>) -> Value {
+    fn should_log(&self, code: u16) -> bool {
+        if matches!(code, 401 | 403 | 429) {
+            return true;
+        }
+
+        let details = self.details.lock();
+        let is_mutating = self.writes || details.has_side_effects;
+        is_mutating && (code >= 400 || details.level == AuditLevel::Default)
+    }
+
+    fn event(&self, code: u16, error: Option<&ApiError>) -> Value {
         let mut status = json!({"metadata": {}, "code": code});
-        if let Some(refusal) = refusal {
+        if let Some(error) = error {
             status["status"] = "Failure".into();
-            status["message"] = refusal.message.as_str().into();
-            status["reason"] = refusal.reason.as_str().into();
+            status["message"] = error.message.as_str().into();
+            status["reason"] = error.reason.as_str().into();
         }
 
         let sources: Vec<String> = self.from.iter().map(|from| from.ip().to_string()).collect();
         let mut event = json!({
             "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "stage": "ResponseComplete",
             "auditID": self.id, "requestURI": self.uri, "sourceIPs": sources,
-            "responseStatus": status, "requestReceivedTimestamp": micro_time(self.begun),
+            "responseStatus": status, "requestReceivedTimestamp": micro_time(self.started),
             "stageTimestamp": micro_time(Timestamp::now()),
         });
         if let Some(agent) = &self.agent {
             event["userAgent"] = agent.as_str().into();
         }
 
-        let seen = self.seen.lock();
-        event["verb"] = seen.verb.as_str().into();
+        let details = self.details.lock();
+        event["verb"] = details.verb.as_str().into();
         let anonymous = User::anonymous();
-        let user = seen.user.as_ref().unwrap_or(&anonymous);
-        let authenticated = seen.impersonator.as_ref().unwrap_or(user);
+        let user = details.user.as_ref().unwrap_or(&anonymous);
+        let authenticated = details.impersonator.as_ref().unwrap_or(user);
         event["user"] = name_and_groups(authenticated);
-        if seen.impersonator.is_some() {
+        if details.impersonator.is_some() {
             event["impersonatedUser"] = name_and_groups(user);
         }
-        if let Some(object) = &seen.object {
-            event["objectRef"] = object.to_value(refusal);
+        if let Some(object) = &details.object {
+            event["objectRef"] = object.to_value(error);
         }
 
-        let is_forbidden = matches!(code, 401 | 403) && seen.admission.is_empty();
+        let is_forbidden = matches!(code, 401 | 403) && details.admission.is_empty();
         let mut annotations = json!({
             "authorization.k8s.io/decision": if is_forbidden { "forbid" } else { "allow" },
         });
-        for (key, value) in &seen.admission {
+        for (key, value) in &details.admission {
             annotations[key] = value.as_str().into();
         }
-        if let Some(reason) = &seen.reason {
+        if let Some(reason) = &details.reason {
             annotations["svcnet.io/reason"] = reason.as_str().into();
         }
         if let Some(token) = &authenticated.token {
@@ -224,11 +241,11 @@ impl ObjectRef {
         Self {
             namespace: namespace.to_string(),
             subresource: subresource.to_string(),
-            ..Self::new((kind.group, kind.version, kind.plural), name)
+            ..Self::new(kind.group, kind.version, kind.plural, name)
         }
     }
 
-    pub(crate) fn new((group, version, resource): (&str, &str, &str), name: &str) -> Self {
+    pub(crate) fn new(group: &str, version: &str, resource: &str, name: &str) -> Self {
         Self {
             resource: resource.to_string(),
             group: group.to_string(),
@@ -238,9 +255,9 @@ impl ObjectRef {
         }
     }
 
-    fn to_value(&self, refusal: Option<&ApiError>) -> Value {
+    fn to_value(&self, error: Option<&ApiError>) -> Value {
         // The URL of a create has no name, but its error often does.
-        let reported = refusal.and_then(|error| error.details.as_ref()?.get("name")?.as_str());
+        let reported = error.and_then(|error| error.details.as_ref()?.get("name")?.as_str());
         let name = if self.name.is_empty() {
             reported.unwrap_or_default()
         } else {

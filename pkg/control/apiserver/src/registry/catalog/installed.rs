@@ -131,9 +131,14 @@ impl Installed {
 
 fn serves_alike(before: &Definition, after: &Definition) -> bool {
     // A deletion increments the generation without changing the spec.
-    let deleted = i64::from(after.is_terminating && !before.is_terminating);
+    let was_just_deleted = after.is_terminating && !before.is_terminating;
+    let expected_generation = if was_just_deleted {
+        before.generation + 1
+    } else {
+        before.generation
+    };
     before.uid == after.uid
-        && before.generation + deleted == after.generation
+        && expected_generation == after.generation
         && before.accepted == after.accepted
         && before.is_established == after.is_established
 }

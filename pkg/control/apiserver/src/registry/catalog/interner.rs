@@ -15,7 +15,8 @@ use svcnet_crd::definition::{Definition, Version};
 const BLOCK_BYTES_MIN: usize = 4 << 10;
 const BLOCK_BYTES_MAX: usize = 256 << 10;
 
-/// The number of strings that are searched for a new one. It bounds the work for a long list of short names.
+/// The number of recent strings that are searched for a substring to share. It bounds the work for a long
+/// list of short names.
 const RECENT_MAX: usize = 4;
 
 /// The first half of a SHA-256 digest.
@@ -23,7 +24,7 @@ type Digest = [u8; 16];
 
 #[derive(Debug, Default)]
 pub(super) struct Interner {
-    /// By a digest of all their properties.
+    /// The kinds, by a digest of all their properties.
     by_digest: HashMap<Digest, &'static Kind>,
     kinds: Arena<MaybeUninit<Kind>>,
     text: Arena<u8>,

@@ -31,12 +31,12 @@ pub(crate) struct Catalog {
 struct State {
     /// `None` until the definitions are listed.
     watcher: Option<Watcher>,
-    /// By name. Definitions of built-in kinds are left out.
+    /// The definitions by name, except those of built-in kinds.
     installed: BTreeMap<String, Arc<Installed>>,
     /// The storage version's kind of each definition, including those deleted since the start.
     last_stored: HashMap<&'static str, &'static Kind>,
     interner: Interner,
-    /// Counts the changes of what is served.
+    /// Incremented when the served kinds or their schemas change.
     revision: u64,
 }
 
@@ -199,7 +199,10 @@ impl State {
             let pending = self.watcher.as_mut()?.pending().ok()?;
             for event in &pending.events {
                 if event.deleted {
-                    self.revision += u64::from(self.installed.remove(event.name()).is_some());
+                    let removed = self.installed.remove(event.name());
+                    if removed.is_some() {
+                        self.revision += 1;
+                    }
                 } else {
                     self.put(
                         event.name(),
@@ -276,7 +279,9 @@ impl State {
         if let Some(storage) = installed.storage() {
             match self.last_stored.get_mut(name) {
                 Some(kind) => *kind = storage.kind(),
-                None => _ = self.last_stored.insert(self.interner.name(name), storage.kind()),
+                None => {
+                    self.last_stored.insert(self.interner.name(name), storage.kind());
+                }
             }
         }
 

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use super::meta::Meta;
 use crate::registry::Registry;
 
-/// Queued changes. More wait in the backends' watches.
+/// The maximum number of queued changes. Further changes wait in the backends' watches.
 const QUEUE_MAX: usize = 1024;
 /// The characters that are escaped in a segment of a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
@@ -48,7 +48,7 @@ pub(crate) struct AggregatedKind {
 
 #[derive(Debug)]
 pub(crate) struct AggregatedObjects {
-    /// By `PLURAL.GROUP`.
+    /// The collections by `PLURAL.GROUP`.
     collections: Mutex<BTreeMap<String, Collection>>,
     /// True after a start, while the objects of an available backend may be missing.
     is_loading: AtomicBool,
@@ -117,21 +117,32 @@ impl AggregatedObjects {
         self.notify(Change::Listed(kind.clone())).await;
     }
 
-    /// Applies an event of a watch.
-    pub(crate) async fn change(&self, kind: &Arc<AggregatedKind>, meta: Meta, is_deleted: bool) {
+    /// Applies an `ADDED` or `MODIFIED` event of a watch.
+    pub(crate) async fn upsert(&self, kind: &Arc<AggregatedKind>, meta: Meta) {
         if let Some(collection) = self.collections.lock().get_mut(&kind.resource()) {
-            if is_deleted {
-                collection.objects.remove(&meta.key);
-            } else {
-                collection.objects.insert(meta.key.clone(), meta.clone());
-            }
+            collection.objects.insert(meta.key.clone(), meta.clone());
         }
 
         let kind = kind.clone();
         self.notify(Change::Object {
             kind,
             meta,
-            is_deleted,
+            is_deleted: false,
+        })
+        .await;
+    }
+
+    /// Applies a `DELETED` event of a watch.
+    pub(crate) async fn delete(&self, kind: &Arc<AggregatedKind>, meta: Meta) {
+        if let Some(collection) = self.collections.lock().get_mut(&kind.resource()) {
+            collection.objects.remove(&meta.key);
+        }
+
+        let kind = kind.clone();
+        self.notify(Change::Object {
+            kind,
+            meta,
+            is_deleted: true,
         })
         .await;
     }
@@ -168,7 +179,7 @@ impl AggregatedObjects {
         Some(count)
     }
 
-    /// The changes, for the first caller.
+    /// Takes the receiver of changes. Returns `None` after the first call.
     pub(super) fn take_changes(&self) -> Option<mpsc::Receiver<Change>> {
         self.receiver.lock().take()
     }

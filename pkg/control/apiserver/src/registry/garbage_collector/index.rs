@@ -42,11 +42,26 @@ impl Resource {
     }
 }
 
+/// The fields by which ids are compared, in order of precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey<'a> {
+    is_aggregated: bool,
+    group: &'a str,
+    plural: &'a str,
+    key: &'a ObjectKey,
+}
+
 impl Id {
-    fn order(&self) -> (bool, &str, &str, &ObjectKey) {
-        match &self.resource {
-            Resource::Stored(kind) => (false, kind.group, kind.plural, &self.key),
-            Resource::Aggregated(kind) => (true, &kind.group, &kind.plural, &self.key),
+    fn order(&self) -> SortKey<'_> {
+        let (group, plural) = match &self.resource {
+            Resource::Stored(kind) => (kind.group, kind.plural),
+            Resource::Aggregated(kind) => (kind.group.as_str(), kind.plural.as_str()),
+        };
+        SortKey {
+            is_aggregated: matches!(self.resource, Resource::Aggregated(_)),
+            group,
+            plural,
+            key: &self.key,
         }
     }
 }
@@ -75,12 +90,13 @@ impl Ord for Id {
 #[derive(Debug, Default)]
 pub(super) struct Index {
     dependents: BTreeMap<Arc<str>, Dependents>,
-    named: BTreeMap<Id, Owners>,
+    owners_by_dependent: BTreeMap<Id, Owners>,
     /// Owners held by a finalizer of the garbage collector, by uid.
     held: BTreeMap<String, Held>,
 }
 
-/// Many owners have one dependent, for which a set would allocate the room of eleven.
+/// The dependents of one owner. Many owners have only one, for which a `BTreeSet` would allocate a node of
+/// eleven.
 #[derive(Debug)]
 enum Dependents {
     One(Id),
@@ -99,7 +115,9 @@ impl Dependents {
     fn insert(&mut self, id: Id) {
         match self {
             Self::One(first) => *self = Self::Many([first.clone(), id].into()),
-            Self::Many(ids) => _ = ids.insert(id),
+            Self::Many(ids) => {
+                ids.insert(id);
+            }
         }
     }
 }
@@ -136,7 +154,7 @@ impl Index {
         all: impl Iterator<Item = (Resource, Meta)>,
     ) {
         let before: Vec<Id> = self
-            .named
+            .owners_by_dependent
             .keys()
             .filter(|id| is_replaced(&id.resource))
             .cloned()
@@ -155,18 +173,18 @@ impl Index {
     /// Applies a change, and returns the objects to check.
     pub(super) fn change(&mut self, resource: Resource, meta: &Meta, is_deleted: bool) -> Vec<Id> {
         let key = SharedKey::of(&meta.key);
-        let at = Id { resource, key };
+        let dependent = Id { resource, key };
         let mut touched: Vec<Id> = Vec::new();
 
         // Owners may have waited for this object.
-        if let Some(owners) = self.named.get(&at) {
+        if let Some(owners) = self.owners_by_dependent.get(&dependent) {
             for uid in owners.uids() {
                 if let Some(held) = self.held.get(&**uid) {
                     touched.push(held.id.clone());
                 }
             }
         }
-        self.forget(&at);
+        self.forget(&dependent);
 
         let has_same_finalizers = self.held.remove(&meta.uid).is_some_and(|held| {
             held.is_orphaning == meta.is_held_by(ORPHAN)
@@ -177,8 +195,8 @@ impl Index {
         }
 
         if !is_deleted && meta.is_relevant() {
-            self.put(at.clone(), meta);
-            touched.push(at);
+            self.put(dependent.clone(), meta);
+            touched.push(dependent);
         }
 
         touched
@@ -187,7 +205,7 @@ impl Index {
     /// All objects that may need an action.
     pub(super) fn ids(&self) -> Vec<Id> {
         let held = self.held.values().map(|held| &held.id);
-        self.named.keys().chain(held).cloned().collect()
+        self.owners_by_dependent.keys().chain(held).cloned().collect()
     }
 
     pub(super) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Id> {
@@ -204,9 +222,11 @@ impl Index {
         let mut waiting = HashSet::new();
         let mut unvisited: Vec<&String> = self.blocked_by(uid).unwrap_or_default().iter().collect();
         while let Some(owner) = unvisited.pop() {
-            if let Some(next) = self.blocked_by(owner)
-                && waiting.insert(owner.as_str())
-            {
+            let Some(next) = self.blocked_by(owner) else {
+                continue;
+            };
+            let is_new = waiting.insert(owner.as_str());
+            if is_new {
                 unvisited.extend(next);
             }
         }
@@ -219,7 +239,7 @@ impl Index {
         self.held.get(uid)?.blocks.as_deref()
     }
 
-    fn put(&mut self, at: Id, meta: &Meta) {
+    fn put(&mut self, dependent: Id, meta: &Meta) {
         if meta.is_held() {
             let blocks = if meta.is_held_by(FOREGROUND) {
                 Some(meta.blocked_owners().map(str::to_string).collect())
@@ -229,7 +249,7 @@ impl Index {
             self.held.insert(
                 meta.uid.clone(),
                 Held {
-                    id: at.clone(),
+                    id: dependent.clone(),
                     is_orphaning: meta.is_held_by(ORPHAN),
                     blocks,
                 },
@@ -238,33 +258,43 @@ impl Index {
 
         let owners = match meta.owners.as_slice() {
             [] => return,
-            [owner] => Owners::One(self.link(&owner.uid, &at)),
-            owners => Owners::Many(owners.iter().map(|owner| self.link(&owner.uid, &at)).collect()),
+            [owner] => Owners::One(self.link(&owner.uid, &dependent)),
+            owners => Owners::Many(
+                owners
+                    .iter()
+                    .map(|owner| self.link(&owner.uid, &dependent))
+                    .collect(),
+            ),
         };
-        self.named.insert(at, owners);
+        self.owners_by_dependent.insert(dependent, owners);
     }
 
     /// Adds a dependent of an owner, and returns the shared copy of the uid.
-    fn link(&mut self, uid: &str, at: &Id) -> Arc<str> {
+    fn link(&mut self, uid: &str, dependent: &Id) -> Arc<str> {
         let entry = self.dependents.entry(uid.into());
         let shared = entry.key().clone();
 
         match entry {
-            Entry::Occupied(entry) => entry.into_mut().insert(at.clone()),
-            Entry::Vacant(entry) => _ = entry.insert(Dependents::One(at.clone())),
+            Entry::Occupied(entry) => entry.into_mut().insert(dependent.clone()),
+            Entry::Vacant(entry) => {
+                entry.insert(Dependents::One(dependent.clone()));
+            }
         }
         shared
     }
 
-    fn forget(&mut self, at: &Id) {
-        let Some(owners) = self.named.remove(at) else {
+    fn forget(&mut self, dependent: &Id) {
+        let Some(owners) = self.owners_by_dependent.remove(dependent) else {
             return;
         };
 
         for uid in owners.uids() {
             let is_last = match self.dependents.get_mut(uid) {
-                Some(Dependents::One(id)) => id == at,
-                Some(Dependents::Many(ids)) => ids.remove(at) && ids.is_empty(),
+                Some(Dependents::One(id)) => id == dependent,
+                Some(Dependents::Many(ids)) => {
+                    let was_member = ids.remove(dependent);
+                    was_member && ids.is_empty()
+                }
                 None => false,
             };
             if is_last {
@@ -314,7 +344,7 @@ mod tests {
         index.change(maps(), &meta(&map("b", &["a"])), true);
         index.change(maps(), &meta(&map("c", &[])), false);
         assert!(
-            index.dependents.is_empty() && index.named.is_empty(),
+            index.dependents.is_empty() && index.owners_by_dependent.is_empty(),
             "nothing is left behind: {index:?}"
         );
     }

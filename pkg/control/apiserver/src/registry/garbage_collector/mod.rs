@@ -40,7 +40,7 @@ pub(crate) use self::propagation::Propagation;
 use self::queue::Queue;
 use super::{Registry, place};
 
-/// Queued changes. More wait in the store's history.
+/// The maximum number of queued changes. Further changes wait in the store's history.
 const QUEUE_MAX: usize = 1024;
 
 /// A collection of the store.
@@ -246,7 +246,7 @@ impl Collector {
         }
     }
 
-    /// Starts the operation that an object needs, or lets the object wait for the one in flight.
+    /// Starts the operation that an object needs, or queues the object behind the operation in flight.
     fn check(&mut self, id: Id) {
         let Some(plan) = plan::plan(&self.registry, &self.index, &id) else {
             return self.report(&id, Ok(()));
@@ -291,7 +291,8 @@ impl Collector {
         match result {
             // A conflict means that the object has changed, which queues it again.
             Err(error) if !matches!(error.reason, Reason::NotFound | Reason::Conflict) => {
-                if self.queue.retry(id, Instant::now()) {
+                let is_first_failure = self.queue.retry(id, Instant::now());
+                if is_first_failure {
                     tracing::warn!(
                         object.kind = kind, object.ns = namespace, object.name = name, reason = %error,
                         "garbage collection of an object failed; retrying with back-off"
@@ -299,7 +300,8 @@ impl Collector {
                 }
             }
             _ => {
-                if self.queue.cancel_retry(id).is_some() {
+                let was_failing = self.queue.cancel_retry(id).is_some();
+                if was_failing {
                     tracing::info!(
                         object.kind = kind,
                         object.ns = namespace,

@@ -48,7 +48,7 @@ enum Owner {
     Missing(MissingOwner),
 }
 
-/// Returns `None` if the object needs nothing.
+/// Returns `None` if the object needs no operation.
 pub(super) fn plan(registry: &Registry, index: &Index, id: &Id) -> Option<Plan> {
     let meta = read(registry, id)?;
     let orphaning: Vec<String> = meta
@@ -88,7 +88,7 @@ fn plan_dependent(registry: &Registry, index: &Index, meta: Meta) -> Option<Plan
         return None;
     }
 
-    let mut leaving = Vec::new();
+    let mut dangling = Vec::new();
     let mut missing = Vec::new();
     let mut is_awaited = false;
     for reference in &meta.owners {
@@ -98,15 +98,15 @@ fn plan_dependent(registry: &Registry, index: &Index, meta: Meta) -> Option<Plan
             Owner::Gone => {}
             Owner::Missing(owner) => missing.push(owner),
         }
-        leaving.push(reference.uid.clone());
+        dangling.push(reference.uid.clone());
     }
 
-    if leaving.is_empty() {
+    if dangling.is_empty() {
         return None;
     }
 
-    let operation = if leaving.len() < meta.owners.len() {
-        Operation::RemoveOwners(leaving)
+    let operation = if dangling.len() < meta.owners.len() {
+        Operation::RemoveOwners(dangling)
     } else {
         let in_foreground = is_awaited && index.dependents(&meta.uid).next().is_some();
         Operation::Delete {

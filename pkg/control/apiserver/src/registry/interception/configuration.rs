@@ -47,7 +47,7 @@ pub(crate) struct Interceptors {
     state: Mutex<State>,
 }
 
-/// Everything is ordered by the name of its object.
+/// The active webhooks and policies. Each list is ordered by the names of its objects.
 #[derive(Debug, Default)]
 pub(super) struct Configuration {
     pub(super) mutating: Vec<Arc<Hook>>,
@@ -56,7 +56,8 @@ pub(super) struct Configuration {
     pub(super) policies: Vec<BoundPolicy>,
     /// The mutating policies that have bindings.
     pub(super) mutating_policies: Vec<BoundPolicy>,
-    /// What these policies have denied. A change starts over, so that a corrected policy is not reported.
+    /// The writes that these policies have denied. A change clears them, so that a corrected policy is not
+    /// reported.
     pub(super) denials: Denials,
     unreadable: Vec<Unreadable>,
 }
@@ -83,9 +84,16 @@ pub(super) struct Hook {
 struct State {
     /// `None` before the first lookup.
     watchers: Option<Vec<Watcher>>,
-    /// By resource, path and revision.
-    parsed: HashMap<(&'static str, Arc<str>, u64), Parsed>,
+    parsed: HashMap<CacheKey, Parsed>,
     current: Arc<Configuration>,
+}
+
+/// Identifies one revision of a stored object.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct CacheKey {
+    resource: &'static str,
+    path: Arc<str>,
+    revision: u64,
 }
 
 #[derive(Debug)]
@@ -174,14 +182,19 @@ impl Interceptors {
             };
 
             for (path, entry) in entries {
-                let key = (resource, path, entry.revision);
-                let parsed = match known
-                    .remove(&key)
-                    .map_or_else(|| parse(resource, &entry.value), Ok)
-                {
+                let key = CacheKey {
+                    resource,
+                    path,
+                    revision: entry.revision,
+                };
+                let parsed = match known.remove(&key) {
+                    Some(cached) => Ok(cached),
+                    None => parse(resource, &entry.value),
+                };
+                let parsed = match parsed {
                     Ok(parsed) => parsed,
                     Err(why) => {
-                        let name = key.1.trim_start_matches('/');
+                        let name = key.path.trim_start_matches('/');
                         let message = format!(
                             "cannot decode {resource} {name:?}: {why}; delete it, or restore a snapshot"
                         );
@@ -250,7 +263,7 @@ impl Configuration {
         self.mutating.iter().chain(&self.validating)
     }
 
-    /// A deletion has no object to mutate.
+    /// The mutating policies that may apply to an operation. A deletion has no object to mutate.
     pub(super) fn mutating_policies_for(&self, operation: Operation) -> &[BoundPolicy] {
         match operation {
             Operation::Delete => &[],
@@ -258,7 +271,8 @@ impl Configuration {
         }
     }
 
-    /// Why it is unknown what intercepts a request. Writes that keep nodes and Services working proceed.
+    /// The error about an unreadable object that might intercept the request. Writes that keep nodes and
+    /// Services working are not affected.
     pub(super) fn unreadable_for(&self, exemption: Exemption) -> Option<&str> {
         self.unreadable
             .iter()
@@ -302,11 +316,12 @@ fn parse(resource: &str, stored: &[u8]) -> anyhow::Result<Parsed> {
     Ok(match resource {
         POLICIES | MUTATING_POLICIES => Parsed::Policy(Arc::new(Policy::parse(&object))),
         BINDINGS | MUTATING_BINDINGS => Parsed::Binding(Arc::new(Binding::parse(&object))),
-        _ => Parsed::Hooks(parse_hooks(&object, resource == MUTATING)),
+        _ => Parsed::Hooks(parse_hooks(resource, &object)),
     })
 }
 
-fn parse_hooks(configuration: &Value, is_mutating: bool) -> Vec<Arc<Hook>> {
+fn parse_hooks(resource: &str, configuration: &Value) -> Vec<Arc<Hook>> {
+    let is_mutating = resource == MUTATING;
     let kind = configuration.text("kind");
     let name = configuration["metadata"].text("name");
 

@@ -1,4 +1,4 @@
-//! What webhooks and policies need from the server: the namespace, other versions of the objects, and the
+//! The request context of webhooks and policies: the namespace, other versions of the objects, and the
 //! authorizer.
 
 use std::borrow::Cow;
@@ -52,7 +52,7 @@ pub(super) fn attributes<'a>(
     }
 }
 
-/// Empty for an object whose name has not been generated yet.
+/// The object's name for admission. Empty if it has not been generated yet.
 pub(super) fn name(write: &WriteRequest, new: Option<&Value>) -> String {
     match new {
         Some(new) if write.name.is_empty() => object::meta_text(new, "name").to_string(),
@@ -127,7 +127,8 @@ impl<'a> Context<'a> {
         Ok(Versioned { version, old, new })
     }
 
-    /// The objects of subresources, such as a Scale, are the same for all versions.
+    /// Whether an object must be converted to `version`. Objects of subresources, such as a Scale, are the
+    /// same for all versions.
     pub(super) fn needs_conversion(&self, object: &Value, version: &Kind) -> bool {
         let is_own =
             matches!(self.write.subresource.as_str(), "" | "status") || object["kind"] == version.kind;
@@ -170,7 +171,7 @@ impl<'a> Context<'a> {
     }
 
     /// Call before an evaluation that compiles. Unlike evaluation, compilation has no cost limit, so even the
-    /// write of a Lease must leave the runtime's threads. Other intercepted writes already have.
+    /// write of a Lease must be offloaded. Other intercepted writes already are.
     pub(super) async fn prepare_compilation(&self) {
         self.registry.budget.job().offload().await;
     }
@@ -195,14 +196,14 @@ impl Authorizer for Context<'_> {
         let user = account.as_ref().unwrap_or(&self.write.user);
 
         let authorizer = &self.registry.authorizer;
-        let wanted = auth::Attributes::new(&request.verb, &request.group, &request.resource)
+        let access = auth::Attributes::new(&request.verb, &request.group, &request.resource)
             .with_subresource(&request.subresource)
             .with_namespace(&request.namespace)
             .with_name(&request.name);
         let decided = match &request.path {
             Some(path) if authorizer.allows_path(user, path, &request.verb) => Ok(()),
             Some(_) => Err(String::new()),
-            None => authorizer.decide(user, &wanted),
+            None => authorizer.decide(user, &access),
         };
 
         Decision {

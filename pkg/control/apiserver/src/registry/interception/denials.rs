@@ -10,7 +10,7 @@ use svcnet_sync::Mutex;
 use super::configuration::{MUTATING_POLICIES, POLICIES};
 use crate::registry::WriteRequest;
 
-/// Twice the longest interval at which a refused write is retried. A later success does not end a denial,
+/// Twice the longest interval at which a refused write is retried. A later success does not clear a denial,
 /// because the policy may admit some changes of an object and deny others.
 const RETENTION: Duration = Duration::from_secs(120);
 /// Maximum denials that are kept for one policy.

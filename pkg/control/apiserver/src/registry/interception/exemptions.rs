@@ -8,10 +8,13 @@ use svcnet_api::{metallb, unstored};
 use crate::auth::{Role, User};
 use crate::registry::WriteRequest;
 
-pub(super) const LEASES: (&str, &str) = ("coordination.k8s.io", "leases");
+const LEASES: GroupResource = ("coordination.k8s.io", LEASES_PLURAL);
+pub(super) const LEASES_PLURAL: &str = "leases";
+
+type GroupResource = (&'static str, &'static str);
 
 /// The resources that keep nodes and Services working, by group, including their subresources.
-pub(super) const INFRASTRUCTURE: [(&str, &str); 8] = [
+pub(super) const INFRASTRUCTURE: [GroupResource; 8] = [
     ("", "nodes"),
     ("", "endpoints"),
     LEASES,
@@ -25,10 +28,10 @@ pub(super) const INFRASTRUCTURE: [(&str, &str); 8] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Exemption {
     None,
-    /// From webhooks, and from policies that match the resource only by a wildcard. A policy cannot be down, so
-    /// one that is meant for the resource still applies.
+    /// Exempt from webhooks, and from policies that match the resource only by a wildcard. A policy cannot be
+    /// down, so one that names the resource still applies.
     Infrastructure,
-    /// From all policies, but not from webhooks (Kubernetes, pkg/kubeapiserver/admission/exclusion).
+    /// Exempt from all policies, but not from webhooks (Kubernetes, pkg/kubeapiserver/admission/exclusion).
     Review,
     Full,
 }

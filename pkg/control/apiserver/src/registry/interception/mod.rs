@@ -1,5 +1,5 @@
-//! Admission webhooks and policies. The write path asks for a [`Chain`], and calls it without holding
-//! the object's lock. `svcnet_admission` has everything that needs no I/O.
+//! Admission webhooks and policies. The write path looks up a [`Chain`], and calls it without holding the
+//! object's lock. The parts that need no I/O are in `svcnet_admission`.
 
 mod configuration;
 mod context;
@@ -86,7 +86,7 @@ impl Chain {
     }
 
     /// Applies the mutating policies, then calls the mutating webhooks. A second round follows for those that
-    /// ask to see later changes. Returns whether the object has changed.
+    /// have `reinvocationPolicy: IfNeeded`. Returns whether the object has changed.
     pub(crate) async fn mutate(
         &self,
         registry: &Registry,
@@ -94,7 +94,7 @@ impl Chain {
         old: Option<&Value>,
         mut new: Option<&mut Value>,
     ) -> Result<bool, ApiError> {
-        // Every request passes here first.
+        // Checked here because mutation is the first step of every request.
         if let Some(why) = self.configuration.unreadable_for(self.exemption) {
             let why = format!("not yet ready to handle request: {why}");
             return Err(ApiError::forbidden(request.served, &request.name, &why));
@@ -122,11 +122,11 @@ impl Chain {
             if let Some(new) = new.as_deref_mut()
                 && Box::pin(policies.run(round, old, new)).await?
             {
-                webhooks.note_change();
+                webhooks.record_change();
                 is_changed = true;
             }
             if Box::pin(webhooks.run(round, old, new.as_deref_mut())).await? {
-                policies.note_change();
+                policies.record_change();
                 is_changed = true;
             }
         }

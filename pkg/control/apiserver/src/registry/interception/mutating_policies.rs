@@ -26,7 +26,8 @@ pub(super) struct Mutator<'a> {
     exemption: Exemption,
     /// The invocations so far of policies with `reinvocationPolicy: IfNeeded`.
     reinvocable: HashSet<InvocationKey<'a>>,
-    /// Whether they are repeated. As in Kubernetes, any mutation that succeeds causes that, even their own.
+    /// Whether reinvocation is needed. As in Kubernetes, any successful mutation causes it, even a policy's
+    /// own.
     is_due: bool,
     /// The policy and message of each failure that denies the request.
     failures: Vec<(&'a Policy, String)>,
@@ -59,7 +60,7 @@ impl<'a> Mutator<'a> {
         }
     }
 
-    /// Invokes each matching policy in round 0, and in round 1 those that ask to see later changes. Returns
+    /// Invokes each matching policy in round 0, and reinvokes those that request it in round 1. Returns
     /// whether the object has changed.
     pub(super) async fn run(
         &mut self,
@@ -101,11 +102,11 @@ impl<'a> Mutator<'a> {
     }
 
     /// Records that a webhook has changed the object.
-    pub(super) fn note_change(&mut self) {
+    pub(super) fn record_change(&mut self) {
         self.is_due = true;
     }
 
-    /// As in Kubernetes, all selectors see the object as it is before the round.
+    /// The invocations of a round. As in Kubernetes, all selectors see the object as it is before the round.
     async fn select(&mut self, old: Option<&Value>, new: &Value) -> Vec<Invocation<'a>> {
         let context = self.context;
         let mut invocations = Vec::new();
@@ -166,7 +167,8 @@ impl<'a> Mutator<'a> {
 
         let seen = versioned.objects();
         let holds = policy.conditions_hold(context.policy_inputs(seen, &invocation.params));
-        // Only one evaluation has a cost limit. Yielding lets other requests run, and this one time out.
+        // The cost limit applies to each evaluation separately. Yielding lets other requests run, and this
+        // one time out.
         tokio::task::yield_now().await;
         match holds {
             Ok(true) => {}
@@ -243,7 +245,7 @@ impl<'a> Mutator<'a> {
         self.failures.push((policy, message));
     }
 
-    /// The first failure is the message, and all are causes.
+    /// The error for the failures so far. Its message is the first failure, and its causes list all of them.
     fn denial(&self) -> Option<ApiError> {
         let (policy, message) = self.failures.first()?;
         let attributes = &self.context.request.attributes;

@@ -18,7 +18,7 @@ use crate::registry::catalog::CustomKind;
 const OBJECT_BYTES_MAX: usize = 8 << 20;
 
 pub(super) enum Failure {
-    /// The policy's `failurePolicy` decides.
+    /// The policy's `failurePolicy` decides whether the request fails.
     Policy(String),
     /// The request fails in any case.
     Request(ApiError),

@@ -119,7 +119,8 @@ impl Run<'_> {
             let inputs = context.policy_inputs(versioned.objects(), params);
             let evaluation = self.policy.evaluate(inputs);
             verdict.add(self.policy, binding, evaluation);
-            // Only one evaluation has a cost limit. Yielding lets other requests run, and this one time out.
+            // The cost limit applies to each evaluation separately. Yielding lets other requests run, and
+            // this one time out.
             tokio::task::yield_now().await;
         }
         Ok(())

@@ -6,7 +6,7 @@ use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _};
 
 use super::configuration::{MUTATING_POLICIES, POLICIES};
-use super::exemptions::{INFRASTRUCTURE, LEASES};
+use super::exemptions::{INFRASTRUCTURE, LEASES_PLURAL};
 use crate::auth::Attributes;
 use crate::object;
 use crate::registry::{Registry, WriteRequest};
@@ -21,7 +21,7 @@ pub(super) fn check(
         warn_of_exemptions(request, &Webhook::parse(webhook, false));
     }
 
-    if new["spec"].has("matchConstraints") && Policy::parse(new).criteria.names(LEASES.1) {
+    if new["spec"].has("matchConstraints") && Policy::parse(new).criteria.names(LEASES_PLURAL) {
         let warning = "the policy does not apply when nodes or svcnet's controllers write leases";
         request.notes.warn(warning.to_string());
     }
@@ -71,12 +71,12 @@ fn warn_of_exemptions(request: &WriteRequest, webhook: &Webhook) {
     }
 }
 
-/// Why the user may not refer to this `paramKind`, if so.
+/// The reason for a denial, unless the user may refer to this `paramKind`.
 fn authorize_kind(registry: &Registry, request: &WriteRequest, param_kind: &Value) -> Option<String> {
-    let wanted = access(registry, "get", param_kind)
+    let attributes = access(registry, "get", param_kind)
         .with_namespace("*")
         .with_name("*");
-    if registry.authorizer.decide(&request.user, &wanted).is_ok() {
+    if registry.authorizer.decide(&request.user, &attributes).is_ok() {
         return None;
     }
 
@@ -88,7 +88,7 @@ fn authorize_kind(registry: &Registry, request: &WriteRequest, param_kind: &Valu
     ))
 }
 
-/// Why the user may not refer to the parameters of this binding, if so.
+/// The reason for a denial, unless the user may refer to the parameters of this binding.
 fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value) -> Option<String> {
     let name = spec.text("policyName");
     let reference = &spec["paramRef"];
@@ -107,15 +107,15 @@ fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value
     } else {
         "get"
     };
-    let wanted = access(registry, verb, &policy["spec"]["paramKind"])
+    let attributes = access(registry, verb, &policy["spec"]["paramKind"])
         .with_namespace(reference.text("namespace"))
         .with_name(reference.text("name"));
-    if registry.authorizer.decide(&request.user, &wanted).is_ok() {
+    if registry.authorizer.decide(&request.user, &attributes).is_ok() {
         return None;
     }
 
     let lacks = format!("user {} does not have \"{verb}\" permission", request.user.name);
-    let unknown = match wanted.resource {
+    let unknown = match attributes.resource {
         "*" if policy.is_null() => format!("get policy {name}"),
         "*" => "resolve paramKind".to_string(),
         _ => return Some(format!("{lacks} on the object referenced by paramRef")),
@@ -126,7 +126,7 @@ fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value
     ))
 }
 
-/// Access to a `paramKind`. What cannot be resolved yet needs permission for everything that it could become.
+/// The attributes of an access to a `paramKind`. A group or kind that cannot be resolved yet becomes `*`.
 fn access<'a>(registry: &Registry, verb: &'a str, param_kind: &'a Value) -> Attributes<'a> {
     let api_version = param_kind.text("apiVersion");
     let kind = registry.catalog.by_kind(api_version, param_kind.text("kind"));

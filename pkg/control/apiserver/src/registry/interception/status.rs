@@ -14,17 +14,16 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::object::meta_text;
+use crate::reconcile::{RETRY_MAX, RETRY_MIN};
 use crate::registry::definitions::ignore_missing;
 use crate::registry::{Registry, WriteRequest};
 
-/// Bounds of the delay after a failed write.
-const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Minimum interval between passes, each of which reads all policies.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reconciles after each change of a webhook configuration or policy, until shutdown.
 pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
-    let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let reconciling = async {
         loop {
             let watchers = registry.interceptors.watch();

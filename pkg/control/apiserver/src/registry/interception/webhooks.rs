@@ -54,7 +54,7 @@ impl<'a> Mutator<'a> {
         }
     }
 
-    /// Calls each matching webhook in round 0, and in round 1 those that ask to see later changes. Returns
+    /// Calls each matching webhook in round 0, and reinvokes those that request it in round 1. Returns
     /// whether the object has changed.
     pub(super) async fn run(
         &mut self,
@@ -94,7 +94,7 @@ impl<'a> Mutator<'a> {
 
             if is_changed {
                 has_changed = true;
-                self.note_change();
+                self.record_change();
             }
             if hook.webhook.is_reinvoked {
                 self.states[index] = Reinvocation::IfChanged;
@@ -105,7 +105,7 @@ impl<'a> Mutator<'a> {
     }
 
     /// Records that the object has changed since the webhooks that were called have seen it.
-    pub(super) fn note_change(&mut self) {
+    pub(super) fn record_change(&mut self) {
         for state in &mut self.states {
             if *state == Reinvocation::IfChanged {
                 *state = Reinvocation::Due;
@@ -241,7 +241,7 @@ async fn exchange(
         .await
         .map_err(|error| error.with_prefix("failed to call webhook: "))?;
 
-    // The response has been weighed, but its patch is in Base64. One that is malformed fails below.
+    // The response's weight does not cover its patch, which is in Base64. A malformed patch fails below.
     if let Ok(reviewed) = serde_json::from_slice::<Reviewed>(&body) {
         let patch = STANDARD.decode(reviewed.response.patch).unwrap_or_default();
         reserve_for_response(budget, &patch).await?;
@@ -294,7 +294,7 @@ fn patch_error(hook: &Hook, why: &str) -> ApiError {
     internal(&format!("admission webhook {:?} {why}", hook.webhook.name))
 }
 
-/// `errors.NewInternalError`
+/// An internal error with the details of apimachinery's `errors.NewInternalError`.
 pub(super) fn internal(why: &str) -> ApiError {
     let mut error = ApiError::internal(why);
     error.details = Some(json!({"causes": [{"message": why}]}));

@@ -1,8 +1,8 @@
 //! The usage of each quota, maintained incrementally.
 //!
-//! A tally lists its namespace once. Each later query first applies the store's changes since the previous
-//! one, so the result is exact, and its cost depends on the number of changes instead of the number of
-//! objects.
+//! Each counter lists its namespace once. Each later query first applies the store's changes since the
+//! previous one, so the result is exact, and its cost depends on the number of changes instead of the number
+//! of objects.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -16,20 +16,23 @@ use svcnet_store::{Range, Watcher};
 use svcnet_sync::Mutex;
 
 use crate::object::meta_text;
-use crate::registry::delete::{deletion_time, grace_period, later};
-use crate::registry::{Place, Registry};
+use crate::registry::delete::{deletion_time, grace_period, saturating_add};
+use crate::registry::{Location, Registry};
 
-/// The uid of a quota, and the resource that is counted.
-type TallyKey = (String, String);
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct CounterKey {
+    quota_uid: String,
+    resource: String,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct UsageIndex {
-    tallies: Mutex<HashMap<TallyKey, Arc<Mutex<Tally>>>>,
+    counters: Mutex<HashMap<CounterKey, Arc<Mutex<Counter>>>>,
 }
 
-/// What the objects of one kind use of one quota.
+/// The usage of one quota by the objects of one kind.
 #[derive(Debug, Default)]
-struct Tally {
+struct Counter {
     /// The quota's scopes at the time of the list.
     scopes: Value,
     /// `None` until the objects are listed.
@@ -45,39 +48,46 @@ struct Sum {
 }
 
 impl UsageIndex {
-    /// What the objects of a kind use of a quota, including every committed write.
+    /// The usage of a quota by the objects of a kind, including every committed write.
     pub(super) fn used(&self, registry: &Registry, quota: &Value, kind: &Kind, now: Timestamp) -> Usage {
-        let key = (meta_text(quota, "uid").to_string(), kind.resource());
-        let mut tallies = self.tallies.lock();
-        let tally = tallies.entry(key).or_default().clone();
-        drop(tallies);
+        let key = CounterKey {
+            quota_uid: meta_text(quota, "uid").to_string(),
+            resource: kind.resource(),
+        };
+        let mut counters = self.counters.lock();
+        let counter = counters.entry(key).or_default().clone();
+        drop(counters);
 
-        let mut tally = tally.lock();
+        let mut counter = counter.lock();
         let scopes = json!([quota["spec"]["scopes"], quota["spec"]["scopeSelector"]]);
-        if tally.scopes != scopes || tally.apply_changes(&registry.place(kind), quota, kind).is_none() {
-            *tally = Tally::list(registry, quota, kind, scopes);
+        let is_current = counter.scopes == scopes
+            && counter
+                .apply_changes(&registry.location(kind), quota, kind)
+                .is_some();
+        if !is_current {
+            *counter = Counter::list(registry, quota, kind, scopes);
         }
 
-        tally.sum.expire(now);
-        tally.sum.total.clone()
+        counter.sum.expire(now);
+        counter.sum.total.clone()
     }
 
-    /// Drops the tallies of all quotas but those with these uids.
+    /// Drops the counters of all quotas but those with these uids.
     pub(super) fn retain(&self, uids: &HashSet<&str>) {
-        let mut tallies = self.tallies.lock();
-        tallies.retain(|(uid, _), _| uids.contains(uid.as_str()));
+        let mut counters = self.counters.lock();
+        counters.retain(|key, _| uids.contains(key.quota_uid.as_str()));
     }
 }
 
-impl Tally {
+impl Counter {
     fn list(registry: &Registry, quota: &Value, kind: &Kind, scopes: Value) -> Self {
-        let place = registry.place(kind);
+        let location = registry.location(kind);
         let range = Range {
             namespace: Some(meta_text(quota, "namespace").to_string()),
             ..Range::default()
         };
         // Only lists at a given revision can fail.
-        let Ok(snapshot) = place.list(&registry.store, &range, None) else {
+        let Ok(snapshot) = location.list(&registry.store, &range, None) else {
             return Self::default();
         };
 
@@ -88,19 +98,19 @@ impl Tally {
             }
         }
 
-        let watcher = registry.store.watch(place.collection, snapshot.revision).ok();
+        let watcher = registry.store.watch(location.collection, snapshot.revision).ok();
         Self { scopes, watcher, sum }
     }
 
     /// Returns `None` if the objects must be listed again.
-    fn apply_changes(&mut self, place: &Place, quota: &Value, kind: &Kind) -> Option<()> {
+    fn apply_changes(&mut self, location: &Location, quota: &Value, kind: &Kind) -> Option<()> {
         let namespace = meta_text(quota, "namespace");
         loop {
             let pending = self.watcher.as_mut()?.pending().ok()?;
             for event in pending
                 .events
                 .iter()
-                .filter(|event| place.concerns(event, namespace))
+                .filter(|event| location.concerns(event, namespace))
             {
                 let previous = event.previous.as_ref();
                 if let Some(old) = previous.and_then(|entry| counted(quota, kind, &entry.value)) {
@@ -136,17 +146,22 @@ impl Sum {
 
     fn remove(&mut self, kind: &Kind, object: &Value) {
         let mut usage = usage(kind, object);
-        if expiry(kind, object).is_some_and(|key| self.expiring.remove(&key).is_none()) {
-            // The rest was released at the deadline.
-            usage.retain(|name, _| is_object_count(name));
+        if let Some(key) = expiry(kind, object) {
+            let has_expired = self.expiring.remove(&key).is_none();
+            if has_expired {
+                // Everything but the object count was released at the deadline.
+                usage.retain(|name, _| is_object_count(name));
+            }
         }
         subtract(&mut self.total, &usage);
     }
 
     fn expire(&mut self, now: Timestamp) {
-        while let Some(first) = self.expiring.first_entry()
-            && first.key().0 < now
-        {
+        while let Some(first) = self.expiring.first_entry() {
+            let (deadline, _) = first.key();
+            if *deadline >= now {
+                break;
+            }
             subtract(&mut self.total, &first.remove());
         }
     }
@@ -170,7 +185,7 @@ fn expiry(kind: &Kind, object: &Value) -> Option<(Timestamp, String)> {
     }
 
     let deleted = deletion_time(object)?;
-    let deadline = later(deleted, SignedDuration::from_secs(grace_period(object)));
+    let deadline = saturating_add(deleted, SignedDuration::from_secs(grace_period(object)));
     Some((deadline, meta_text(object, "name").to_string()))
 }
 

@@ -28,7 +28,7 @@ use crate::object::{self, meta_text};
 
 #[derive(Debug, Default)]
 pub(super) struct Quotas {
-    /// By namespace.
+    /// A lock for each namespace.
     locks: Locks<String>,
     index: UsageIndex,
 }
@@ -41,7 +41,7 @@ pub(super) struct Charge<'a> {
     pub(super) writes: Vec<Write>,
 }
 
-/// What a write adds to the usage of one quota.
+/// The amounts that a write adds to the usage of one quota.
 struct Increase {
     quota: Value,
     revision: u64,
@@ -72,8 +72,8 @@ impl Registry {
 
         let lock = self.quotas.locks.lock(request.namespace.clone()).await;
 
-        // Each quota is read again, and before its usage: the usage then includes every charge up to the
-        // quota's revision.
+        // Read each quota again under the lock, and before its usage, so that the usage includes every charge
+        // up to the quota's revision.
         let mut writes = Vec::new();
         for increase in self.increases(quotas, request, old, new) {
             let quota = &increase.quota;

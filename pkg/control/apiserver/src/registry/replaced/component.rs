@@ -8,9 +8,9 @@ use svcnet_api::wellknown::NAMESPACE_METALLB;
 use crate::object::meta_text;
 use crate::registry::Registry;
 
-/// The namespace and the Helm release of the installation that the built-in ingress stands in for.
+/// The namespace and the Helm release of the installation that the built-in ingress replaces.
 const INGRESS_NGINX: &str = "ingress-nginx";
-/// How the names of MetalLB's Services end. Its manifests and charts prefix them with the component and
+/// The name suffixes of MetalLB's Services. Its manifests and charts prefix them with the component and
 /// release.
 const METALLB_SERVICES: [&str; 3] = ["webhook-service", "metrics-service", "monitor-service"];
 
@@ -140,7 +140,7 @@ fn is_ingress_controller(container: &Value) -> bool {
         || has_image(container, "ingress-nginx/controller-chroot")
 }
 
-/// Ignores the registry, because it may be a mirror.
+/// Whether the container runs this image. The registry is ignored, because it may be a mirror.
 fn has_image(container: &Value, name: &str) -> bool {
     repository(container.text("image"))
         .strip_suffix(name)
@@ -164,7 +164,7 @@ pub(super) fn is_default_ingress(object: &Value) -> bool {
         && labels["app.kubernetes.io/instance"] == INGRESS_NGINX
 }
 
-/// A controller with a class of its own does not compete with the built-in ingress.
+/// Whether the controller serves the built-in ingress's class. With a class of its own, it does not compete.
 fn has_served_class(container: &Value) -> bool {
     let mut arguments = container.list("args").iter().filter_map(Value::as_str);
     let class = match arguments.find_map(|argument| argument.strip_prefix("--controller-class")) {

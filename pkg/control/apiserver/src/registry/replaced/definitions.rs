@@ -12,7 +12,7 @@ use svcnet_api::wellknown::{GROUP_GATEWAY, NAMESPACE_METALLB};
 use svcnet_api::{ApiError, Kind};
 use svcnet_store::{Change, CommitError, Write};
 
-use super::{annotate, disown, offer_to_helm, offer_to_kubectl};
+use super::{add_helm_ownership, add_last_applied, annotate, reset_managed_fields};
 use crate::object::{self, meta_text};
 use crate::registry::Registry;
 
@@ -40,7 +40,7 @@ pub(crate) fn defined_kinds() -> impl Iterator<Item = &'static Kind> {
 }
 
 pub(super) fn built_in(group: &str, plural: &str) -> Option<&'static Kind> {
-    defined_kinds().find(|kind| (kind.group, kind.plural) == (group, plural))
+    defined_kinds().find(|kind| kind.group == group && kind.plural == plural)
 }
 
 /// Replaces the content of a definition of a built-in kind. Returns the warning for the client.
@@ -113,7 +113,7 @@ fn describe(defined: &Kind, definition: &mut Value) {
     let names = names(defined);
     let versions = kinds()
         .iter()
-        .filter(|kind| (kind.group, kind.plural) == (defined.group, defined.plural));
+        .filter(|kind| kind.group == defined.group && kind.plural == defined.plural);
     definition["spec"] = json!({
         "group": defined.group,
         "names": names,
@@ -136,12 +136,12 @@ fn describe(defined: &Kind, definition: &mut Value) {
             annotate(definition, name, value);
         }
     } else {
-        offer_to_helm(definition, "metallb", NAMESPACE_METALLB);
+        add_helm_ownership(definition, "metallb", NAMESPACE_METALLB);
     }
 
     // kubectl's own annotation would contain the schema.
-    offer_to_kubectl(definition);
-    disown(definition);
+    add_last_applied(definition);
+    reset_managed_fields(definition);
 }
 
 fn condition(type_: &str, reason: &str, message: &str, since: &str) -> Value {

@@ -56,9 +56,9 @@ pub(super) fn admit(
             mark_service(registry, new);
             None
         }
-        ("networking.k8s.io", "ingressclasses") => second_class(registry, new),
+        ("networking.k8s.io", "ingressclasses") => ingress_class_warning(registry, new),
         (storage_class::GROUP, storage_class::PLURAL) => storage_class::admit(registry, request, old, new)?,
-        _ => unread_kind(registry, request.kind),
+        _ => unsupported_kind_warning(registry, request.kind),
     };
 
     if let Some(warning) = warning {
@@ -145,7 +145,7 @@ fn mark_service(registry: &Registry, service: &mut Value) {
 }
 
 /// The warning for an additional class of ingress-nginx, whose author may expect separate addresses.
-fn second_class(registry: &Registry, class: &Value) -> Option<String> {
+fn ingress_class_warning(registry: &Registry, class: &Value) -> Option<String> {
     let name = meta_text(class, "name");
     if !Component::Ingress.is_built_in(registry) {
         return None;
@@ -167,7 +167,7 @@ fn second_class(registry: &Registry, class: &Value) -> Option<String> {
 }
 
 /// The warning for a custom kind that extends a built-in API.
-fn unread_kind(registry: &Registry, kind: &Kind) -> Option<String> {
+fn unsupported_kind_warning(registry: &Registry, kind: &Kind) -> Option<String> {
     let name = kind.kind;
     match kind.group {
         GROUP_METALLB
@@ -206,7 +206,7 @@ fn annotate(object: &mut Value, name: &str, value: &str) {
 }
 
 /// Adds the metadata without which Helm refuses to install over an object, unless a release owns it already.
-fn offer_to_helm(object: &mut Value, release: &str, namespace: &str) {
+fn add_helm_ownership(object: &mut Value, release: &str, namespace: &str) {
     const RELEASE_NAME: &str = "meta.helm.sh/release-name";
     if annotation(object, RELEASE_NAME).is_empty() {
         annotate(object, RELEASE_NAME, release);
@@ -221,7 +221,7 @@ fn offer_to_helm(object: &mut Value, release: &str, namespace: &str) {
 }
 
 /// Sets an empty last applied configuration. `kubectl apply` warns about objects that have none.
-fn offer_to_kubectl(object: &mut Value) {
+fn add_last_applied(object: &mut Value) {
     let applied = json!({
         "apiVersion": object["apiVersion"], "kind": object["kind"],
         "metadata": {"name": meta_text(object, "name")},
@@ -233,9 +233,9 @@ fn offer_to_kubectl(object: &mut Value) {
     );
 }
 
-/// Managed fields by which no manager owns a field that a manifest sets, so that server-side apply has no
-/// conflicts. With an empty list, the first apply would attribute all fields to another manager.
-fn disown(object: &mut Value) {
+/// Resets the managed fields so that no manager owns a field that a manifest sets, and server-side apply has
+/// no conflicts. With an empty list, the first apply would attribute all fields to another manager.
+fn reset_managed_fields(object: &mut Value) {
     let fields = json!({"f:metadata": {"f:annotations": {format!("f:{ANNOTATION_REPLACED}"): {}}}});
     let entry = json!({
         "manager": "svcnet", "operation": "Update", "apiVersion": object["apiVersion"],
@@ -250,14 +250,16 @@ fn release_field(object: &mut Value, path: &[&str]) {
     let entries = object.pointer_mut("/metadata/managedFields");
     if let Some(entries) = entries.and_then(Value::as_array_mut) {
         entries.retain_mut(|entry| {
-            !entry
-                .get_mut("fieldsV1")
-                .is_some_and(|set| remove_from_set(set, path))
+            let Some(set) = entry.get_mut("fieldsV1") else {
+                return true;
+            };
+            let is_emptied = remove_from_set(set, path);
+            !is_emptied
         });
     }
 }
 
-/// Returns whether the removal has emptied the set.
+/// Removes a path from a FieldsV1 set. Returns whether the removal has emptied the set.
 fn remove_from_set(set: &mut Value, path: &[&str]) -> bool {
     let Some((field, rest)) = path.split_first() else {
         return true;

@@ -8,8 +8,8 @@ use svcnet_api::{ApiError, Fields as _, Kind};
 
 use super::component::Component;
 use super::{
-    ANNOTATION_ORIGINAL, annotate, annotation, disown, mark, marked, offer_to_helm, offer_to_kubectl,
-    release_field, unmark, workloads,
+    ANNOTATION_ORIGINAL, add_helm_ownership, add_last_applied, annotate, annotation, mark, marked,
+    release_field, reset_managed_fields, unmark, workloads,
 };
 use crate::object::{self, meta_text};
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
@@ -27,7 +27,7 @@ pub(crate) fn kind() -> Option<&'static Kind> {
     by_resource(GROUP, "v1", PLURAL)
 }
 
-/// Returns the warning for the client.
+/// Replaces the provisioner of an upstream class with the built-in one. Returns the warning for the client.
 pub(super) fn admit(
     registry: &Registry,
     request: &WriteRequest,
@@ -41,7 +41,7 @@ pub(super) fn admit(
                        local-storage";
             return Err(ApiError::forbidden(request.kind, &request.name, why));
         }
-        offer(new);
+        make_adoptable(new);
         return Ok(None);
     }
 
@@ -50,7 +50,7 @@ pub(super) fn admit(
         return Ok(None);
     }
 
-    // A provisioner that runs keeps its classes.
+    // The classes of an upstream provisioner that is running are left unchanged.
     let is_replaced = match old {
         Some(old) => old["provisioner"] == BUILT_IN_PROVISIONER,
         None => !workloads::is_running(registry, COMPONENT, None),
@@ -141,7 +141,7 @@ pub(crate) async fn recreate(registry: &Registry) -> Result<(), ApiError> {
 }
 
 /// Lets kubectl and Helm adopt the built-in class, unless one of them creates it.
-fn offer(class: &mut Value) {
+fn make_adoptable(class: &mut Value) {
     let is_managed = class["metadata"]
         .list("managedFields")
         .iter()
@@ -151,16 +151,16 @@ fn offer(class: &mut Value) {
         return;
     }
 
-    offer_to_helm(class, HELM_RELEASE, HELM_RELEASE);
-    offer_to_kubectl(class);
-    disown(class);
+    add_helm_ownership(class, HELM_RELEASE, HELM_RELEASE);
+    add_last_applied(class);
+    reset_managed_fields(class);
 }
 
 fn is_built_in_class(class: &Value) -> bool {
     meta_text(class, "name") == BUILT_IN_CLASS && class["provisioner"] == BUILT_IN_PROVISIONER
 }
 
-/// The chart derives the name of the provisioner from the release.
+/// Whether this is local-path-provisioner. Its chart derives the provisioner's name from the release.
 fn is_upstream(provisioner: &str) -> bool {
     provisioner == "rancher.io/local-path"
         || provisioner.starts_with("cluster.local/") && provisioner.ends_with("local-path-provisioner")

@@ -17,7 +17,7 @@ const JOB_TTL: &str = "ttlSecondsAfterFinished";
 /// A suspended Job completes at once. Helm waits forever for a hook that is deleted before it has seen it.
 const JOB_TTL_SECONDS_MIN: i64 = 60;
 
-/// Returns the warning for the client.
+/// Suspends a workload that would compete with a built-in component. Returns the warning for the client.
 pub(super) fn admit(
     registry: &Registry,
     kind: &Kind,
@@ -103,7 +103,7 @@ pub(super) async fn resume(registry: &Registry, kind: &'static Kind, stored: &Va
 fn suspend(kind: &Kind, old: Option<&Value>, new: &mut Value) {
     match kind.plural {
         "deployments" => {
-            // An update that does not specify the replicas has the zero of the stored object.
+            // An update that omits the replicas inherits the stored zero, so the recorded original is kept.
             let replicas = match (new["spec"].number("replicas"), old) {
                 (0, Some(old)) => annotation(old, ANNOTATION_ORIGINAL).to_string(),
                 (replicas, _) => replicas.to_string(),

@@ -1,9 +1,9 @@
 //! Issues the serving certificates of kubelets.
 //!
 //! metrics-server verifies kubelets with the CA that verifies the API server, and a node chooses its own name and
-//! addresses. The certificate therefore omits those that identify anything else ([`reserved`]). Nothing can
-//! tell who will have an address later, so svcnet's own clients accept the certificate only from that node's
-//! kubelet.
+//! addresses. The certificate therefore omits the names and addresses that identify anything else
+//! ([`reserved`]). An address may be reassigned later, so svcnet's own clients accept the certificate only
+//! from that node's kubelet.
 
 mod reserved;
 
@@ -20,8 +20,8 @@ use serde::Deserialize;
 use serde_json::json;
 use svcnet_api::{ApiError, Reason};
 
-use self::reserved::{Applicant, Reserved};
-use super::{forbidden, note, read};
+use self::reserved::{Requester, Reserved};
+use super::{audit, forbidden, read_json};
 use crate::auth::{Caller, CertificateSubject, NODE_PREFIX, Role};
 use crate::http::{AuditTrail, Connection, ErrorResponse, response};
 use crate::pki::{ClientName, GrantedAddresses, LOCAL_AGENT};
@@ -33,9 +33,9 @@ const ADDRESSES_MAX: usize = 8;
 
 #[derive(Debug, Deserialize)]
 struct CertificateRequest {
-    /// Only its key is used.
+    /// The signing request, of which only the key is used.
     csr: String,
-    /// A kubelet needs its certificate before it can report them in its Node.
+    /// The node's addresses. A kubelet needs its certificate before it can report them in its Node.
     addresses: Vec<IpAddr>,
 }
 
@@ -43,7 +43,7 @@ struct CertificateRequest {
 #[derive(Debug, Default)]
 struct Names {
     granted: Vec<SanType>,
-    /// Why each of the others is omitted.
+    /// A message for each requested name that is omitted.
     omitted: Vec<String>,
 }
 
@@ -58,17 +58,17 @@ pub(super) async fn issue(
         Role::Node(node) if caller.impersonator.is_none() => node,
         _ => return Err(forbidden(&caller, "post", PATH).into()),
     };
-    note(&trail, "create", "kubeletcertificates", node);
-    let CertificateRequest { csr, addresses } = read(request, "request for a certificate").await?;
+    audit(&trail, "create", "kubeletcertificates", node);
+    let CertificateRequest { csr, addresses } = read_json(request, "request for a certificate").await?;
     // Parsing verifies the signature, which proves that the caller has the key.
     let request = CertificateSigningRequestParams::from_pem(&csr)
         .map_err(|error| ApiError::bad_request(format!("cannot parse the certificate request: {error}")))?;
 
-    // The name proves nothing: a join token may admit a host under the name of a server.
+    // Compare certificates, not names: a join token may admit another host under the name of a server.
     let is_this_host = connection
         .certificate
         .is_some_and(|presented| server.authority.fingerprint(LOCAL_AGENT) == Some(presented));
-    let reserved = Reserved::read(&server, Applicant { node, is_this_host }).await?;
+    let reserved = Reserved::read(&server, Requester { node, is_this_host }).await?;
     let Names { granted, omitted } = names(node, &addresses, &reserved, &server.granted_addresses);
     if granted.is_empty() {
         let why = format!(
@@ -78,8 +78,9 @@ pub(super) async fn issue(
         return Err(ApiError::new(Reason::Forbidden, why).into());
     }
 
-    // In this order: a revocation between the two steps covers the new certificate.
-    let after = server.tokens.revoked_until(CertificateSubject::Node(node));
+    // Read the revocation number first, so that a revocation between these two steps covers the new
+    // certificate.
+    let after = server.tokens.revocation_number(CertificateSubject::Node(node));
     if !server.tokens.is_current(&caller.user) {
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized").into());
     }

@@ -18,7 +18,7 @@ use crate::server::Server;
 
 /// The node that requests a certificate.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Applicant<'a> {
+pub(super) struct Requester<'a> {
     pub(super) node: &'a str,
     /// Whether it runs on this server's host. It shares the server's name and addresses, and can read the CA's
     /// key anyway.
@@ -43,14 +43,14 @@ pub(super) enum Conflict {
 pub(super) struct Reserved {
     addresses: BTreeMap<IpAddr, Conflict>,
     networks: Vec<(IpNet, Conflict)>,
-    /// In lower case. Those of API servers may be wildcards.
+    /// DNS names in lower case. The names of API servers may be wildcards.
     names: BTreeMap<String, Conflict>,
     namespaces: BTreeSet<String>,
     cluster_domain: String,
 }
 
 impl Reserved {
-    pub(super) async fn read(server: &Server, applicant: Applicant<'_>) -> Result<Self, ApiError> {
+    pub(super) async fn read(server: &Server, requester: Requester<'_>) -> Result<Self, ApiError> {
         let host = host_addresses().await.map_err(ApiError::internal)?;
         let registry = &server.registry;
         let cluster = address_pools::reserved_in_cluster(registry)?;
@@ -64,13 +64,13 @@ impl Reserved {
         };
 
         for node in registry.objects(by_resource("", "v1", "nodes"), None) {
-            if meta_text(&node, "name") != applicant.node {
+            if meta_text(&node, "name") != requester.node {
                 reserved.add_node(&node);
             }
         }
 
-        if applicant.is_this_host {
-            // Another node's claim must not take the certificate from a server.
+        if requester.is_this_host {
+            // A server's host keeps its own addresses even if another node claims them.
             reserved.addresses.retain(|address, _| !host.contains(address));
         } else {
             let announced = registry.servers.announced().into_iter().map(|server| server.ip());
@@ -86,8 +86,8 @@ impl Reserved {
         }
 
         reserved.add_services(registry);
-        if applicant.is_this_host {
-            reserved.names.remove(applicant.node);
+        if requester.is_this_host {
+            reserved.names.remove(requester.node);
         }
 
         for address in cluster.api {
@@ -113,7 +113,8 @@ impl Reserved {
         };
     }
 
-    /// Age does not decide between two claims, because an old node can claim the address of a new one.
+    /// Reserves the addresses of another node. The older claim does not win, because an old node can claim
+    /// the address of a new one.
     fn add_node(&mut self, node: &Value) {
         let conflict = Conflict::Node(meta_text(node, "name").to_string());
         let listed = node["status"]
@@ -192,7 +193,7 @@ impl Reserved {
     }
 }
 
-/// Clients may reach this server at any of them.
+/// All addresses of this host. Clients may reach the server at any of them.
 async fn host_addresses() -> anyhow::Result<BTreeSet<IpAddr>> {
     let addresses = Rtnl::shared()?.addresses(None).await?;
     Ok(addresses.iter().map(|address| address.net.addr()).collect())
