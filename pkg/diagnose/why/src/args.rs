@@ -119,12 +119,12 @@ impl FromStr for TargetArg {
     type Err = ArgError;
 
     fn from_str(text: &str) -> Result<Self, ArgError> {
-        let whole = text.trim();
-        let (rest, protocol) = split_protocol(whole);
+        let target = text.trim();
+        let (rest, protocol) = split_protocol(target);
         if let Ok(at) = rest.parse::<SocketAddr>() {
             return Ok(Self {
                 host: Host::Address(at.ip()),
-                port: Some(port(whole, &at.port().to_string())?),
+                port: Some(parse_port(target, &at.port().to_string())?),
                 protocol,
             });
         }
@@ -139,11 +139,11 @@ impl FromStr for TargetArg {
         }
 
         let (name, requested_port) = match rest.rsplit_once(':') {
-            Some((name, text)) => (name, Some(port(whole, text)?)),
+            Some((name, text)) => (name, Some(parse_port(target, text)?)),
             None => (rest, None),
         };
         if name.is_empty() || name.ends_with('/') {
-            return Err(ArgError::NoName(whole.to_string()));
+            return Err(ArgError::NoName(target.to_string()));
         }
 
         let host = match name.parse() {
@@ -158,6 +158,31 @@ impl FromStr for TargetArg {
             host,
             port: requested_port,
             protocol,
+        })
+    }
+}
+
+/// A reference of the form `[NAMESPACE/]KIND/NAME`.
+pub(crate) struct ObjectRef<'a> {
+    pub(crate) namespace: Option<&'a str>,
+    pub(crate) kind: &'a str,
+    pub(crate) name: &'a str,
+}
+
+impl<'a> ObjectRef<'a> {
+    /// Parses an argument that was split at its first slash. Returns `None` if it has no slash.
+    pub(crate) fn parse(first: Option<&'a str>, rest: &'a str) -> Option<Self> {
+        Some(match rest.split_once('/') {
+            Some((kind, name)) => Self {
+                namespace: first,
+                kind,
+                name,
+            },
+            None => Self {
+                namespace: None,
+                kind: first?,
+                name: rest,
+            },
         })
     }
 }
@@ -179,7 +204,7 @@ fn split_protocol(text: &str) -> (&str, Option<Protocol>) {
     }
 }
 
-fn port(target: &str, text: &str) -> Result<PortArg, ArgError> {
+fn parse_port(target: &str, text: &str) -> Result<PortArg, ArgError> {
     let port = match text.parse::<u32>() {
         Ok(number @ 1..) => u16::try_from(number).ok().map(PortArg::Number),
         Err(_) if svcnet_model::names::dns_label(text).is_empty() => Some(PortArg::Name(text.to_string())),

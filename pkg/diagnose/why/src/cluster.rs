@@ -99,7 +99,7 @@ fn has_key(metadata: &ObjectMeta, namespace: &str, name: &str) -> bool {
 }
 
 impl Cluster {
-    /// The proxy of a node, or of an unknown one.
+    /// The view that the proxy on `node` has of the cluster. `None` means that the node is unknown.
     pub fn proxy_on<'a>(&'a self, node: Option<&'a str>) -> OnNode<'a> {
         let name = node.unwrap_or_default();
         OnNode {
@@ -172,7 +172,7 @@ impl Cluster {
             .pop()
     }
 
-    /// An object's controller, the controller of that, and so on, as far as they were read.
+    /// The chain of controllers that starts with `direct`, up to the first one that was not read.
     pub(crate) fn owners(&self, namespace: &str, direct: Option<Controller>) -> Vec<Controller> {
         std::iter::successors(direct, |owner| {
             self.workload(namespace, owner)?.controller.clone()
@@ -186,18 +186,18 @@ impl Cluster {
         &self,
         is_selected: impl Fn(&str) -> bool + Copy,
     ) -> impl Iterator<Item = Controller> {
-        let of_pods = self
+        let pod_controllers = self
             .pods
             .iter()
             .filter(move |pod| is_selected(namespace_of(&pod.metadata)))
             .filter_map(|pod| Controller::qualified(&pod.metadata));
-        let of_workloads = self
+        let workload_controllers = self
             .workloads
             .iter()
             .filter(move |workload| is_selected(&workload.namespace))
             .filter_map(|workload| workload.controller.clone());
 
-        of_pods.chain(of_workloads)
+        pod_controllers.chain(workload_controllers)
     }
 
     pub(crate) fn workload(&self, namespace: &str, controller: &Controller) -> Option<&Workload> {
@@ -328,8 +328,8 @@ impl Cluster {
     }
 }
 
-/// Whether the node is up, and not ready because of its pod network. [`Cluster::pod_network_fault`] has the
-/// reason.
+/// Whether the node is up, and its pod network is the only reason that it is not ready.
+/// [`Cluster::pod_network_fault`] reports that reason.
 fn lacks_only_pod_network(node: &Node, ready: &NodeCondition) -> bool {
     let network = node::condition(node, CONDITION_POD_NETWORK);
     ready.status == "False" && network.is_some_and(|network| network.message == ready.message)
@@ -355,7 +355,7 @@ pub fn is_replaced(service: &Service) -> bool {
     annotations.is_some_and(|all| all.contains_key("svcnet.io/replaced-by"))
 }
 
-/// The API version of a reference is optional.
+/// Whether a reference points to the qualified kind. Without an API version, only the kind is compared.
 fn is_of_kind(object: &ObjectReference, qualified: &str) -> bool {
     let kind = object.kind.as_deref().unwrap_or_default();
     match object.api_version.as_deref() {

@@ -336,10 +336,10 @@ impl Evaluator<'_> {
 
         // The result of a real connection takes precedence over the agent's last probe.
         if observed.obstacle.is_none() {
-            let is_settled = observed.is_connected()
+            let has_better_evidence = observed.is_connected()
                 || self.is_simulated(connection)
-                || !broken.is_empty() && self.evidence.is_some();
-            if !is_settled && let Some(reason) = self.service_fault(connection, origin, observed) {
+                || (!broken.is_empty() && self.evidence.is_some());
+            if !has_better_evidence && let Some(reason) = self.service_fault(connection, origin, observed) {
                 self.checks.push(Check::no(Stage::Pings, &reason));
                 return Outcome::NotReached(reason);
             }
@@ -476,12 +476,12 @@ impl Evaluator<'_> {
                 reason!(Dropped, {node, to, obstacle}, "on {node}, packets for {to} are {obstacle}")
             }
             None => {
-                let but = if broken.is_empty() {
+                let prefix = if broken.is_empty() {
                     "all checks passed, but "
                 } else {
                     ""
                 };
-                reason!(ProbeFailed, {to, why}, "{but}a connection to {to} failed: {why}").hint(
+                reason!(ProbeFailed, {to, why}, "{prefix}a connection to {to} failed: {why}").hint(
                     "check that the process in the pod listens on that port, and that no other table \
                         drops the packets: nft list ruleset",
                 )
@@ -510,7 +510,7 @@ fn outdated(node: &str, frontend: &Frontend, endpoints: Option<&[SocketAddr]>) -
         ))
 }
 
-/// Reports something that the agent should have programmed.
+/// Reports kernel state that the agent should have programmed, with a hint that depends on whether it runs.
 fn not_programmed(
     kind: ReasonKind,
     text: String,

@@ -151,22 +151,22 @@ fn manual_endpoints(
     v6: bool,
 ) -> Option<Reason> {
     let service_key = key_of(&service.metadata);
-    let filled: Vec<&EndpointSlice> = cluster
+    let non_empty: Vec<&EndpointSlice> = cluster
         .slices_of(service)
         .filter(|slice| endpoint_slice::endpoints(slice).next().is_some())
         .collect();
-    if filled.is_empty() {
+    if non_empty.is_empty() {
         return None;
     }
 
     let wanted = port.map_or("", |port| port.name);
     let protocol = port.map_or(Protocol::Tcp, |port| port.protocol);
-    let mut serving = filled.clone();
+    let mut serving = non_empty.clone();
     serving.retain(|slice| {
         endpoint_slice::ports(slice).any(|(name, other, _)| name == wanted && other == protocol)
     });
     if serving.is_empty() {
-        return Some(unmatched_port_name(&service_key, wanted, protocol, &filled));
+        return Some(unmatched_port_name(&service_key, wanted, protocol, &non_empty));
     }
 
     let family = if v6 { Family::V6 } else { Family::V4 };
@@ -192,7 +192,7 @@ fn unmatched_port_name(service: &str, wanted: &str, protocol: Protocol, slices: 
     let mut ports: Vec<String> = slices
         .iter()
         .flat_map(|slice| endpoint_slice::ports(slice))
-        .map(port_text)
+        .map(|(name, protocol, number)| port_text(name, protocol, number))
         .collect();
     ports.compact_sort();
     ports.dedup();
@@ -215,8 +215,8 @@ fn unmatched_port_name(service: &str, wanted: &str, protocol: Protocol, slices: 
     .hint(hint)
 }
 
-/// `http (8080/TCP)`, or `27017/TCP without a name`.
-fn port_text((name, protocol, number): (&str, Protocol, u16)) -> String {
+/// Formats a port as `http (8080/TCP)`, or as `27017/TCP without a name`.
+fn port_text(name: &str, protocol: Protocol, number: u16) -> String {
     let place = format!("{number}/{}", protocol.as_str());
     match name {
         "" => format!("{place} without a name"),

@@ -17,10 +17,17 @@ pub(crate) struct RoundTrip {
     pub(crate) reply: PacketPath,
     /// Where the packets stop, if they do not complete the round trip.
     pub(crate) end: Option<PathEnd>,
-    /// The source address as the client sends it, and as the server sees it.
-    pub(crate) sources: Option<(IpAddr, IpAddr)>,
+    /// The client's address at both ends, once the request has arrived.
+    pub(crate) source: Option<SourceAddress>,
     /// The node on which the request arrives.
     pub(crate) server_node: Option<String>,
+}
+
+/// The source address of a request, before and after any source NAT.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SourceAddress {
+    pub(crate) sent: IpAddr,
+    pub(crate) received: IpAddr,
 }
 
 /// One direction of a round trip.
@@ -30,7 +37,8 @@ pub(crate) struct PacketPath {
     pub(crate) hops: Vec<String>,
     /// Whether the path crosses a network or host that was not inspected.
     pub(crate) is_inferred: bool,
-    /// What could not be checked, and may drop the packet although the simulation continues.
+    /// The parts of the path that could not be checked. They may drop the packet, although the simulation
+    /// continues.
     pub(crate) unchecked: Vec<Reason>,
 }
 

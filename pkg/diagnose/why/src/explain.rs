@@ -1,4 +1,4 @@
-//! The result: steps and an outcome.
+//! The explanation of a connection: its steps and its outcome, as text and as JSON.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -162,7 +162,7 @@ pub fn pod_namespace(data_dir: &Path, pod: &str) -> Result<NetNs, String> {
     NetNs::open_path(&lease.netns).map_err(|error| error.to_string())
 }
 
-/// Explains a connection without agents, from this host's kernel. With `try_it`, also opens a real connection
+/// Explains a connection without agents, from this host's kernel. With `probe`, also opens a real connection
 /// if the client is on this host. [`answer`] has more evidence.
 ///
 /// Blocks for up to several seconds.
@@ -171,19 +171,19 @@ pub fn explain(
     here: Option<&LocalNode>,
     source: &SourceArg,
     target: &TargetArg,
-    try_it: bool,
+    probe: bool,
 ) -> Explanation {
     let trace = trace(cluster, source, target);
     let observed = here.map(|here| {
         let TraceResult::Path(connection) = &trace.end else {
-            return not_tried(&here.node, try_it);
+            return not_tried(&here.node, probe);
         };
         let observer = Observer {
             here,
             proxy: None,
             cluster_cidrs: &cluster.proxy.cluster_cidrs,
         };
-        observer.observe(&NodeQuery::of(&trace, connection, &here.node, try_it))
+        observer.observe(&NodeQuery::of(&trace, connection, &here.node, probe))
     });
 
     confirm::confirm(cluster, trace, observed.as_ref())

@@ -25,13 +25,13 @@ enum Cause {
 }
 
 /// Why no pod with the labels that a Service selects is meant to run, or why none was created. Returns `None`
-/// if nothing in the namespace creates such pods, or if the pods' own status explains it. `is_empty` is true
-/// if not even a terminated pod exists.
+/// if nothing in the namespace creates such pods, or if the pods' own status explains it. `has_no_pods` is
+/// true if not even a terminated pod exists.
 pub(crate) fn missing_pods(
     cluster: &Cluster,
     service: &Service,
     selector: &Labels,
-    is_empty: bool,
+    has_no_pods: bool,
 ) -> Option<Reason> {
     let namespace = namespace_of(&service.metadata);
     let workloads: Vec<&Workload> = cluster
@@ -48,17 +48,17 @@ pub(crate) fn missing_pods(
         Some(workload) => {
             let workload = scaled_owner(cluster, workload).unwrap_or(workload);
             match no_pods_of(cluster, service, selector, workload) {
-                None if is_empty => Some(no_pods_yet(service, selector, workload)),
+                None if has_no_pods => Some(no_pods_yet(service, selector, workload)),
                 reason => reason,
             }
         }
-        None if is_empty => other_labels(service, selector, &workloads),
+        None if has_no_pods => other_labels(service, selector, &workloads),
         None => None,
     }
 }
 
-/// Whether the workload is the topmost one that shows the labels of its pods. A ReplicaSet of a Deployment
-/// that was replaced has no pods either. A custom owner may not show the labels, and then its workloads
+/// Whether the workload is the topmost owner that has a pod template. The old ReplicaSets of a Deployment
+/// have no pods, and must not be reported. A custom owner may have no template, and then its workloads
 /// represent it.
 fn represents_pods(cluster: &Cluster, workload: &Workload) -> bool {
     let owner = workload
@@ -102,56 +102,63 @@ fn no_pods_of(
     let namespace = &workload.namespace;
     let resource = workload.resource();
 
-    let (cause, why, hint) = match workload.idle {
-        Some(NoPodsReason::ScaledToZero) => (
-            Cause::ScaledToZero,
-            format!("its {kind} {name} is scaled to 0"),
-            format!("kubectl -n {namespace} scale {resource} --replicas=1"),
-        ),
-        Some(NoPodsReason::Suspended) => (
-            Cause::Suspended,
-            format!("its {kind} {name} is suspended"),
-            format!("kubectl -n {namespace} patch {resource} -p '{{\"spec\":{{\"suspend\":false}}}}'"),
-        ),
-        Some(NoPodsReason::Finished) => (
-            Cause::Finished,
-            format!("its {kind} {name} has finished"),
-            "a Service needs pods that keep running, such as those of a Deployment".to_string(),
-        ),
-        Some(NoPodsReason::SelectsNoNode) => (
-            Cause::SelectsNoNode,
-            format!("its {kind} {name} cannot run on any node"),
-            "check its nodeSelector, affinity and tolerations".to_string(),
-        ),
-        None => {
-            let (why, hint) = match refusal(cluster, workload)? {
-                PodRejection::Quota(why) => {
-                    let hint = format!(
-                        "raise the quota, or delete other pods: kubectl -n {namespace} describe quota"
-                    );
-                    (why, hint)
-                }
-                PodRejection::Other(why) => {
-                    let resource = custom_owner(cluster, workload).map_or(resource, |owner| owner.resource());
-                    let hint = format!("correct the pod template: kubectl -n {namespace} edit {resource}");
-                    (why, hint)
-                }
-            };
-            let why = format!("the API server rejects the pods of its {kind} {name}: {why}");
-            (Cause::PodsRefused, why, hint)
-        }
+    let Some(idle) = workload.idle else {
+        return rejected_pods(cluster, service, selector, workload);
     };
 
-    let reason = no_endpoints(service, selector, workload, cause, &why);
-    Some(match custom_owner(cluster, workload) {
-        Some(owner) if workload.idle.is_some() => reason.hint(format!(
+    let (cause, state) = match idle {
+        NoPodsReason::ScaledToZero => (Cause::ScaledToZero, "is scaled to 0"),
+        NoPodsReason::Suspended => (Cause::Suspended, "is suspended"),
+        NoPodsReason::Finished => (Cause::Finished, "has finished"),
+        NoPodsReason::SelectsNoNode => (Cause::SelectsNoNode, "cannot run on any node"),
+    };
+    let hint = match (custom_owner(cluster, workload), idle) {
+        (Some(owner), _) => format!(
             "change its owner, the {} {}: kubectl -n {namespace} edit {}",
             display_kind(&owner.kind),
             owner.name,
             owner.resource()
-        )),
-        _ => reason.hint(hint),
-    })
+        ),
+        (None, NoPodsReason::ScaledToZero) => format!("kubectl -n {namespace} scale {resource} --replicas=1"),
+        (None, NoPodsReason::Suspended) => {
+            format!("kubectl -n {namespace} patch {resource} -p '{{\"spec\":{{\"suspend\":false}}}}'")
+        }
+        (None, NoPodsReason::Finished) => {
+            "a Service needs pods that keep running, such as those of a Deployment".to_string()
+        }
+        (None, NoPodsReason::SelectsNoNode) => "check its nodeSelector, affinity and tolerations".to_string(),
+    };
+
+    let why = format!("its {kind} {name} {state}");
+    Some(no_endpoints(service, selector, workload, cause, &why).hint(hint))
+}
+
+/// Reports that the API server rejects the pods of a workload, if it does.
+fn rejected_pods(
+    cluster: &Cluster,
+    service: &Service,
+    selector: &Labels,
+    workload: &Workload,
+) -> Option<Reason> {
+    let namespace = &workload.namespace;
+    let (message, hint) = match refusal(cluster, workload)? {
+        PodRejection::Quota(message) => {
+            let hint =
+                format!("raise the quota, or delete other pods: kubectl -n {namespace} describe quota");
+            (message, hint)
+        }
+        PodRejection::Other(message) => {
+            let resource =
+                custom_owner(cluster, workload).map_or_else(|| workload.resource(), |owner| owner.resource());
+            let hint = format!("correct the pod template: kubectl -n {namespace} edit {resource}");
+            (message, hint)
+        }
+    };
+
+    let kind = display_kind(workload.kind);
+    let name = &workload.name;
+    let why = format!("the API server rejects the pods of its {kind} {name}: {message}");
+    Some(no_endpoints(service, selector, workload, Cause::PodsRefused, &why).hint(hint))
 }
 
 fn no_pods_yet(service: &Service, selector: &Labels, workload: &Workload) -> Reason {
@@ -203,7 +210,8 @@ fn refusal<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<PodReject
     Some(PodRejection::parse(message))
 }
 
-/// Unlike a Deployment, a custom owner may not copy the failure of its ReplicaSet.
+/// The rejection that a workload of `owner` reports. Unlike a Deployment, a custom owner may not copy the
+/// failure of its ReplicaSet.
 fn refusal_of_owned<'a>(cluster: &'a Cluster, owner: &Workload) -> Option<&'a str> {
     cluster.workloads.iter().find_map(|workload| {
         let controller = workload.controller.as_ref()?;
@@ -222,7 +230,7 @@ fn refusal_of_owned<'a>(cluster: &'a Cluster, owner: &Workload) -> Option<&'a st
 fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -> Option<Reason> {
     let meant = workloads
         .iter()
-        .filter(|workload| similarity(service, selector, workload) > (false, 0))
+        .filter(|workload| similarity(service, selector, workload) > Similarity::default())
         .max_by_key(|workload| similarity(service, selector, workload))?;
     let near: Vec<String> = selector
         .iter()
@@ -259,9 +267,19 @@ fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -
     )))
 }
 
-/// Whether the Service or its selector has the workload's name, and the number of labels that they share.
-fn similarity(service: &Service, selector: &Labels, workload: &Workload) -> (bool, usize) {
+/// How closely a workload resembles the one that a Service is meant to select. The name takes precedence.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Similarity {
+    /// Whether the Service or its selector has the workload's name.
+    has_name: bool,
+    shared_labels: usize,
+}
+
+fn similarity(service: &Service, selector: &Labels, workload: &Workload) -> Similarity {
     let has_name =
         workload.name == name_of(&service.metadata) || selector.values().any(|value| *value == workload.name);
-    (has_name, shared_labels(selector, workload))
+    Similarity {
+        has_name,
+        shared_labels: shared_labels(selector, workload),
+    }
 }

@@ -95,29 +95,49 @@ pub(crate) fn sources_like(cluster: &Cluster, namespace: &str, name: &str) -> Ve
         .map(|pod| candidate(&pod.metadata, namespace, name));
     let nodes = cluster.nodes.iter().map(|node| {
         let node_name = name_of(&node.metadata);
-        (strsim::levenshtein(node_name, name), 0, node_name.to_string())
+        Suggestion {
+            distance: strsim::levenshtein(node_name, name),
+            is_in_other_namespace: false,
+            text: node_name.to_string(),
+        }
     });
     nearest(name, pods.chain(nodes))
 }
 
-/// Returns the edit distance of the name, 1 if the namespace differs, and the name to display.
-fn candidate(object: &ObjectMeta, namespace: &str, name: &str) -> (usize, usize, String) {
-    let distance = strsim::levenshtein(name_of(object), name);
-    if namespace_of(object) == namespace {
-        (distance, 0, name_of(object).to_string())
+/// A name to suggest. The best one sorts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Suggestion {
+    /// The edit distance from the name that the user typed.
+    distance: usize,
+    is_in_other_namespace: bool,
+    text: String,
+}
+
+fn candidate(object: &ObjectMeta, namespace: &str, name: &str) -> Suggestion {
+    let is_in_other_namespace = namespace_of(object) != namespace;
+    let text = if is_in_other_namespace {
+        key_of(object)
     } else {
-        (distance, 1, key_of(object))
+        name_of(object).to_string()
+    };
+
+    Suggestion {
+        distance: strsim::levenshtein(name_of(object), name),
+        is_in_other_namespace,
+        text,
     }
 }
 
-fn nearest(name: &str, candidates: impl Iterator<Item = (usize, usize, String)>) -> Vec<String> {
+fn nearest(name: &str, candidates: impl Iterator<Item = Suggestion>) -> Vec<String> {
     let limit = 1 + name.chars().count() / 3;
-    let mut near: Vec<_> = candidates.filter(|(distance, _, _)| *distance <= limit).collect();
+    let mut near: Vec<_> = candidates
+        .filter(|candidate| candidate.distance <= limit)
+        .collect();
     near.compact_sort();
 
     near.into_iter()
         .take(SUGGESTIONS_MAX)
-        .map(|(_, _, suggestion)| suggestion)
+        .map(|suggestion| suggestion.text)
         .collect()
 }
 

@@ -1,4 +1,5 @@
-//! What a node's arbiter of ports withholds, and from whom. `svcnet why` and `svcnet status` query agents for it.
+//! Reports the host ports that objects have claimed on a node, but that its port arbiter has not granted.
+//! `svcnet why` and `svcnet status` query the agents for this.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,7 +11,7 @@ use svcnet_ports::{Claim, Holder, Ledger, Port, Reach, Refusal};
 
 /// The path of the agent's handler for [`Withheld::read`].
 pub const PORTS: &str = "/inspect/ports";
-/// Bounds a response: tenants can create any number of claims.
+/// The maximum number of claims in a response. Tenants can create any number of them.
 const WAITING_MAX: usize = 200;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -34,7 +35,7 @@ pub struct Withheld {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Waiting {
-    /// It lists only the ports that its holder lacks.
+    /// The claim, reduced to the ports that were not granted.
     pub claim: Claim,
     pub refusal: Refusal,
 }
@@ -43,7 +44,7 @@ pub struct Waiting {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Program {
     pub(crate) address: IpAddr,
-    /// Such as `the program nginx`.
+    /// A description such as `the program nginx`.
     pub(crate) description: String,
     pub(crate) is_listening: bool,
 }
@@ -76,7 +77,7 @@ impl Withheld {
         if ledger
             .reservations()
             .iter()
-            .any(|one| one.port == port && !one.address.is_unspecified())
+            .any(|reservation| reservation.port == port && !reservation.address.is_unspecified())
         {
             withheld.programs = programs(admin::list(data_dir, run_dir)?, port);
         }

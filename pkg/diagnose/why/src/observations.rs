@@ -34,7 +34,7 @@ pub struct Observations {
     pub closed_ports: Vec<(SocketAddr, Vec<u16>)>,
     /// The result of a real connection.
     pub probe: Option<ProbeResult>,
-    /// What dropped its packets.
+    /// The firewall rule that dropped the packets of that connection.
     pub obstacle: Option<Obstacle>,
     /// The node of the obstacle, if it is not this one.
     pub obstacle_node: Option<String>,
@@ -146,7 +146,7 @@ pub enum FrontendState {
     Unknown(String),
 }
 
-/// What is wrong inside the network namespace of a pod.
+/// A fault inside the network namespace of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all_fields = "camelCase")]
 pub enum PodFault {

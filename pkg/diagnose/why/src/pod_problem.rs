@@ -86,7 +86,7 @@ impl<'a> PodCheck<'a> {
         let phase = pod::phase(self.pod);
         let code = pod::containers(self.pod)
             .filter_map(last_termination)
-            .map(|(_, terminated)| terminated.exit_code)
+            .map(|termination| termination.state.exit_code)
             .find(|code| *code != 0);
 
         let how = code.map_or_else(String::new, |code| format!(" with exit code {code}"));
@@ -190,13 +190,16 @@ impl<'a> PodCheck<'a> {
             Some(why) if why != "CrashLoopBackOff" => {
                 Some(self.cannot_start(waiting?.message.as_deref().unwrap_or(why)))
             }
-            // A completed init container, or a running container.
-            None if last_termination(container)
-                .is_none_or(|(is_current, terminated)| !is_current || terminated.exit_code == 0) =>
-            {
-                None
+            Some(_) => Some(self.exits(container)),
+            None => {
+                // A running container and a completed init container are not problems.
+                let termination = last_termination(container)?;
+                if termination.is_current && termination.state.exit_code != 0 {
+                    Some(self.exits(container))
+                } else {
+                    None
+                }
             }
-            _ => Some(self.exits(container)),
         }
     }
 
@@ -246,7 +249,11 @@ impl<'a> PodCheck<'a> {
     fn exits(&self, container: &ContainerStatus) -> Reason {
         let subject = self.subject;
         let container_name = &container.name;
-        let Some((is_current, terminated)) = last_termination(container) else {
+        let Some(Termination {
+            state: terminated,
+            is_current,
+        }) = last_termination(container)
+        else {
             return self.cannot_start("its containers exit soon after each start");
         };
 
@@ -388,12 +395,27 @@ fn non_empty(text: &Option<String>) -> Option<&str> {
     text.as_deref().filter(|text| !text.is_empty())
 }
 
-/// The container's last termination, and whether it has not been restarted since.
-fn last_termination(container: &ContainerStatus) -> Option<(bool, &Terminated)> {
-    if let Some(state) = &container.state
-        && let Some(terminated) = &state.terminated
+struct Termination<'a> {
+    state: &'a Terminated,
+    /// Whether the container has not been restarted since.
+    is_current: bool,
+}
+
+fn last_termination(container: &ContainerStatus) -> Option<Termination<'_>> {
+    if let Some(state) = container
+        .state
+        .as_ref()
+        .and_then(|state| state.terminated.as_ref())
     {
-        return Some((true, terminated));
+        return Some(Termination {
+            state,
+            is_current: true,
+        });
     }
-    Some((false, container.last_state.as_ref()?.terminated.as_ref()?))
+
+    let state = container.last_state.as_ref()?.terminated.as_ref()?;
+    Some(Termination {
+        state,
+        is_current: false,
+    })
 }

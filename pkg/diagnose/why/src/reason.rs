@@ -1,4 +1,4 @@
-//! Why a connection does not arrive. A reason is created where the cause is found.
+//! [`Reason`] describes why a connection fails. It is created where the cause is found.
 
 mod kind;
 
@@ -50,7 +50,7 @@ impl Reason {
         }
     }
 
-    /// `None` for a reason that another crate has built with a kind of its own.
+    /// The typed kind. Returns `None` for a reason that another crate has built with a kind of its own.
     pub(crate) fn kind(&self) -> Option<ReasonKind> {
         ReasonKind::from_name(self.kind)
     }
@@ -128,7 +128,7 @@ impl Reason {
     }
 
     pub(crate) fn unknown_address(address: IpAddr, of_services: bool, of_pods: bool) -> Self {
-        let (whose, hint) = if of_services {
+        let (owner, hint) = if of_services {
             (
                 "Service",
                 "kubectl get svc -A -o wide: the Service may have been recreated with another address",
@@ -143,7 +143,7 @@ impl Reason {
         let details = json!({"address": address, "ofServices": of_services, "ofPods": of_pods});
         Self::new(
             ReasonKind::UnknownAddress,
-            format!("no {whose} has the address {address}"),
+            format!("no {owner} has the address {address}"),
             details,
         )
         .hint(hint)
@@ -162,12 +162,12 @@ impl Reason {
         reason!(NoServiceAddress, {service, why}, "the Service {service} has no {missing}")
     }
 
-    /// `whose` is a Service or pod.
-    pub(crate) fn only_inside(whose: &str, address: &str) -> Self {
+    /// Reports an address that external clients cannot reach. `owner` describes its Service or pod.
+    pub(crate) fn only_inside(owner: &str, address: &str) -> Self {
         reason!(
             OnlyInside,
-            {whose, address},
-            "{address} of {whose} is reachable only from inside the cluster"
+            {whose: owner, address},
+            "{address} of {owner} is reachable only from inside the cluster"
         )
         .hint("clients outside the cluster need a Service of type NodePort or LoadBalancer")
     }
@@ -277,7 +277,7 @@ pub(crate) fn suggest(near: &[String], otherwise: &str) -> String {
     }
 }
 
-/// `1 operation`, `2 operations`.
-pub(crate) fn count(number: usize, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+/// Formats a number with a noun, as in `1 operation` or `2 operations`.
+pub(crate) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -28,7 +28,7 @@ pub struct Report {
     pub from: String,
     pub to: String,
     pub checks: Vec<Check>,
-    /// What the checks have found. Unchecked steps do not affect it, and its reasons may be suspicions.
+    /// The result of the checks. Unchecked steps do not affect it, and its reasons may be suspicions.
     pub outcome: Outcome,
     /// Whether a real connection has covered the only path, and with it the unchecked steps.
     pub(crate) is_proven: bool,

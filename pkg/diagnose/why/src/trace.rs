@@ -181,13 +181,15 @@ pub struct Trace {
 
 /// The path according to the API alone.
 pub fn trace(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Trace {
-    Tracer::new(cluster, false).plan(source, target).trace
+    Tracer::new(cluster, FaultHandling::Remove)
+        .plan(source, target)
+        .trace
 }
 
 /// Plans the path for a comparison with the nodes. A fault in the API is then only a suspicion: a node
 /// without an agent still forwards, and a pod that is not ready may still accept connections.
 pub(crate) fn plan(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
-    Tracer::new(cluster, true).plan(source, target)
+    Tracer::new(cluster, FaultHandling::Suspect).plan(source, target)
 }
 
 /// Like [`plan`], for a target address that the node `holder` has although its Node does not list it.
@@ -199,14 +201,14 @@ pub(crate) fn plan_with_holder(
 ) -> Plan {
     let tracer = Tracer {
         holder: holder.and_then(|holder| cluster.node(holder)),
-        ..Tracer::new(cluster, true)
+        ..Tracer::new(cluster, FaultHandling::Suspect)
     };
     tracer.plan(source, target)
 }
 
-/// Whether the source is nothing that the cluster's objects show.
+/// Whether no object of the cluster matches the source.
 pub(crate) fn is_unknown_source(cluster: &Cluster, source: &SourceArg) -> bool {
-    let origin = Tracer::new(cluster, true).origin(source);
+    let origin = Tracer::new(cluster, FaultHandling::Suspect).origin(source);
     origin.is_err_and(|reason| reason.is(ReasonKind::UnknownSource))
 }
 
@@ -263,10 +265,18 @@ impl Plan {
 /// The step at which the path ends, and why.
 type Stopped = (Stage, Reason);
 
+/// How a fault of an endpoint in the API affects the path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FaultHandling {
+    /// The endpoint is removed from the path.
+    Remove,
+    /// The endpoint stays on the path, and the fault is recorded as a suspicion.
+    Suspect,
+}
+
 struct Tracer<'a> {
     cluster: &'a Cluster,
-    /// Whether endpoints with a fault in the API stay on the path as suspects.
-    is_lenient: bool,
+    faults: FaultHandling,
     /// See [`plan_with_holder`].
     holder: Option<&'a Node>,
     checks: Vec<Check>,
@@ -275,10 +285,10 @@ struct Tracer<'a> {
 }
 
 impl<'a> Tracer<'a> {
-    fn new(cluster: &'a Cluster, is_lenient: bool) -> Self {
+    fn new(cluster: &'a Cluster, faults: FaultHandling) -> Self {
         Self {
             cluster,
-            is_lenient,
+            faults,
             holder: None,
             checks: Vec::new(),
             dns: None,
@@ -287,12 +297,13 @@ impl<'a> Tracer<'a> {
     }
 
     fn plan(mut self, source: &SourceArg, target: &TargetArg) -> Plan {
-        let (from, origin, end) = match self.origin(source) {
-            Err(reason) => (source.to_string(), None, Err((Stage::Source, reason))),
-            Ok((origin, from)) => {
-                let end = self.target(&origin, target);
-                (from, Some(origin), end)
-            }
+        let (origin, from) = match self.origin(source) {
+            Ok((origin, from)) => (Ok(origin), from),
+            Err(reason) => (Err(reason), source.to_string()),
+        };
+        let end = match &origin {
+            Ok(origin) => self.target(origin, target),
+            Err(reason) => Err((Stage::Source, reason.clone())),
         };
 
         let end = end.unwrap_or_else(|(stage, reason)| {
@@ -303,7 +314,7 @@ impl<'a> Tracer<'a> {
         let trace = Trace {
             from,
             to: target.to_string(),
-            origin,
+            origin: origin.ok(),
             steps: self.checks.iter().map(Check::step).collect(),
             dns: self.dns,
             end,
@@ -314,6 +325,10 @@ impl<'a> Tracer<'a> {
             checks: self.checks,
             facts: self.facts,
         }
+    }
+
+    fn is_lenient(&self) -> bool {
+        self.faults == FaultHandling::Suspect
     }
 
     fn ok(&mut self, stage: Stage, text: impl Into<String>) {
@@ -330,7 +345,7 @@ impl<'a> Tracer<'a> {
 
     /// Records a fault of an endpoint, and returns it if it removes the endpoint from the path.
     fn suspect(&mut self, at: SocketAddr, reason: Reason) -> Option<Reason> {
-        if !self.is_lenient {
+        if !self.is_lenient() {
             return Some(reason);
         }
         self.facts.suspicions.push((at, reason));

@@ -128,8 +128,30 @@ pub(crate) struct Arrival {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Memory {
     connections: Vec<hooks::Tracked>,
-    /// Table and set, key, and whether the element was added or deleted. The latest entry counts.
-    elements: Vec<(String, Vec<u8>, bool)>,
+    /// The changes to sets, oldest first.
+    elements: Vec<SetChange>,
+}
+
+/// The addition or deletion of a set element by a simulated packet. Agents exchange it as a JSON array.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(String, Vec<u8>, bool)", into = "(String, Vec<u8>, bool)")]
+struct SetChange {
+    /// The table and the name of the set.
+    set: String,
+    key: Vec<u8>,
+    is_present: bool,
+}
+
+impl From<(String, Vec<u8>, bool)> for SetChange {
+    fn from((set, key, is_present): (String, Vec<u8>, bool)) -> Self {
+        Self { set, key, is_present }
+    }
+}
+
+impl From<SetChange> for (String, Vec<u8>, bool) {
+    fn from(change: SetChange) -> Self {
+        (change.set, change.key, change.is_present)
+    }
 }
 
 /// The result of a [`HopQuery`].
@@ -194,10 +216,10 @@ enum Position<'a> {
     Node(Start),
     /// It arrives on the node's end of a pod's veth pair.
     FromPod(u32),
-    Pod {
-        lease: &'a Lease,
-        sends: bool,
-    },
+    /// A socket of the pod sends it.
+    InPod(&'a Lease),
+    /// It arrives on the pod's end of the veth pair.
+    ToPod(&'a Lease),
 }
 
 impl HopQuery {
@@ -237,44 +259,45 @@ impl HopQuery {
             Start::Pod(address) => {
                 let lease = lease_of(leases, *address)
                     .with_context(|| format!("svcnet has not set up the network of the pod {address}"))?;
-                Position::Pod { lease, sends: true }
+                Position::InPod(lease)
             }
             start => Position::Node(start.clone()),
         };
 
         for _ in 0..NAMESPACES_MAX {
             let lease = match position {
-                Position::Pod { lease, .. } => Some(lease),
+                Position::InPod(lease) | Position::ToPod(lease) => Some(lease),
                 _ => None,
             };
             let exit = self.pass(&position, packet, leases, notes)?;
             let pod = lease.and_then(|lease| lease.addresses.first().copied());
 
-            (position, packet) = match exit {
+            let (departure, peer) = match exit {
                 Exit::Socket(packet) => return Ok(End::Delivered { pod, packet }),
                 Exit::Lost(loss) => {
                     let pod = lease.map(pod_name);
                     return Ok(End::Lost { pod, loss });
                 }
-                Exit::Link { departure, peer } => match (lease, peer) {
-                    (Some(_), Some(peer)) => (Position::FromPod(peer), departure.packet),
-                    (Some(lease), None) => {
-                        bail!(
-                            "the pod {} sends it through its own link {}",
-                            pod_name(lease),
-                            departure.link
-                        )
+                Exit::Link { departure, peer } => (departure, peer),
+            };
+
+            packet = departure.packet;
+            position = match (lease, peer) {
+                (Some(_), Some(peer)) => Position::FromPod(peer),
+                (Some(lease), None) => {
+                    bail!(
+                        "the pod {} sends it through its own link {}",
+                        pod_name(lease),
+                        departure.link
+                    )
+                }
+                (None, _) => {
+                    let next = departure.gateway.unwrap_or(packet.to.ip());
+                    match lease_of(leases, next) {
+                        Some(lease) if departure.link == BRIDGE_NAME => Position::ToPod(lease),
+                        _ => return Ok(End::Left(departure)),
                     }
-                    (None, _) => {
-                        let next = departure.gateway.unwrap_or(departure.packet.to.ip());
-                        match lease_of(leases, next) {
-                            Some(lease) if departure.link == BRIDGE_NAME => {
-                                (Position::Pod { lease, sends: false }, departure.packet)
-                            }
-                            _ => return Ok(End::Left(departure)),
-                        }
-                    }
-                },
+                }
             };
         }
 
@@ -291,7 +314,7 @@ impl HopQuery {
         notes: &mut Notes,
     ) -> anyhow::Result<Exit> {
         let options = &self.options;
-        let Position::Pod { lease, sends } = position else {
+        let (Position::InPod(lease) | Position::ToPod(lease)) = position else {
             let memory = self.memory.entry(String::new()).or_default();
             let pods = leases
                 .iter()
@@ -310,7 +333,7 @@ impl HopQuery {
         let memory = self.memory.entry(key.unwrap_or_default()).or_default();
         NetNs::open_path(&lease.netns)?.run(|| {
             let mut host = Host::open(options, memory, notes, None)?;
-            if *sends {
+            if matches!(position, Position::InPod(_)) {
                 host.send(packet)
             } else {
                 host.receive_from_node(packet)

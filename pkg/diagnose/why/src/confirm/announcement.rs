@@ -147,7 +147,7 @@ fn announcement_check(address: IpAddr, announcers: &Announcers) -> Check {
     Check::ok(Stage::Announce, text)
 }
 
-/// Agents report a cause by its name.
+/// Whether `cause` is in `causes`. They are compared by name, because agents report only the name.
 fn is_one_of(cause: &Cause, causes: &[NotAnnounced]) -> bool {
     causes.iter().any(|known| known.name() == cause.name)
 }
@@ -159,7 +159,7 @@ fn states(address: IpAddr, announcers: &Announcers) -> impl Iterator<Item = (&St
         .filter_map(move |(node, state)| Some((node, state.addresses.get(&address)?)))
 }
 
-/// Each node that advertises the address, with its routers.
+/// Describes each node that advertises the address, and the routers that it advertises to.
 fn bgp_routes(address: IpAddr, announcers: &Announcers) -> Vec<String> {
     announcers
         .advertisers(address)

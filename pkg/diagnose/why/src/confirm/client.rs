@@ -100,17 +100,19 @@ impl Evaluator<'_> {
                 let text =
                     format!("the connections that the fast path of {node} caches are unknown: {error}");
                 // The cache changes no outcome, so the verdict stays verified.
-                return self.checks.push(Check {
+                self.checks.push(Check {
                     doubt: None,
                     ..Check::not_checked(Stage::Now, text)
                 });
+                return;
             }
             None => return,
         };
         let Some(first) = cached.first() else { return };
 
-        let which = open_connections_text(*first, cached.len());
-        let text = format!("the fast path of {node} caches {which}; netfilter does not see cached packets");
+        let connections = open_connections_text(*first, cached.len());
+        let text =
+            format!("the fast path of {node} caches {connections}; netfilter does not see cached packets");
         self.checks.push(Check::ok(Stage::Now, text));
     }
 
@@ -131,7 +133,7 @@ impl Evaluator<'_> {
         let mut stale = Vec::new();
         for (at, clients) in by_endpoint {
             let first = clients[0];
-            let which = open_connections_text(first, clients.len());
+            let connections = open_connections_text(first, clients.len());
             let verb = if clients.len() == 1 { "goes" } else { "go" };
             let state = if at == connection.to {
                 "which is not an endpoint: the connection was opened while the Service had no endpoints"
@@ -155,7 +157,7 @@ impl Evaluator<'_> {
             let reason = reason!(
                 StaleConnection,
                 {service, clients, endpoint: at, state},
-                "{which} {verb} to {at}, {state}"
+                "{connections} {verb} to {at}, {state}"
             );
             stale.push(reason.hint(hint));
         }
@@ -163,7 +165,7 @@ impl Evaluator<'_> {
         stale
     }
 
-    /// What the API knows about an address that is not an endpoint for this client, as a relative clause.
+    /// Describes an address that is not an endpoint for this client, as a relative clause.
     fn state_of(&self, service: &str, at: SocketAddr) -> String {
         let Some(pod) = self.cluster.pod_at(at.ip()) else {
             return "which no longer belongs to a pod".to_string();
@@ -191,37 +193,41 @@ impl Evaluator<'_> {
         }
 
         let v6 = connection.to.is_ipv6();
-        let own = observed.and_then(|observed| observed.own_source);
-        let as_pod = own.is_some_and(|ip| self.cluster.is_of_pods(ip));
-        let mut is_kept = false;
-        let mut replaced: Vec<IpAddr> = Vec::new();
+        let node_source = observed.and_then(|observed| observed.own_source);
+        let pod_network_source = node_source.filter(|ip| self.cluster.is_of_pods(*ip));
+        let mut is_preserved = false;
+        let mut translated: Vec<IpAddr> = Vec::new();
         for (index, endpoint) in connection.endpoints.iter().enumerate() {
             match connection.seen_as(origin, endpoint, |ip| self.cluster.is_of_pods(ip)) {
                 // Connections of a node to Services have a source address from its pod network, if it has
                 // one.
-                ClientAddress::Node if as_pod && !connection.arrives => replaced.extend(own),
+                ClientAddress::Node if pod_network_source.is_some() && !connection.arrives => {
+                    translated.extend(pod_network_source);
+                }
                 ClientAddress::Node => {
                     let hop = observed
                         .and_then(|observed| observed.paths.get(index))
                         .and_then(hop_of);
                     if let Some(source) = hop.and_then(|hop| hop.source) {
-                        replaced.push(source);
+                        translated.push(source);
                     }
                 }
-                ClientAddress::Itself => is_kept = true,
+                ClientAddress::Itself => is_preserved = true,
             }
         }
 
-        replaced.compact_sort();
-        replaced.dedup();
+        translated.compact_sort();
+        translated.dedup();
 
-        let whose = if connection.endpoints.len() == 1 {
+        let server = if connection.endpoints.len() == 1 {
             first.to_string()
         } else {
             "the endpoint".to_string()
         };
         let source = match origin {
-            Origin::Node { .. } if connection.frontend.is_none() => own.or_else(|| origin.address(v6)),
+            Origin::Node { .. } if connection.frontend.is_none() => {
+                node_source.or_else(|| origin.address(v6))
+            }
             _ => origin.address(v6),
         };
         let client = match source {
@@ -233,19 +239,19 @@ impl Evaluator<'_> {
             .as_deref()
             .or(observed.map(|observed| observed.node.as_str()))
             .unwrap_or("the node");
-        let listed: Vec<String> = replaced.iter().map(ToString::to_string).collect();
+        let listed: Vec<String> = translated.iter().map(ToString::to_string).collect();
 
-        let text = match (is_kept, listed.is_empty()) {
-            (true, true) => format!("{whose} sees {client}"),
+        let text = match (is_preserved, listed.is_empty()) {
+            (true, true) => format!("{server} sees {client}"),
             (true, false) => format!(
                 "the endpoint sees {client}; the client itself as {} of {node}",
                 listed.join(" or ")
             ),
             (false, true) => {
-                format!("{whose} sees an address of {node}, so that replies take the same path")
+                format!("{server} sees an address of {node}, so that replies take the same path")
             }
             (false, false) => format!(
-                "{whose} sees {}, an address of {node}, so that replies take the same path",
+                "{server} sees {}, an address of {node}, so that replies take the same path",
                 listed.join(" or ")
             ),
         };
@@ -352,7 +358,7 @@ pub(super) fn reply_lost(
     )))
 }
 
-/// `namespace/name`, without the port in the name of a frontend.
+/// The `namespace/name` of the Service, from a frontend name of the form `namespace/name:port`.
 fn service_of(frontend: &str) -> &str {
     frontend.split(':').next().unwrap_or(frontend)
 }

@@ -103,7 +103,8 @@ fn affects_node_of(fault: &Fault, endpoint: &Endpoint) -> bool {
         .any(|subject| matches!(subject, ProbeTarget::Peer { node } if endpoint.node.as_ref() == Some(node)))
 }
 
-/// This is only a suspicion: the probes use other addresses and protocols, and run every ten seconds.
+/// Converts a fault that the agent's probes found. The reason is only suspected, because the probes use other
+/// addresses and protocols, and run every ten seconds.
 fn pod_network(fault: &Fault) -> Reason {
     Reason::new(ReasonKind::PodNetwork, fault.to_string(), json!({"fault": fault})).suspected()
 }
@@ -118,11 +119,12 @@ pub(super) fn port_closed(endpoint: &Endpoint, connection: &ConnectionPath, open
         list(open)
     );
 
-    reason.hint(match (open, &connection.frontend) {
+    let hint = match (open, &connection.frontend) {
         (_, None) => format!("connect to another port, or make the process listen on {port}"),
         ([only], _) => {
             format!("set the Service's targetPort to {only}, or make the process listen on {port}")
         }
         _ => format!("correct the Service's targetPort, or make the process listen on {port}"),
-    })
+    };
+    reason.hint(hint)
 }

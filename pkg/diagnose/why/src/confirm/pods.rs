@@ -1,4 +1,4 @@
-//! Faults inside pods, and nodes that could not be queried.
+//! Reports network faults inside pods, and the nodes whose pods could not be inspected.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,8 +26,8 @@ impl Evaluator<'_> {
         Some(fault_reason(pod, fault))
     }
 
-    /// Adds the endpoints whose pod has a fault. That fault explains what their node's kernel shows about
-    /// them.
+    /// Returns the endpoints whose pod has a fault, and adds a failed step for each. The fault also explains
+    /// any symptoms in the kernel of the pod's node, so later steps skip these endpoints.
     pub(super) fn endpoint_faults(
         &mut self,
         connection: &ConnectionPath,
@@ -80,39 +80,47 @@ fn is_disproved(fault: &PodFault, observed: &Observations, endpoint: Option<Sock
     else {
         return false;
     };
-    !matches!(fault, PodFault::MtuTooLarge { .. }) && reached.zip(endpoint).is_none_or(|(a, b)| a == b)
+    if matches!(fault, PodFault::MtuTooLarge { .. }) {
+        return false;
+    }
+
+    match (reached, endpoint) {
+        (Some(reached), Some(endpoint)) => reached == endpoint,
+        _ => true,
+    }
 }
 
 fn fault_reason(pod: &str, fault: &PodFault) -> Reason {
     const RECREATE: &str = "another program has changed the pod's network: recreate the pod to restore it";
 
-    let (kind, text, hint) = match fault {
+    let details = json!({"pod": pod, "fault": fault});
+    match fault {
         PodFault::LinkDown { link, at_host } => {
             let place = if *at_host { " at the node's end" } else { "" };
             let text = format!("the link {link} of the pod {pod} is down{place}");
-            (ReasonKind::PodLinkDown, text, RECREATE.to_string())
+            Reason::new(ReasonKind::PodLinkDown, text, details).hint(RECREATE)
         }
         PodFault::AddressMissing { address } => {
             let text = format!("no interface of the pod {pod} has its address {address}");
-            (ReasonKind::PodAddressMissing, text, RECREATE.to_string())
+            Reason::new(ReasonKind::PodAddressMissing, text, details).hint(RECREATE)
         }
         PodFault::RouteMissing { to } => {
             let text = format!("the pod {pod} has no route to {to}");
-            (ReasonKind::PodRouteMissing, text, RECREATE.to_string())
+            Reason::new(ReasonKind::PodRouteMissing, text, details).hint(RECREATE)
         }
-        PodFault::MtuTooLarge { link, mtu, at_host } => (
-            ReasonKind::PodMtu,
-            format!(
+        PodFault::MtuTooLarge { link, mtu, at_host } => {
+            let text = format!(
                 "large packets of the pod {pod} are dropped: its {link} has MTU {mtu}, but the node's end \
                  has MTU {at_host}"
-            ),
-            format!("small requests still pass; in the pod: ip link set {link} mtu {at_host}"),
-        ),
-        PodFault::LoopbackOnly { at } => (
-            ReasonKind::LoopbackOnly,
-            format!("the process in the pod {pod} listens on {at} only, which other pods cannot reach"),
-            format!("make it listen on all addresses, as in 0.0.0.0:{}", at.port()),
-        ),
-    };
-    Reason::new(kind, text, json!({"pod": pod, "fault": fault})).hint(hint)
+            );
+            let hint = format!("small requests still pass; in the pod: ip link set {link} mtu {at_host}");
+            Reason::new(ReasonKind::PodMtu, text, details).hint(hint)
+        }
+        PodFault::LoopbackOnly { at } => {
+            let text =
+                format!("the process in the pod {pod} listens on {at} only, which other pods cannot reach");
+            let hint = format!("make it listen on all addresses, as in 0.0.0.0:{}", at.port());
+            Reason::new(ReasonKind::LoopbackOnly, text, details).hint(hint)
+        }
+    }
 }

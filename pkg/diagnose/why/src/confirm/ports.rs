@@ -1,5 +1,6 @@
-//! Corrects a report with the decision of a node's arbiter of ports. The API does not show that decision, and a
-//! simulated packet does not show whose socket it reaches.
+//! Corrects a report with the decision of the node's port arbiter, which assigns each host port to one
+//! claimant. The API does not show that decision, and a simulated packet does not show who owns the socket it
+//! reaches.
 
 use std::net::IpAddr;
 
@@ -23,13 +24,17 @@ pub(crate) struct NodePort<'a> {
 }
 
 impl NodePort<'_> {
-    /// Fails the report if the object that the plan expects at the port does not have it.
+    /// Fails the report if the object that the plan expects on the port does not hold it.
     pub(crate) fn confirm(&self, cluster: &Cluster, plan: &Plan, withheld: &Withheld, report: &mut Report) {
         let Some(holder) = expected_holder(plan) else {
-            return self.confirm_host(withheld, report);
+            self.confirm_host(withheld, report);
+            return;
         };
 
-        if let Some(waiting) = self.waiting(withheld).find(|one| one.claim.holder == holder) {
+        if let Some(waiting) = self
+            .waiting(withheld)
+            .find(|waiting| waiting.claim.holder == holder)
+        {
             fail(report, self.unavailable(waiting));
         } else if let Holder::Service(service) = &holder
             && let Some(reason) = self.omitted_address(cluster, service, withheld)
@@ -42,7 +47,7 @@ impl NodePort<'_> {
     pub(crate) fn confirm_ingress(&self, withheld: &Withheld, report: &mut Report) -> bool {
         let Some(waiting) = self
             .waiting(withheld)
-            .find(|one| is_ingress(&one.claim.holder) && !one.is_within_ingress())
+            .find(|waiting| is_ingress(&waiting.claim.holder) && !waiting.is_within_ingress())
         else {
             return false;
         };
@@ -50,7 +55,7 @@ impl NodePort<'_> {
         true
     }
 
-    /// The API shows no user of the port, but an object may wait for it.
+    /// Handles a port that no object holds according to the API. An object may still be waiting for it.
     fn confirm_host(&self, withheld: &Withheld, report: &mut Report) {
         let Some(waiting) = self.waiting(withheld).next() else {
             return;
@@ -68,10 +73,13 @@ impl NodePort<'_> {
     }
 
     fn waiting<'w>(&self, withheld: &'w Withheld) -> impl Iterator<Item = &'w Waiting> {
-        withheld.waiting.iter().filter(|one| match one.claim.reach {
-            Reach::One(address) => address == self.address,
-            _ => true,
-        })
+        withheld
+            .waiting
+            .iter()
+            .filter(|waiting| match waiting.claim.reach {
+                Reach::One(address) => address == self.address,
+                _ => true,
+            })
     }
 
     fn unavailable(&self, waiting: &Waiting) -> Reason {
@@ -91,7 +99,11 @@ impl NodePort<'_> {
 
         let claimant = format!("the Service {service}");
         let mut hint = self.hint();
-        let why = if let Some(program) = withheld.programs.iter().find(|one| one.address == address) {
+        let why = if let Some(program) = withheld
+            .programs
+            .iter()
+            .find(|program| program.address == address)
+        {
             let state = if program.is_listening {
                 "used by"
             } else {
@@ -138,7 +150,7 @@ fn expected_holder(plan: &Plan) -> Option<Holder> {
     }
 }
 
-/// Replaces the steps behind the frontend, which describe a path that the connection does not take.
+/// Fails the report at the frontend, and removes the later steps: the connection does not take that path.
 fn fail(report: &mut Report, reason: Reason) {
     if report
         .checks

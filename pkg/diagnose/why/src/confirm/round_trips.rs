@@ -7,7 +7,7 @@ use svcnet_sort::CompactSort as _;
 use super::faults::port_closed;
 use super::{Evaluator, is_broken};
 use crate::check::{Check, Evidence, Stage};
-use crate::evidence::{PacketPath, RoundTrip};
+use crate::evidence::{RoundTrip, SourceAddress};
 use crate::explain::{BrokenEndpoint, Endpoint, Outcome};
 use crate::observations::{FrontendState, Observations};
 use crate::reason::{Reason, ReasonKind, count};
@@ -89,13 +89,13 @@ impl<'a> Evaluator<'a> {
                 Some(reason) => {
                     // The fault replaces the step that reports the drop.
                     let is_dropped = round_trip.is_some_and(|round_trip| round_trip.loss().is_some());
-                    let lost = if is_dropped { checks.pop() } else { None };
-                    let stage = match &lost {
-                        _ if reason.is(ReasonKind::DeniedByNetworkPolicy) => Stage::Policy,
+                    let drop_step = if is_dropped { checks.pop() } else { None };
+                    let stage = match &drop_step {
+                        _ if is_denial(&reason) => Stage::Policy,
                         Some(check) if !reason.is_any(ENDPOINT_CAUSES) => check.stage,
                         _ => Stage::Endpoint,
                     };
-                    checks.push(Check::no(stage, &reason).inferred_if(lost.is_none()));
+                    checks.push(Check::no(stage, &reason).inferred_if(drop_step.is_none()));
 
                     let endpoint = endpoint.clone();
                     broken.push(BrokenEndpoint { endpoint, reason });
@@ -156,7 +156,7 @@ impl<'a> Evaluator<'a> {
 
         let closed = observed.closed_ports.iter().find(|(at, _)| *at == endpoint.at);
         let mut reason = match (loss.kind(), suspicion, closed) {
-            // The API has a more specific cause for these.
+            // The API may have a more specific cause for these drops.
             (Some(ReasonKind::NeighbourFailed | ReasonKind::OverlayBroken), Some(known), _)
                 if !is_denial(known) =>
             {
@@ -195,7 +195,8 @@ impl<'a> Evaluator<'a> {
         Some(loss.clone())
     }
 
-    /// The agent's probes recognize leftovers of other software, and have a remedy for them.
+    /// Appends the cause that the agent's probes found. They recognize leftovers of other software, and have
+    /// a remedy for them.
     fn add_probe_cause(&self, reason: &mut Reason, observed: &Observations) {
         if reason.node() != Some(self.node) || !reason.is_any(LEFTOVER_SYMPTOMS) {
             return;
@@ -206,15 +207,15 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Refines the reason for an unanswered DNS query with the result of a simulated query.
-    pub(super) fn unanswered_query(&self, silence: Reason) -> Reason {
-        let Some(round_trip) = self.evidence.and_then(|all| all.dns.as_ref()) else {
-            return silence;
+    pub(super) fn unanswered_query(&self, timeout: Reason) -> Reason {
+        let Some(round_trip) = self.evidence.and_then(|evidence| evidence.dns.as_ref()) else {
+            return timeout;
         };
         match self.loss(round_trip) {
             Some(loss) if !loss.is(ReasonKind::PortClosed) => loss.about("DNS queries fail:").certain(),
-            Some(_) => silence,
+            Some(_) => timeout,
             // A busy server may still answer a client that waits longer.
-            None => silence.suspected(),
+            None => timeout.suspected(),
         }
     }
 
@@ -229,7 +230,7 @@ impl<'a> Evaluator<'a> {
             return failure;
         }
 
-        let Some(round_trip) = self.evidence.and_then(|all| all.attempt.as_ref()) else {
+        let Some(round_trip) = self.evidence.and_then(|evidence| evidence.attempt.as_ref()) else {
             return reason;
         };
 
@@ -295,31 +296,31 @@ impl<'a> Evaluator<'a> {
 
     /// The source addresses that the endpoints see, if the packets have arrived.
     pub(super) fn simulated_source(&self, connection: &ConnectionPath) -> Option<String> {
-        let sources: Vec<(IpAddr, IpAddr)> = connection
+        let sources: Vec<SourceAddress> = connection
             .endpoints
             .iter()
-            .filter_map(|endpoint| self.round_trip(endpoint)?.sources)
+            .filter_map(|endpoint| self.round_trip(endpoint)?.source)
             .collect();
         if sources.is_empty() {
             return None;
         }
 
-        let mut addresses: Vec<IpAddr> = sources.iter().map(|(_, received)| *received).collect();
+        let mut addresses: Vec<IpAddr> = sources.iter().map(|source| source.received).collect();
         addresses.compact_sort();
         addresses.dedup();
 
         let listed: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        let whose = match &connection.endpoints[..] {
+        let server = match &connection.endpoints[..] {
             [only] => only.to_string(),
             _ => "the endpoint".to_string(),
         };
-        let is_kept = sources.iter().all(|(sent, received)| sent == received);
-        let how = if is_kept {
+        let is_preserved = sources.iter().all(|source| source.sent == source.received);
+        let how = if is_preserved {
             "the client's own address"
         } else {
             "after source NAT"
         };
-        Some(format!("{whose} sees {}, {how}", listed.join(" or ")))
+        Some(format!("{server} sees {}, {how}", listed.join(" or ")))
     }
 }
 
@@ -333,13 +334,14 @@ pub(crate) fn round_trip_checks(
     server: &str,
     [request_stage, reply_stage]: [Stage; 2],
 ) -> Vec<Check> {
-    let directions: [(&PacketPath, Stage, &str, bool); 2] = [
-        (&round_trip.request, request_stage, "to", false),
-        (&round_trip.reply, reply_stage, "from", true),
-    ];
-
     let mut checks = Vec::new();
-    for (path, stage, preposition, is_reply) in directions {
+    for is_reply in [false, true] {
+        let path = if is_reply {
+            &round_trip.reply
+        } else {
+            &round_trip.request
+        };
+        let stage = if is_reply { reply_stage } else { request_stage };
         let unchecked = path
             .unchecked
             .iter()
@@ -359,6 +361,7 @@ pub(crate) fn round_trip_checks(
 
         // A step with unchecked parts does not count as passed.
         if path.unchecked.is_empty() {
+            let preposition = if is_reply { "from" } else { "to" };
             let text = format!("{preposition} {server}: {}", path.hops.join(" > "));
             checks.push(Check::ok(stage, text).inferred_if(path.is_inferred));
         }

@@ -21,7 +21,8 @@ use crate::trace::ConnectionPath;
 
 /// The maximum number of routes to list individually.
 const ROUTES_MAX: usize = 4;
-/// Faults in what svcnet programs. Unlike a simulated drop, their reasons state what it expects.
+/// Faults in the kernel state that svcnet programs. Their reasons state the desired value, which a simulated
+/// drop does not.
 const PROGRAMMING_FAULTS: &[ReasonKind] = &[
     ReasonKind::LinkMissing,
     ReasonKind::LinkDown,
@@ -190,11 +191,11 @@ impl Evaluator<'_> {
         }
 
         let Some(tunnel) = &hop.tunnel else {
-            let who = match &endpoint.pod {
+            let neighbour = match &endpoint.pod {
                 Some(pod) if hop.next == endpoint.at.ip() => format!("the pod {pod}"),
                 _ => format!("the next hop {}", hop.next),
             };
-            return resolved(hop, &who);
+            return check_neighbour(hop, &neighbour);
         };
 
         let node = endpoint.node.clone().unwrap_or_else(|| "its node".to_string());
@@ -232,11 +233,11 @@ impl Evaluator<'_> {
         }
 
         match &tunnel.below {
-            Route::Along(below) => {
-                let how = self.below(&node, below)?;
+            Route::Along(underlay) => {
+                let how = self.underlay_hop(&node, underlay)?;
                 Ok(format!(
                     "; in VXLAN to {destination} dev {}{how}",
-                    below.link.name
+                    underlay.link.name
                 ))
             }
             Route::NoRoute => Err(Reason::route_missing(self.node, destination, None)),
@@ -245,16 +246,17 @@ impl Evaluator<'_> {
         }
     }
 
-    fn below(&self, node: &str, hop: &Hop) -> Result<String, Reason> {
+    /// Checks the next hop of the encapsulated packet, and describes it.
+    fn underlay_hop(&self, node: &str, hop: &Hop) -> Result<String, Reason> {
         if !hop.link.up || !hop.link.carrier {
             return Err(Reason::link_down(self.node, &hop.link.name, hop.link.up));
         }
-        let who = if hop.gateway.is_none() {
+        let neighbour = if hop.gateway.is_none() {
             format!("the node {node}")
         } else {
             format!("the gateway towards {node}")
         };
-        resolved(hop, &who)
+        check_neighbour(hop, &neighbour)
     }
 
     fn address_of(&self, node: &str, v6: bool) -> Option<IpAddr> {
@@ -269,21 +271,21 @@ impl Evaluator<'_> {
 }
 
 /// Checks whether the next hop has a link-layer address.
-fn resolved(hop: &Hop, who: &str) -> Result<String, Reason> {
+fn check_neighbour(hop: &Hop, neighbour: &str) -> Result<String, Reason> {
     match hop.resolution {
         Some(Resolution::Failed) => {
             let address = hop.next;
             let link = &hop.link.name;
             Err(reason!(
                 NeighbourFailed,
-                {address, who, link},
-                "{who} is not responding: no host has {address} on {link}"
+                {address, who: neighbour, link},
+                "{neighbour} is not responding: no host has {address} on {link}"
             )
-            .hint(format!("check that {who} is up and connected")))
+            .hint(format!("check that {neighbour} is up and connected")))
         }
         Some(Resolution::Permanent(mac) | Resolution::Found(mac)) => Ok(format!(" ({})", mac_text(mac))),
         Some(Resolution::Asking) => Ok(" (being resolved)".to_string()),
-        // Not resolved yet, because there was no traffic.
+        // The kernel has not resolved the address yet, because there was no traffic.
         Some(Resolution::NotNeeded) | None => Ok(String::new()),
     }
 }

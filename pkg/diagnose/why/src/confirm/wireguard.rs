@@ -11,11 +11,15 @@ fn peer<'a>(endpoint: &'a Endpoint, observed: &'a Observations) -> Option<(&'a S
     observed.wireguard.get_key_value(endpoint.node.as_ref()?)
 }
 
-/// Fails if there is no path.
+/// Fails if the agent has no WireGuard path to the endpoint's node.
 pub(super) fn check(endpoint: &Endpoint, observed: &Observations) -> Result<(), Reason> {
-    let Some((node, peer)) = peer(endpoint, observed).filter(|(_, peer)| peer.path == Path::None) else {
+    let Some((node, peer)) = peer(endpoint, observed) else {
         return Ok(());
     };
+    if peer.path != Path::None {
+        return Ok(());
+    }
+
     let from = &observed.node;
     let cause = peer.cause.as_deref().unwrap_or_default();
     Err(reason!(NoWireguardPath, {node, cause}, "{from} has no WireGuard path to {node}: {cause}"))

@@ -38,11 +38,10 @@ pub fn undeclared_ports(cluster: &Cluster) -> Vec<Reason> {
 
         for (_, protocol, number) in endpoint_slice::ports(slice) {
             let declared: Vec<BTreeSet<u16>> = pods.iter().map(|pod| declared_ports(pod, protocol)).collect();
-            if declared.is_empty()
-                || declared
-                    .iter()
-                    .any(|ports| ports.is_empty() || ports.contains(&number))
-            {
+            let may_be_open = declared
+                .iter()
+                .any(|ports| ports.is_empty() || ports.contains(&number));
+            if declared.is_empty() || may_be_open {
                 continue;
             }
 

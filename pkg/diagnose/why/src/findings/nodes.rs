@@ -8,12 +8,13 @@ use svcnet_model::read::node;
 use crate::cluster::name_of;
 use crate::reason::{Reason, reason};
 
-/// Nodes without an agent whose address another node has too: the same host under its previous name, or
-/// another host that took over the address.
+/// Finds Nodes that have no agent, and whose address a running Node has too. Either the host was renamed, or
+/// another host took over the address.
 pub fn former_nodes(nodes: &[Node]) -> Vec<Reason> {
-    let (silent, running): (Vec<&Node>, Vec<&Node>) = nodes.iter().partition(|node| is_silent(node));
+    let (unresponsive, running): (Vec<&Node>, Vec<&Node>) =
+        nodes.iter().partition(|node| is_unresponsive(node));
 
-    silent
+    unresponsive
         .into_iter()
         .filter_map(|old| former_node(old, &running))
         .collect()
@@ -39,6 +40,6 @@ fn former_node(old: &Node, running: &[&Node]) -> Option<Reason> {
 }
 
 /// Whether the node has stopped renewing its Lease.
-fn is_silent(node: &Node) -> bool {
+fn is_unresponsive(node: &Node) -> bool {
     node::ready(node).is_some_and(|ready| ready.status == "Unknown")
 }

@@ -28,7 +28,7 @@ use crate::{SourceArg, TargetArg};
 /// The maximum number of nodes to query for the proxy's settings.
 const SETTINGS_ATTEMPTS: usize = 3;
 /// The time that other nodes get to start tracing before the connection is retried.
-const WATCH_LEAD: Duration = Duration::from_secs(1);
+const TRACE_START_DELAY: Duration = Duration::from_secs(1);
 
 /// Reads the API, and explains a connection with the observations of the agents on its path. With `probe`,
 /// also opens a real connection.
@@ -75,7 +75,7 @@ pub(super) struct Assessment {
     pub(super) evidence: PathEvidence,
 }
 
-/// A connection, with what the announcers report about its address.
+/// The connection to explain, and the announcement state of its address.
 pub(super) struct ConnectionQuery<'a> {
     source: &'a SourceArg,
     target: &'a TargetArg,
@@ -112,7 +112,7 @@ impl Collector<'_> {
         answer
     }
 
-    /// Explains the connection for the announcing node that `cluster` has.
+    /// Explains the connection, assuming that it enters at the announcing node recorded in `cluster`.
     pub(super) async fn one_path(
         &self,
         cluster: &Cluster,
@@ -273,8 +273,10 @@ impl Collector<'_> {
             || !observed.pod_faults.is_empty()
             || !observed.closed_ports.is_empty();
         if has_failed && !is_explained {
-            (observed.obstacle_node, observed.obstacle) =
-                self.obstacle_elsewhere(cluster, query).await.unzip();
+            let found = self.obstacle_elsewhere(cluster, query).await;
+            let (node, obstacle) = found.unzip();
+            observed.obstacle_node = node;
+            observed.obstacle = obstacle;
         }
 
         observed
@@ -294,7 +296,7 @@ impl Collector<'_> {
             Some((node.to_string(), obstacle?))
         });
         let retry = async {
-            tokio::time::sleep(WATCH_LEAD).await;
+            tokio::time::sleep(TRACE_START_DELAY).await;
             self.observe(cluster, first, query).await
         };
         let (found, _) = tokio::join!(join_all(watches), retry);
@@ -318,7 +320,7 @@ fn forwarding_node(trace: &Trace) -> Option<String> {
     }
 }
 
-/// The observations of the forwarding node, with what the client's node and those of the endpoints add.
+/// Merges the observations of the client's node and the endpoints' nodes into those of the forwarding node.
 fn merge(query: &NodeQuery, mut answers: BTreeMap<&str, Result<Observations, AskError>>) -> Observations {
     let first = query.first_node();
     let errors: BTreeMap<String, String> = answers

@@ -1,5 +1,5 @@
-//! Combines the results of paths of which each connection takes one: the next hops of a router, or the
-//! backends of a route.
+//! Combines the outcomes of alternative paths, such as the next hops of a router or the backends of a route.
+//! Each connection takes one of them.
 
 use crate::explain::{BrokenEndpoint, Endpoint, Outcome};
 use crate::reason::Reason;
@@ -11,12 +11,12 @@ pub(super) struct Alternative {
     pub(super) outcome: Outcome,
 }
 
-/// Returns `None` without alternatives.
+/// Merges the outcomes into one. Returns `None` if there are no alternatives.
 pub(super) fn combine(alternatives: Vec<Alternative>) -> Option<Outcome> {
     let mut all_endpoints = Vec::new();
     let mut all_broken = Vec::new();
     let mut all_stale = Vec::new();
-    let mut elsewhere = None;
+    let mut external = None;
 
     for Alternative { entry, outcome } in alternatives {
         match outcome {
@@ -33,7 +33,7 @@ pub(super) fn combine(alternatives: Vec<Alternative>) -> Option<Outcome> {
                 endpoint: entry,
                 reason,
             }),
-            Outcome::Leads(to) => elsewhere = Some(Outcome::Leads(to)),
+            Outcome::Leads(to) => external = Some(Outcome::Leads(to)),
         }
     }
 
@@ -42,7 +42,7 @@ pub(super) fn combine(alternatives: Vec<Alternative>) -> Option<Outcome> {
             .into_iter()
             .map(|broken| broken.reason)
             .min_by_key(Reason::is_suspected);
-        return reason.map(Outcome::NotReached).or(elsewhere);
+        return reason.map(Outcome::NotReached).or(external);
     }
 
     Some(Outcome::Reaches {

@@ -1,4 +1,4 @@
-//! Reads the API.
+//! Reads the API objects that affect the path of a connection, and builds a [`Cluster`] from them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub struct Settings {
     pub domain: String,
 }
 
-/// For callers that trace no connection, and so do not depend on the settings.
+/// The defaults suit callers that trace no connection, and so do not depend on the settings.
 impl Default for Settings {
     fn default() -> Self {
         Self {
@@ -148,7 +148,13 @@ impl Objects {
 
 /// The node with the latest Event, for each Service.
 fn announcers(events: Vec<Event>) -> BTreeMap<String, String> {
-    let mut last: BTreeMap<String, (Option<Timestamp>, String)> = BTreeMap::new();
+    #[derive(Default)]
+    struct Announcement {
+        at: Option<Timestamp>,
+        node: String,
+    }
+
+    let mut latest: BTreeMap<String, Announcement> = BTreeMap::new();
     for event in events {
         let object = &event.involved_object;
         let Some(namespace) = &object.namespace else {
@@ -165,13 +171,14 @@ fn announcers(events: Vec<Event>) -> BTreeMap<String, String> {
         }
 
         let at = event.last_timestamp.map(|time| time.0);
-        let known = last.entry(format!("{namespace}/{name}")).or_default();
-        if at >= known.0 {
-            *known = (at, node);
+        let known = latest.entry(format!("{namespace}/{name}")).or_default();
+        if at >= known.at {
+            *known = Announcement { at, node };
         }
     }
 
-    last.into_iter()
-        .map(|(service, (_, node))| (service, node))
+    latest
+        .into_iter()
+        .map(|(service, announcement)| (service, announcement.node))
         .collect()
 }

@@ -155,7 +155,7 @@ impl Balancing {
             .advertisements
             .iter()
             .flatten()
-            .filter_map(|one| Advertisement::read(one).ok()?)
+            .filter_map(|object| Advertisement::read(object).ok()?)
             .collect();
         let mut coverage = Coverage::default();
         coverage.add(&pools, &advertisements);
@@ -216,7 +216,7 @@ fn is_selected<'a>(
     };
 
     let advertisements: Vec<Advertisement> = advertisements
-        .filter_map(|one| Advertisement::read(one).ok()?)
+        .filter_map(|object| Advertisement::read(object).ok()?)
         .collect();
     let mut coverage = Coverage::default();
     coverage.add([&pool], &advertisements);

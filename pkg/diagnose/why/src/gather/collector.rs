@@ -36,7 +36,7 @@ pub(super) struct Collector<'a> {
     pub(super) agents: &'a Agents,
     pub(super) here: Option<&'a LocalNode>,
     pub(super) client: Option<Arc<ClientHost>>,
-    /// The nodes that have each address, once they were queried.
+    /// The nodes that have each address. It is set once the agents have been queried.
     pub(super) host_addresses: OnceCell<BTreeMap<IpAddr, Vec<String>>>,
     statuses: BTreeMap<String, OnceCell<Result<Status, AskError>>>,
 }
@@ -166,7 +166,7 @@ async fn with_timeout<T>(
     })
 }
 
-/// Why a node's part of the path is unchecked.
+/// Converts a failed request to an agent into the reason why its node was not checked.
 pub(super) fn not_queried(node: &str, error: &AskError) -> Reason {
     match error {
         AskError::Silent { .. } | AskError::NoAgent { .. } => {

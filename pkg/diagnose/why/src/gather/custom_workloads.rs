@@ -73,21 +73,21 @@ pub(super) async fn kinds(client: &kube::Client) -> Vec<CustomKind> {
 
 fn kinds_of(discovery: &Value) -> Vec<CustomKind> {
     let mut kinds = BTreeMap::new();
-    for item in discovery.list("items") {
-        let group = item.get("metadata").map_or("", |metadata| metadata.text("name"));
-        if BUILT_IN_GROUPS.contains(&group) {
+    for group in discovery.list("items") {
+        let name = group.get("metadata").map_or("", |metadata| metadata.text("name"));
+        if BUILT_IN_GROUPS.contains(&name) {
             continue;
         }
 
-        for version in item.list("versions") {
+        for version in group.list("versions") {
             // A stale version belongs to an APIService that is down.
             if version.text("freshness") == "Stale" {
                 continue;
             }
-            for resource in version.list("resources") {
+            for resource in version.list("resources").iter().map(DiscoveredResource::parse) {
                 kinds
-                    .entry((group, resource.text("resource")))
-                    .or_insert_with(|| CustomKind::of(group, version.text("version"), resource));
+                    .entry((name, resource.plural))
+                    .or_insert_with(|| CustomKind::of(name, version.text("version"), &resource));
             }
         }
     }
@@ -102,16 +102,42 @@ fn owner_kinds(cluster: &Cluster, namespaces: &BTreeSet<String>) -> BTreeSet<Str
         .collect()
 }
 
+/// A resource in an aggregated discovery document.
+struct DiscoveredResource<'a> {
+    kind: &'a str,
+    plural: &'a str,
+    short_names: Vec<&'a str>,
+    is_namespaced: bool,
+    has_scale: bool,
+}
+
+impl<'a> DiscoveredResource<'a> {
+    fn parse(resource: &'a Value) -> Self {
+        Self {
+            kind: resource
+                .get("responseKind")
+                .map_or("", |response| response.text("kind")),
+            plural: resource.text("resource"),
+            short_names: resource
+                .list("shortNames")
+                .iter()
+                .filter_map(Value::as_str)
+                .collect(),
+            is_namespaced: resource.text("scope") == "Namespaced",
+            has_scale: resource
+                .list("subresources")
+                .iter()
+                .any(|subresource| subresource.text("subresource") == "scale"),
+        }
+    }
+}
+
 impl CustomKind {
-    fn of(group: &str, version: &str, resource: &Value) -> Self {
-        let kind = resource
-            .get("responseKind")
-            .map_or("", |response| response.text("kind"));
-        let plural = resource.text("resource");
+    fn of(group: &str, version: &str, resource: &DiscoveredResource<'_>) -> Self {
+        let DiscoveredResource { kind, plural, .. } = *resource;
 
         let mut aliases = vec![kind.to_lowercase(), plural.to_string()];
-        let short_names = resource.list("shortNames").iter().filter_map(Value::as_str);
-        aliases.extend(short_names.map(str::to_string));
+        aliases.extend(resource.short_names.iter().map(ToString::to_string));
         let with_group: Vec<String> = aliases.iter().map(|alias| format!("{alias}.{group}")).collect();
         aliases.extend(with_group);
 
@@ -119,11 +145,8 @@ impl CustomKind {
             name: qualified_kind(group, kind),
             aliases,
             resource: ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural),
-            is_namespaced: resource.text("scope") == "Namespaced",
-            has_scale: resource
-                .list("subresources")
-                .iter()
-                .any(|one| one.text("subresource") == "scale"),
+            is_namespaced: resource.is_namespaced,
+            has_scale: resource.has_scale,
         }
     }
 
@@ -195,7 +218,8 @@ async fn get(client: &kube::Client, request: http::request::Builder) -> Option<V
     serde_json::from_str(&text).ok()
 }
 
-/// [`Workload::kind`] is a static string, so each name is kept once for the life of the process.
+/// Interns a kind for the life of the process, because [`Workload::kind`] is a static string. Returns `None`
+/// if the table is full.
 fn interned(kind: &str) -> Option<&'static str> {
     static KINDS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 

@@ -41,7 +41,8 @@ pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
     DnsAnswer::Answered(found)
 }
 
-/// An error of the kind `Unsupported` means that the server refuses the name.
+/// Queries the records of one type. An error of the kind `Unsupported` means that the server refuses the
+/// name.
 pub(super) fn addresses(server: SocketAddr, name: &str, kind: RecordType) -> io::Result<Vec<IpAddr>> {
     let socket = UdpSocket::bind(SocketAddr::new(unspecified(server.ip()), 0))?;
     socket.connect(server)?;

@@ -71,7 +71,7 @@ impl Fetch {
 
         let deadline = Instant::now() + 2 * TIMEOUT;
         let response = TcpStream::connect_timeout(&self.to, TIMEOUT).and_then(|stream| {
-            let stream = Bounded { stream, deadline };
+            let stream = DeadlineStream { stream, deadline };
             match tls {
                 Some(tls) => exchange(StreamOwned::new(tls, stream), &request),
                 None => exchange(stream, &request),
@@ -99,21 +99,23 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<u16> {
 }
 
 /// A stream whose reads share one deadline, so that a server cannot hold the thread by sending slowly.
-struct Bounded {
+struct DeadlineStream {
     stream: TcpStream,
     deadline: Instant,
 }
 
-impl Read for Bounded {
+impl Read for DeadlineStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = self.deadline.checked_duration_since(Instant::now());
-        self.stream
-            .set_read_timeout(Some(left.ok_or(io::ErrorKind::TimedOut)?))?;
+        let remaining = self
+            .deadline
+            .checked_duration_since(Instant::now())
+            .ok_or(io::ErrorKind::TimedOut)?;
+        self.stream.set_read_timeout(Some(remaining))?;
         self.stream.read(buffer)
     }
 }
 
-impl Write for Bounded {
+impl Write for DeadlineStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.stream.set_write_timeout(Some(TIMEOUT))?;
         self.stream.write(bytes)

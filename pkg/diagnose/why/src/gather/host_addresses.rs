@@ -1,5 +1,5 @@
-//! The addresses that nodes have besides those in their Node: on a second network, a VPN, or the API's virtual
-//! address.
+//! Finds node addresses that the Node objects do not list: those on a second network or a VPN, and the API's
+//! virtual address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -55,7 +55,8 @@ fn is_link_local(address: IpAddr) -> bool {
 }
 
 impl Collector<'_> {
-    /// Plans a connection. The agents are queried for a target address that no object has, or only as an external IP.
+    /// Plans a connection. If the target address belongs to no object, or is only an external IP, the agents
+    /// are queried for a node that has it.
     pub(super) async fn plan(&self, cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
         let draft = plan(cluster, source, target);
         let Host::Address(address) = &target.host else {
@@ -63,13 +64,13 @@ impl Collector<'_> {
         };
 
         let is_unknown = matches!(draft.trace.end, TraceResult::Leads(_));
-        let may_be_of_node = is_unknown
+        let may_belong_to_node = is_unknown
             || cluster
                 .services
                 .iter()
                 .flat_map(|found| service::external_ips(found))
                 .any(|ip| ip == *address);
-        if !may_be_of_node || cluster.is_of_services(*address) {
+        if !may_belong_to_node || cluster.is_of_services(*address) {
             return draft;
         }
 
@@ -101,8 +102,8 @@ impl Collector<'_> {
         holders
     }
 
-    /// The node that has an address, if the agents were queried. An address that several nodes have, such as
-    /// that of a container bridge, is only reached from each of them.
+    /// The node that has an address, if the agents were queried. If several nodes have it, as with a
+    /// container bridge, each node reaches only its own.
     pub(super) fn holder(&self, address: IpAddr, client_node: Option<&str>) -> Option<&str> {
         let holders = self.host_addresses.get()?.get(&address)?;
         if holders.iter().all(|holder| *holder == holders[0]) {

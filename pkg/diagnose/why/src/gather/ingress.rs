@@ -49,7 +49,8 @@ impl Collector<'_> {
         if resolution.knows_host { Some(host) } else { None }
     }
 
-    /// Without a scheme, HTTPS is assumed for port 443 and for routes that HTTP does not reach.
+    /// Resolves a URL against the routing objects. Without a scheme, HTTPS is assumed for port 443 and for
+    /// routes that HTTP does not reach.
     async fn resolve(
         &self,
         cluster: &Cluster,
@@ -121,7 +122,7 @@ impl Collector<'_> {
             let received = evidence
                 .to
                 .values()
-                .find_map(|round_trip| Some(round_trip.sources?.1));
+                .find_map(|round_trip| Some(round_trip.source?.received));
             if let Some(own) = origin.address(false).or_else(|| origin.address(true)) {
                 let client = received.unwrap_or(own);
                 (uri, resolution) = self.resolve(cluster, &uri.to_string(), Some(client)).await?;
@@ -174,11 +175,9 @@ impl Collector<'_> {
     /// Sends a real request from the client. For an external client, sends it from the node that the client
     /// connects to.
     async fn fetch(&self, plan: &Plan, uri: &Uri, report: &mut Report) {
-        let Some(attempt) = &plan.facts.attempt else {
-            return report.checks.push(Check::not_tried(NO_ADDRESS));
-        };
-        let Some(origin) = &plan.trace.origin else {
-            return report.checks.push(Check::not_tried(NO_ADDRESS));
+        let (Some(attempt), Some(origin)) = (&plan.facts.attempt, &plan.trace.origin) else {
+            report.checks.push(Check::not_tried(NO_ADDRESS));
+            return;
         };
 
         let pod = match origin {
@@ -211,7 +210,10 @@ impl Collector<'_> {
         }
 
         let why = match response {
-            Err(error) => return report.checks.push(Check::not_tried(&format!("{error:#}"))),
+            Err(error) => {
+                report.checks.push(Check::not_tried(&format!("{error:#}")));
+                return;
+            }
             Ok(Ok(status)) if !matches!(status, 502..=504) => {
                 report
                     .checks
@@ -309,9 +311,11 @@ fn routing(cluster: &Cluster, resolution: &Resolution, checks: &mut Vec<Check>) 
     refusal
 }
 
-/// Takes the sentences that explain the ingress's own response from the end of `sentences`.
+/// Explains why the ingress responds itself, and moves the sentences about that from `sentences` to the
+/// reason.
 fn refusal(cluster: &Cluster, resolution: &Resolution, sentences: &mut Vec<&str>) -> Reason {
-    let (kind, earlier) = match &resolution.refusal {
+    // Some reasons include the sentences that precede the one about the response.
+    let (kind, preceding) = match &resolution.refusal {
         None => (ReasonKind::CertificateExpired, 0),
         Some(Refusal::UnknownHost) => (ReasonKind::IngressUnknownHost, 1),
         Some(Refusal::UnknownPath) => (ReasonKind::IngressUnknownPath, 1),
@@ -329,7 +333,7 @@ fn refusal(cluster: &Cluster, resolution: &Resolution, sentences: &mut Vec<&str>
     let first = resolution
         .response_step
         .unwrap_or(sentences.len().saturating_sub(1))
-        .saturating_sub(earlier);
+        .saturating_sub(preceding);
     let text = sentences.split_off(first).join("; ");
 
     let route = resolution.route.as_ref().map(|(route, ..)| route.to_string());

@@ -111,7 +111,8 @@ fn state(snapshot: &Snapshot, difference: &dyn Difference, expected: &ExpectedFr
     }
 }
 
-/// Only the proxy knows the desired kernel state, but a kernel without any of its rules is wrong in any case.
+/// The state of a frontend if the proxy cannot be queried. Only the proxy knows the desired kernel state, but
+/// a kernel without any of its rules is wrong in any case.
 fn frontend_without_proxy(here: &LocalNode) -> FrontendState {
     let node = &here.node;
     match (&here.agent, inspect::Ruleset::read()) {
@@ -135,7 +136,7 @@ fn path(
     observed: &Observations,
     endpoint: &Endpoint,
 ) -> Path {
-    let wanted = wanted(rtnl, here, observed, endpoint);
+    let wanted = expected_link(rtnl, here, observed, endpoint);
     let to = endpoint.at.ip();
     let packet = match origin {
         Some(Origin::Pod { node, .. }) if *node == here.node => {
@@ -156,7 +157,7 @@ fn path(
 }
 
 /// The link that svcnet uses for an endpoint.
-fn wanted(
+fn expected_link(
     rtnl: &mut Rtnl,
     here: &LocalNode,
     observed: &Observations,
@@ -227,7 +228,7 @@ fn route(rtnl: &mut Rtnl, packet: Packet, depth: usize) -> Result<Route, rt::Err
                 .map(|entry| entry.destination);
             Some(Tunnel {
                 destination,
-                below: below(rtnl, destination, depth)?,
+                below: underlay_route(rtnl, destination, depth)?,
             })
         }
         (Kind::Vxlan(_), _) => Some(Tunnel {
@@ -247,7 +248,7 @@ fn route(rtnl: &mut Rtnl, packet: Packet, depth: usize) -> Result<Route, rt::Err
     })))
 }
 
-fn below(rtnl: &mut Rtnl, destination: Option<IpAddr>, depth: usize) -> Result<Route, rt::Error> {
+fn underlay_route(rtnl: &mut Rtnl, destination: Option<IpAddr>, depth: usize) -> Result<Route, rt::Error> {
     destination.map_or(Ok(Route::NoRoute), |to| route(rtnl, Packet::to(to), depth + 1))
 }
 
@@ -263,7 +264,7 @@ fn resolution(rtnl: &mut Rtnl, link: &Link, address: IpAddr) -> Result<Option<Re
     Ok(Some(Resolution::Asking))
 }
 
-/// The endpoint that session affinity pins the client to. `None` without permission to read it.
+/// The endpoint that session affinity pins the client to. Returns `None` without permission to read it.
 fn affinity(
     here: &LocalNode,
     origin: Option<&Origin>,
@@ -331,7 +332,8 @@ fn reply_route(
     })
 }
 
-/// The client's live connections to the target, each with its endpoint; none without permission to read them.
+/// The client's live connections to the target, each with its endpoint. The list is empty without permission
+/// to read conntrack.
 fn connections(
     here: &LocalNode,
     origin: Option<&Origin>,

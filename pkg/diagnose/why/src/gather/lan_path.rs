@@ -1,5 +1,5 @@
-//! Checks that the query for a LAN name reaches the nodes. That they resolve the name among themselves says
-//! nothing about the path from the client.
+//! Checks that the client's query for a LAN name reaches the nodes. The nodes may resolve the name among
+//! themselves even if the path from the client is broken.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -59,7 +59,8 @@ impl Collector<'_> {
         lookup.add_to(report);
     }
 
-    /// The client represents its resolver, which is unknown. So a fault is only suspected.
+    /// Checks the path to the DNS server of the LAN zone. The client's resolver is unknown, so the path is
+    /// simulated from the client, and a fault is only suspected.
     async fn zone_obstacle(&self, cluster: &mut Cluster, source: &SourceArg) -> Option<Lookup> {
         // Without an address, resolvers can only query the nodes directly.
         let zone = cluster.service(NAMESPACE_SYSTEM, ZONE_SERVICE)?;
@@ -116,8 +117,8 @@ impl Collector<'_> {
         Some(Lookup::Missing(reason.hint(hint).suspected()))
     }
 
-    /// What stops a datagram to the mDNS port of the node that receives the connection, which also answers
-    /// for its name. Multicast is not simulated, so this only explains a query that has failed.
+    /// Finds what drops a datagram to the mDNS port of the node that receives the connection. That node also
+    /// responds for the name. Multicast is not simulated, so this only explains a query that has failed.
     async fn responder_fault(
         &self,
         cluster: &mut Cluster,
@@ -156,12 +157,15 @@ fn requests(found: &Service, wanted: &str) -> bool {
         return false;
     }
 
-    NAME_ANNOTATIONS
+    let Some(names) = NAME_ANNOTATIONS
         .iter()
         .find_map(|annotation| found.annotations().get(*annotation))
-        .map_or("", String::as_str)
+    else {
+        return false;
+    };
+    names
         .split(',')
-        .any(|one| one.trim().trim_end_matches('.').eq_ignore_ascii_case(wanted))
+        .any(|name| name.trim().trim_end_matches('.').eq_ignore_ascii_case(wanted))
 }
 
 fn host_of(found: &Service) -> Host {

@@ -37,7 +37,7 @@ const RECORD_TYPES: [RecordType; 2] = [RecordType::A, RecordType::AAAA];
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LanQuery {
-    /// In lower case, without a trailing dot.
+    /// The name in lower case, without a trailing dot.
     pub(super) name: String,
 }
 

@@ -16,13 +16,13 @@ use svcnet_runtime::{ResourceName, lenient, reason};
 
 pub type AnyObject = Arc<dyn Any + Send + Sync>;
 
-/// What it means if a kind cannot be listed.
+/// How much a result depends on a kind, in case it cannot be listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Need {
-    /// There is no result.
+    /// Without the kind, there is no result.
     Essential,
-    /// A part of the result is missing.
+    /// Without the kind, a part of the result is missing.
     Expected,
     /// Many clusters lack the kind, or many users may not read it.
     Optional,
@@ -46,8 +46,8 @@ pub struct Resource {
     pub namespace: Option<&'static str>,
     pub need: Need,
     field_selector: Option<&'static str>,
-    // Both read JSON text, as the roles do: another source would put a second decoder of each kind into the
-    // binary.
+    // Both decoders read JSON text, as the roles do. Another input type would put a second decoder of each
+    // kind into the binary.
     decode: fn(&str) -> serde_json::Result<AnyObject>,
     decode_list: fn(&str) -> serde_json::Result<Vec<AnyObject>>,
 }

@@ -41,7 +41,7 @@ pub(super) enum Lookup {
     /// The name does not resolve to its target. A missing address is only a suspicion, because the client
     /// may have other sources.
     Missing(Reason),
-    /// The nodes have no address for a LAN name. That too is only a suspicion.
+    /// The nodes have no address for a LAN name. Like `Missing`, this is only a suspicion.
     Unpublished(LanQuery, Reason),
     /// The feature is in use, but no node has answered.
     Unchecked(Reason),
@@ -104,7 +104,7 @@ impl Lookup {
 }
 
 impl Collector<'_> {
-    /// Returns `None` if neither feature applies to the name.
+    /// Resolves the target's name. Returns `None` if it is neither a custom DNS entry nor a LAN name.
     pub(super) async fn look_up(
         &self,
         cluster: &Cluster,
@@ -120,19 +120,18 @@ impl Collector<'_> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         let is_unknown = namespace.is_none() && is_unknown_name(&draft);
 
+        let may_be_on_lan =
+            is_unknown && name.contains('.') && !name.ends_with(&format!(".{}", cluster.domain));
+
         match (origin.node(), &draft.trace.dns) {
             (Some(node), Some(expected)) => self.overridden(node, origin, expected).await,
             (Some(node), None) if is_unknown => self.by_entries(node, origin, &name, &draft).await,
-            (None, _)
-                if is_unknown && name.contains('.') && !name.ends_with(&format!(".{}", cluster.domain)) =>
-            {
-                self.on_lan(cluster, origin, LanQuery { name }).await
-            }
+            (None, _) if may_be_on_lan => self.on_lan(cluster, origin, LanQuery { name }).await,
             _ => None,
         }
     }
 
-    /// An entry may redirect the name of a Service.
+    /// Detects a custom entry that overrides the name of a Service.
     async fn overridden(&self, node: &str, origin: &Origin, expected: &DnsExpected) -> Option<Lookup> {
         let DnsAnswer::Answered(addresses) = self.query_entries(node, origin, &expected.name).await? else {
             return None;
@@ -146,7 +145,7 @@ impl Collector<'_> {
             return None;
         }
 
-        Lookup::found(&expected.name, &addresses, origin, &with_entries(node))
+        Lookup::found(&expected.name, &addresses, origin, &resolver_text(node))
     }
 
     async fn by_entries(&self, node: &str, origin: &Origin, name: &str, draft: &Plan) -> Option<Lookup> {
@@ -159,7 +158,7 @@ impl Collector<'_> {
         }
 
         let answer = self.query_entries(node, origin, name).await?;
-        let resolver = with_entries(node);
+        let resolver = resolver_text(node);
         let why = match answer {
             DnsAnswer::Answered(addresses) if !addresses.is_empty() => {
                 return Lookup::found(name, &addresses, origin, &resolver);
@@ -206,12 +205,13 @@ impl Collector<'_> {
                 requests.push(self.post(node, LAN_NAME, &query));
             }
         }
-        of_lan_answers(&query, origin, join_all(requests).await)
+        combine_lan_answers(&query, origin, join_all(requests).await)
     }
 }
 
-/// Combines the answers of the nodes that serve LAN names. `None` if the name is not one of theirs.
-fn of_lan_answers(query: &LanQuery, origin: &Origin, answers: Vec<LanAnswer>) -> Option<Lookup> {
+/// Combines the responses of the nodes that serve LAN names. Returns `None` if the name is outside their
+/// zones.
+fn combine_lan_answers(query: &LanQuery, origin: &Origin, answers: Vec<LanAnswer>) -> Option<Lookup> {
     let name = &query.name;
     let resolver = if query.is_multicast() {
         "mDNS"
@@ -242,7 +242,7 @@ fn of_lan_answers(query: &LanQuery, origin: &Origin, answers: Vec<LanAnswer>) ->
     Some(found)
 }
 
-fn with_entries(node: &str) -> String {
+fn resolver_text(node: &str) -> String {
     format!("the DNS server of {node} with its custom entries")
 }
 
@@ -256,7 +256,7 @@ mod tests {
             name: "shop.lab.test".to_string(),
         };
         let origin = Origin::Outside { address: None };
-        let lookup = |answers| of_lan_answers(&query, &origin, answers);
+        let lookup = |answers| combine_lan_answers(&query, &origin, answers);
         let too_old = || {
             Err(AskError::TooOld {
                 node: "n1".to_string(),

@@ -33,7 +33,7 @@ pub(super) struct NextHops {
     to: SocketAddr,
     /// Each node, with a source port whose connections reach it if the client's routes were read.
     nodes: BTreeMap<String, Option<u16>>,
-    /// Why there may be more.
+    /// The reasons why the list of nodes may be incomplete.
     unchecked: Vec<Reason>,
 }
 
@@ -94,7 +94,7 @@ impl Collector<'_> {
         sampling.await.ok()?.ok()?.ok()
     }
 
-    /// Returns `None` unless there are gateways, and all of them are nodes.
+    /// Maps gateways to their nodes. Returns `None` unless there are gateways, and all of them are nodes.
     async fn nodes_at(
         &self,
         cluster: &Cluster,
@@ -163,7 +163,7 @@ impl Collector<'_> {
 }
 
 impl NextHops {
-    /// `report` is that of the first node, and `others` are those of the following ones.
+    /// Merges the reports of the other nodes, in their order, into `report`, which belongs to the first node.
     fn merge(&self, report: &mut Report, others: Vec<Report>) {
         let mut outcomes = vec![report.outcome.clone()];
         for mut other in others {

@@ -53,11 +53,7 @@ impl Collector<'_> {
             return evidence;
         }
 
-        // One endpoint of each node comes first.
-        let mut nodes = BTreeSet::new();
-        let mut endpoints: Vec<&Endpoint> = connection.endpoints.iter().collect();
-        endpoints.sort_by_cached_key(|endpoint| !nodes.insert(&endpoint.node));
-        endpoints.truncate(ENDPOINTS_MAX);
+        let endpoints = select_endpoints(&connection.endpoints);
 
         let simulations = endpoints
             .iter()
@@ -79,8 +75,6 @@ impl Collector<'_> {
     ) -> Option<PathQuery> {
         let origin = plan.trace.origin.as_ref()?;
         let to = attempt.to;
-        let any = unspecified(to.ip());
-        let own = origin.address(to.is_ipv6());
         let routers = announcers
             .into_iter()
             .flat_map(|all| all.advertisers(to.ip()))
@@ -88,20 +82,20 @@ impl Collector<'_> {
             .map(|(_, routers)| routers)
             .unwrap_or_default();
 
-        let (location, start, from) = match origin {
+        let (location, start) = match origin {
             Origin::Pod { node, .. } if plan.facts.is_vpn => {
                 let arrival = Arrival {
                     link: Some(VPN_NAME.to_string()),
                     ..Arrival::default()
                 };
-                (Location::Node(node.clone()), Start::Wire(arrival), own?)
+                (Location::Node(node.clone()), Start::Wire(arrival))
             }
             Origin::Pod { node, addresses, .. } => {
-                (Location::Node(node.clone()), Start::Pod(*addresses.first()?), any)
+                (Location::Node(node.clone()), Start::Pod(*addresses.first()?))
             }
-            Origin::Node { name, .. } => (Location::Node(name.clone()), Start::Host, any),
-            Origin::Outside { .. } if self.client.is_some() => (Location::Client, Start::Host, any),
-            Origin::Outside { address } => {
+            Origin::Node { name, .. } => (Location::Node(name.clone()), Start::Host),
+            Origin::Outside { .. } if self.client.is_some() => (Location::Client, Start::Host),
+            Origin::Outside { .. } => {
                 let node = attempt.node.as_ref()?;
                 let links = announcers
                     .into_iter()
@@ -113,9 +107,14 @@ impl Collector<'_> {
                     routers: routers.clone(),
                     ..Arrival::default()
                 };
-                let from = if address.is_some() { own? } else { any };
-                (Location::Node(node.clone()), Start::Wire(arrival), from)
+                (Location::Node(node.clone()), Start::Wire(arrival))
             }
+        };
+
+        // With an unspecified source, the simulated host selects one.
+        let from = match (&start, origin) {
+            (Start::Pod(_) | Start::Host, _) | (_, Origin::Outside { address: None }) => unspecified(to.ip()),
+            (Start::Wire(_), _) => origin.address(to.is_ipv6())?,
         };
 
         let mut options = Options::default();
@@ -182,7 +181,7 @@ impl Collector<'_> {
         round_trip.reply.hops.splice(..1, onward.reply.hops);
         round_trip.reply.unchecked.extend(onward.reply.unchecked);
         round_trip.end = onward.end;
-        round_trip.sources = None;
+        round_trip.source = None;
         round_trip.server_node = onward.server_node;
 
         if mode == Mode::Ipvs {
@@ -245,6 +244,26 @@ impl Collector<'_> {
 
         round_trip
     }
+}
+
+/// Selects the endpoints to simulate. One endpoint of each node comes first, so that the limit skips few
+/// nodes.
+fn select_endpoints(endpoints: &[Endpoint]) -> Vec<&Endpoint> {
+    let mut nodes = BTreeSet::new();
+    let mut selected = Vec::new();
+    let mut others = Vec::new();
+    for endpoint in endpoints {
+        let is_first_of_node = nodes.insert(&endpoint.node);
+        if is_first_of_node {
+            selected.push(endpoint);
+        } else {
+            others.push(endpoint);
+        }
+    }
+
+    selected.append(&mut others);
+    selected.truncate(ENDPOINTS_MAX);
+    selected
 }
 
 /// A connection that a node's agent opens, as the ingress or as a relay.

@@ -90,7 +90,7 @@ fn loopback_only(netns: &NetNs, port: u16, protocol: Protocol) -> Option<PodFaul
     Some(PodFault::LoopbackOnly { at })
 }
 
-/// What prevents packets from passing between the pod's `address` and `peer`.
+/// Finds a fault that prevents packets from passing between the pod's `address` and `peer`.
 fn network_fault(netns: &NetNs, address: IpAddr, peer: Option<IpAddr>) -> Option<PodFault> {
     let mut rtnl = netns.run(Rtnl::open).ok()?.ok()?;
     let addresses = rtnl.addresses(None).ok()?;
@@ -124,7 +124,7 @@ fn network_fault(netns: &NetNs, address: IpAddr, peer: Option<IpAddr>) -> Option
         return Some(PodFault::RouteMissing { to });
     }
 
-    // A veth drops what exceeds the MTU of its other end, without an ICMP error.
+    // A veth drops packets that exceed the MTU of its peer, without an ICMP error.
     if !matches!(link.kind, Kind::Veth) {
         return None;
     }

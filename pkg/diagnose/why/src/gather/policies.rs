@@ -49,8 +49,8 @@ fn declared_ports(pod: &Pod) -> (ObjectKey, Vec<(Protocol, u16)>) {
     (ObjectKey::of(&pod.metadata), ports.collect())
 }
 
-/// The connections that this host tracks, without its own: policies never apply to what a pod's own node
-/// sends.
+/// The connections that this host tracks, except those that it has opened: policies never apply to traffic
+/// from a pod's own node.
 pub fn tracked_connections() -> anyhow::Result<Vec<Flow>> {
     let own: BTreeSet<IpAddr> = Rtnl::open()?
         .addresses(None)?
@@ -64,14 +64,15 @@ pub fn tracked_connections() -> anyhow::Result<Vec<Flow>> {
         for protocol in Protocol::ALL {
             let found = conntrack::list(&mut socket, family, protocol.number(), conntrack::Entry::is_live)
                 .context("list the connections of this host")?;
-            let of_others = found
-                .into_iter()
-                .filter(|entry| !own.contains(&entry.original.source.ip()));
-            flows.extend(of_others.map(|entry| Flow {
-                from: entry.original.source,
-                to: entry.reply.source,
-                protocol: protocol.number(),
-            }));
+            for entry in found {
+                if !own.contains(&entry.original.source.ip()) {
+                    flows.push(Flow {
+                        from: entry.original.source,
+                        to: entry.reply.source,
+                        protocol: protocol.number(),
+                    });
+                }
+            }
         }
     }
 

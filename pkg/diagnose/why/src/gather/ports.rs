@@ -1,4 +1,5 @@
-//! Queries the arbiter of ports on the node to which a client connects.
+//! Queries the port arbiter, which assigns host ports to their claimants, on the node that a client connects
+//! to.
 
 use svcnet_ports::Port;
 
@@ -11,7 +12,7 @@ use crate::report::Report;
 use crate::trace::{Origin, Plan, TraceResult};
 
 impl Collector<'_> {
-    /// Checks that the object at which a connection to a node should arrive has the port.
+    /// Checks that the object that should receive a connection to a node holds the port.
     pub(super) async fn confirm_port(&self, cluster: &Cluster, plan: &Plan, report: &mut Report) {
         if !matches!(plan.trace.end, TraceResult::Path(_)) {
             return;
@@ -64,8 +65,8 @@ impl Collector<'_> {
         })
     }
 
-    /// The error is the unchecked step. It is `None` if the agent does not respond at all, which other steps
-    /// report.
+    /// Queries the node's arbiter. On failure, returns the unchecked step, or `None` if the agent does not
+    /// respond at all, which other steps report.
     async fn withheld(&self, target: &NodePort<'_>) -> Result<Withheld, Option<Check>> {
         let NodePort { node, port, .. } = *target;
         if self.status(node).await.is_err() {

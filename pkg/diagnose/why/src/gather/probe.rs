@@ -71,18 +71,25 @@ pub(super) fn watch(
         targets.push(connection.to);
     }
 
-    let flows = targets.into_iter().flat_map(|at| {
-        let flow = Flow::any().to(at.ip()).tcp(at.port());
-        let flow = client.map_or(flow, |client| flow.from(client));
-        let pods = cluster_cidrs.iter().find(|net| net.contains(&at.ip()));
-        [flow, flow.answers()].map(|flow| pods.map_or(flow, |pods| flow.within(*pods)))
-    });
-    let trace = Trace::start(&flows.collect::<Vec<Flow>>())?;
+    let mut flows = Vec::new();
+    for target in targets {
+        let mut request = Flow::any().to(target.ip()).tcp(target.port());
+        if let Some(client) = client {
+            request = request.from(client);
+        }
+
+        let pods = cluster_cidrs.iter().find(|net| net.contains(&target.ip()));
+        for flow in [request, request.answers()] {
+            flows.push(pods.map_or(flow, |pods| flow.within(*pods)));
+        }
+    }
+
+    let trace = Trace::start(&flows)?;
     std::thread::sleep(WATCH_TIME);
     Ok(trace.finish()?)
 }
 
-/// The packets in both directions.
+/// The flows to trace for a connection, in both directions.
 fn flows(cluster_cidrs: &[IpNet], origin: Option<&Origin>, connection: &NodeQuery) -> Vec<Flow> {
     let to = connection.to;
     let request = Flow::any().to(to.ip()).protocol(connection.protocol.number());
@@ -125,7 +132,7 @@ pub(super) fn connect_in(netns: &NetNs, to: SocketAddr, protocol: Protocol) -> P
         return ProbeResult::Impossible(why);
     }
     match netns.run(|| attempt(to)) {
-        Ok(tried) => result(tried, |_| None),
+        Ok(result) => probe_result(result, |_| None),
         Err(error) => ProbeResult::Impossible(error.to_string()),
     }
 }
@@ -135,12 +142,12 @@ fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &NodeQu
         return ProbeResult::Impossible(why);
     }
 
-    let tried = match origin {
+    let result = match origin {
         Some(Origin::Node { name, .. }) if *name == here.node => attempt(connection.to),
         Some(Origin::Pod { key, node, .. }) if *node == here.node => match pod_namespace(&here.data_dir, key)
         {
             Ok(netns) => match netns.run(|| attempt(connection.to)) {
-                Ok(tried) => tried,
+                Ok(result) => result,
                 Err(error) => return ProbeResult::Impossible(error.to_string()),
             },
             Err(why) => return ProbeResult::Impossible(why),
@@ -152,14 +159,14 @@ fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &NodeQu
             return ProbeResult::Impossible("the client is outside the cluster".to_string());
         }
     };
-    result(tried, |from| endpoint_of(from, connection))
+    probe_result(result, |from| endpoint_of(from, connection))
 }
 
-fn result(
-    tried: io::Result<(Duration, SocketAddr)>,
+fn probe_result(
+    result: io::Result<(Duration, SocketAddr)>,
     endpoint_of: impl FnOnce(SocketAddr) -> Option<SocketAddr>,
 ) -> ProbeResult {
-    match tried {
+    match result {
         Ok((took, from)) => ProbeResult::Connected {
             took_us: took.as_micros(),
             endpoint: endpoint_of(from),
@@ -174,6 +181,7 @@ fn result(
     }
 }
 
+/// Connects, and returns the time that it took and the local address.
 fn attempt(to: SocketAddr) -> io::Result<(Duration, SocketAddr)> {
     let started = Instant::now();
     let stream = TcpStream::connect_timeout(&to, TIMEOUT)?;

@@ -13,7 +13,7 @@ use super::collector::Collector;
 use super::lookup::Lookup;
 use super::{ObservationSources, Settings, cluster, custom_workloads, lan_path, workloads};
 use crate::SourceArg;
-use crate::args::{Destination, Host, PortArg, TargetArg};
+use crate::args::{Destination, Host, ObjectRef, PortArg, TargetArg};
 use crate::check::Stage;
 use crate::cluster::Cluster;
 use crate::explain::Outcome;
@@ -181,14 +181,13 @@ impl Collector<'_> {
             return None;
         }
 
-        let (namespace, word, name) = match rest.split_once('/') {
-            Some((word, name)) => (first.as_str(), word, name),
-            None => ("default", first.as_str(), rest.as_str()),
-        };
+        let reference = ObjectRef::parse(Some(first), rest)?;
+        let namespace = reference.namespace.unwrap_or("default");
+        let name = reference.name;
 
         let client = self.agents.client();
         let mut kinds = custom_workloads::kinds(client).await;
-        kinds.retain(|kind| kind.aliases.contains(&word.to_lowercase()));
+        kinds.retain(|kind| kind.aliases.contains(&reference.kind.to_lowercase()));
         if kinds.is_empty() {
             return None;
         }

@@ -11,7 +11,7 @@ use svcnet_runtime::task::spawn_blocking;
 
 use super::collector::{Collector, not_queried};
 use crate::cluster::{Cluster, key_of, name_of};
-use crate::evidence::{PacketPath, PathEnd, RoundTrip};
+use crate::evidence::{PacketPath, PathEnd, RoundTrip, SourceAddress};
 use crate::reason::{PROBE_HINT, Reason, ReasonKind, list, reason};
 use crate::walk::{
     Arrival, Departure, End, HopQuery, HopResult, Loss, Memory, Notes, Options, Packet, Start, WALK,
@@ -19,8 +19,8 @@ use crate::walk::{
 
 /// The maximum number of hosts in one direction.
 const HOPS_MAX: usize = 8;
-/// Drops that a detour explains.
-const SYMPTOMS: &[ReasonKind] = &[
+/// The drops that a route of another program can cause by diverting the packet.
+const DETOUR_SYMPTOMS: &[ReasonKind] = &[
     ReasonKind::NeighbourFailed,
     ReasonKind::RouteMissing,
     ReasonKind::RoutingLoop,
@@ -71,7 +71,7 @@ struct Simulator<'a> {
     query: PathQuery,
     memories: BTreeMap<Location, BTreeMap<String, Memory>>,
     /// The notes of the first hop.
-    first: Option<Notes>,
+    first_hop: Option<Notes>,
     /// The path in the current direction.
     path: PacketPath,
     is_in_reply: bool,
@@ -87,21 +87,26 @@ impl Collector<'_> {
             cluster,
             query,
             memories: BTreeMap::new(),
-            first: None,
+            first_hop: None,
             path: PacketPath::default(),
             is_in_reply: false,
             detour: None,
         };
 
         let mut round_trip = RoundTrip::default();
-        round_trip.end = simulator.round_trip(&mut round_trip).await.err().map(|end| *end);
+        if let Err(end) = simulator.round_trip(&mut round_trip).await {
+            round_trip.end = Some(*end);
+        }
         if simulator.is_in_reply {
             round_trip.reply = simulator.path;
         } else {
             round_trip.request = simulator.path;
         }
 
-        let other_links = simulator.first.map(|notes| notes.other_links).unwrap_or_default();
+        let other_links = simulator
+            .first_hop
+            .map(|notes| notes.other_links)
+            .unwrap_or_default();
         (round_trip, other_links)
     }
 }
@@ -124,10 +129,14 @@ impl Simulator<'_> {
                 pod,
                 packet,
             } => (location, pod, packet),
-            Arrived::Outside { location, departure } => return Err(self.left(&location, &departure)),
+            Arrived::Outside { location, departure } => return Err(self.left_cluster(&location, &departure)),
         };
 
-        let sent = self.first.as_ref().and_then(|notes| notes.sent).unwrap_or(packet);
+        let sent = self
+            .first_hop
+            .as_ref()
+            .and_then(|notes| notes.sent)
+            .unwrap_or(packet);
         if let Some(server) = server
             && server != received.to
         {
@@ -138,13 +147,14 @@ impl Simulator<'_> {
                 { to },
                 "the packet reaches {to} on {host} instead of {server}"
             );
-            return Err(self.path_end(
-                false,
-                reason.hint("a sidecar or another program's NAT rule intercepts the connection"),
-            ));
+            let hint = "a sidecar or another program's NAT rule intercepts the connection";
+            return Err(self.inconclusive(reason.hint(hint)));
         }
 
-        round_trip.sources = Some((sent.from.ip(), received.from.ip()));
+        round_trip.source = Some(SourceAddress {
+            sent: sent.from.ip(),
+            received: received.from.ip(),
+        });
         if let Location::Node(node) = &location {
             round_trip.server_node = Some(node.clone());
         }
@@ -178,7 +188,7 @@ impl Simulator<'_> {
                 self.check_egress_link(&location, &departure, sent)?;
                 (self.host(&location, None), departure.packet)
             }
-            Arrived::Outside { location, departure } => return Err(self.left(&location, &departure)),
+            Arrived::Outside { location, departure } => return Err(self.left_cluster(&location, &departure)),
         };
         if packet != sent.reversed() {
             let from = packet.from;
@@ -203,7 +213,7 @@ impl Simulator<'_> {
         for _ in 0..HOPS_MAX {
             let HopResult { end, notes, memory } = self.walk(&location, start.clone(), packet).await?;
             self.memories.insert(location.clone(), memory);
-            self.note(&location, &start, packet, notes.clone());
+            self.record_hop(&location, &start, packet, notes.clone());
 
             let host = self.host(&location, None);
             let departure = match end {
@@ -231,12 +241,12 @@ impl Simulator<'_> {
                         {node: host},
                         "on {host}, the packet cannot be simulated: {why}"
                     );
-                    return Err(self.path_end(false, reason));
+                    return Err(self.inconclusive(reason));
                 }
                 End::Left(departure) => departure,
             };
 
-            self.describe(&departure);
+            self.record_departure(&departure);
             let Some((next, arrival)) = self.next_host(&location, &departure)? else {
                 return Ok(Arrived::Outside { location, departure });
             };
@@ -283,7 +293,7 @@ impl Simulator<'_> {
     async fn walk_on_node(&self, node: &str, query: HopQuery) -> Simulated<HopResult> {
         let agent_failure = match self.collector.post(node, WALK, &query).await {
             Ok(result) => return Ok(result),
-            Err(error) => self.path_end(false, not_queried(node, &error)),
+            Err(error) => self.inconclusive(not_queried(node, &error)),
         };
         let Some(here) = self.collector.here.filter(|here| here.node == node) else {
             return Err(agent_failure);
@@ -299,15 +309,15 @@ impl Simulator<'_> {
     }
 
     fn not_inspected(&self) -> Box<PathEnd> {
-        self.path_end(false, Reason::not_checked("this host could not be inspected"))
+        self.inconclusive(Reason::not_checked("this host could not be inspected"))
     }
 
     /// Records the hosts of a hop, and what could not be checked there.
-    fn note(&mut self, location: &Location, start: &Start, packet: Packet, notes: Notes) {
+    fn record_hop(&mut self, location: &Location, start: &Start, packet: Packet, notes: Notes) {
         let host = self.host(location, None);
         match (start, &notes.arrived_on) {
             (Start::Pod(address), _) => self.path.hops.push(self.host(location, Some(*address))),
-            (Start::Wire(_), Some(link)) if self.first.is_none() => {
+            (Start::Wire(_), Some(link)) if self.first_hop.is_none() => {
                 let client = notes.sent.unwrap_or(packet).from.ip();
                 let example = if packet.from.ip() == client {
                     ""
@@ -361,10 +371,10 @@ impl Simulator<'_> {
         if self.detour.is_none() {
             self.detour = notes.detours.first().map(|detour| detour.reason(&host));
         }
-        self.first.get_or_insert(notes);
+        self.first_hop.get_or_insert(notes);
     }
 
-    fn describe(&mut self, departure: &Departure) {
+    fn record_departure(&mut self, departure: &Departure) {
         let mut hop = departure.link.clone();
         if departure.inner.is_some() {
             hop += " (VXLAN)";
@@ -413,7 +423,7 @@ impl Simulator<'_> {
         // A router lies between the two. It is expected to deliver the packet, unless the hosts share a
         // network.
         if let Some(detour) = &self.detour {
-            return Err(self.path_end(true, detour.clone().suspected()));
+            return Err(self.dropped(detour.clone().suspected()));
         }
 
         self.path.is_inferred = true;
@@ -471,7 +481,7 @@ impl Simulator<'_> {
         let client = sent.from.ip();
         let to = sent.to.ip();
         let arrives = self
-            .first
+            .first_hop
             .as_ref()
             .and_then(|notes| notes.arrived_on.clone())
             .unwrap_or_default();
@@ -483,7 +493,7 @@ impl Simulator<'_> {
             return Ok(());
         }
         if let Some(detour) = &self.detour {
-            return Err(self.path_end(true, detour.clone().suspected()));
+            return Err(self.dropped(detour.clone().suspected()));
         }
         if *location == self.query.location && departure.link == arrives {
             return Ok(());
@@ -507,42 +517,51 @@ impl Simulator<'_> {
         ));
 
         // Another router may deliver the reply. The far end of a VPN drops or translates it.
-        Err(self.path_end(true, reason.suspected_if(!departure.is_tunnel)))
+        Err(self.dropped(reason.suspected_if(!departure.is_tunnel)))
     }
 
-    /// The packet leaves for a host that is neither a node nor the client.
-    fn left(&self, location: &Location, departure: &Departure) -> Box<PathEnd> {
+    /// Ends the path of a packet that leaves for a host that is neither a node nor the client.
+    fn left_cluster(&self, location: &Location, departure: &Departure) -> Box<PathEnd> {
         let node = self.host(location, None);
         let to = departure.packet.to.ip();
         let link = &departure.link;
 
         match self.detour.clone() {
-            Some(detour) if self.cluster.is_of_pods(to) => self.path_end(true, detour),
-            Some(detour) => self.path_end(true, detour.suspected()),
+            Some(detour) if self.cluster.is_of_pods(to) => self.dropped(detour),
+            Some(detour) => self.dropped(detour.suspected()),
             None => {
                 let text = format!(
                     "the packet for {to} leaves {node} through {link}; the path beyond is not checked"
                 );
-                self.path_end(false, reason!(LeavesCluster, {node, to, link}, "{text}"))
+                self.inconclusive(reason!(LeavesCluster, {node, to, link}, "{text}"))
             }
         }
     }
 
+    /// Ends the path with a drop. If a detour explains the drop, the detour is reported as the cause.
     fn lost(&self, reason: Reason) -> Box<PathEnd> {
         let reason = match &self.detour {
-            Some(detour) if reason.is_any(SYMPTOMS) => Reason {
+            Some(detour) if reason.is_any(DETOUR_SYMPTOMS) => Reason {
                 text: format!("{detour}; {reason}"),
                 ..detour.clone()
             },
             _ => reason,
         };
-        self.path_end(true, reason)
+        self.dropped(reason)
     }
 
-    fn path_end(&self, is_lost: bool, reason: Reason) -> Box<PathEnd> {
+    /// Ends the path because the packet is dropped.
+    fn dropped(&self, reason: Reason) -> Box<PathEnd> {
+        let mut end = self.inconclusive(reason);
+        end.is_lost = true;
+        end
+    }
+
+    /// Ends the path because the packet cannot be simulated further.
+    fn inconclusive(&self, reason: Reason) -> Box<PathEnd> {
         Box::new(PathEnd {
             is_in_reply: self.is_in_reply,
-            is_lost,
+            is_lost: false,
             reason,
             packet: None,
         })

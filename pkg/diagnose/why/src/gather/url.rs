@@ -38,7 +38,7 @@ pub(super) async fn read_objects(client: &kube::Client) -> anyhow::Result<Object
     Ok(objects)
 }
 
-/// NetworkPolicies, and the Pod of an ingress as their client.
+/// Evaluates NetworkPolicies with the Pod of an ingress as the client.
 pub(super) struct Policies {
     view: svcnet_policy::view::View,
     pod: ObjectKey,
@@ -78,7 +78,7 @@ impl Policies {
     }
 }
 
-/// `None` without an ingress, or without permission: only operators may be allowed to read policies.
+/// Returns `None` without an ingress, or without permission: only operators may be allowed to read policies.
 async fn read_policies(client: kube::Client) -> anyhow::Result<Option<Policies>> {
     let pods = kinds::PODS.list(&client).await?;
     let namespaces = kinds::NAMESPACES.list(&client).await;

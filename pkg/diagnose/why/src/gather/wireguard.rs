@@ -1,4 +1,4 @@
-//! WireGuard's paths, from the agent's status.
+//! Reads the state of the WireGuard peers from the agent's status.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

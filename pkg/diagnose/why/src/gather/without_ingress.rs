@@ -11,10 +11,12 @@ use kube::api::{ApiResource, DynamicObject, ListParams};
 use svcnet_model::gateway;
 use svcnet_model::read::gateway::{Gateway, Listener, Route, covers};
 use svcnet_model::read::ingress::RawIngress;
+use svcnet_runtime::ResourceName;
 use svcnet_runtime::lenient::Lenient as _;
 
 use super::collector::Collector;
 use super::query::{Query, target, unknown_host};
+use super::workloads::resource;
 use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
@@ -23,13 +25,13 @@ use crate::reason::Reason;
 use crate::report::Report;
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
-/// The group, kind and plural of the objects that declare host names.
-const HOST_KINDS: [(&str, &str, &str); 5] = [
-    ("networking.k8s.io", "Ingress", "ingresses"),
-    (gateway::GROUP, "Gateway", "gateways"),
-    (gateway::GROUP, "HTTPRoute", "httproutes"),
-    (gateway::GROUP, "GRPCRoute", "grpcroutes"),
-    (gateway::GROUP, "TLSRoute", "tlsroutes"),
+/// The kinds that declare host names.
+const HOST_KINDS: [ResourceName; 5] = [
+    resource("networking.k8s.io", "Ingress", "ingresses"),
+    resource(gateway::GROUP, "Gateway", "gateways"),
+    resource(gateway::GROUP, "HTTPRoute", "httproutes"),
+    resource(gateway::GROUP, "GRPCRoute", "grpcroutes"),
+    resource(gateway::GROUP, "TLSRoute", "tlsroutes"),
 ];
 
 impl Collector<'_> {
@@ -43,14 +45,8 @@ impl Collector<'_> {
         let authority = unknown_host(cluster, source, target)?;
         let host = authority.split(':').next()?.to_ascii_lowercase();
 
-        let lists = HOST_KINDS.map(|(group, kind, plural)| async move {
-            let resource = ApiResource {
-                group: group.to_string(),
-                version: "v1".to_string(),
-                api_version: format!("{group}/v1"),
-                kind: kind.to_string(),
-                plural: plural.to_string(),
-            };
+        let lists = HOST_KINDS.map(|name| async move {
+            let resource: ApiResource = name.into();
             let api = Api::<DynamicObject>::all_with(self.agents.client().clone(), &resource);
             api.list_leniently(&ListParams::default()).await
         });

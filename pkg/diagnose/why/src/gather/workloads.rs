@@ -23,7 +23,8 @@ const WORKLOADS: [ResourceName; 6] = [
 ];
 const CLAIMS: ResourceName = resource("", "PersistentVolumeClaim", "persistentvolumeclaims");
 
-const fn resource(group: &'static str, kind: &'static str, plural: &'static str) -> ResourceName {
+/// Names a resource of version `v1`.
+pub(super) const fn resource(group: &'static str, kind: &'static str, plural: &'static str) -> ResourceName {
     ResourceName {
         group,
         version: "v1",
@@ -32,19 +33,19 @@ const fn resource(group: &'static str, kind: &'static str, plural: &'static str)
     }
 }
 
-/// Adds these objects to the cluster, for the namespaces that have such Services. Objects that this user may
-/// not read stay unknown.
+/// Adds the workloads, claims and Events of the namespaces that have a Service without endpoints. Objects
+/// that this user may not read stay unknown.
 pub async fn read(client: &kube::Client, cluster: &mut Cluster) {
     read_with(client, cluster, None).await;
 }
 
-/// Like [`read`], for one further namespace.
-pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, further: Option<&str>) {
+/// Like [`read`], and also for the namespace `extra`.
+pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, extra: Option<&str>) {
     let namespaces: BTreeSet<String> = cluster
         .without_endpoints()
         .into_iter()
         .map(|service| namespace_of(&service.metadata))
-        .chain(further)
+        .chain(extra)
         .map(str::to_string)
         .collect();
 

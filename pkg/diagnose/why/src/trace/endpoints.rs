@@ -10,10 +10,10 @@ use svcnet_model::read::endpoint_slice::{self, Target};
 use svcnet_model::read::service::{self, ServicePort};
 use svcnet_model::read::{node, pod};
 use svcnet_netlink::nft::Family;
-use svcnet_proxy::{Action, Frontend, FrontendKey, Protocol, Scheduler, inspect};
+use svcnet_proxy::{Action, Frontend, FrontendKey, Scheduler, inspect};
 use svcnet_sort::CompactSort as _;
 
-use super::service::{TargetAddress, is_requested, port_of, requested_port};
+use super::service::{NamedPort, TargetAddress, port_of, requested_port};
 use super::{ConnectionPath, DnsExpected, Origin, Stopped, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
@@ -31,16 +31,16 @@ impl Tracer<'_> {
         origin: &Origin,
         service: &Service,
         port: ServicePort<'_>,
-        place: TargetAddress,
+        address: TargetAddress,
         node: Option<String>,
     ) -> Result<TraceResult, Stopped> {
         let cluster = self.cluster;
         let service_key = key_of(&service.metadata);
         let protocol = port.protocol;
-        let wanted = place.key(protocol, port.number);
-        let to = place.socket(port.number);
+        let wanted = address.key(protocol, port.number);
+        let to = address.socket(port.number);
         self.attempt(to, Some(protocol), node.as_deref());
-        if let TargetAddress::Address(ip) = place
+        if let TargetAddress::Address(ip) = address
             && cluster.proxy.node_local.contains(&ip)
         {
             self.ok(
@@ -58,7 +58,7 @@ impl Tracer<'_> {
             cluster.slices.clone(),
         );
         let frontend = match self.find_frontend(all, wanted) {
-            Some(frontend) if is_of(&frontend, &service_key) => frontend,
+            Some(frontend) if belongs_to(&frontend, &service_key) => frontend,
             Some(other) => {
                 let reason = reason!(
                     TakenBy,
@@ -86,7 +86,7 @@ impl Tracer<'_> {
         self.describe_frontend(service, port, &frontend, to, node.as_deref());
 
         // Connections to a node port arrive from other hosts unless the client is on that node.
-        let arrives = match (&place, origin.node()) {
+        let arrives = match (&address, origin.node()) {
             (_, None) => true,
             (TargetAddress::NodePort { .. }, Some(own)) => node.as_deref() != Some(own),
             (TargetAddress::Address(_), Some(_)) => false,
@@ -106,7 +106,8 @@ impl Tracer<'_> {
         self.path(origin, connection)
     }
 
-    /// The Node does not list all of its addresses. The others have the frontends of those that it lists.
+    /// Finds the frontend with this key. A node address that the Node does not list has the same frontends as
+    /// the listed ones.
     fn find_frontend(&self, mut all: Vec<Frontend>, wanted: FrontendKey) -> Option<Frontend> {
         if let Some(index) = all.iter().position(|frontend| frontend.key == wanted) {
             return Some(all.swap_remove(index));
@@ -255,11 +256,11 @@ impl Tracer<'_> {
                     .iter()
                     .filter(|endpoint| endpoint.weight > 0)
                     .map(|endpoint| endpoint.at);
-                let endpoints = by_name(self.cluster, service, usable, &targets);
+                let endpoints = resolve_endpoints(self.cluster, service, usable, &targets);
                 self.describe_endpoints(service, &endpoints);
                 Ok(endpoints)
             }
-            Action::Reject if is_of_gateway(service) && port.app_protocol == Some(APP_PROTOCOL) => {
+            Action::Reject if is_gateway_service(service) && port.app_protocol == Some(APP_PROTOCOL) => {
                 let service = key_of(&service.metadata);
                 let listener = format!("{}/{}", port.number, port.protocol);
                 let reason = reason!(
@@ -342,13 +343,18 @@ impl Tracer<'_> {
     /// Moves endpoints on nodes that are down or cut off to `dead`.
     fn retain_reachable(&mut self, mut connection: ConnectionPath) -> Result<ConnectionPath, Stopped> {
         for endpoint in std::mem::take(&mut connection.endpoints) {
-            if let Some(node) = &endpoint.node
-                && let Some(reason) = self.unreachable(node, &connection)
-                && let Some(reason) = self.suspect(endpoint.at, reason)
-            {
-                connection.dead.push((endpoint, reason));
-            } else {
+            let fault = endpoint
+                .node
+                .as_ref()
+                .and_then(|node| self.unreachable(node, &connection));
+            let Some(fault) = fault else {
                 connection.endpoints.push(endpoint);
+                continue;
+            };
+
+            match self.suspect(endpoint.at, fault) {
+                Some(reason) => connection.dead.push((endpoint, reason)),
+                None => connection.endpoints.push(endpoint),
             }
         }
 
@@ -383,7 +389,7 @@ impl Tracer<'_> {
         Some(reason.hint(format!("svcnet status --node {node}")))
     }
 
-    /// Without a cluster IP, DNS returns the endpoints, and ports are not translated.
+    /// Traces a headless Service. DNS returns its endpoints, and ports are not translated.
     pub(super) fn headless(
         &mut self,
         origin: &Origin,
@@ -398,7 +404,7 @@ impl Tracer<'_> {
             self.cluster.domain
         );
         let found = headless_endpoints(self.cluster, service);
-        let mut addresses: Vec<IpAddr> = found.iter().map(|(ip, _)| *ip).collect();
+        let mut addresses: Vec<IpAddr> = found.iter().map(|endpoint| endpoint.ip).collect();
         addresses.compact_sort();
         addresses.dedup();
 
@@ -434,41 +440,41 @@ impl Tracer<'_> {
         } else {
             first.is_ipv6()
         };
-        let endpoints = self.at_own_ports(service, target, &found, v6)?;
+        let endpoints = self.at_requested_port(service, target, &found, v6)?;
         self.describe_endpoints(service, &endpoints);
         let to = endpoints.first().map_or(SocketAddr::new(*first, 0), |e| e.at);
         self.direct_path(origin, to, target.protocol, endpoints)
     }
 
-    fn at_own_ports(
+    fn at_requested_port(
         &self,
         service: &Service,
         target: &TargetArg,
-        found: &[(IpAddr, Vec<OwnPort<'_>>)],
+        found: &[HeadlessEndpoint<'_>],
         v6: bool,
     ) -> Result<Vec<Endpoint>, Stopped> {
         let targets = endpoint_slice::targets(self.cluster.slices_of(service));
         let mut endpoints = Vec::new();
-        for (ip, ports) in found.iter().filter(|(ip, _)| ip.is_ipv6() == v6) {
+        for HeadlessEndpoint { ip, ports } in found.iter().filter(|endpoint| endpoint.ip.is_ipv6() == v6) {
             // A Service without ports allows any.
             let number = match &target.port {
                 Some(PortArg::Number(number)) if ports.is_empty() => Some(*number),
                 _ => ports
                     .iter()
-                    .find(|port| is_requested(target, **port, ports.len()))
-                    .map(|(_, _, number)| *number),
+                    .find(|port| port.is_requested(target, ports.len()))
+                    .map(|port| port.number),
             };
             if let Some(number) = number {
                 endpoints.push(SocketAddr::new(*ip, number));
             }
         }
 
-        let endpoints = by_name(self.cluster, service, endpoints.into_iter(), &targets);
+        let endpoints = resolve_endpoints(self.cluster, service, endpoints.into_iter(), &targets);
         if endpoints.is_empty() {
             let mut ports: Vec<String> = found
                 .iter()
-                .flat_map(|(_, ports)| ports)
-                .map(|(_, protocol, number)| {
+                .flat_map(|endpoint| &endpoint.ports)
+                .map(|NamedPort { protocol, number, .. }| {
                     format!("{number}/{protocol} (the pods' own port, without translation)")
                 })
                 .collect();
@@ -482,22 +488,37 @@ impl Tracer<'_> {
     }
 }
 
-/// The ready endpoints, with the ports of their slice.
-fn headless_endpoints<'a>(cluster: &'a Cluster, service: &'a Service) -> Vec<(IpAddr, Vec<OwnPort<'a>>)> {
+/// A ready endpoint of a headless Service, with the ports of its slice.
+struct HeadlessEndpoint<'a> {
+    ip: IpAddr,
+    ports: Vec<NamedPort<'a>>,
+}
+
+fn headless_endpoints<'a>(cluster: &'a Cluster, service: &'a Service) -> Vec<HeadlessEndpoint<'a>> {
     let mut found = Vec::new();
     for slice in cluster.slices_of(service) {
-        let ports: Vec<OwnPort<'_>> = endpoint_slice::ports(slice).collect();
-        let ready = endpoint_slice::endpoints(slice).filter(|endpoint| endpoint.ready);
-        found.extend(ready.filter_map(|endpoint| Some((endpoint.address()?, ports.clone()))));
+        let ports: Vec<NamedPort<'_>> = endpoint_slice::ports(slice)
+            .map(|(name, protocol, number)| NamedPort {
+                name,
+                protocol,
+                number,
+            })
+            .collect();
+        for endpoint in endpoint_slice::endpoints(slice).filter(|endpoint| endpoint.ready) {
+            if let Some(ip) = endpoint.address() {
+                found.push(HeadlessEndpoint {
+                    ip,
+                    ports: ports.clone(),
+                });
+            }
+        }
     }
+
     found
 }
 
-/// Name, protocol and number of a pod's port.
-type OwnPort<'a> = (&'a str, Protocol, u16);
-
-/// Adds pods and nodes, and sorts by pod name.
-fn by_name(
+/// Looks up the pod and the node of each address, and sorts the endpoints by pod name.
+fn resolve_endpoints(
     cluster: &Cluster,
     service: &Service,
     addresses: impl Iterator<Item = SocketAddr>,
@@ -512,7 +533,7 @@ fn by_name(
         };
 
         // The slices of Gateways have pods of other namespaces.
-        if is_of_gateway(service)
+        if is_gateway_service(service)
             && let Some(found) = cluster.pod_at(at.ip())
         {
             return Endpoint {
@@ -529,12 +550,12 @@ fn by_name(
     endpoints
 }
 
-fn is_of_gateway(service: &Service) -> bool {
+fn is_gateway_service(service: &Service) -> bool {
     let labels = service.metadata.labels.as_ref();
     labels.is_some_and(|labels| labels.contains_key(LABEL_GATEWAY))
 }
 
-fn is_of(frontend: &Frontend, service: &str) -> bool {
+fn belongs_to(frontend: &Frontend, service: &str) -> bool {
     let name = frontend.name.as_ref();
     name.strip_prefix(service)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))

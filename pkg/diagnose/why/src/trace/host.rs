@@ -49,17 +49,17 @@ impl Tracer<'_> {
 
         // A node port waits while the node has granted its port to a LoadBalancer.
         if let Some((service, port)) = service_at(cluster, node, *number, target.protocol)
-            && balanced_at(cluster, node, *number, Some(port.protocol)).is_none()
+            && load_balancer_at(cluster, node, *number, Some(port.protocol)).is_none()
         {
             self.facts.service = Some(key_of(&service.metadata));
-            let place = TargetAddress::NodePort {
+            let destination = TargetAddress::NodePort {
                 node: address,
                 port: *number,
             };
-            return self.frontend(origin, service, port, place, Some(node_name.to_string()));
+            return self.frontend(origin, service, port, destination, Some(node_name.to_string()));
         }
 
-        if let Some((service, port)) = balanced_at(cluster, node, *number, target.protocol) {
+        if let Some((service, port)) = load_balancer_at(cluster, node, *number, target.protocol) {
             self.facts.service = Some(key_of(&service.metadata));
             self.facts.is_node_load_balancer = true;
             return self.frontend(
@@ -85,7 +85,7 @@ impl Tracer<'_> {
                     return Err((Stage::Frontend, reason));
                 }
                 let text = format!("port {number} of the host {node_name}, which is not a node port");
-                if !self.is_lenient {
+                if !self.is_lenient() {
                     return Ok(TraceResult::Leads(text));
                 }
                 self.ok(Stage::Frontend, text);
@@ -119,7 +119,7 @@ impl Tracer<'_> {
         let pod_key = key_of(&pod.metadata);
         let problem = pod_problem(self.cluster, pod, &format!("the pod {pod_key}"));
         let address = match address {
-            Some(address) if problem.is_none() || self.is_lenient => address,
+            Some(address) if problem.is_none() || self.is_lenient() => address,
             _ => return Err((Stage::Endpoint, not_ready(&pod_key, problem))),
         };
         if origin.node().is_none() {
@@ -205,7 +205,7 @@ fn service_at<'a>(
 }
 
 /// The LoadBalancer Service to which a port of the node's own addresses forwards.
-fn balanced_at<'a>(
+fn load_balancer_at<'a>(
     cluster: &'a Cluster,
     node: &Node,
     number: u16,

@@ -63,7 +63,7 @@ impl Tracer<'_> {
             return Err((Stage::Policy, reason.clone()));
         }
 
-        if isolated > 0 && !(self.is_lenient && denied > 0) {
+        if isolated > 0 && !(self.is_lenient() && denied > 0) {
             let all = connection.endpoints.len() + denied;
             let text = format!(
                 "NetworkPolicies allow it to {} of {}",
@@ -76,7 +76,8 @@ impl Tracer<'_> {
         Ok(connection)
     }
 
-    /// `None` if unknown, or if the endpoint's own node is the client, which policies do not restrict.
+    /// Returns `None` if the source address is unknown, or if the client is the endpoint's own node, which
+    /// policies do not restrict.
     fn evaluate_policy(
         &self,
         view: &View,

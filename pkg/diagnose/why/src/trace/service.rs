@@ -74,7 +74,7 @@ impl Tracer<'_> {
         }
 
         let port = port_of(service, target).map_err(|reason| (Stage::Frontend, reason))?;
-        let (at, node) = self.place(origin, service, port, by)?;
+        let (at, node) = self.destination(origin, service, port, by)?;
         self.frontend(origin, service, port, at, node)
     }
 
@@ -127,7 +127,7 @@ impl Tracer<'_> {
     }
 
     /// The address of the connection, and the node that translates it.
-    pub(super) fn place(
+    pub(super) fn destination(
         &mut self,
         origin: &Origin,
         service: &Service,
@@ -137,7 +137,7 @@ impl Tracer<'_> {
         let own_node = origin.node().map(str::to_string);
         let outside = own_node.is_none();
         let service_key = key_of(&service.metadata);
-        let balanced: Vec<IpAddr> = service::load_balancer_ips(service).collect();
+        let load_balancer_ips: Vec<IpAddr> = service::load_balancer_ips(service).collect();
 
         match by {
             AddressedBy::Address(address)
@@ -148,7 +148,7 @@ impl Tracer<'_> {
                     Reason::only_inside(&format!("the Service {service_key}"), &address.to_string()),
                 ))
             }
-            AddressedBy::Address(address) if outside && balanced.contains(address) => {
+            AddressedBy::Address(address) if outside && load_balancer_ips.contains(address) => {
                 let node = self.announced(&service_key, *address)?;
                 Ok((TargetAddress::Address(*address), node))
             }
@@ -172,7 +172,7 @@ impl Tracer<'_> {
                 self.facts.is_node_load_balancer = true;
                 self.node_address(service)
             }
-            AddressedBy::Name => match (balanced.first(), port.node_port) {
+            AddressedBy::Name => match (load_balancer_ips.first(), port.node_port) {
                 (Some(address), _) => {
                     let node = self.announced(&service_key, *address)?;
                     Ok((TargetAddress::Address(*address), node))
@@ -227,8 +227,8 @@ impl Tracer<'_> {
         let Some((_, why)) = omitted.filter(|(omitted, _)| *omitted == address) else {
             let node = self.announcer(service);
             return match node.as_ref().and_then(|node| self.cluster.node_down(node)) {
-                // The announcers are queried in that case.
-                Some(why) if !self.is_lenient => {
+                // A lenient plan leaves this to the announcers, which are queried later.
+                Some(why) if !self.is_lenient() => {
                     Err((Stage::Announce, announcer_down(service, address, node, &why)))
                 }
                 _ => Ok(node),
@@ -307,11 +307,11 @@ impl Tracer<'_> {
         let node = self.cluster.nodes.iter().find(|node| {
             ForwardedPort::of(node).any(|forwarded| forwards_to(&forwarded, service_key, port))
         })?;
-        let place = TargetAddress::NodePort {
+        let destination = TargetAddress::NodePort {
             node: node::addresses(node).next()?,
             port: port.number,
         };
-        Some((place, Some(name_of(&node.metadata).to_string())))
+        Some((destination, Some(name_of(&node.metadata).to_string())))
     }
 }
 
@@ -384,9 +384,9 @@ pub(crate) fn announcer_down(service: &str, address: IpAddr, node: Option<String
     )
 }
 
-fn label<'a>(service: &'a Service, of: &str) -> Option<&'a str> {
+fn label<'a>(service: &'a Service, key: &str) -> Option<&'a str> {
     let labels = service.metadata.labels.as_ref()?;
-    labels.get(of).map(String::as_str)
+    labels.get(key).map(String::as_str)
 }
 
 /// Resolves the requested port.
@@ -394,7 +394,7 @@ pub(super) fn port_of<'a>(service: &'a Service, target: &TargetArg) -> Result<Se
     let ports: Vec<ServicePort<'_>> = service::ports(service).collect();
     let found = ports
         .iter()
-        .filter(|port| is_requested(target, (port.name, port.protocol, port.number), ports.len()))
+        .filter(|port| NamedPort::of(port).is_requested(target, ports.len()))
         .min_by_key(|port| port.protocol);
     if let Some(port) = found {
         return Ok(*port);
@@ -413,18 +413,33 @@ pub(super) fn port_of<'a>(service: &'a Service, target: &TargetArg) -> Result<Se
     ))
 }
 
-/// Whether the target selects this one of `port_count` ports. A target without a port selects the only one.
-pub(super) fn is_requested(
-    target: &TargetArg,
-    (name, protocol, number): (&str, Protocol, u16),
-    port_count: usize,
-) -> bool {
-    let has_port = match &target.port {
-        Some(PortArg::Number(requested)) => number == *requested,
-        Some(PortArg::Name(requested)) => name == requested,
-        None => port_count == 1,
-    };
-    has_port && target.protocol.is_none_or(|requested| requested == protocol)
+/// A port of a Service or of an EndpointSlice.
+#[derive(Clone, Copy)]
+pub(super) struct NamedPort<'a> {
+    pub(super) name: &'a str,
+    pub(super) protocol: Protocol,
+    pub(super) number: u16,
+}
+
+impl<'a> NamedPort<'a> {
+    fn of(port: &ServicePort<'a>) -> Self {
+        Self {
+            name: port.name,
+            protocol: port.protocol,
+            number: port.number,
+        }
+    }
+
+    /// Whether the target selects this one of `port_count` ports. A target without a port selects the only
+    /// one.
+    pub(super) fn is_requested(self, target: &TargetArg, port_count: usize) -> bool {
+        let has_port = match &target.port {
+            Some(PortArg::Number(requested)) => self.number == *requested,
+            Some(PortArg::Name(requested)) => self.name == requested,
+            None => port_count == 1,
+        };
+        has_port && target.protocol.is_none_or(|requested| requested == self.protocol)
+    }
 }
 
 fn port_text(port: &ServicePort<'_>) -> String {

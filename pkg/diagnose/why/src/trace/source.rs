@@ -8,7 +8,7 @@ use svcnet_model::types::Pod;
 use svcnet_model::wireguard::VpnClient;
 
 use super::{NAMESPACE_DEFAULT, Origin, Tracer};
-use crate::args::SourceArg;
+use crate::args::{ObjectRef, SourceArg};
 use crate::check::Stage;
 use crate::cluster::{self, Cluster};
 use crate::names;
@@ -51,7 +51,7 @@ impl Tracer<'_> {
         })
     }
 
-    /// A pod takes precedence, so a namespace may be called `deploy`.
+    /// Resolves a name. A pod takes precedence over a workload, so a namespace may be called `deploy`.
     fn named_origin(&mut self, source: &SourceArg, first: Option<&str>, rest: &str) -> Found {
         let cluster = self.cluster;
         if let Some(pod) = cluster.pod(first.unwrap_or(NAMESPACE_DEFAULT), rest) {
@@ -68,30 +68,31 @@ impl Tracer<'_> {
             return Ok(found);
         }
 
-        let (namespace, kind, name) = match rest.split_once('/') {
-            Some((kind, name)) => (first, kind, name),
-            None => (None, first.unwrap_or_default(), rest),
-        };
-        let namespace = namespace.unwrap_or(NAMESPACE_DEFAULT);
-        if let Some(kind) = workload_kind(kind) {
-            return self.workload_origin(namespace, kind, name);
-        }
-        if let Some(kind) = custom_kind(cluster, namespace, kind, name) {
-            return self.workload_origin(namespace, &kind, name);
+        if let Some(ObjectRef {
+            namespace,
+            kind,
+            name,
+        }) = ObjectRef::parse(first, rest)
+        {
+            let namespace = namespace.unwrap_or(NAMESPACE_DEFAULT);
+            if let Some(kind) = workload_kind(kind) {
+                return self.workload_origin(namespace, kind, name);
+            }
+            if let Some(kind) = custom_kind(cluster, namespace, kind, name) {
+                return self.workload_origin(namespace, &kind, name);
+            }
         }
 
         let near = names::sources_like(cluster, first.unwrap_or(NAMESPACE_DEFAULT), rest);
-        let (name, what, otherwise) = match first {
-            Some("vpn") => (rest.to_string(), "no VPN client", "svcnet vpn list"),
-            _ => (
-                source.to_string(),
-                "no pod or node",
-                "kubectl get pods -A; write NAMESPACE/NAME for a pod in another namespace, deploy/NAME for a workload, \
-                 and an address for a client outside the cluster",
-            ),
-        };
+        if first == Some("vpn") {
+            let reason = reason!(UnknownSource, {name: rest, near}, "there is no VPN client {rest:?}");
+            return Err(reason.hint(suggest(&near, "svcnet vpn list")));
+        }
 
-        let reason = reason!(UnknownSource, {name, near}, "there is {what} {name:?}");
+        let name = source.to_string();
+        let reason = reason!(UnknownSource, {name, near}, "there is no pod or node {name:?}");
+        let otherwise = "kubectl get pods -A; write NAMESPACE/NAME for a pod in another namespace, \
+                         deploy/NAME for a workload, and an address for a client outside the cluster";
         Err(reason.hint(suggest(&near, otherwise)))
     }
 
@@ -184,8 +185,8 @@ fn custom_kind(cluster: &Cluster, namespace: &str, word: &str, name: &str) -> Op
         .map(|owner| owner.kind)
 }
 
-/// Workloads are not always read. Deployments and CronJobs own pods through objects that they name after
-/// themselves, with a hash or a time as suffix.
+/// Whether a pod belongs to a workload. Workloads are not always read, so Deployments and CronJobs are
+/// matched by name: they own pods through objects that have their name, with a hash or a time as suffix.
 fn belongs_to(cluster: &Cluster, pod: &Pod, kind: &str, name: &str) -> bool {
     let Some(owner) = Controller::qualified(&pod.metadata) else {
         return false;

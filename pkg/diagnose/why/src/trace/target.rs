@@ -8,7 +8,7 @@ use svcnet_model::read::{endpoint_slice, pod, service};
 
 use super::service::{AddressedBy, port_of};
 use super::{Origin, Stopped, TraceResult, Tracer};
-use crate::args::{Host, PortArg, TargetArg};
+use crate::args::{Host, ObjectRef, PortArg, TargetArg};
 use crate::check::{Check, Stage};
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::names;
@@ -106,9 +106,13 @@ impl Tracer<'_> {
         if let Some(service) = cluster.service(own, name) {
             return self.service(origin, target, service, &AddressedBy::Name, 0);
         }
-        if let Some((namespace, gateway)) = gateway_of(namespace, name) {
-            let namespace = namespace.unwrap_or_else(|| Self::default_namespace(origin));
-            return self.gateway(origin, target, namespace, gateway);
+        if let Some(object) = ObjectRef::parse(namespace, name)
+            && matches!(object.kind, "gateway" | "gateways" | "gtw")
+        {
+            let namespace = object
+                .namespace
+                .unwrap_or_else(|| Self::default_namespace(origin));
+            return self.gateway(origin, target, namespace, object.name);
         }
 
         if namespace.is_none() {
@@ -294,16 +298,4 @@ fn service_with_address<'a>(
         .into_iter()
         .min_by_key(|(rank, _)| *rank)
         .map(|(_, service)| service)
-}
-
-/// The namespace and name in `gateway/NAME` or `NAMESPACE/gateway/NAME`.
-fn gateway_of<'a>(first: Option<&'a str>, rest: &'a str) -> Option<(Option<&'a str>, &'a str)> {
-    let (namespace, (kind, name)) = match rest.split_once('/') {
-        Some(named) => (first, named),
-        None => (None, (first?, rest)),
-    };
-    match kind {
-        "gateway" | "gateways" | "gtw" => Some((namespace, name)),
-        _ => None,
-    }
 }

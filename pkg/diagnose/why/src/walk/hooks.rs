@@ -47,9 +47,12 @@ pub(super) struct Tracked {
     pub(super) mark: u32,
     /// Whether it was open before the simulated packet.
     pub(super) is_established: bool,
-    /// Whether the NAT chains have decided, for the destination and for the source.
+    /// Whether the NAT chains have run, indexed by [`DNAT`] and [`SNAT`].
     decided: [bool; 2],
 }
+
+const DNAT: usize = 0;
+const SNAT: usize = 1;
 
 impl Tracked {
     pub(super) fn has_dnat(&self) -> bool {
@@ -81,7 +84,7 @@ pub(super) struct Skb {
     pub(super) out_link: Option<Link>,
     pub(super) gateway: Option<IpAddr>,
     pub(super) needs_rerouting: bool,
-    /// What a NAT statement has chosen, until the hook applies it.
+    /// The address that a NAT statement has chosen, until the hook applies it.
     pub(super) translation: Option<SocketAddr>,
 }
 
@@ -126,13 +129,20 @@ pub(super) struct Netfilter<'a> {
     memory: &'a mut Memory,
 }
 
-/// What runs at a priority of a hook. Chains precede the kernel's own functions of the same priority, which
-/// registered earlier.
+/// A function that runs at a priority of a hook. Chains precede the kernel's own functions of the same
+/// priority, which registered earlier.
 #[derive(Clone, Copy)]
 enum Stage<'t> {
     Chain(&'t ActiveTable, &'t BaseChain),
     Conntrack,
     Nat,
+}
+
+/// The chain and the rule or policy that drop a packet, and the packet at that point.
+struct DropSite {
+    chain: String,
+    by: Decision,
+    packet: Packet,
 }
 
 impl<'a> Netfilter<'a> {
@@ -202,7 +212,9 @@ impl<'a> Netfilter<'a> {
                 Stage::Chain(table, chain) => {
                     let before = (skb.packet, skb.mark);
                     self.chain(table, chain, skb, routing, notes)?;
-                    skb.needs_rerouting |= chain.kind == "route" && before != (skb.packet, skb.mark);
+                    if chain.kind == "route" && before != (skb.packet, skb.mark) {
+                        skb.needs_rerouting = true;
+                    }
                 }
             }
         }
@@ -255,7 +267,7 @@ impl<'a> Netfilter<'a> {
         notes: &mut Notes,
     ) -> Result<(), Stop> {
         let is_source = matches!(hook, Hook::Input | Hook::Postrouting);
-        let side = usize::from(is_source);
+        let side = if is_source { SNAT } else { DNAT };
         if matches!(skb.tracking, Tracking::Original(tracked) if !tracked.decided[side]) {
             for (table, chain) in chains {
                 self.chain(table, chain, skb, routing, notes)?;
@@ -290,7 +302,9 @@ impl<'a> Netfilter<'a> {
             _ => {}
         }
 
-        skb.needs_rerouting |= hook == Hook::Output && before.to.ip() != skb.packet.to.ip();
+        if hook == Hook::Output && before.to.ip() != skb.packet.to.ip() {
+            skb.needs_rerouting = true;
+        }
         Ok(())
     }
 
@@ -326,7 +340,13 @@ impl<'a> Netfilter<'a> {
             uncertain = uncertain.or(run.uncertain);
 
             match (run.outcome, &passed) {
-                (Outcome::Drop { chain, by }, _) => dropped = dropped.or(Some((chain, by, run.skb.packet))),
+                (Outcome::Drop { chain, by }, _) => {
+                    dropped.get_or_insert(DropSite {
+                        chain,
+                        by,
+                        packet: run.skb.packet,
+                    });
+                }
                 (Outcome::Accept, None) => passed = Some((run.skb, run.memory)),
                 (Outcome::Accept, Some((other, _))) if *other == run.skb => {}
                 (Outcome::Accept, Some(_)) => {
@@ -353,23 +373,17 @@ impl<'a> Netfilter<'a> {
                 *self.memory = memory;
                 Ok(())
             }
-            (None, Some((name, by, packet))) => Err(self.dropped(table, chain, &name, by, packet)),
+            (None, Some(site)) => Err(self.dropped(table, chain, site)),
             (None, None) => Ok(()),
         }
     }
 
-    fn dropped(
-        &mut self,
-        table: &ActiveTable,
-        base: &BaseChain,
-        chain: &str,
-        by: Decision,
-        packet: Packet,
-    ) -> Stop {
+    fn dropped(&mut self, table: &ActiveTable, base: &BaseChain, site: DropSite) -> Stop {
+        let DropSite { chain, by, packet } = site;
         let place = DroppedAt {
             table: &table.table,
             base: &base.name,
-            chain,
+            chain: &chain,
             by,
         };
 

@@ -67,7 +67,7 @@ impl<'a> Host<'a> {
     }
 
     pub(super) fn send(&mut self, packet: Packet) -> anyhow::Result<Exit> {
-        finish(self.output(Skb::new(packet), None))
+        finish(self.output(Skb::new(packet), None, None))
     }
 
     pub(super) fn receive_from_wire(
@@ -166,13 +166,14 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// `tunnel` is the link that an encapsulating packet is bound to, with what it carries.
-    fn output(&mut self, mut skb: Skb, tunnel: Option<(Option<u32>, (Packet, Mac))>) -> Result<Exit, Stop> {
-        let (bound, inner) = match tunnel {
-            Some((bound, inner)) => (bound, Some(inner)),
-            None => (None, None),
-        };
-
+    /// Sends a packet of this host. For a VXLAN packet, `bound` is the link that the tunnel is bound to, and
+    /// `inner` is its payload.
+    fn output(
+        &mut self,
+        mut skb: Skb,
+        bound: Option<u32>,
+        inner: Option<(Packet, Mac)>,
+    ) -> Result<Exit, Stop> {
         // The ingress and the relays add their source address to the host with the first connection that
         // needs it.
         if self.options.is_relayed && !skb.packet.is_reply && !self.routing.is_local(skb.packet.from.ip())? {
@@ -238,13 +239,12 @@ impl<'a> Host<'a> {
         }
 
         // On the link between a node and a pod, follow the veth peer instead of resolving the address.
-        let is_resolved = !link.no_arp
-            && self
-                .pods
-                .as_ref()
-                .is_some_and(|pods| !pods.contains(&next) || link.kind != Kind::Bridge)
-            && self.options.assumed_client != Some(next);
-        let mac = if is_resolved {
+        let is_pod_link = match &self.pods {
+            Some(pods) => pods.contains(&next) && link.kind == Kind::Bridge,
+            None => true,
+        };
+        let needs_resolution = !link.no_arp && !is_pod_link && self.options.assumed_client != Some(next);
+        let mac = if needs_resolution {
             self.resolve(&link, next)?
         } else {
             None
@@ -277,7 +277,7 @@ impl<'a> Host<'a> {
                     return Err(Stop::Lost(Loss::NoNeighbour { address, link }));
                 }
                 Some(Resolution::Asking) => {}
-                // An earlier failure says nothing about the present.
+                // A failed entry may be stale, so resolve the address again.
                 Some(Resolution::Failed) | None => rtnl.solicit_neighbour(link.index, address)?,
             }
             std::thread::sleep(NEIGHBOUR_POLL);
@@ -312,7 +312,7 @@ impl<'a> Host<'a> {
         });
         outer.mark = skb.mark;
         self.notes.sent.get_or_insert(skb.packet);
-        self.output(outer, Some((vxlan.device, (skb.packet, mac))))
+        self.output(outer, vxlan.device, Some((skb.packet, mac)))
     }
 
     fn decapsulate(&mut self, outer: Packet, inner: Packet, mac: Mac) -> Result<Exit, Stop> {

@@ -1,4 +1,4 @@
-//! An interpreter for the expressions of nf_tables. Attribute numbers and keys are those of `nf_tables.h`.
+//! An interpreter for the expressions of nf_tables.
 //!
 //! Each byte of a register is either known or not: the simulated packet has no TTL, no link-layer header and
 //! no owner, and rate limits have no state. A comparison with unknown bytes makes its rule uncertain. If such
@@ -7,10 +7,12 @@
 
 mod loads;
 mod statements;
+mod uapi;
 
 use anyhow::{Context as _, bail};
 use svcnet_netlink::nft::{ActiveTable, Attributes, BaseChain, Decision, ObservedRule, Verdict};
 
+use self::uapi::*;
 use super::hooks::{Rules, Skb};
 use super::routing::Routing;
 use super::{Memory, Options, Packet};
@@ -180,15 +182,18 @@ impl<'a> Machine<'a> {
             "lookup" => return self.lookup(attributes, run),
             "fib" => return self.fib(attributes, &run.skb),
             "match" => return Ok(super::xtables::matches(attributes, &run.skb, self.routing).into()),
-            "numgen" => self.choice(attributes, 1, 4),
-            "hash" => self.choice(attributes, 2, 6),
+            "numgen" => self.choice(attributes, NFTA_NG_DREG, NFTA_NG_OFFSET),
+            "hash" => self.choice(attributes, NFTA_HASH_DREG, NFTA_HASH_OFFSET),
             "counter" | "log" | "last" | "dup" | "flow_offload" => Some(Step::Next),
             "limit" | "quota" | "connlimit" | "objref" => Some(Step::Uncertain),
             _ if statements::has_effect(name, attributes) || name == "dynset" => {
                 return self.statement(name, attributes, run);
             }
             "target" => Some(Step::Next),
-            "immediate" => self.store_known(attributes.number(1), attributes.value(2).unwrap_or_default()),
+            "immediate" => {
+                let value = attributes.value(NFTA_IMMEDIATE_DATA).unwrap_or_default();
+                self.store_known(attributes.number(NFTA_IMMEDIATE_DREG), value)
+            }
             "payload" | "meta" | "ct" => self.load(name, attributes, &run.skb),
             // Other loads: TCP options, sockets, routing metrics, IPsec.
             _ => {
@@ -219,40 +224,46 @@ impl<'a> Machine<'a> {
     }
 
     fn compare(&self, attributes: &Attributes<'_>) -> Option<Step> {
-        let constant = attributes.value(3)?;
-        let value = self.read(attributes.number(1), constant.len())?;
+        let constant = attributes.value(NFTA_CMP_DATA)?;
+        let value = self.read(attributes.number(NFTA_CMP_SREG), constant.len())?;
         let differs = value
             .iter()
             .zip(constant)
             .any(|(byte, wanted)| byte.is_some_and(|byte| byte != *wanted));
         let order = all_known(&value).map(|value| value.as_slice().cmp(constant));
 
-        let matches = match attributes.number(2)? {
-            0 if differs => Some(false),
-            1 if differs => Some(true),
-            0 => order.map(|order| order.is_eq()),
-            1 => order.map(|order| order.is_ne()),
-            2 => order.map(|order| order.is_lt()),
-            3 => order.map(|order| order.is_le()),
-            4 => order.map(|order| order.is_gt()),
+        let matches = match attributes.number(NFTA_CMP_OP)? {
+            NFT_CMP_EQ if differs => Some(false),
+            NFT_CMP_NEQ if differs => Some(true),
+            NFT_CMP_EQ => order.map(|order| order.is_eq()),
+            NFT_CMP_NEQ => order.map(|order| order.is_ne()),
+            NFT_CMP_LT => order.map(|order| order.is_lt()),
+            NFT_CMP_LTE => order.map(|order| order.is_le()),
+            NFT_CMP_GT => order.map(|order| order.is_gt()),
             _ => order.map(|order| order.is_ge()),
         };
         Some(matches.into())
     }
 
     fn range(&self, attributes: &Attributes<'_>) -> Option<Step> {
-        let first = attributes.value(3)?;
-        let last = attributes.value(4)?;
-        let is_inverted = attributes.number(2)? == 1;
+        let first = attributes.value(NFTA_RANGE_FROM_DATA)?;
+        let last = attributes.value(NFTA_RANGE_TO_DATA)?;
+        let is_inverted = attributes.number(NFTA_RANGE_OP)? == NFT_RANGE_NEQ;
 
-        let value = all_known(&self.read(attributes.number(1), first.len())?);
+        let value = all_known(&self.read(attributes.number(NFTA_RANGE_SREG), first.len())?);
         let matches = value.map(|value| (first..=last).contains(&value.as_slice()) != is_inverted);
         Some(matches.into())
     }
 
     fn bitwise(&mut self, attributes: &Attributes<'_>) -> Option<Step> {
-        let mut value = self.read(attributes.number(1), attributes.number(3)? as usize)?;
-        match attributes.value(4).zip(attributes.value(5)) {
+        let mut value = self.read(
+            attributes.number(NFTA_BITWISE_SREG),
+            attributes.number(NFTA_BITWISE_LEN)? as usize,
+        )?;
+        match attributes
+            .value(NFTA_BITWISE_MASK)
+            .zip(attributes.value(NFTA_BITWISE_XOR))
+        {
             Some((mask, xor)) => {
                 for ((byte, mask), xor) in value.iter_mut().zip(mask).zip(xor) {
                     *byte = match *byte {
@@ -267,16 +278,19 @@ impl<'a> Machine<'a> {
             None => value.fill(None),
         }
 
-        self.store(attributes.number(2), &value)
+        self.store(attributes.number(NFTA_BITWISE_DREG), &value)
     }
 
     fn byte_order(&mut self, attributes: &Attributes<'_>) -> Option<Step> {
-        let mut value = self.read(attributes.number(1), attributes.number(4)? as usize)?;
+        let mut value = self.read(
+            attributes.number(NFTA_BYTEORDER_SREG),
+            attributes.number(NFTA_BYTEORDER_LEN)? as usize,
+        )?;
         if cfg!(target_endian = "little") {
-            let size = attributes.number(5).filter(|size| *size > 0)?;
+            let size = attributes.number(NFTA_BYTEORDER_SIZE).filter(|size| *size > 0)?;
             value.chunks_mut(size as usize).for_each(<[_]>::reverse);
         }
-        self.store(attributes.number(2), &value)
+        self.store(attributes.number(NFTA_BYTEORDER_DREG), &value)
     }
 
     /// A random number or a hash. In svcnet's proxy it only selects an endpoint, which [`Options::endpoint`]
@@ -307,11 +321,11 @@ impl<'a> Machine<'a> {
     }
 
     fn lookup(&mut self, attributes: &Attributes<'_>, run: &Run) -> anyhow::Result<Step> {
-        let set = attributes.text(1).unwrap_or_default();
-        let destination = attributes.number(3);
-        let is_inverted = attributes.number(5).unwrap_or_default() & 1 != 0;
-        let (name, Some(key)) = self.key(set, attributes.number(2))? else {
-            if destination == Some(0) {
+        let set = attributes.text(NFTA_LOOKUP_SET).unwrap_or_default();
+        let destination = attributes.number(NFTA_LOOKUP_DREG);
+        let is_inverted = attributes.number(NFTA_LOOKUP_FLAGS).unwrap_or_default() & NFT_LOOKUP_F_INV != 0;
+        let (name, Some(key)) = self.key(set, attributes.number(NFTA_LOOKUP_SREG))? else {
+            if destination == Some(NFT_REG_VERDICT) {
                 bail!("the key for the verdict map {set} is not known in advance");
             }
             self.store(destination, &[None; 16]);
@@ -322,9 +336,9 @@ impl<'a> Machine<'a> {
             .memory
             .elements
             .iter()
-            .rfind(|(of, changed, _)| *of == name && *changed == key);
-        if let Some((.., is_present)) = latest_change {
-            return Ok(Some(*is_present != is_inverted).into());
+            .rfind(|change| change.set == name && change.key == key);
+        if let Some(change) = latest_change {
+            return Ok(Some(change.is_present != is_inverted).into());
         }
 
         let element = self
@@ -369,11 +383,25 @@ fn octets(address: std::net::IpAddr) -> Vec<u8> {
     }
 }
 
-/// The positions of the source and the destination address in the IP header, and their length.
-fn address_fields(packet: &Packet) -> (usize, usize, usize) {
+/// The offsets of the addresses in an IP header, and their length, in bytes.
+struct AddressFields {
+    source: usize,
+    destination: usize,
+    length: usize,
+}
+
+fn address_fields(packet: &Packet) -> AddressFields {
     if packet.to.is_ipv6() {
-        (8, 24, 16)
+        AddressFields {
+            source: 8,
+            destination: 24,
+            length: 16,
+        }
     } else {
-        (12, 16, 4)
+        AddressFields {
+            source: 12,
+            destination: 16,
+            length: 4,
+        }
     }
 }

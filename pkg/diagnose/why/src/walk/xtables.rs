@@ -35,7 +35,7 @@ pub(super) fn matches(attributes: &Attributes<'_>, skb: &Skb, routing: &mut Rout
     }
 }
 
-/// SYN, or SYN and ACK.
+/// The TCP flags of the packet: SYN for a request, and SYN and ACK for a reply.
 pub(super) fn tcp_flags(packet: &Packet) -> u8 {
     if packet.is_reply { 0x12 } else { 0x02 }
 }
@@ -58,6 +58,8 @@ fn number(info: &[u8], offset: usize) -> Option<u16> {
 fn conntrack(info: &[u8], tracking: Tracking) -> Option<bool> {
     const STATE: u16 = 1;
     const STATE_ALIAS: u16 = 1 << 13;
+    const STATE_SNAT: u32 = 1 << 6;
+    const STATE_DNAT: u32 = 1 << 7;
 
     let options = number(info, 146)?;
     let inverted = number(info, 148)?;
@@ -70,9 +72,14 @@ fn conntrack(info: &[u8], tracking: Tracking) -> Option<bool> {
         Tracking::Untracked => 1 << 8,
         Tracking::Invalid => 1,
         Tracking::Original(tracked) | Tracking::Reply(tracked) => {
-            connection_state(tracking)
-                | u32::from(tracked.has_snat()) << 6
-                | u32::from(tracked.has_dnat()) << 7
+            let mut state = connection_state(tracking);
+            if tracked.has_snat() {
+                state |= STATE_SNAT;
+            }
+            if tracked.has_dnat() {
+                state |= STATE_DNAT;
+            }
+            state
         }
     };
     Some((state & u32::from(wanted) != 0) != (inverted & STATE != 0))
@@ -96,7 +103,8 @@ fn multiport(info: &[u8], packet: &Packet) -> Option<bool> {
     let mut is_listed = false;
     while index < usize::from(count) {
         // A flag marks the first port of a range.
-        let last = index + usize::from(*info.get(32 + index)? != 0);
+        let is_range = *info.get(32 + index)? != 0;
+        let last = if is_range { index + 1 } else { index };
         let range = number(info, 2 + 2 * index)?..=number(info, 2 + 2 * last)?;
         is_listed |= ports.iter().any(|port| range.contains(port));
         index = last + 1;

@@ -1,4 +1,5 @@
-//! The ingress's connections to the endpoints of a backend, and the responses that it has recently sent.
+//! Checks the ingress's connections to the endpoints of a backend, and the responses that it has recently
+//! sent.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -27,16 +28,23 @@ const LISTED_MAX: usize = 3;
 /// The maximum number of canaries and weighted backends to check besides the main backend.
 const OTHER_BACKENDS_MAX: usize = 8;
 
-/// What the connections to all backends of a route have in common.
-struct Paths<'a> {
+/// The inputs that are the same for all backends of a route.
+struct RouteContext<'a> {
     cluster: &'a Cluster,
     /// The nodes whose ingress the client reaches.
     nodes: &'a BTreeSet<&'a str>,
     policies: Option<&'a Policies>,
 }
 
+/// A path from the ingress of a node to an endpoint, on which packets are dropped.
+struct FailedPath<'a> {
+    node: &'a str,
+    endpoint: &'a Endpoint,
+    reason: &'a Reason,
+}
+
 impl Collector<'_> {
-    /// Continues a report whose endpoints are the ingresses of nodes.
+    /// Extends a report whose endpoints are the ingresses of nodes with the paths to the route's backends.
     pub(super) async fn backends(&self, cluster: &Cluster, resolution: &Resolution, report: &mut Report) {
         let Outcome::Reaches {
             endpoints: ingresses,
@@ -52,14 +60,14 @@ impl Collector<'_> {
             .filter_map(|ingress| ingress.node.as_deref())
             .collect();
         let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
-        let paths = Paths {
+        let context = RouteContext {
             cluster,
             nodes: &nodes,
             policies: policies.as_ref(),
         };
 
         let mut outcome = self
-            .backend(&paths, &resolution.endpoints, broken, &mut report.checks)
+            .backend(&context, &resolution.endpoints, broken, &mut report.checks)
             .await;
         let mut alternatives = Vec::new();
         let mut refusal = None;
@@ -67,7 +75,7 @@ impl Collector<'_> {
             match &other.endpoints {
                 Ok(addresses) => {
                     let outcome = self
-                        .backend(&paths, addresses, Vec::new(), &mut report.checks)
+                        .backend(&context, addresses, Vec::new(), &mut report.checks)
                         .await;
                     if let Some(alternative) = alternative(cluster, addresses, outcome) {
                         alternatives.push(alternative);
@@ -81,8 +89,9 @@ impl Collector<'_> {
             }
         }
 
-        if let Some(more @ 1..) = resolution.other_backends.len().checked_sub(OTHER_BACKENDS_MAX) {
-            let text = format!("no packet was simulated to {}", count(more, "more backend"));
+        let skipped = resolution.other_backends.len().saturating_sub(OTHER_BACKENDS_MAX);
+        if skipped > 0 {
+            let text = format!("no packet was simulated to {}", count(skipped, "more backend"));
             report.checks.push(Check::not_checked(Stage::Backend, text));
         }
 
@@ -102,16 +111,20 @@ impl Collector<'_> {
     /// ingresses that the client does not reach.
     async fn backend(
         &self,
-        paths: &Paths<'_>,
+        context: &RouteContext<'_>,
         addresses: &[SocketAddr],
         broken: Vec<BrokenEndpoint>,
         checks: &mut Vec<Check>,
     ) -> Outcome {
-        let Paths { cluster, nodes, .. } = *paths;
+        let RouteContext {
+            cluster,
+            nodes,
+            policies,
+        } = *context;
         let mut endpoints = Vec::new();
         let mut denial = None;
         for at in addresses {
-            match paths.policies.and_then(|policies| policies.denied(*at)) {
+            match policies.and_then(|policies| policies.denied(*at)) {
                 Some(why) => denial = Some(reason!(DeniedByNetworkPolicy, {endpoint: at}, "{at}: {why}")),
                 None => endpoints.push(endpoint(cluster, *at)),
             }
@@ -135,8 +148,8 @@ impl Collector<'_> {
             .map(|(node, endpoint)| self.to_backend(cluster, node, endpoint));
         let round_trips = join_all(simulations).await;
 
-        let mut lost = Vec::new();
-        for (index, ((node, endpoint), round_trip)) in pairs.iter().zip(&round_trips).enumerate() {
+        let mut failed = Vec::new();
+        for (index, (&(node, endpoint), round_trip)) in pairs.iter().zip(&round_trips).enumerate() {
             let steps = round_trip_checks(
                 round_trip,
                 &endpoint.to_string(),
@@ -147,24 +160,32 @@ impl Collector<'_> {
                 add_new(checks, steps);
             }
             if let Some(reason) = round_trip.loss() {
-                lost.push((*node, *endpoint, reason));
+                failed.push(FailedPath {
+                    node,
+                    endpoint,
+                    reason,
+                });
             }
         }
 
-        let unchecked = match nodes.len() * endpoints.len() - pairs.len() {
-            _ if nodes.is_empty() => Some("the address does not route to the ingress of a node".to_string()),
-            _ if endpoints.is_empty() => Some("the path to an ExternalName is not simulated".to_string()),
-            0 => None,
-            more => Some(format!(
+        let skipped = nodes.len() * endpoints.len() - pairs.len();
+        let unchecked = if nodes.is_empty() {
+            Some("the address does not route to the ingress of a node".to_string())
+        } else if endpoints.is_empty() {
+            Some("the path to an ExternalName is not simulated".to_string())
+        } else if skipped > 0 {
+            Some(format!(
                 "no packet was simulated along {}",
-                count(more, "more path")
-            )),
+                count(skipped, "more path")
+            ))
+        } else {
+            None
         };
 
         if let Some(text) = unchecked {
             add_new(checks, vec![Check::not_checked(Stage::Backend, text)]);
         }
-        outcome(nodes.len(), &endpoints, &lost, broken)
+        outcome(nodes.len(), &endpoints, &failed, broken)
     }
 
     async fn to_backend(&self, cluster: &Cluster, node: &str, endpoint: &Endpoint) -> RoundTrip {
@@ -179,7 +200,8 @@ impl Collector<'_> {
         };
 
         query.options.is_established = true;
-        if self.simulate(cluster, query).await.0.loss().is_none() {
+        let (established, _) = self.simulate(cluster, query).await;
+        if established.loss().is_none() {
             end.reason.text += "; connections that the ingress has kept open still work";
             end.reason = end.reason.clone().suspected();
         }
@@ -201,7 +223,7 @@ impl Collector<'_> {
             match answer {
                 Err(error) => checks.push(Check::unchecked(Stage::Traffic, not_queried(node, &error))),
                 Ok(recent) => {
-                    for row in recent.routes.iter().filter(|row| is_of(row, resolution)) {
+                    for row in recent.routes.iter().filter(|row| is_for_route(row, resolution)) {
                         sum.add(row);
                     }
                 }
@@ -233,7 +255,7 @@ impl Collector<'_> {
     }
 }
 
-/// `None` for an ExternalName, whose path is unchecked.
+/// Wraps the outcome of a backend. Returns `None` for an ExternalName, whose path is not checked.
 fn alternative(cluster: &Cluster, addresses: &[SocketAddr], outcome: Outcome) -> Option<Alternative> {
     Some(Alternative {
         entry: endpoint(cluster, *addresses.first()?),
@@ -241,7 +263,7 @@ fn alternative(cluster: &Cluster, addresses: &[SocketAddr], outcome: Outcome) ->
     })
 }
 
-/// A weighted backend whose share of the requests gets an error.
+/// Reports a weighted backend whose share of the requests gets an error.
 fn unavailable(backend: &str, why: &str) -> Reason {
     let which = match backend {
         "" => "one backend".to_string(),
@@ -251,34 +273,35 @@ fn unavailable(backend: &str, why: &str) -> Reason {
         .hint("repair the backend, or set its weight to 0")
 }
 
-/// `lost` has the failed paths from the ingresses of `nodes` nodes to the endpoints, and `broken` the
-/// ingresses that the client does not reach.
+/// Combines the paths from the ingresses of `node_count` nodes to the endpoints. `broken` holds the ingresses
+/// that the client does not reach.
 fn outcome(
-    nodes: usize,
+    node_count: usize,
     endpoints: &[Endpoint],
-    lost: &[(&str, &Endpoint, &Reason)],
+    failed: &[FailedPath<'_>],
     mut broken: Vec<BrokenEndpoint>,
 ) -> Outcome {
-    for (node, endpoint, reason) in lost {
-        // The ingress retries a request with another endpoint, so only a node that reaches none certainly
-        // fails.
-        let certain_failures = lost
+    for path in failed {
+        // The ingress retries a request with another endpoint, so a failure is certain only if the node
+        // reaches no endpoint.
+        let certain_failures = failed
             .iter()
-            .filter(|(from, _, reason)| from == node && !reason.is_suspected())
+            .filter(|other| other.node == path.node && !other.reason.is_suspected())
             .count();
-        let reason = (*reason)
+        let reason = path
+            .reason
             .clone()
             .suspected_if(certain_failures != endpoints.len());
 
         if !broken.iter().any(|known| known.reason == reason) {
-            let endpoint = (*endpoint).clone();
+            let endpoint = path.endpoint.clone();
             broken.push(BrokenEndpoint { endpoint, reason });
         }
     }
 
     let reached: Vec<Endpoint> = endpoints
         .iter()
-        .filter(|endpoint| lost.iter().filter(|(_, to, _)| to == endpoint).count() < nodes)
+        .filter(|endpoint| failed.iter().filter(|path| path.endpoint == *endpoint).count() < node_count)
         .cloned()
         .collect();
 
@@ -293,7 +316,7 @@ fn outcome(
     }
 }
 
-fn is_of(row: &RouteResponses, resolution: &Resolution) -> bool {
+fn is_for_route(row: &RouteResponses, resolution: &Resolution) -> bool {
     let route = &row.route;
     resolution.route.as_ref().is_some_and(|(key, host, path)| {
         *key.namespace == *route.namespace

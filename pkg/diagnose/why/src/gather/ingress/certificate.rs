@@ -71,7 +71,7 @@ impl Collector<'_> {
                             let reported = status
                                 .get("ingress")
                                 .and_then(|role| role.facts.get("defaultCertificate"));
-                            of_default(&host, reported, Timestamp::now())
+                            check_default(&host, reported, Timestamp::now())
                         }
                         Err(error) => Ok(Check::unchecked(Stage::Ingress, not_queried(node, &error))),
                     });
@@ -95,8 +95,8 @@ impl Collector<'_> {
     }
 }
 
-/// `reported` is null for the self-signed certificate, and missing for an older agent.
-fn of_default(host: &str, reported: Option<&Value>, now: Timestamp) -> Result<Check, Reason> {
+/// Checks the default certificate. `reported` is null if it is self-signed, and missing for an older agent.
+fn check_default(host: &str, reported: Option<&Value>, now: Timestamp) -> Result<Check, Reason> {
     let Some(Ok(certificate)) = reported.map(Option::<DefaultCertificate>::deserialize) else {
         let text = format!("{host} gets the default certificate, which the agent does not report");
         return Ok(Check::not_checked(Stage::Ingress, text));
@@ -148,7 +148,7 @@ mod tests {
     fn the_default_certificate_passes_only_if_it_is_valid_for_the_host() {
         let result = |host: &str, reported: Option<Value>| {
             let now = Timestamp::from_second(100).unwrap();
-            let checked = of_default(host, reported.as_ref(), now);
+            let checked = check_default(host, reported.as_ref(), now);
             checked.map(|check| check.mark).map_err(|reason| reason.kind)
         };
         let valid_until = |expires: i64| Some(json!({"names": ["*.shop.test"], "expires": expires}));

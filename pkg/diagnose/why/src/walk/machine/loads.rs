@@ -5,6 +5,7 @@ use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::link::Link;
 use svcnet_netlink::nft::{Attributes, NfFamily};
 
+use super::uapi::*;
 use super::{Bytes, Machine, Step, address_fields, known, octets};
 use crate::walk::Packet;
 use crate::walk::hooks::{Skb, Tracking};
@@ -19,31 +20,32 @@ impl Machine<'_> {
     pub(super) fn load(&mut self, name: &str, attributes: &Attributes<'_>, skb: &Skb) -> Option<Step> {
         let value = match name {
             "payload" => {
-                let header = header(&skb.packet, attributes.number(2)?);
-                let start = attributes.number(3)? as usize;
-                let length = attributes.number(4)? as usize;
+                let header = header(&skb.packet, attributes.number(NFTA_PAYLOAD_BASE)?);
+                let start = attributes.number(NFTA_PAYLOAD_OFFSET)? as usize;
+                let length = attributes.number(NFTA_PAYLOAD_LEN)? as usize;
                 let bytes = (start..).take(length.min(super::REGISTER_BYTES));
                 bytes.map(|index| header.get(index).copied().flatten()).collect()
             }
             "meta" => {
-                let key = attributes.number(2)?;
+                let key = attributes.number(NFTA_META_KEY)?;
                 // In the bridge family, the links are ports.
-                let is_port = self.table.table.family == NfFamily::Bridge && (4..=9).contains(&key);
+                let is_port = self.table.table.family == NfFamily::Bridge
+                    && (NFT_META_IIF..=NFT_META_OIFTYPE).contains(&key);
                 known_or_unknown(if is_port { None } else { meta(skb, key) })
             }
-            _ => match (attributes.number(2)?, skb.tracking) {
-                (0, tracking) => known(&connection_state(tracking).to_ne_bytes()),
+            _ => match (attributes.number(NFTA_CT_KEY)?, skb.tracking) {
+                (NFT_CT_STATE, tracking) => known(&connection_state(tracking).to_ne_bytes()),
                 (_, Tracking::Invalid | Tracking::Untracked) => return Some(Step::Break),
-                (19 | 20, _) if skb.packet.to.is_ipv6() => return Some(Step::Break),
-                (21 | 22, _) if skb.packet.to.is_ipv4() => return Some(Step::Break),
+                (NFT_CT_SRC_IP | NFT_CT_DST_IP, _) if skb.packet.to.is_ipv6() => return Some(Step::Break),
+                (NFT_CT_SRC_IP6 | NFT_CT_DST_IP6, _) if skb.packet.to.is_ipv4() => return Some(Step::Break),
                 (key, tracking) => {
-                    let of_reply = attributes.bytes(3) == Some(&[1]);
+                    let of_reply = attributes.bytes(NFTA_CT_DIRECTION) == Some(&[IP_CT_DIR_REPLY]);
                     known_or_unknown(connection(tracking, key, of_reply))
                 }
             },
         };
 
-        self.store(attributes.number(1), &value)
+        self.store(attributes.number(NFTA_LOAD_DREG), &value)
     }
 
     pub(super) fn fib(&mut self, attributes: &Attributes<'_>, skb: &Skb) -> anyhow::Result<Step> {
@@ -53,7 +55,7 @@ impl Machine<'_> {
         const OIF: u32 = 16;
         const PRESENT: u32 = 32;
 
-        let flags = attributes.number(3).unwrap_or_default();
+        let flags = attributes.number(NFTA_FIB_FLAGS).unwrap_or_default();
         let address = if flags & SADDR == 0 {
             skb.packet.to
         } else {
@@ -62,10 +64,9 @@ impl Machine<'_> {
         let hop = self.routing.route_to(address.ip())?;
         let in_link = skb.in_link.as_ref();
 
-        let value = match attributes.number(2) {
+        let value = match attributes.number(NFTA_FIB_RESULT) {
             _ if flags & OIF != 0 || flags & MARK != 0 && skb.mark != 0 => None,
-            // NFT_FIB_RESULT_ADDRTYPE
-            Some(3) if flags & IIF == 0 => {
+            Some(NFT_FIB_RESULT_ADDRTYPE) if flags & IIF == 0 => {
                 let kind = if hop.is_some_and(|hop| hop.local) {
                     RTN_LOCAL
                 } else {
@@ -73,8 +74,8 @@ impl Machine<'_> {
                 };
                 Some(kind.to_ne_bytes().to_vec())
             }
-            // NFT_FIB_RESULT_OIF, as in reverse path filters. Packets on loopback always pass them.
-            Some(1) => {
+            // Reverse path filters use this result. Packets on loopback always pass them.
+            Some(NFT_FIB_RESULT_OIF) => {
                 let found = match (in_link, hop) {
                     (Some(link), _) if link.loopback => Some(link.index),
                     (_, Some(hop)) if !hop.local => {
@@ -91,7 +92,7 @@ impl Machine<'_> {
             }
             _ => None,
         };
-        self.store(attributes.number(1), &known_or_unknown(value))
+        self.store(attributes.number(NFTA_FIB_DREG), &known_or_unknown(value))
             .context("the expression fib has an unknown form")
     }
 }
@@ -103,15 +104,15 @@ fn known_or_unknown(value: Option<Vec<u8>>) -> Bytes {
     }
 }
 
-/// The link-layer (0), network (1) or transport header (2), as far as it is the same for every such packet.
+/// The bytes of a header, as far as they are the same for every such packet.
 fn header(packet: &Packet, base: u32) -> Bytes {
     let mut header = vec![None; 40];
     match base {
-        0 => put(&mut header, 12, &ether_type(packet)),
-        1 => {
-            let (source, destination, _) = address_fields(packet);
-            put(&mut header, source, &octets(packet.from.ip()));
-            put(&mut header, destination, &octets(packet.to.ip()));
+        NFT_PAYLOAD_LL_HEADER => put(&mut header, 12, &ether_type(packet)),
+        NFT_PAYLOAD_NETWORK_HEADER => {
+            let fields = address_fields(packet);
+            put(&mut header, fields.source, &octets(packet.from.ip()));
+            put(&mut header, fields.destination, &octets(packet.to.ip()));
             if packet.to.is_ipv6() {
                 put(&mut header, 0, &[0x60]);
                 put(&mut header, 6, &[packet.protocol]);
@@ -122,7 +123,7 @@ fn header(packet: &Packet, base: u32) -> Bytes {
                 put(&mut header, 9, &[packet.protocol]);
             }
         }
-        2 => {
+        NFT_PAYLOAD_TRANSPORT_HEADER => {
             put(&mut header, 0, &packet.from.port().to_be_bytes());
             put(&mut header, 2, &packet.to.port().to_be_bytes());
             if packet.protocol == TCP {
@@ -147,27 +148,28 @@ fn ether_type(packet: &Packet) -> [u8; 2] {
     }
 }
 
-/// `NFPROTO_IPV4` or `NFPROTO_IPV6`
 fn family(packet: &Packet) -> u8 {
-    if packet.to.is_ipv6() { 10 } else { 2 }
+    if packet.to.is_ipv6() {
+        NFPROTO_IPV6
+    } else {
+        NFPROTO_IPV4
+    }
 }
 
-/// `NFT_META_…`
 fn meta(skb: &Skb, key: u32) -> Option<Vec<u8>> {
     Some(match key {
-        1 => ether_type(&skb.packet).to_vec(),
-        2 => skb.priority.to_ne_bytes().to_vec(),
-        3 => skb.mark.to_ne_bytes().to_vec(),
-        4 => link_index(skb.in_link.as_ref()),
-        5 => link_index(skb.out_link.as_ref()),
-        6 => link_name(skb.in_link.as_ref()),
-        7 => link_name(skb.out_link.as_ref()),
-        8 => link_type(skb.in_link.as_ref()?)?,
-        9 => link_type(skb.out_link.as_ref()?)?,
-        15 => vec![family(&skb.packet)],
-        16 => vec![skb.packet.protocol],
-        // PACKET_HOST
-        19 => vec![0],
+        NFT_META_PROTOCOL => ether_type(&skb.packet).to_vec(),
+        NFT_META_PRIORITY => skb.priority.to_ne_bytes().to_vec(),
+        NFT_META_MARK => skb.mark.to_ne_bytes().to_vec(),
+        NFT_META_IIF => link_index(skb.in_link.as_ref()),
+        NFT_META_OIF => link_index(skb.out_link.as_ref()),
+        NFT_META_IIFNAME => link_name(skb.in_link.as_ref()),
+        NFT_META_OIFNAME => link_name(skb.out_link.as_ref()),
+        NFT_META_IIFTYPE => link_type(skb.in_link.as_ref()?)?,
+        NFT_META_OIFTYPE => link_type(skb.out_link.as_ref()?)?,
+        NFT_META_NFPROTO => vec![family(&skb.packet)],
+        NFT_META_L4PROTO => vec![skb.packet.protocol],
+        NFT_META_PKTTYPE => vec![PACKET_HOST],
         _ => return None,
     })
 }
@@ -197,7 +199,7 @@ fn link_type(link: &Link) -> Option<Vec<u8>> {
     }
 }
 
-/// `NFT_CT_…`, except the state.
+/// The value of a conntrack key other than the state.
 fn connection(tracking: Tracking, key: u32, of_reply: bool) -> Option<Vec<u8>> {
     const SEEN_REPLY_AND_CONFIRMED: u32 = 0x2 | 0x8;
     const SRC_NAT: u32 = 0x10;
@@ -211,8 +213,8 @@ fn connection(tracking: Tracking, key: u32, of_reply: bool) -> Option<Vec<u8>> {
     let tuple = if of_reply { tracked.reply } else { tracked.original };
 
     Some(match key {
-        1 => vec![u8::from(is_reply)],
-        2 => {
+        NFT_CT_DIRECTION => vec![u8::from(is_reply)],
+        NFT_CT_STATUS => {
             let mut status = 0;
             if is_reply {
                 status |= SEEN_REPLY_AND_CONFIRMED;
@@ -225,13 +227,13 @@ fn connection(tracking: Tracking, key: u32, of_reply: bool) -> Option<Vec<u8>> {
             }
             status.to_ne_bytes().to_vec()
         }
-        3 => tracked.mark.to_ne_bytes().to_vec(),
-        7 => vec![family(&tuple)],
-        8 | 19 | 21 => octets(tuple.from.ip()),
-        9 | 20 | 22 => octets(tuple.to.ip()),
-        10 => vec![tuple.protocol],
-        11 => tuple.from.port().to_be_bytes().to_vec(),
-        12 => tuple.to.port().to_be_bytes().to_vec(),
+        NFT_CT_MARK => tracked.mark.to_ne_bytes().to_vec(),
+        NFT_CT_L3PROTOCOL => vec![family(&tuple)],
+        NFT_CT_SRC | NFT_CT_SRC_IP | NFT_CT_SRC_IP6 => octets(tuple.from.ip()),
+        NFT_CT_DST | NFT_CT_DST_IP | NFT_CT_DST_IP6 => octets(tuple.to.ip()),
+        NFT_CT_PROTOCOL => vec![tuple.protocol],
+        NFT_CT_PROTO_SRC => tuple.from.port().to_be_bytes().to_vec(),
+        NFT_CT_PROTO_DST => tuple.to.port().to_be_bytes().to_vec(),
         _ => return None,
     })
 }

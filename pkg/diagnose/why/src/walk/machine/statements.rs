@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use anyhow::{Context as _, bail};
 use svcnet_netlink::nft::{Attributes, Verdict};
 
+use super::uapi::*;
 use super::{Machine, Run, Step, address_fields, all_known};
+use crate::walk::SetChange;
 use crate::walk::hooks::{Skb, Tracking};
 
 /// Targets of iptables that leave the path of a packet unchanged.
@@ -15,12 +17,12 @@ const PASSIVE_TARGETS: [&str; 6] = ["LOG", "NFLOG", "TCPMSS", "TRACE", "CHECKSUM
 pub(super) fn has_effect(name: &str, attributes: &Attributes<'_>) -> bool {
     match name {
         // These write if they have the verdict register as destination, or a source register.
-        "immediate" => attributes.number(1) == Some(0),
-        "lookup" => attributes.number(3) == Some(0),
-        "payload" => attributes.number(5).is_some(),
-        "meta" => attributes.number(3).is_some(),
-        "ct" => attributes.number(4).is_some(),
-        "target" => !PASSIVE_TARGETS.contains(&attributes.text(1).unwrap_or_default()),
+        "immediate" => attributes.number(NFTA_IMMEDIATE_DREG) == Some(NFT_REG_VERDICT),
+        "lookup" => attributes.number(NFTA_LOOKUP_DREG) == Some(NFT_REG_VERDICT),
+        "payload" => attributes.number(NFTA_PAYLOAD_SREG).is_some(),
+        "meta" => attributes.number(NFTA_META_SREG).is_some(),
+        "ct" => attributes.number(NFTA_CT_SREG).is_some(),
+        "target" => !PASSIVE_TARGETS.contains(&attributes.text(NFTA_TARGET_NAME).unwrap_or_default()),
         "reject" | "nat" | "masq" | "redir" | "notrack" | "queue" | "tproxy" | "synproxy" | "fwd" => true,
         _ => false,
     }
@@ -37,16 +39,21 @@ impl Machine<'_> {
 
         let skb = &mut run.skb;
         let name = if name == "target" {
-            attributes.text(1).unwrap_or(name)
+            attributes.text(NFTA_TARGET_NAME).unwrap_or(name)
         } else {
             name
         };
         let translation = match name {
-            "immediate" => return Ok(attributes.verdict(2).map_or(Step::Break, Step::Verdict)),
+            "immediate" => {
+                return Ok(attributes
+                    .verdict(NFTA_IMMEDIATE_DATA)
+                    .map_or(Step::Break, Step::Verdict));
+            }
             "reject" | "REJECT" => return Ok(Step::Verdict(Verdict::Drop)),
             "dynset" => return self.update_set(attributes, run),
             "payload" => return self.write_header(attributes, skb).context(UNKNOWN_VALUE),
-            "meta" | "ct" => return self.write_metadata(name, attributes, skb).context(UNKNOWN_VALUE),
+            "meta" => return self.write_meta(attributes, skb).context(UNKNOWN_VALUE),
+            "ct" => return self.write_conntrack(attributes, skb).context(UNKNOWN_VALUE),
             "notrack" => {
                 if skb.tracking == Tracking::Invalid {
                     skb.tracking = Tracking::Untracked;
@@ -83,7 +90,7 @@ impl Machine<'_> {
 
     /// Applies a NAT statement. The first address or port of a range represents all of it.
     fn nat(&self, attributes: &Attributes<'_>, skb: &Skb) -> Option<SocketAddr> {
-        let is_destination = attributes.number(1)? == 1;
+        let is_destination = attributes.number(NFTA_NAT_TYPE)? == NFT_NAT_DNAT;
         if is_destination
             && self.is_proxy()
             && let Some(endpoint) = self.options.endpoint
@@ -96,10 +103,10 @@ impl Machine<'_> {
         } else {
             skb.packet.from
         };
-        if let register @ Some(_) = attributes.number(3) {
+        if let register @ Some(_) = attributes.number(NFTA_NAT_REG_ADDR_MIN) {
             translated.set_ip(self.address(register, translated.is_ipv6())?);
         }
-        if let register @ Some(_) = attributes.number(5) {
+        if let register @ Some(_) = attributes.number(NFTA_NAT_REG_PROTO_MIN) {
             translated.set_port(self.port(register)?);
         }
 
@@ -123,7 +130,7 @@ impl Machine<'_> {
             None if to.is_ipv6() => Ipv6Addr::LOCALHOST.into(),
             None => Ipv4Addr::LOCALHOST.into(),
         };
-        let port = match attributes.number(1) {
+        let port = match attributes.number(NFTA_REDIR_REG_PROTO_MIN) {
             None => to.port(),
             register => self.port(register)?,
         };
@@ -131,58 +138,72 @@ impl Machine<'_> {
     }
 
     fn write_header(&self, attributes: &Attributes<'_>, skb: &mut Skb) -> Option<Step> {
-        let register = attributes.number(5);
+        let register = attributes.number(NFTA_PAYLOAD_SREG);
         let packet = &mut skb.packet;
-        let (source, destination, address_length) = address_fields(packet);
+        let addresses = address_fields(packet);
         let is_ipv6 = packet.to.is_ipv6();
-        let offset = attributes.number(3)? as usize;
-        let length = attributes.number(4)? as usize;
+        let offset = attributes.number(NFTA_PAYLOAD_OFFSET)? as usize;
+        let length = attributes.number(NFTA_PAYLOAD_LEN)? as usize;
 
-        match (attributes.number(2)?, offset, length) {
-            (1, ..) if offset == source && length == address_length => {
+        let is_address = length == addresses.length;
+        match attributes.number(NFTA_PAYLOAD_BASE)? {
+            NFT_PAYLOAD_NETWORK_HEADER if is_address && offset == addresses.source => {
                 packet.from.set_ip(self.address(register, is_ipv6)?)
             }
-            (1, ..) if offset == destination && length == address_length => {
+            NFT_PAYLOAD_NETWORK_HEADER if is_address && offset == addresses.destination => {
                 packet.to.set_ip(self.address(register, is_ipv6)?)
             }
-            (2, 0, 2) => packet.from.set_port(self.port(register)?),
-            (2, 2, 2) => packet.to.set_port(self.port(register)?),
-            // DSCP, TTL and the like.
-            (1, ..) if offset + length <= source => {}
+            // Fields before the addresses, such as DSCP and TTL, do not affect the path.
+            NFT_PAYLOAD_NETWORK_HEADER if offset + length <= addresses.source => {}
+            NFT_PAYLOAD_TRANSPORT_HEADER if length == 2 && offset == 0 => {
+                packet.from.set_port(self.port(register)?)
+            }
+            NFT_PAYLOAD_TRANSPORT_HEADER if length == 2 && offset == 2 => {
+                packet.to.set_port(self.port(register)?)
+            }
             _ => return None,
         }
 
         Some(Step::Next)
     }
 
-    fn write_metadata(&self, name: &str, attributes: &Attributes<'_>, skb: &mut Skb) -> Option<Step> {
-        let register = attributes.number(if name == "meta" { 3 } else { 4 });
-        match (name, attributes.number(2)?, &mut skb.tracking) {
-            ("meta", 2, _) => skb.priority = self.number(register)?,
-            ("meta", 3, _) => skb.mark = self.number(register)?,
-            ("ct", 3, Tracking::Original(tracked) | Tracking::Reply(tracked)) => {
-                tracked.mark = self.number(register)?
-            }
-            // Tracing, labels, zones and event masks.
+    fn write_meta(&self, attributes: &Attributes<'_>, skb: &mut Skb) -> Option<Step> {
+        let register = attributes.number(NFTA_META_SREG);
+        match attributes.number(NFTA_META_KEY)? {
+            NFT_META_PRIORITY => skb.priority = self.number(register)?,
+            NFT_META_MARK => skb.mark = self.number(register)?,
+            // Other keys, such as tracing, do not affect the path.
             _ => {}
         }
 
         Some(Step::Next)
     }
 
-    fn update_set(&self, attributes: &Attributes<'_>, run: &mut Run) -> anyhow::Result<Step> {
-        const DELETE: u32 = 2;
+    /// Only the mark is simulated. Labels, zones and event masks are ignored.
+    fn write_conntrack(&self, attributes: &Attributes<'_>, skb: &mut Skb) -> Option<Step> {
+        if attributes.number(NFTA_CT_KEY)? == NFT_CT_MARK
+            && let Tracking::Original(tracked) | Tracking::Reply(tracked) = &mut skb.tracking
+        {
+            tracked.mark = self.number(attributes.number(NFTA_CT_SREG))?;
+        }
 
-        let (name, key) = self.key(attributes.text(1).unwrap_or_default(), attributes.number(4))?;
-        let is_map = attributes.number(5).is_some();
+        Some(Step::Next)
+    }
+
+    fn update_set(&self, attributes: &Attributes<'_>, run: &mut Run) -> anyhow::Result<Step> {
+        let name = attributes.text(NFTA_DYNSET_SET_NAME).unwrap_or_default();
+        let (set, key) = self.key(name, attributes.number(NFTA_DYNSET_SREG_KEY))?;
+        let is_map = attributes.number(NFTA_DYNSET_SREG_DATA).is_some();
         if !is_map && let Some(key) = key {
-            run.memory
-                .elements
-                .push((name, key, attributes.number(3) != Some(DELETE)));
+            let is_present = attributes.number(NFTA_DYNSET_OP) != Some(NFT_DYNSET_OP_DELETE);
+            run.memory.elements.push(SetChange { set, key, is_present });
         }
 
         // A meter matches depending on the state of its element's expressions.
-        let is_meter = attributes.bytes(7).or(attributes.bytes(10)).is_some();
+        let is_meter = attributes
+            .bytes(NFTA_DYNSET_EXPR)
+            .or(attributes.bytes(NFTA_DYNSET_EXPRESSIONS))
+            .is_some();
         Ok(if is_meter { Step::Uncertain } else { Step::Next })
     }
 }
