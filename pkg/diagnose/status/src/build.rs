@@ -1,4 +1,4 @@
-//! Which svcnet a node runs, as a part of its report.
+//! Identifies the svcnet binary that a node runs, as a part of the node's report.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use svcnet_runtime::{ComponentStatus, Status, reported};
 
-/// The entry among the roles of a report.
+/// The key of the build among the roles of a report.
 const COMPONENT: &str = "build";
 
 /// Identifies a binary, apart from its architecture and from whether it is the core build.
@@ -14,9 +14,9 @@ const COMPONENT: &str = "build";
 #[serde(rename_all = "camelCase")]
 pub struct Build {
     version: String,
-    /// Debug builds have none.
+    /// The Git commit, which debug builds lack.
     commit: Option<String>,
-    /// RFC 3339, in UTC.
+    /// The date of the commit, in RFC 3339 format and UTC.
     commit_date: Option<String>,
     /// The version of its API server, as `MAJOR.MINOR`.
     pub(crate) kubernetes: String,
@@ -43,7 +43,7 @@ impl Build {
         roles.insert(COMPONENT.to_string(), status);
     }
 
-    /// `None` for the releases before this report, which also lack `svcnet upgrade`.
+    /// Reads the build from a report. Returns `None` for older releases, which also lack `svcnet upgrade`.
     pub(crate) fn reported(roles: &Status) -> Option<Self> {
         reported(roles, COMPONENT)
     }

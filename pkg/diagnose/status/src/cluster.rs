@@ -172,7 +172,8 @@ impl ClusterStatus {
         self.findings.extend(found);
     }
 
-    /// Without the API server, only this host's agent can find what cuts it off.
+    /// Queries this host's agent without the API server. Only that agent can find out why the host is
+    /// isolated.
     fn query_directly(&mut self, node: &str, address: SocketAddr) -> Option<Result<NodeReport, AskError>> {
         let report_question = ReportQuestion::default();
         let host_question = HostQuestion::default();
@@ -224,7 +225,7 @@ impl ClusterStatus {
     }
 }
 
-/// `own` is the node of this host's agent.
+/// Reads the API and queries all agents. `own` is the node of this host's agent, which is queried directly.
 async fn read(host: &HostStatus, own: Option<&str>, kubeconfig: &Path) -> anyhow::Result<ClusterView> {
     let mut agents = Agents::new(connect::client(kubeconfig).await?);
     if let Some(node) = own

@@ -26,7 +26,7 @@ pub(crate) struct ClusterFindings {
     pub(crate) shown_above: Option<String>,
     /// Which program provides which function on nodes with a kubelet.
     programs: String,
-    /// What the optional features report as working.
+    /// The states of the optional features that work.
     pub(crate) features: BTreeSet<String>,
 }
 

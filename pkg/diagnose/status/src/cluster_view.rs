@@ -9,7 +9,7 @@ use svcnet_runtime::Status;
 use svcnet_runtime::feature::Feature;
 use svcnet_why::gather::{self, Objects, Settings};
 
-use crate::evidence::{Evidence, Inquiry};
+use crate::evidence::{AgentResponses, Evidence, Inquiry};
 use crate::inventory::{Inventory, InventoryReader};
 use crate::node_report::{NodeReport, Reports};
 use crate::routing_objects::RoutingObjects;
@@ -68,8 +68,9 @@ impl ClusterView {
         Inquiry::for_nodes(&self.objects.cluster, self.routing.has_routes())
     }
 
-    /// Adds what only agents know.
-    pub(crate) fn add(&mut self, (reports, evidence): (Reports, BTreeMap<String, Evidence>)) {
+    /// Adds the responses of the agents.
+    pub(crate) fn add(&mut self, responses: AgentResponses) {
+        let AgentResponses { reports, evidence } = responses;
         for report in reports.values().flatten() {
             self.add_roles(&report.roles);
         }
@@ -77,7 +78,7 @@ impl ClusterView {
         self.evidence = evidence;
     }
 
-    /// Adds what all nodes that run a role report alike.
+    /// Adds the cluster-wide facts of a node's roles. All nodes that run a role report the same ones.
     pub(crate) fn add_roles(&mut self, roles: &Status) {
         for (_, feature) in Feature::all(roles) {
             if !self.features.contains(&feature) {

@@ -34,7 +34,7 @@ pub struct Inquiry {
     has_routes: bool,
 }
 
-/// What an agent has observed besides its [`NodeReport`]. A part is missing if the agent lacks its role or is
+/// An agent's observations besides its [`NodeReport`]. A part is missing if the agent lacks its role or is
 /// older.
 #[derive(Debug, Clone, Default)]
 pub struct Evidence {
@@ -133,7 +133,8 @@ impl Inquiry {
     }
 }
 
-/// A query passes the API server and its admission webhooks, which may be what hangs.
+/// Finds out whether the agent or the API server caused a timeout. A query passes the API server and its
+/// admission webhooks, which may hang too.
 async fn cause_of_timeout(agents: &Agents, node: &str) -> AskError {
     let node = node.to_string();
     if agents.is_forwarding(FORWARDING_TIMEOUT).await {
@@ -152,17 +153,32 @@ async fn until<T>(
     tokio::time::timeout_at(deadline, request?).await.ok()?.ok()
 }
 
+/// The responses of all agents, by node.
+#[derive(Default)]
+pub(crate) struct AgentResponses {
+    pub(crate) reports: Reports,
+    pub(crate) evidence: BTreeMap<String, Evidence>,
+}
+
 pub(crate) async fn query_all(
     agents: &Agents,
     inquiries: HashMap<String, Inquiry>,
     limit: Duration,
-) -> (Reports, BTreeMap<String, Evidence>) {
+) -> AgentResponses {
     let requests: Vec<_> = inquiries
         .into_iter()
         .map(|(node, inquiry)| async move {
-            let (report, evidence) = inquiry.query_with_timeout(agents, &node, limit).await;
-            ((node.clone(), report), (node, evidence))
+            let response = inquiry.query_with_timeout(agents, &node, limit).await;
+            (node, response)
         })
         .collect();
-    stream::iter(requests).buffer_unordered(CONCURRENCY).unzip().await
+
+    let mut pending = stream::iter(requests).buffer_unordered(CONCURRENCY);
+    let mut responses = AgentResponses::default();
+    while let Some((node, (report, evidence))) = pending.next().await {
+        responses.reports.insert(node.clone(), report);
+        responses.evidence.insert(node, evidence);
+    }
+
+    responses
 }

@@ -13,7 +13,7 @@ use svcnet_model::{Fields as _, meta};
 pub(crate) struct Extensions {
     pub(crate) webhooks: Vec<Webhook>,
     pub(crate) conversions: Vec<Conversion>,
-    /// `None` if they are unknown.
+    /// The definitions, or `None` if they could not be listed.
     pub(crate) definitions: Option<Vec<Definition>>,
     pub(crate) unavailable_apis: Vec<UnavailableApi>,
     pub(crate) failures: Vec<Failure>,
@@ -26,7 +26,7 @@ pub(crate) struct Webhook {
     pub(crate) configuration_kind: &'static str,
     pub(crate) configuration: String,
     pub(crate) name: String,
-    /// `None` for a URL.
+    /// The webhook's Service, or `None` if it is called by URL.
     pub(crate) service: Option<ObjectKey>,
     pub(crate) ignores_failure: bool,
     pub(crate) resources: BTreeSet<String>,
@@ -81,7 +81,7 @@ pub(crate) struct Calls {
 pub(crate) struct Definition {
     pub(crate) metadata: DefinitionMetadata,
     spec: DefinitionSpec,
-    pub(crate) status: Value,
+    status: Value,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -136,6 +136,16 @@ impl Webhook {
             });
         }
         webhooks
+    }
+}
+
+impl Definition {
+    /// The message with which the API server reports that it cannot delete the definition's objects.
+    pub(crate) fn deletion_failure(&self) -> Option<&str> {
+        let condition = self.status.list("conditions").iter().find(|condition| {
+            condition.text("type") == "Terminating" && condition.text("reason") == "InstanceDeletionFailed"
+        })?;
+        Some(condition.text("message"))
     }
 }
 

@@ -54,9 +54,15 @@ struct Inner {
     /// The address of the operations port.
     address: OnceLock<SocketAddr>,
     source: OnceLock<Source>,
-    /// Open while a computation runs.
+    /// A channel that stays open while a computation runs.
     running: Mutex<Option<watch::Receiver<()>>>,
-    latest: Mutex<Option<(Instant, String)>>,
+    latest: Mutex<Option<Rendered>>,
+}
+
+/// The response to a scrape.
+struct Rendered {
+    at: Instant,
+    text: String,
 }
 
 impl FindingsGauge {
@@ -114,7 +120,7 @@ impl FindingsGauge {
 
     fn latest(&self, age_max: Duration) -> Option<String> {
         let latest = self.0.latest.lock();
-        let (at, text) = latest.as_ref()?;
+        let Rendered { at, text } = latest.as_ref()?;
         if at.elapsed() < age_max {
             Some(text.clone())
         } else {
@@ -136,11 +142,15 @@ impl FindingsGauge {
         let findings = source();
         svcnet_runtime::task::spawn(async move {
             let text = render(&findings.await, Timestamp::now());
-            *inner.latest.lock() = Some((Instant::now(), text));
+            *inner.latest.lock() = Some(Rendered {
+                at: Instant::now(),
+                text,
+            });
             drop(sender);
         });
 
-        running.insert(done).clone()
+        *running = Some(done.clone());
+        done
     }
 }
 
@@ -159,13 +169,13 @@ async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
 
     // Under another Kubernetes an agent may not query the others, so each one reports its own node.
     let mut inquiries = view.inquiries();
-    if checks::is_guest(&view.objects.cluster) {
+    if checks::is_under_other_kubernetes(&view.objects.cluster) {
         inquiries.retain(|name, _| *name == node);
     }
 
     view.add(query_all(&agents, inquiries, AGENT_TIMEOUT).await);
 
-    // The roles share two worker threads.
+    // The checks must not block the two worker threads that the roles share.
     svcnet_runtime::task::spawn_blocking(move || ClusterFindings::of(&view).findings)
         .await
         .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))

@@ -1,4 +1,4 @@
-//! What the svcnet process of a host reports about its roles.
+//! The status that the svcnet process of a host reports about its roles.
 
 pub(crate) mod findings;
 
@@ -14,7 +14,7 @@ use svcnet_runtime::refusals::{self, Refused};
 use svcnet_runtime::undecodable::{self, Undecodable};
 use svcnet_runtime::{Status, ops, reported};
 
-use self::findings::{fault_text, of_roles, silent_peers};
+use self::findings::{fault_text, of_roles, unresponsive_peers};
 use crate::catalogue::FindingId;
 use crate::count;
 use crate::finding::Finding;
@@ -93,7 +93,7 @@ impl HostStatus {
     pub(crate) fn findings(&self, node: &str) -> Vec<Finding> {
         let mut found = of_roles(node, self);
         for fault in self.probes.iter().flat_map(|probes| &probes.faults) {
-            if !silent_peers(fault).is_empty() {
+            if !unresponsive_peers(fault).is_empty() {
                 found.push(Finding::of_node(
                     FindingId::NodePathBroken,
                     node,
@@ -219,7 +219,7 @@ fn write_overlay(f: &mut fmt::Formatter<'_>, overlay: &OverlayStatus) -> fmt::Re
     if let Some(why) = &overlay.lacks_ipv6 {
         writeln!(f, "  NO IPv6 for pods of this node: {why}")?;
     }
-    // Not a failure: packets still pass.
+    // This is not a failure, because packets still pass.
     if let Some(disagreement) = &overlay.disagreement {
         writeln!(f, "  {disagreement}")?;
     }

@@ -18,7 +18,7 @@ const CALLS_PATH: &str = "/svcnet/v1/extensions";
 /// Permissions rarely change, and each refusal is a line in the audit log.
 const RETRY_REFUSED: Duration = Duration::from_secs(300);
 
-/// What this user may not list is missing.
+/// The listed objects. Kinds that this user may not list are missing.
 #[derive(Debug, Clone, Default)]
 pub struct Inventory {
     /// Nodes that joined with the server's own token; only administrators can list them.
@@ -43,7 +43,7 @@ struct List<T> {
 
 #[derive(Deserialize)]
 struct Token {
-    /// Only the server's own token has any.
+    /// The nodes that joined with the token. They are recorded only for the server's own token.
     #[serde(default)]
     nodes: Vec<String>,
 }

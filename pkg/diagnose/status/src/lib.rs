@@ -69,13 +69,13 @@ pub use survey::{Survey, survey};
 /// The maximum number of names in one message.
 const NAMED_MAX: usize = 3;
 
-/// `1 operation`, `2 operations`.
-fn count(number: usize, what: &str) -> String {
+/// Formats a number with a noun, as in `1 operation` or `2 operations`.
+fn count(number: usize, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
-    format!("{number} {what}{plural}")
+    format!("{number} {noun}{plural}")
 }
 
-/// `a, b, c and 2 more`
+/// Lists the first few items, as in `a, b, c and 2 more`.
 fn abbreviated_list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
     let named: Vec<String> = items

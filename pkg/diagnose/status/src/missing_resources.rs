@@ -17,7 +17,7 @@ pub(crate) fn disk(data_dir: &Path) -> Option<String> {
     svcnet_check::full_disk(data_dir).map(|why| format!("{DISK_PREFIX}{why}"))
 }
 
-/// `networks` are the pod CIDRs of this host's node.
+/// Describes the pods that have lost their network. `networks` are the pod CIDRs of this host's node.
 pub(crate) fn pods(data_dir: &Path, networks: &[IpNet]) -> Vec<String> {
     if networks.is_empty() {
         return Vec::new();

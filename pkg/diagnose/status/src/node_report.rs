@@ -1,4 +1,4 @@
-//! What an agent reports about its node for `svcnet status`.
+//! The report about its node that an agent builds for `svcnet status`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Which program provides which function on each node of a cluster with kubelets, where svcnet may have
-//! replaced only some programs.
+//! Builds the table of which program provides which function on each node. In a cluster with kubelets, svcnet
+//! may have replaced only some programs.
 
 use k8s_openapi::api::core::v1::Node;
 use svcnet_model::flannel::Announcement;
@@ -10,19 +10,41 @@ use svcnet_text::table;
 
 use crate::checks::has_role;
 
-/// Programs that svcnet replaces and that run as pods: label, value, name.
-const PODS: [(&str, &str, &str); 4] = [
-    ("k8s-app", "kube-proxy", KUBE_PROXY),
-    ("k8s-app", "kube-dns", COREDNS),
-    // MetalLB's manifests, and its Helm chart.
-    ("component", "speaker", METALLB),
-    ("app.kubernetes.io/component", "speaker", METALLB),
+/// A label that identifies the pods of a program that svcnet replaces.
+struct ProgramLabel {
+    key: &'static str,
+    value: &'static str,
+    program: &'static str,
+}
+
+const PROGRAM_LABELS: [ProgramLabel; 4] = [
+    ProgramLabel {
+        key: "k8s-app",
+        value: "kube-proxy",
+        program: KUBE_PROXY,
+    },
+    ProgramLabel {
+        key: "k8s-app",
+        value: "kube-dns",
+        program: COREDNS,
+    },
+    // MetalLB's manifests and its Helm chart use different labels.
+    ProgramLabel {
+        key: "component",
+        value: "speaker",
+        program: METALLB,
+    },
+    ProgramLabel {
+        key: "app.kubernetes.io/component",
+        value: "speaker",
+        program: METALLB,
+    },
 ];
 const KUBE_PROXY: &str = "kube-proxy";
 const COREDNS: &str = "CoreDNS";
 const METALLB: &str = "MetalLB";
 
-/// Empty for a cluster whose nodes svcnet registers: they run svcnet only.
+/// Renders the table. It is empty if svcnet registers all nodes itself, because these run only svcnet.
 pub(crate) fn table_of(nodes: &[Node], pods: &[Pod]) -> String {
     let pods: Vec<(&Pod, &str)> = pods
         .iter()
@@ -42,7 +64,7 @@ pub(crate) fn table_of(nodes: &[Node], pods: &[Pod]) -> String {
     format!("\n{}", table(&[vec![head], rows].concat()))
 }
 
-/// In a lab, svcnet runs the pods too.
+/// Whether svcnet itself runs the node's pods, as it does in a lab.
 fn has_lab_kubelet(node: &Node) -> bool {
     node::system_info(node).is_some_and(|info| info.kubelet_version.contains(VERSION_SUFFIX))
 }
@@ -82,9 +104,10 @@ fn providers(node: &Node, role: &str, other: &str, has_other: bool) -> String {
 
 fn program_of(pod: &Pod) -> Option<&'static str> {
     let labels = pod.metadata.labels.as_ref()?;
-    PODS.into_iter()
-        .find(|(label, value, _)| labels.get(*label).is_some_and(|text| text == value))
-        .map(|(_, _, program)| program)
+    PROGRAM_LABELS
+        .iter()
+        .find(|label| labels.get(label.key).is_some_and(|value| value == label.value))
+        .map(|label| label.program)
 }
 
 #[cfg(test)]

@@ -16,9 +16,9 @@ use svcnet_why::gather::loader::{Failure, Kind, Listings, Resource};
 #[non_exhaustive]
 pub struct RoutingObjects {
     pub ingresses: Vec<Arc<Ingress>>,
-    /// `None` if they are unknown.
+    /// The IngressClasses, or `None` if they could not be listed.
     pub classes: Option<Vec<Arc<IngressClass>>>,
-    /// `None` if they are unknown.
+    /// The Gateways, or `None` if they could not be listed.
     pub gateways: Option<Vec<DynamicObject>>,
     pub routes: Vec<(RouteKind, DynamicObject)>,
     /// Why Ingresses or routes are missing here.
@@ -81,7 +81,7 @@ fn gateway_kind(name: ResourceName) -> Kind<DynamicObject> {
     Kind::optional(name)
 }
 
-/// Empty if the API does not serve the kind.
+/// Takes the objects of a kind. The list is empty if the API does not serve the kind.
 fn take_if_served(listings: &mut Listings, name: ResourceName) -> Result<Vec<DynamicObject>, kube::Error> {
     match listings.take(&gateway_kind(name)) {
         Err(error) if Failure::of(&error) == Failure::NotServed => Ok(Vec::new()),

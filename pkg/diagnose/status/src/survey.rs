@@ -9,7 +9,7 @@ use svcnet_why::gather::Objects;
 
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
-use crate::evidence::{AGENT_TIMEOUT, Evidence, query_all};
+use crate::evidence::{AGENT_TIMEOUT, AgentResponses, Evidence, query_all};
 use crate::finding::Finding;
 use crate::inventory::Inventory;
 use crate::node_report::Reports;
@@ -40,7 +40,7 @@ impl Survey {
     ) -> Self {
         let mut view = ClusterView::new(objects, routing);
         view.inventory = inventory;
-        view.add((reports, evidence));
+        view.add(AgentResponses { reports, evidence });
         Self::of_view(view)
     }
 
@@ -86,7 +86,7 @@ impl Survey {
         &self.findings.findings
     }
 
-    /// What the optional features report as working.
+    /// The states of the optional features that work.
     pub fn feature_states(&self) -> impl Iterator<Item = &str> {
         self.findings.features.iter().map(String::as_str)
     }

@@ -1,5 +1,4 @@
-//! LoadBalancer addresses: whether Services have one, and whether a node announces it on the clients'
-//! network.
+//! Checks that LoadBalancer Services have an address, and that a node announces it on the clients' network.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -47,7 +46,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
     let missing_addresses = balancing.missing_addresses(&cluster.nodes, services.clone());
     let missing: HashMap<&str, &MissingAddress> = missing_addresses
         .iter()
-        .map(|one| (one.service.as_str(), one))
+        .map(|missing| (missing.service.as_str(), missing))
         .collect();
     let omissions = balancing.omissions(&cluster.nodes, services.clone());
     let networks = Networks::of(view);
@@ -118,6 +117,7 @@ impl Networks {
         self.known.iter().any(|net| net.contains(&address))
     }
 
+    /// Describes the subnets in the family of `like`.
     fn text(&self, like: IpAddr) -> String {
         let same_family = self
             .known
@@ -167,8 +167,9 @@ fn pending(
     Finding::of_service(id, key, &predicate).maybe_remedy(remedy)
 }
 
-/// Clients in a node's subnet need an announcement. Any other address needs a route: from the nodes if they
-/// use BGP, or else a static one, which svcnet cannot see.
+/// Reports an address that no advertisement selects. An address in a node's subnet needs an announcement. Any
+/// other address needs a route: from the nodes if they use BGP, or else a static one, which svcnet cannot
+/// see.
 fn not_advertised(
     view: &ClusterView,
     key: &ObjectKey,
@@ -249,7 +250,7 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
     Some(Finding::of_service(Id::AddressUnanswered, key, &predicate).remedy(Id::AddressUnanswered.remedy()))
 }
 
-/// An announcer that was not queried may be the holder. `states` are those of the queried ones.
+/// Whether a node may hold the address, because its announcer was not queried. `states` has the queried ones.
 fn may_be_holder(view: &ClusterView, node: &Node, states: &[(&str, &AddressState)]) -> bool {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     match view.reports.get(name) {

@@ -13,7 +13,8 @@ use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
 
-/// They take precedence over [`ANNOTATION_REQUEST`].
+/// The annotations that request a certificate from cert-manager. They take precedence over
+/// [`ANNOTATION_REQUEST`].
 const CERT_MANAGER_ANNOTATIONS: [&str; 2] = ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
 const CERT_MANAGER_DEFINITION: &str = "certificates.cert-manager.io";
 /// The component of a server that orders certificates.
@@ -32,7 +33,7 @@ struct TlsUser<'a> {
 #[derive(Clone, Copy)]
 enum Issuer {
     Acme,
-    /// With the annotation that requests it.
+    /// cert-manager, with the annotation that requests it.
     CertManager(&'static str),
 }
 
@@ -56,7 +57,12 @@ pub(super) fn explain(view: &ClusterView, found: &mut Vec<Finding>) {
         if let Some(Issuer::CertManager(annotation)) = user.issuer
             && lacks_cert_manager(view)
         {
-            let cause = format!("{} {}: {}", user.object.kind, user.key, unread(annotation));
+            let cause = format!(
+                "{} {}: {}",
+                user.object.kind,
+                user.key,
+                ignored_annotation(annotation)
+            );
             found.push(
                 Finding::new(Id::CertManagerMissing, user.object.clone(), cause).remedy(INSTALL_REMEDY),
             );
@@ -79,7 +85,8 @@ fn requester<'a>(users: &'a [TlsUser<'a>], finding: &Finding) -> Option<&'a TlsU
     })
 }
 
-/// `None` if the issuer has declined the request, so that the user must provide the Secret.
+/// Rewrites a finding with a remedy that fits the issuer. Returns `None` if the issuer has declined the
+/// request, so that the user must provide the Secret.
 fn with_issuer(
     view: &ClusterView,
     finding: &Finding,
@@ -95,7 +102,7 @@ fn with_issuer(
 
     let remedy = match requester.issuer? {
         Issuer::CertManager(annotation) if lacks_cert_manager(view) => {
-            cause = format!("{cause}; {}", unread(annotation));
+            cause = format!("{cause}; {}", ignored_annotation(annotation));
             INSTALL_REMEDY.to_string()
         }
         Issuer::CertManager(_) => {
@@ -123,7 +130,7 @@ fn with_issuer(
     Some(Finding::new(finding.id, finding.object.clone(), cause).remedy(remedy))
 }
 
-fn unread(annotation: &str) -> String {
+fn ignored_annotation(annotation: &str) -> String {
     format!("the annotation {annotation} orders and renews nothing, because cert-manager is not installed")
 }
 

@@ -3,7 +3,6 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
-use svcnet_model::Fields as _;
 use svcnet_why::Cluster;
 
 use crate::abbreviated_list;
@@ -11,15 +10,21 @@ use crate::catalogue::FindingId as Id;
 use crate::extensions::{Definition, Extensions};
 use crate::finding::{Finding, ObjectRef};
 
-/// A deletion that is younger than this is in progress.
-const PATIENCE_SECONDS: i64 = 30;
-/// The same, for a deletion whose controller reports a failure.
-const FAILURE_PATIENCE_SECONDS: i64 = 5;
+/// The time after which a deletion is reported as stuck.
+const TIMEOUT_SECONDS: i64 = 30;
+/// The time after which a deletion is reported as stuck if its controller reports a failure.
+const FAILURE_TIMEOUT_SECONDS: i64 = 5;
 /// The finalizer with which the API server deletes the objects of a definition.
 const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 /// The finalizer with which the namespace controller deletes the contents.
 const CONTENTS_FINALIZER: &str = "kubernetes";
 const FINALIZER_COLUMNS: &str = "-o custom-columns=KIND:.kind,NAMESPACE:.metadata.namespace,NAME:.metadata.name,FINALIZERS:.metadata.finalizers";
+
+/// Why a deletion does not finish, and how to resolve that.
+struct Blocker {
+    cause: String,
+    remedy: String,
+}
 
 pub(super) fn check(cluster: &Cluster, extensions: &Extensions) -> Vec<Finding> {
     let of_namespaces = cluster
@@ -38,9 +43,9 @@ fn of_namespace(cluster: &Cluster, namespace: &Namespace) -> Option<Finding> {
     let name = namespace.metadata.name.as_deref()?;
     let since = namespace.metadata.deletion_timestamp.as_ref()?.0;
 
-    let (cause, remedy) = match failure(namespace, name) {
-        Some(failure) if is_older(since, FAILURE_PATIENCE_SECONDS, cluster.now) => failure,
-        _ if !is_older(since, PATIENCE_SECONDS, cluster.now) || awaits_pods(cluster, name) => return None,
+    let Blocker { cause, remedy } = match failure(namespace, name) {
+        Some(failure) if is_older(since, FAILURE_TIMEOUT_SECONDS, cluster.now) => failure,
+        _ if !is_older(since, TIMEOUT_SECONDS, cluster.now) || awaits_pods(cluster, name) => return None,
         _ => obstacle(namespace, name),
     };
 
@@ -49,22 +54,28 @@ fn of_namespace(cluster: &Cluster, namespace: &Namespace) -> Option<Finding> {
 }
 
 /// The error that the namespace controller reports, and its remedy.
-fn failure(namespace: &Namespace, name: &str) -> Option<(String, String)> {
+fn failure(namespace: &Namespace, name: &str) -> Option<Blocker> {
     let discovery = message(namespace, "NamespaceDeletionDiscoveryFailure")
         .or_else(|| message(namespace, "NamespaceDeletionGroupVersionParsingFailure"));
     if let Some(cause) = discovery {
         let remedy = "repair or delete the APIService that is not available: kubectl get apiservices";
-        return Some((cause.to_string(), remedy.to_string()));
+        return Some(Blocker {
+            cause: cause.to_string(),
+            remedy: remedy.to_string(),
+        });
     }
 
     let cause = message(namespace, "NamespaceDeletionContentFailure")?;
     let remedy =
         format!("repair what rejects the deletion, such as a webhook: kubectl describe namespace {name}");
-    Some((cause.to_string(), remedy))
+    Some(Blocker {
+        cause: cause.to_string(),
+        remedy,
+    })
 }
 
-/// What the deletion waits for, and its remedy.
-fn obstacle(namespace: &Namespace, name: &str) -> (String, String) {
+/// Finds the objects or finalizers that the deletion waits for.
+fn obstacle(namespace: &Namespace, name: &str) -> Blocker {
     let remaining: Vec<&str> = ["NamespaceContentRemaining", "NamespaceFinalizersRemaining"]
         .into_iter()
         .filter_map(|type_| message(namespace, type_))
@@ -75,7 +86,10 @@ fn obstacle(namespace: &Namespace, name: &str) -> (String, String) {
              kubectl -n {name} get \"$(kubectl api-resources --namespaced --verbs=delete,list -o name | paste -sd,)\" \
              {FINALIZER_COLUMNS}"
         );
-        return (remaining.join(". "), remedy);
+        return Blocker {
+            cause: remaining.join(". "),
+            remedy,
+        };
     }
 
     let foreign: Vec<&String> = namespace
@@ -89,18 +103,22 @@ fn obstacle(namespace: &Namespace, name: &str) -> (String, String) {
             "repair its controller, or remove it from spec.finalizers: \
              kubectl replace --raw /api/v1/namespaces/{name}/finalize -f FILE"
         );
-        return (waits_for(foreign), remedy);
+        return Blocker {
+            cause: waits_for(foreign),
+            remedy,
+        };
     }
 
     match namespace.metadata.finalizers.as_deref() {
-        None | Some([]) => (
-            "no controller reports progress".to_string(),
-            "check that svcnet server (or kube-controller-manager) is running, and read its log".to_string(),
-        ),
-        Some(finalizers) => (
-            waits_for(finalizers),
-            format!("repair its controller, or remove it: kubectl edit namespace {name}"),
-        ),
+        None | Some([]) => Blocker {
+            cause: "no controller reports progress".to_string(),
+            remedy: "check that svcnet server (or kube-controller-manager) is running, and read its log"
+                .to_string(),
+        },
+        Some(finalizers) => Blocker {
+            cause: waits_for(finalizers),
+            remedy: format!("repair its controller, or remove it: kubectl edit namespace {name}"),
+        },
     }
 }
 
@@ -113,7 +131,7 @@ fn message<'a>(namespace: &'a Namespace, type_: &str) -> Option<&'a str> {
     Some(condition.message.as_deref().unwrap_or(&condition.type_))
 }
 
-/// Whether a pod is still in its grace period, at whose end its `deletionTimestamp` lies.
+/// Whether a pod is still in its grace period. The `deletionTimestamp` of a pod is the end of that period.
 fn awaits_pods(cluster: &Cluster, namespace: &str) -> bool {
     cluster
         .pods
@@ -121,7 +139,7 @@ fn awaits_pods(cluster: &Cluster, namespace: &str) -> bool {
         .map(|pod| &pod.metadata)
         .filter(|pod| pod.namespace.as_deref() == Some(namespace))
         .filter_map(|pod| pod.deletion_timestamp.as_ref())
-        .any(|deadline| !is_older(deadline.0, PATIENCE_SECONDS, cluster.now))
+        .any(|deadline| !is_older(deadline.0, TIMEOUT_SECONDS, cluster.now))
 }
 
 fn of_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
@@ -129,32 +147,30 @@ fn of_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
     let finalizers = &definition.metadata.finalizers;
     let since = definition.metadata.deletion_timestamp.as_ref()?.0;
 
-    let failure = definition.status.list("conditions").iter().find(|condition| {
-        condition.text("type") == "Terminating" && condition.text("reason") == "InstanceDeletionFailed"
-    });
-    let patience_seconds = if failure.is_some() {
-        FAILURE_PATIENCE_SECONDS
+    let failure = definition.deletion_failure();
+    let timeout_seconds = if failure.is_some() {
+        FAILURE_TIMEOUT_SECONDS
     } else {
-        PATIENCE_SECONDS
+        TIMEOUT_SECONDS
     };
-    if !is_older(since, patience_seconds, now) {
+    if !is_older(since, timeout_seconds, now) {
         return None;
     }
 
-    let (cause, remedy) = if finalizers.iter().any(|finalizer| finalizer == CLEANUP_FINALIZER) {
-        let detail = failure.map(|failure| format!(": {}", failure.text("message")));
-        (
-            format!("some of its objects remain{}", detail.unwrap_or_default()),
-            format!(
+    let Blocker { cause, remedy } = if finalizers.iter().any(|finalizer| finalizer == CLEANUP_FINALIZER) {
+        let detail = failure.map(|message| format!(": {message}"));
+        Blocker {
+            cause: format!("some of its objects remain{}", detail.unwrap_or_default()),
+            remedy: format!(
                 "repair their operator, or remove their finalizers. To list them: kubectl get {name} -A \
                  {FINALIZER_COLUMNS}"
             ),
-        )
+        }
     } else {
-        (
-            waits_for(finalizers),
-            format!("repair its controller, or remove it: kubectl edit crd {name}"),
-        )
+        Blocker {
+            cause: waits_for(finalizers),
+            remedy: format!("repair its controller, or remove it: kubectl edit crd {name}"),
+        }
     };
 
     let cause = format!("CustomResourceDefinition {name} has been terminating since {since}: {cause}");

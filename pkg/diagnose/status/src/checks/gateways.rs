@@ -12,12 +12,13 @@ use svcnet_model::read::service;
 use svcnet_model::types::ObjectKey;
 
 use super::ServiceIndex;
-use super::routes::{RouteBackend, label, url};
+use super::routes::{RouteBackend, Scheme, label, url};
 use crate::catalogue::FindingId as Id;
 use crate::finding::{Finding, ObjectRef};
 use crate::routing_objects::RoutingObjects;
 
-/// `of_backends` are the findings about the routes' backends.
+/// Checks the Gateways and the status of their routes. `of_backends` are the findings about the routes'
+/// backends.
 pub(super) fn check(routing: &RoutingObjects, of_backends: &[Finding]) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut existing = BTreeSet::new();
@@ -86,8 +87,8 @@ fn route_finding(id: Id, route: &ObjectRef, predicate: &str) -> Finding {
     Finding::new(id, route.clone(), cause).remedy(id.remedy())
 }
 
-/// The condition does not say which reference is invalid. Requests succeed without mirrors and backends of
-/// weight 0.
+/// Whether a route has references that requests do not need: mirrors, and backends of weight 0. The condition
+/// `ResolvedRefs` does not say which reference is invalid.
 fn has_spare_references(route: &Route) -> bool {
     route.rules.iter().any(|rule| {
         !rule.mirrors.is_empty()
@@ -141,7 +142,7 @@ fn gateway_finding(id: Id, key: &ObjectKey, why: &str) -> Finding {
     )
 }
 
-/// `conditions` are those of a Gateway or of a listener.
+/// Why a Gateway or a listener is not served, according to its conditions.
 fn why_not_programmed(conditions: Conditions<'_>) -> Option<&str> {
     let condition = conditions
         .find_false("Accepted")
@@ -182,7 +183,7 @@ pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Ve
                         "its connections".to_string()
                     },
                     url: if is_http {
-                        Some(url(false, host, path))
+                        Some(url(Scheme::Http, host, path))
                     } else {
                         None
                     },

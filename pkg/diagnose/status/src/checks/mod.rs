@@ -31,7 +31,7 @@ use svcnet_model::read::service::ServicePort;
 use svcnet_model::types::ObjectKey;
 use svcnet_why::Cluster;
 
-pub(crate) use self::nodes::{has_role, is_guest, node_state};
+pub(crate) use self::nodes::{has_role, is_under_other_kubernetes, node_state};
 use crate::cluster_view::ClusterView;
 use crate::finding::{self, Finding};
 use crate::split_claims::SplitClaim;
@@ -61,7 +61,12 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
 }
 
 /// Services with their EndpointSlices.
-pub(crate) struct ServiceIndex<'a>(HashMap<ObjectKey, (&'a Service, Vec<&'a EndpointSlice>)>);
+pub(crate) struct ServiceIndex<'a>(HashMap<ObjectKey, IndexEntry<'a>>);
+
+struct IndexEntry<'a> {
+    service: &'a Service,
+    slices: Vec<&'a EndpointSlice>,
+}
 
 /// An endpoint that accepts new connections.
 pub(crate) struct Endpoint<'a> {
@@ -72,28 +77,31 @@ pub(crate) struct Endpoint<'a> {
 
 impl<'a> ServiceIndex<'a> {
     pub(crate) fn of(cluster: &'a Cluster) -> Self {
-        let mut index: HashMap<_, _> = cluster
-            .services
-            .iter()
-            .map(|service| (ObjectKey::of(&service.metadata), (&**service, Vec::new())))
-            .collect();
+        let mut index = HashMap::with_capacity(cluster.services.len());
+        for service in &cluster.services {
+            let entry = IndexEntry {
+                service,
+                slices: Vec::new(),
+            };
+            index.insert(ObjectKey::of(&service.metadata), entry);
+        }
 
         for slice in &cluster.slices {
             let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
             let key = ObjectKey::new(namespace, endpoint_slice::service(slice).unwrap_or_default());
-            if let Some((_, slices)) = index.get_mut(&key) {
-                slices.push(&**slice);
+            if let Some(entry) = index.get_mut(&key) {
+                entry.slices.push(slice);
             }
         }
         Self(index)
     }
 
     pub(crate) fn get(&self, key: &ObjectKey) -> Option<&'a Service> {
-        self.0.get(key).map(|(service, _)| *service)
+        self.0.get(key).map(|entry| entry.service)
     }
 
     pub(crate) fn slices(&self, key: &ObjectKey) -> &[&'a EndpointSlice] {
-        self.0.get(key).map_or(&[], |(_, slices)| slices)
+        self.0.get(key).map_or(&[], |entry| &entry.slices)
     }
 
     /// Whether any port of the Service has an endpoint.

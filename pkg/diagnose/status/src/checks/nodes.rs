@@ -1,4 +1,4 @@
-//! Nodes and their agents.
+//! Checks the conditions of Nodes, and the reports of their agents.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
                 found.extend(host::findings::of_roles(name, &host));
                 found.extend(host::findings::of_report(name, report));
             }
-            // `NodeNotReady` covers it.
+            // The finding `NodeNotReady` already reports such a node.
             Err(_) if cluster.node(name).is_none_or(|node| !node::is_ready(node)) => {}
             Err(error) if is_down(cluster, name, error) => {
                 let remedy =
@@ -42,11 +42,11 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
     }
 
     for (why, nodes) in unchecked {
-        let (object, whom) = match nodes[..] {
+        let (object, subject) = match nodes[..] {
             [node] => (ObjectRef::new("Node", node), node.to_string()),
             _ => (ObjectRef::cluster(), count(nodes.len(), "node")),
         };
-        let cause = format!("{whom} not inspected: {why}");
+        let cause = format!("{subject} not inspected: {why}");
         found.push(Finding::new(Id::AgentUnchecked, object, cause));
     }
 
@@ -66,7 +66,7 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
     found
 }
 
-/// Nodes with the same cause get the same text.
+/// Describes a failed query without the node's name, so that nodes with the same cause share one finding.
 fn why_unchecked(view: &ClusterView, error: &AskError) -> String {
     let AskError::Failed { why, .. } = error else {
         return error.to_string();
@@ -124,22 +124,22 @@ fn of_conditions(view: &ClusterView, node: &Node) -> Vec<Finding> {
 
 /// Whether a failed request shows that the agent does not work, rather than that it cannot be queried.
 fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
-    let is_silent = match error {
+    let is_unresponsive = match error {
         AskError::NoAgent { .. } => true,
         // The response of another release may not decode.
         AskError::Silent { .. } => !error.is_undecodable(),
         // In another Kubernetes, the agent's Pod shows its state without a query.
-        AskError::Failed { .. } => is_guest(cluster),
+        AskError::Failed { .. } => is_under_other_kubernetes(cluster),
         AskError::Forbidden | AskError::NotRoot | AskError::TooOld { .. } => false,
     };
-    if !is_silent {
+    if !is_unresponsive {
         return false;
     }
     let Some(node) = cluster.node(name) else {
         return false;
     };
 
-    if is_guest(cluster) {
+    if is_under_other_kubernetes(cluster) {
         // The request passes the kubelet, which may be what fails. Readiness of the agent's Pod decides.
         let pods: Vec<_> = cluster
             .pods
@@ -158,7 +158,7 @@ fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
 }
 
 /// Whether svcnet runs under the API server of another Kubernetes.
-pub(crate) fn is_guest(cluster: &Cluster) -> bool {
+pub(crate) fn is_under_other_kubernetes(cluster: &Cluster) -> bool {
     cluster
         .nodes
         .iter()
@@ -179,7 +179,7 @@ fn runs_agent(node: &Node) -> bool {
 
 /// Whether svcnet's DNS server runs on a node. It serves the Service's address directly, so the Service has
 /// no endpoints. Older releases only list the roles where a kubelet runs.
-pub(super) fn answers_dns(node: &Node) -> bool {
+pub(super) fn serves_dns(node: &Node) -> bool {
     match roles(node) {
         Some(_) => has_role(node, "dns"),
         None => node::system_info(node).is_some() && !node::has_kubelet(node),

@@ -16,7 +16,7 @@ use crate::host;
 use crate::host_inspection::{Certainty, Obstacle, ObstacleKind};
 
 /// Findings of a node that explain why its peers get no response.
-const CUTS_PATHS: [Id; 13] = [
+const PATH_FAULT_CAUSES: [Id; 13] = [
     Id::LinkDown,
     Id::ForwardingDisabled,
     Id::RoutingRuleConflict,
@@ -33,35 +33,51 @@ const CUTS_PATHS: [Id; 13] = [
 ];
 
 /// Two nodes, in the order of their names.
-type Pair = (String, String);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Pair {
+    first: String,
+    second: String,
+}
 
-/// `of_nodes` are the findings from the agents' own reports.
+impl Pair {
+    fn new(a: &str, b: &str) -> Self {
+        Self {
+            first: a.min(b).to_string(),
+            second: a.max(b).to_string(),
+        }
+    }
+
+    fn any(&self, predicate: impl Fn(&str) -> bool) -> bool {
+        predicate(&self.first) || predicate(&self.second)
+    }
+}
+
+/// Finds the causes of failed pings. `of_nodes` are the findings from the agents' own reports.
 pub(super) fn check(view: &ClusterView, of_nodes: &[Finding]) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
-    let mut silent = silent_pairs(view);
+    let mut failing = failing_pairs(view);
     let mut found = Vec::new();
 
     for (name, evidence) in &view.evidence {
         for obstacle in evidence.host.iter().flat_map(|host| &host.obstacles) {
             if obstacle.certainty != Certainty::Suspected
-                || owners(cluster, obstacle).any(|peer| silent.contains(&pair(name, peer)))
+                || owners(cluster, obstacle).any(|peer| failing.contains(&Pair::new(name, peer)))
             {
                 found.push(of_obstacle(cluster, name, obstacle));
             }
         }
     }
 
-    let culprits: BTreeSet<String> = of_nodes
+    let faulty_nodes: BTreeSet<String> = of_nodes
         .iter()
         .chain(&found)
-        .filter(|finding| CUTS_PATHS.contains(&finding.id))
+        .filter(|finding| PATH_FAULT_CAUSES.contains(&finding.id))
         .filter_map(|finding| finding.node.clone())
         .collect();
-    silent.retain(|(a, b)| !culprits.contains(a) && !culprits.contains(b));
-    silent.retain(|(a, b)| !is_lost(view, a) && !is_lost(view, b));
+    failing.retain(|pair| !pair.any(|node| faulty_nodes.contains(node) || is_lost(view, node)));
 
-    while let Some((node, peers)) = most_affected(&silent) {
-        silent.retain(|(a, b)| *a != node && *b != node);
+    while let Some((node, peers)) = most_affected(&failing) {
+        failing.retain(|pair| !pair.any(|member| member == node));
         found.push(unexplained(view, &node, &peers));
     }
     found
@@ -123,16 +139,13 @@ fn owners<'a>(cluster: &'a Cluster, obstacle: &'a Obstacle) -> impl Iterator<Ite
         .filter_map(|found| found.metadata.name.as_deref())
 }
 
-fn pair(a: &str, b: &str) -> Pair {
-    (a.min(b).to_string(), a.max(b).to_string())
-}
-
-fn silent_pairs(view: &ClusterView) -> BTreeSet<Pair> {
+/// The pairs of nodes between which pings fail for an unknown reason.
+fn failing_pairs(view: &ClusterView) -> BTreeSet<Pair> {
     let mut pairs = BTreeSet::new();
     for (name, report) in view.answered() {
         let probes: svcnet_readiness::Facts = reported(&report.roles, "probe").unwrap_or_default();
-        for peer in probes.faults.iter().flat_map(host::findings::silent_peers) {
-            pairs.insert(pair(name, peer));
+        for peer in probes.faults.iter().flat_map(host::findings::unresponsive_peers) {
+            pairs.insert(Pair::new(name, peer));
         }
     }
     pairs
@@ -141,9 +154,9 @@ fn silent_pairs(view: &ClusterView) -> BTreeSet<Pair> {
 /// The node that is part of most pairs, with its peers in them.
 fn most_affected(pairs: &BTreeSet<Pair>) -> Option<(String, Vec<String>)> {
     let mut peers: BTreeMap<&String, Vec<String>> = BTreeMap::new();
-    for (a, b) in pairs {
-        peers.entry(a).or_default().push(b.clone());
-        peers.entry(b).or_default().push(a.clone());
+    for Pair { first, second } in pairs {
+        peers.entry(first).or_default().push(second.clone());
+        peers.entry(second).or_default().push(first.clone());
     }
 
     let (node, peers) = peers.into_iter().max_by_key(|(_, peers)| peers.len())?;

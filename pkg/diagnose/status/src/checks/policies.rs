@@ -15,8 +15,14 @@ use svcnet_why::Cluster;
 pub(crate) struct Policies {
     view: View,
     pods: HashMap<IpAddr, ObjectKey>,
-    /// The Pod of each node's ingress, with the node's addresses.
-    ingresses: Vec<(ObjectKey, Vec<IpAddr>)>,
+    ingresses: Vec<IngressPod>,
+}
+
+/// The Pod of a node's ingress.
+struct IngressPod {
+    key: ObjectKey,
+    /// The addresses of the node, because the Pod uses the host network.
+    addresses: Vec<IpAddr>,
 }
 
 impl Policies {
@@ -43,7 +49,10 @@ impl Policies {
             let key = ObjectKey::of(&found.metadata);
             let is_ingress = key.namespace == NAMESPACE && key.name.starts_with(CONTROLLER);
             if is_ingress && pod::is_on_host_network(found) {
-                ingresses.push((key, pod::addresses(found)));
+                ingresses.push(IngressPod {
+                    key,
+                    addresses: pod::addresses(found),
+                });
             }
         }
 
@@ -70,7 +79,7 @@ impl Policies {
         };
 
         let mut denial = None;
-        for (key, addresses) in &self.ingresses {
+        for IngressPod { key, addresses } in &self.ingresses {
             let of_family = addresses.iter().find(|own| own.is_ipv4() == endpoint.is_ipv4());
             let Some(address) = of_family.or(addresses.first()) else {
                 continue;

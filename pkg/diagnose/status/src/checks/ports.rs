@@ -1,4 +1,4 @@
-//! Objects that wait for a port of a node.
+//! Reports objects that have claimed a port of a node, and wait because it is in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 

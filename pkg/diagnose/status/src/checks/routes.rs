@@ -142,47 +142,46 @@ fn defect(backend: &RouteBackend, policies: &Policies) -> Option<Defect> {
     let (namespace, name) = route.name.split_once('/').unwrap_or_default();
     let edit = format!("kubectl -n {namespace} edit {} {name}", route.kind.to_lowercase());
 
-    let (id, why, remedy) = match &backend.endpoints {
-        Err(Unavailable::NoService) => (
-            Id::RouteBackendMissing,
-            format!("the Service {service} does not exist"),
-            format!("create it, or correct the backend: {edit}"),
-        ),
-        Err(Unavailable::NoPort) => (
-            Id::RouteBackendMissing,
-            format!("the Service {service} has no port {port}"),
-            format!("correct the backend: {edit}"),
-        ),
+    let mut defect = match &backend.endpoints {
+        Err(Unavailable::NoService) => Defect {
+            id: Id::RouteBackendMissing,
+            why: format!("the Service {service} does not exist"),
+            remedy: format!("create it, or correct the backend: {edit}"),
+        },
+        Err(Unavailable::NoPort) => Defect {
+            id: Id::RouteBackendMissing,
+            why: format!("the Service {service} has no port {port}"),
+            remedy: format!("correct the backend: {edit}"),
+        },
         Err(Unavailable::NoEndpoint) => {
             let target = match &backend.url {
                 Some(url) => url.clone(),
                 None => format!("{}.{}:{port}", service.name, service.namespace),
             };
-            (
-                Id::RouteNoEndpoints,
-                format!("the Service {service} has no ready endpoint"),
-                format!("find the cause: svcnet why outside {target}"),
-            )
+            Defect {
+                id: Id::RouteNoEndpoints,
+                why: format!("the Service {service} has no ready endpoint"),
+                remedy: format!("find the cause: svcnet why outside {target}"),
+            }
         }
-        Err(other) => (
-            Id::RouteInvalid,
-            other.to_string(),
-            format!("correct the backend: {edit}"),
-        ),
+        Err(other) => Defect {
+            id: Id::RouteInvalid,
+            why: other.to_string(),
+            remedy: format!("correct the backend: {edit}"),
+        },
         Ok(endpoints) if backend.is_proxied => denial(endpoints, policies)?,
         Ok(_) => return None,
     };
 
-    let id = if backend.is_optional {
-        Id::RouteDegraded
-    } else {
-        id
-    };
-    Some(Defect { id, why, remedy })
+    if backend.is_optional {
+        defect.id = Id::RouteDegraded;
+    }
+    Some(defect)
 }
 
-/// The ingress skips denied endpoints, so a route fails only if all are denied.
-fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<(Id, String, String)> {
+/// Checks the endpoints against NetworkPolicies. The ingress skips denied endpoints, so a route fails only if
+/// all are denied.
+fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<Defect> {
     let denials: Vec<_> = endpoints
         .iter()
         .filter_map(|endpoint| policies.denies_ingress(*endpoint))
@@ -204,7 +203,7 @@ fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<(Id, String, 
         }
         Direction::Egress => format!("add an egress rule for the backend in the namespace {NAMESPACE}"),
     };
-    Some((id, why, remedy))
+    Some(Defect { id, why, remedy })
 }
 
 /// The input of the ingress's own computation, with only the Services that Ingresses refer to.
@@ -230,7 +229,7 @@ fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
 
     let mut services = BTreeSet::new();
     for (key, ingress) in view.ingresses.iter() {
-        for (.., backend) in written_backends(ingress) {
+        for IngressPath { backend, .. } in ingress_paths(ingress) {
             services.insert(ObjectKey::new(&key.namespace, &backend.service));
         }
         if let Some(name) = &ingress.annotations.settings.default_backend {
@@ -250,14 +249,29 @@ fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
     view
 }
 
-/// Host, path and backend of each rule.
-fn written_backends(ingress: &Ingress) -> impl Iterator<Item = (&str, &str, &view::BackendRef)> {
+/// A path of an Ingress, as its spec declares it.
+struct IngressPath<'a> {
+    host: &'a str,
+    path: &'a str,
+    backend: &'a view::BackendRef,
+}
+
+/// The paths of all rules, and the default backend.
+fn ingress_paths(ingress: &Ingress) -> impl Iterator<Item = IngressPath<'_>> {
     let rules = ingress.rules.iter().flat_map(|rule| {
-        rule.paths
-            .iter()
-            .map(|path| (rule.host.as_str(), path.path.as_str(), &path.backend))
+        rule.paths.iter().map(|path| IngressPath {
+            host: &rule.host,
+            path: &path.path,
+            backend: &path.backend,
+        })
     });
-    rules.chain(ingress.default_backend.iter().map(|backend| ("", "/", backend)))
+    let default = ingress.default_backend.iter().map(|backend| IngressPath {
+        host: "",
+        path: "/",
+        backend,
+    });
+
+    rules.chain(default)
 }
 
 fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
@@ -277,20 +291,21 @@ fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
             .ingresses
             .get(&route.ingress)
             .is_some_and(|ingress| !ingress.tls.is_empty());
+        let scheme = if has_tls { Scheme::Https } else { Scheme::Http };
         let has_fallback = route
             .default_backend
             .as_ref()
             .is_some_and(|backend| backend.endpoints.is_ok());
         found.push(RouteBackend {
             is_optional: has_fallback && route.backend.endpoints.is_err(),
-            ..served_backend(route, has_tls, &route.ingress, &route.backend)
+            ..served_backend(route, scheme, &route.ingress, &route.backend)
         });
 
         // The main backend serves the share of a canary without endpoints.
         for canary in route.canaries.iter() {
             found.push(RouteBackend {
                 is_optional: canary.backend.endpoints.is_err(),
-                ..served_backend(route, has_tls, &canary.ingress, &canary.backend)
+                ..served_backend(route, scheme, &canary.ingress, &canary.backend)
             });
         }
     }
@@ -301,7 +316,7 @@ fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
             continue;
         }
 
-        for (host, path, backend) in written_backends(ingress) {
+        for IngressPath { host, path, backend } in ingress_paths(ingress) {
             let service = ObjectKey::new(&key.namespace, &backend.service);
             if index.get(&service).is_none() {
                 found.push(RouteBackend {
@@ -321,11 +336,11 @@ fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
 }
 
 /// A required backend of a route that svcnet's ingress serves. `ingress` is the route's own, or a canary.
-fn served_backend(route: &Route, has_tls: bool, ingress: &ObjectKey, backend: &Backend) -> RouteBackend {
+fn served_backend(route: &Route, scheme: Scheme, ingress: &ObjectKey, backend: &Backend) -> RouteBackend {
     RouteBackend {
         route: ObjectRef::new("Ingress", ingress),
         label: label(&route.host, &route.path),
-        url: Some(url(has_tls, &route.host, &route.path)),
+        url: Some(url(scheme, &route.host, &route.path)),
         service: backend.service.clone(),
         port: backend.port.to_string(),
         endpoints: backend.endpoints.clone().map(|endpoints| match endpoints {
@@ -337,8 +352,8 @@ fn served_backend(route: &Route, has_tls: bool, ingress: &ObjectKey, backend: &B
     }
 }
 
-/// An Ingress must have a backend even if it only redirects, so such Ingresses often refer to a Service that
-/// does not exist.
+/// Whether requests reach the route's backend. An Ingress must have a backend even if it only redirects, so
+/// such Ingresses often refer to a Service that does not exist.
 fn needs_backend(view: &View, route: &Route) -> bool {
     let settings = &route.settings;
     let redirects = settings.permanent_redirect.target.is_some()
@@ -371,7 +386,8 @@ fn own_addresses(view: &ClusterView, index: &ServiceIndex<'_>) -> BTreeSet<Strin
     addresses
 }
 
-/// Some controllers serve Ingresses without an IngressClass. They write their address into the status.
+/// Reports an Ingress that no controller serves. Some controllers serve Ingresses without an IngressClass,
+/// and are recognized by their address in the status.
 fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet<String>) -> Option<Finding> {
     let why = match &ingress.class {
         ClassName::Spec(name) if view.classes.get(&ObjectKey::new("", name)).is_none() => {
@@ -434,7 +450,7 @@ fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> 
         }
 
         let path = label(&id.host, &id.path);
-        let url = url(false, &id.host, &id.path);
+        let url = url(Scheme::Http, &id.host, &id.path);
         let error = failure.error.as_deref().unwrap_or("no details");
         let cause = format!(
             "{} {} responds {} to {path} on {}: {error}",
@@ -481,8 +497,14 @@ pub(super) fn label(host: &str, path: &str) -> String {
     format!("{host}{}", if path.is_empty() { "/" } else { path })
 }
 
+#[derive(Clone, Copy)]
+pub(super) enum Scheme {
+    Http,
+    Https,
+}
+
 /// A URL that matches a rule. For a regular expression it uses the literal prefix, so it is safe in a shell.
-pub(super) fn url(has_tls: bool, host: &str, path: &str) -> String {
+pub(super) fn url(scheme: Scheme, host: &str, path: &str) -> String {
     let host = if host.is_empty() {
         "any.invalid".to_string()
     } else {
@@ -493,5 +515,8 @@ pub(super) fn url(has_tls: bool, host: &str, path: &str) -> String {
         .chars()
         .take_while(|c| c.is_ascii_alphanumeric() || "/-_.~%".contains(*c))
         .collect();
-    format!("{}://{host}{path}", if has_tls { "https" } else { "http" })
+    match scheme {
+        Scheme::Http => format!("http://{host}{path}"),
+        Scheme::Https => format!("https://{host}{path}"),
+    }
 }

@@ -34,7 +34,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
 
         if service::external_name(service).is_some()
             || svcnet_why::cluster::is_replaced(service)
-            || is_answered_by_agents(view, service, &key)
+            || is_served_by_agents(view, service, &key)
         {
             continue;
         }
@@ -43,11 +43,14 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
             found.push(no_endpoints(view, service, &key));
         } else if index.has_endpoints(&key) && !service::is_headless(service) {
             let ports: Vec<Port<'_>> = service::ports(service)
-                .map(|port| (port, index.endpoints(&key, port)))
+                .map(|spec| Port {
+                    spec,
+                    endpoints: index.endpoints(&key, spec),
+                })
                 .collect();
-            for (port, endpoints) in &ports {
-                if endpoints.is_empty() {
-                    found.push(unresolved(&key, *port));
+            for port in &ports {
+                if port.endpoints.is_empty() {
+                    found.push(unresolved(&key, port.spec));
                 }
             }
 
@@ -60,7 +63,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
         }
     }
 
-    // What the pods listen on is better evidence than what they declare.
+    // The pods' listening sockets are better evidence than their declared ports.
     let closed: BTreeSet<ObjectRef> = found
         .iter()
         .filter(|finding| finding.id == Id::ServiceNotListening)
@@ -77,19 +80,23 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
     found
 }
 
-type Port<'a> = (ServicePort<'a>, Vec<Endpoint<'a>>);
+/// A port of a Service, with its usable endpoints.
+struct Port<'a> {
+    spec: ServicePort<'a>,
+    endpoints: Vec<Endpoint<'a>>,
+}
 
-/// The reason's text starts with the Service.
+/// Converts a reason whose text starts with the Service.
 fn of_reason(id: Id, reason: Reason) -> Finding {
     let object = ObjectRef::new("Service", reason.details.text("service"));
     Finding::new(id, object, reason.text).maybe_remedy(reason.hint)
 }
 
 /// The agents serve the cluster DNS address directly, so its Service needs no endpoints.
-fn is_answered_by_agents(view: &ClusterView, service: &Service, key: &ObjectKey) -> bool {
+fn is_served_by_agents(view: &ClusterView, service: &Service, key: &ObjectKey) -> bool {
     let is_of_coredns = *key == ObjectKey::new(NAMESPACE_SYSTEM, "kube-dns");
     service::cluster_ips(service).any(|ip| view.dns.contains(&ip))
-        || is_of_coredns && view.objects.cluster.nodes.iter().any(nodes::answers_dns)
+        || is_of_coredns && view.objects.cluster.nodes.iter().any(nodes::serves_dns)
 }
 
 fn no_endpoints(view: &ClusterView, service: &Service, key: &ObjectKey) -> Finding {
@@ -123,7 +130,11 @@ fn pod_state<'a>(view: &'a ClusterView, namespace: &str, endpoint: &Endpoint<'_>
 fn not_listening(view: &ClusterView, key: &ObjectKey, ports: &[Port<'_>]) -> Option<Finding> {
     let mut closed = Vec::new();
     let mut listening = BTreeSet::new();
-    for (port, endpoints) in ports {
+    for Port {
+        spec: port,
+        endpoints,
+    } in ports
+    {
         let mut inspected: Vec<(u16, &BTreeSet<u16>)> = Vec::new();
         for endpoint in endpoints {
             if let Some(state) = pod_state(view, &key.namespace, endpoint)
@@ -166,18 +177,18 @@ fn not_listening(view: &ClusterView, key: &ObjectKey, ports: &[Port<'_>]) -> Opt
 /// A Service whose endpoints accept no client at all. Which clients are allowed otherwise is the user's
 /// decision.
 fn denied(policies: &Policies, service: &Service, key: &ObjectKey, ports: &[Port<'_>]) -> Option<Finding> {
-    let mut closing = BTreeSet::new();
-    for (port, endpoints) in ports {
-        for endpoint in endpoints {
-            closing.extend(policies.blocking_policies(endpoint.address, port.protocol)?);
+    let mut blocking = BTreeSet::new();
+    for port in ports {
+        for endpoint in &port.endpoints {
+            blocking.extend(policies.blocking_policies(endpoint.address, port.spec.protocol)?);
         }
     }
-    if closing.is_empty() {
+    if blocking.is_empty() {
         return None;
     }
 
     let is_exposed =
-        service::is_load_balancer(service) || ports.iter().any(|(port, _)| port.node_port.is_some());
+        service::is_load_balancer(service) || ports.iter().any(|port| port.spec.node_port.is_some());
     let id = if is_exposed {
         Id::ExposedServiceDenied
     } else {
@@ -186,7 +197,7 @@ fn denied(policies: &Policies, service: &Service, key: &ObjectKey, ports: &[Port
 
     let predicate = format!(
         "accepts no clients: NetworkPolicy {} isolates its pods, and no rule allows its ports",
-        abbreviated_list(closing)
+        abbreviated_list(blocking)
     );
     Some(Finding::of_service(id, key, &predicate).remedy(id.remedy()))
 }

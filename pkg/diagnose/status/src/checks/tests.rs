@@ -207,7 +207,7 @@ impl World {
         view.inventory.extensions.definitions = parse(&world["definitions"]);
         view.inventory.extensions.webhooks =
             Webhook::all("ValidatingWebhookConfiguration", &world["configuration"]);
-        view.add((reports, evidence));
+        view.add(crate::evidence::AgentResponses { reports, evidence });
         view
     }
 

@@ -102,7 +102,8 @@ fn finding(id: Id, claim: &ObjectKey, node: &str, cause: String) -> Finding {
     }
 }
 
-/// Only the names are compared, because a lab's node has its own root directory.
+/// The last component of a volume's path. Full paths are not compared, because a lab's node has its own root
+/// directory.
 fn directory_name(volume: &Volume) -> Option<&OsStr> {
     Path::new(volume.path.as_ref()?).file_name()
 }

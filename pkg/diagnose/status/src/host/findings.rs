@@ -1,4 +1,4 @@
-//! What an agent reports about its own node.
+//! Derives findings from an agent's report about its own node.
 
 use svcnet_overlay::OverlayStatus;
 use svcnet_readiness::{Cause, Fault, ProbeTarget};
@@ -45,7 +45,7 @@ pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
 
     if let Some(probes) = &host.probes {
         for fault in &probes.faults {
-            if silent_peers(fault).is_empty() {
+            if unresponsive_peers(fault).is_empty() {
                 found.push(of_fault(node, fault));
             }
         }
@@ -88,7 +88,7 @@ pub(crate) fn of_report(node: &str, report: &NodeReport) -> Vec<Finding> {
 }
 
 /// The peers of a fault whose cause the node has not found.
-pub(crate) fn silent_peers(fault: &Fault) -> Vec<&str> {
+pub(crate) fn unresponsive_peers(fault: &Fault) -> Vec<&str> {
     if fault.cause.is_some() {
         return Vec::new();
     }
@@ -103,10 +103,10 @@ pub(crate) fn silent_peers(fault: &Fault) -> Vec<&str> {
         .collect()
 }
 
-/// Unlike the agent's log, this does not refer the user to the other node: the findings include that node's
-/// report.
+/// Describes a fault. Unlike the agent's log, the text does not refer the user to the other node, because the
+/// findings include that node's report.
 pub(crate) fn fault_text(fault: &Fault) -> String {
-    match &silent_peers(fault)[..] {
+    match &unresponsive_peers(fault)[..] {
         [] => fault.to_string(),
         [peer] => format!("{peer} does not respond to pings from the pod network"),
         peers => format!(

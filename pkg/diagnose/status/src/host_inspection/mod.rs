@@ -1,5 +1,5 @@
-//! What an agent reads from its kernel for the findings: routing, and the sockets of pods. It sends no
-//! packets.
+//! Runs in the agent, and reads the kernel state that the checks need: routing, and the sockets of pods. It
+//! sends no packets.
 
 mod routing;
 
@@ -28,7 +28,7 @@ pub(crate) const PODS_MAX: usize = 256;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HostQuestion {
-    /// As `namespace/name`.
+    /// The pods to inspect, as `namespace/name`.
     pub(crate) pods: BTreeSet<String>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct HostInspection {
 pub(crate) struct Obstacle {
     pub(crate) kind: ObstacleKind,
     pub(crate) certainty: Certainty,
-    /// A sentence that `addresses` complete, if there are any.
+    /// The description. If there are `addresses`, they are appended to it.
     pub(crate) cause: String,
     pub(crate) addresses: BTreeSet<IpAddr>,
     pub(crate) command: Option<String>,
@@ -162,7 +162,9 @@ fn networks(rtnl: &mut Rtnl) -> anyhow::Result<HostInspection> {
             .collect();
 
         let has_subnet = subnets.iter().any(|net| net.prefix_len() < net.max_prefix_len());
-        inspection.has_unnumbered_link |= link.lower_up && !has_subnet && !is_inner;
+        if link.lower_up && !has_subnet && !is_inner {
+            inspection.has_unnumbered_link = true;
+        }
         inspection.networks.extend(subnets);
     }
     Ok(inspection)

@@ -31,7 +31,14 @@ const FIRST_POD: u32 = 2;
 /// Any source port will do for a rule that selects by destination port.
 const SOURCE_PORT: u16 = 40_000;
 
+/// The IP protocol, source port and destination port of a flow, as in [`Flow::transport`].
 type Transport = Option<(u8, u16, u16)>;
+
+/// The traffic that a route or a rule of another program selects.
+struct Selector {
+    prefix: IpNet,
+    transport: Transport,
+}
 
 /// An address that a pod may have, with svcnet's route to it.
 #[derive(Clone, Copy)]
@@ -77,7 +84,7 @@ pub(super) fn obstacles(
     let (own, foreign): (Vec<AnyRoute>, Vec<AnyRoute>) = routes
         .into_iter()
         .partition(|route| is_own_route_to_pods(route, pods));
-    let prefixes = prefixes(&foreign, &rtnl.any_rules()?);
+    let selectors = selectors(&foreign, &rtnl.any_rules()?);
 
     let mut inspector = Inspector {
         rtnl,
@@ -87,7 +94,7 @@ pub(super) fn obstacles(
     };
     inspector.check_links(overlay);
     inspector.check_forwarding(overlay, &own);
-    inspector.check_pods(&own, &prefixes)?;
+    inspector.check_pods(&own, &selectors)?;
 
     let peers = inspector.peers(overlay, &own)?;
     for peer in &peers {
@@ -96,8 +103,8 @@ pub(super) fn obstacles(
 
     for (networks, certainty) in [(services, Certainty::Certain), (&lan[..], Certainty::Harmless)] {
         for network in networks {
-            for (prefix, _) in &prefixes {
-                if let Some(address) = sample(*network, *prefix)
+            for selector in &selectors {
+                if let Some(address) = sample(*network, selector.prefix)
                     && !peers.contains(&address)
                 {
                     inspector.check_rejection(address, certainty)?;
@@ -116,8 +123,7 @@ fn is_own_route_to_pods(route: &AnyRoute, pods: &[IpNet]) -> bool {
         && pods.iter().any(|net| net.contains(&route.destination))
 }
 
-/// The prefixes that other programs' routes and rules select.
-fn prefixes(routes: &[AnyRoute], rules: &[AnyRule]) -> Vec<(IpNet, Transport)> {
+fn selectors(routes: &[AnyRoute], rules: &[AnyRule]) -> Vec<Selector> {
     let mut found = Vec::new();
     for rule in rules {
         if rule.is_builtin() || rule.protocol == PROTOCOL_SVCNET {
@@ -127,16 +133,19 @@ fn prefixes(routes: &[AnyRoute], rules: &[AnyRule]) -> Vec<(IpNet, Transport)> {
         let port = rule.ports.as_ref().map_or(SOURCE_PORT, |ports| *ports.start());
         let transport = rule.ip_protocol.map(|protocol| (protocol, SOURCE_PORT, port));
         if let Some(prefix) = rule.from {
-            found.push((prefix, transport));
+            found.push(Selector { prefix, transport });
         }
         if let Some(prefix) = rule.to {
-            found.push((prefix, transport));
+            found.push(Selector { prefix, transport });
         }
     }
 
     for route in routes {
         if route.protocol != PROTOCOL_SVCNET && route.protocol != PROTOCOL_KERNEL {
-            found.push((route.destination, None));
+            found.push(Selector {
+                prefix: route.destination,
+                transport: None,
+            });
         }
     }
 
@@ -162,8 +171,15 @@ fn sample(network: IpNet, prefix: IpNet) -> Option<IpAddr> {
     Some(start)
 }
 
+#[derive(Clone, Copy)]
+enum Locality {
+    Local,
+    Remote,
+}
+
 /// Another sample of the same family, on this node or on a remote one.
-fn partner<'a>(samples: &[Sample<'a>], of: &Sample<'_>, on_this_node: bool) -> Option<Sample<'a>> {
+fn partner<'a>(samples: &[Sample<'a>], of: &Sample<'_>, locality: Locality) -> Option<Sample<'a>> {
+    let on_this_node = matches!(locality, Locality::Local);
     samples.iter().copied().find(|other| {
         other.address.is_ipv6() == of.address.is_ipv6()
             && other.address != of.address
@@ -229,7 +245,8 @@ impl Inspector<'_> {
         }
     }
 
-    /// A rule, route or link that stops packets also fails the reverse path check of their replies.
+    /// Returns the obstacles, without those that are effects of others. For example, a rule, route or link
+    /// that blocks packets also fails the reverse path check of their replies.
     fn finish(mut self) -> Vec<Obstacle> {
         let has_primary_cause = self
             .found
@@ -305,12 +322,14 @@ impl Inspector<'_> {
     }
 
     /// Tries each sample from and to this host, a local pod and, if it is local itself, a remote pod.
-    fn check_pods(&mut self, own: &[AnyRoute], prefixes: &[(IpNet, Transport)]) -> Result<(), rt::Error> {
+    fn check_pods(&mut self, own: &[AnyRoute], selectors: &[Selector]) -> Result<(), rt::Error> {
         let mut samples = Vec::new();
         for route in own {
-            let mut candidates: BTreeSet<_> = prefixes
+            let mut candidates: BTreeSet<_> = selectors
                 .iter()
-                .filter_map(|(prefix, transport)| Some((sample(route.destination, *prefix)?, *transport)))
+                .filter_map(|selector| {
+                    Some((sample(route.destination, selector.prefix)?, selector.transport))
+                })
                 .collect();
             if let Some(address) = nth_host(route.destination, FIRST_POD) {
                 candidates.insert((address, None));
@@ -331,11 +350,11 @@ impl Inspector<'_> {
 
         for sample in &samples {
             self.check_flow(None, *sample, sample)?;
-            if let Some(local) = partner(&samples, sample, true) {
+            if let Some(local) = partner(&samples, sample, Locality::Local) {
                 self.check_both_ways(sample, local)?;
             }
             if is_local(sample.route)
-                && let Some(remote) = partner(&samples, sample, false)
+                && let Some(remote) = partner(&samples, sample, Locality::Remote)
             {
                 self.check_both_ways(sample, remote)?;
             }
@@ -348,7 +367,8 @@ impl Inspector<'_> {
         self.check_flow(Some(*subject), other, subject)
     }
 
-    /// `from` is `None` for this host. `subject` is the end that is being tried.
+    /// Checks the route of one flow. `from` is `None` for this host. `subject` is the sample under test,
+    /// which is one of the two ends.
     fn check_flow(
         &mut self,
         from: Option<Sample<'_>>,

@@ -5,19 +5,29 @@ use kube::Api;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use svcnet_agent_api::{Agents, AskError};
 use svcnet_model::gateway;
+use svcnet_runtime::ResourceName;
 use svcnet_runtime::lenient::Lenient as _;
 
-/// The group, kind and plural of each kind to look for. Routes take effect only through a Gateway, but one
-/// whose Gateway is missing is a fault too.
-const KINDS: [(&str, &str, &str); 7] = [
-    ("networking.k8s.io", "Ingress", "ingresses"),
-    (gateway::GROUP, "Gateway", "gateways"),
-    (gateway::GROUP, "HTTPRoute", "httproutes"),
-    (gateway::GROUP, "GRPCRoute", "grpcroutes"),
-    (gateway::GROUP, "TLSRoute", "tlsroutes"),
-    (gateway::GROUP, "TCPRoute", "tcproutes"),
-    (gateway::GROUP, "UDPRoute", "udproutes"),
+/// The kinds to look for. Routes take effect only through a Gateway, but a route whose Gateway is missing is
+/// a fault too.
+const KINDS: [ResourceName; 7] = [
+    resource("networking.k8s.io", "Ingress", "ingresses"),
+    resource(gateway::GROUP, "Gateway", "gateways"),
+    resource(gateway::GROUP, "HTTPRoute", "httproutes"),
+    resource(gateway::GROUP, "GRPCRoute", "grpcroutes"),
+    resource(gateway::GROUP, "TLSRoute", "tlsroutes"),
+    resource(gateway::GROUP, "TCPRoute", "tcproutes"),
+    resource(gateway::GROUP, "UDPRoute", "udproutes"),
 ];
+
+const fn resource(group: &'static str, kind: &'static str, plural: &'static str) -> ResourceName {
+    ResourceName {
+        group,
+        version: "v1",
+        kind,
+        plural,
+    }
+}
 
 #[derive(Debug, Default)]
 #[non_exhaustive]
@@ -46,14 +56,8 @@ impl RoutingObjects {
 }
 
 /// Returns false only if the API server confirms that no such object exists.
-async fn may_exist(client: &kube::Client, (group, kind, plural): (&str, &str, &str)) -> bool {
-    let resource = ApiResource {
-        group: group.to_string(),
-        version: "v1".to_string(),
-        api_version: format!("{group}/v1"),
-        kind: kind.to_string(),
-        plural: plural.to_string(),
-    };
+async fn may_exist(client: &kube::Client, name: ResourceName) -> bool {
+    let resource: ApiResource = name.into();
     let api = Api::<DynamicObject>::all_with(client.clone(), &resource);
 
     match api.list_leniently(&ListParams::default().limit(1)).await {
