@@ -50,9 +50,15 @@ pub(crate) struct Owner {
 pub(crate) struct AddressBook {
     owners: HashMap<IpAddr, Owner>,
     pod_networks: Vec<(IpNet, String)>,
-    /// Services by address and port; node ports have no address.
-    frontends: HashMap<(Option<IpAddr>, u16, Protocol), ObjectKey>,
+    services: HashMap<Frontend, ObjectKey>,
+    /// The Services of each endpoint.
     endpoints: HashMap<(SocketAddr, Protocol), Vec<String>>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Frontend {
+    Address(SocketAddr, Protocol),
+    NodePort(u16, Protocol),
 }
 
 impl Peer {
@@ -127,12 +133,12 @@ impl AddressBook {
                     .chain(published_addresses(found))
                     .chain(service::external_ips(found));
                 for address in addresses {
-                    self.frontends
-                        .insert((Some(address), port.number, port.protocol), key.clone());
+                    let frontend = Frontend::Address(SocketAddr::new(address, port.number), port.protocol);
+                    self.services.insert(frontend, key.clone());
                 }
                 if let Some(node_port) = port.node_port {
-                    self.frontends
-                        .insert((None, node_port, port.protocol), key.clone());
+                    self.services
+                        .insert(Frontend::NodePort(node_port, port.protocol), key.clone());
                 }
             }
         }
@@ -199,7 +205,8 @@ impl AddressBook {
 
     /// The Service with this address and port, or else with this node port.
     pub(crate) fn service_at(&self, at: SocketAddr, protocol: Protocol) -> Option<&ObjectKey> {
-        if let Some(service) = self.frontends.get(&(Some(at.ip()), at.port(), protocol)) {
+        let frontend = Frontend::Address(SocketAddr::new(at.ip(), at.port()), protocol);
+        if let Some(service) = self.services.get(&frontend) {
             return Some(service);
         }
 
@@ -211,7 +218,7 @@ impl AddressBook {
         if !is_node {
             return None;
         }
-        self.frontends.get(&(None, at.port(), protocol))
+        self.services.get(&Frontend::NodePort(at.port(), protocol))
     }
 
     /// The Services that have this endpoint.

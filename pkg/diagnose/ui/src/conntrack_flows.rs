@@ -48,11 +48,11 @@ pub struct FlowTable {
 /// Connections that differ only in the client's port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Flow {
-    /// `None` for all external clients.
+    /// The client's address. All external clients are merged into `None`.
     pub(crate) client: Option<IpAddr>,
     /// The address that the client used, if it was translated.
     pub(crate) frontend: Option<SocketAddr>,
-    /// `None` for the external servers beyond the limit.
+    /// The server's address. External servers beyond the limit are merged into `None`.
     pub(crate) server: Option<SocketAddr>,
     pub(crate) protocol: Protocol,
 }
@@ -67,6 +67,14 @@ pub(crate) struct FlowCounts {
     pub(crate) closed: u32,
     /// The subset of `closed` that was closed within [`RECENT`].
     pub(crate) recent: u32,
+}
+/// The addresses of one conntrack entry.
+struct Connection {
+    client: SocketAddr,
+    /// The address that the client used.
+    destination: SocketAddr,
+    /// The destination after NAT.
+    server: SocketAddr,
 }
 
 struct Aggregator {
@@ -112,13 +120,14 @@ impl FlowTable {
                     if let Some(protocol) = Protocol::from_number(entry.original.protocol)
                         && let Some(counts) = FlowCounts::of(entry, timeouts)
                     {
-                        let ends = [
-                            entry.original.source,
-                            entry.original.destination,
-                            entry.reply.source,
-                        ];
-                        aggregator.add(ends, protocol, counts);
+                        let connection = Connection {
+                            client: entry.original.source,
+                            destination: entry.original.destination,
+                            server: entry.reply.source,
+                        };
+                        aggregator.add(connection, protocol, counts);
                     }
+                    // The entry is counted, so the dump does not need to keep it.
                     false
                 },
             )?;
@@ -129,14 +138,16 @@ impl FlowTable {
 }
 
 impl FlowCounts {
-    /// `None` for a connection that was closed too long ago.
+    /// Classifies one entry. Returns `None` for a connection that was closed too long ago.
     fn of(entry: &conntrack::Entry, timeouts: EndTimeouts) -> Option<Self> {
         let mut counts = Self::default();
         match entry.seconds_since_end(timeouts) {
             Some(seconds) if seconds > CLOSED_WITHIN_SECONDS => return None,
             Some(seconds) => {
                 counts.closed = 1;
-                counts.recent = u32::from(u64::from(seconds) <= RECENT.as_secs());
+                if u64::from(seconds) <= RECENT.as_secs() {
+                    counts.recent = 1;
+                }
             }
             None if entry.is_unanswered() => counts.unanswered = 1,
             None if entry.is_live() => counts.open = 1,
@@ -184,13 +195,12 @@ impl Aggregator {
         self.is_pod(address) || address.is_loopback() || self.node_addresses.binary_search(&address).is_ok()
     }
 
-    /// `destination` is what the client used, and `server` its translation.
-    fn add(
-        &mut self,
-        [client, destination, server]: [SocketAddr; 3],
-        protocol: Protocol,
-        counts: FlowCounts,
-    ) {
+    fn add(&mut self, connection: Connection, protocol: Protocol, counts: FlowCounts) {
+        let Connection {
+            client,
+            destination,
+            server,
+        } = connection;
         let frontend = if destination == server {
             None
         } else {
@@ -253,7 +263,16 @@ mod tests {
             open: 1,
             ..FlowCounts::default()
         };
-        aggregator.add(ends.map(|end| end.parse().unwrap()), Protocol::Tcp, open);
+        let [client, destination, server] = ends.map(|end| end.parse().unwrap());
+        aggregator.add(
+            Connection {
+                client,
+                destination,
+                server,
+            },
+            Protocol::Tcp,
+            open,
+        );
     }
 
     #[test]

@@ -9,11 +9,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
-/// A file's name and content.
-type File = (&'static str, &'static str);
+/// A file that is built into the binary.
+struct File {
+    name: &'static str,
+    content: &'static str,
+}
 
 macro_rules! files {
-    ($($name:literal),*) => { &[$(($name, include_str!(concat!("../page/", $name)))),*] };
+    ($($name:literal),*) => { &[$(File { name: $name, content: include_str!(concat!("../page/", $name)) }),*] };
 }
 
 const HTML: &[File] = files!("index.html");
@@ -67,8 +70,8 @@ fn hash(text: &str) -> String {
 
 fn joined(files: &[File]) -> String {
     let mut text = String::new();
-    for (name, built_in) in files {
-        text += edited(name).as_deref().unwrap_or(built_in);
+    for file in files {
+        text += edited(file.name).as_deref().unwrap_or(file.content);
     }
 
     // Browsers remove carriage returns before they compute the hash.
@@ -98,7 +101,7 @@ mod tests {
         for entry in std::fs::read_dir(dir).unwrap() {
             let name = entry.unwrap().file_name();
             let mut all = HTML.iter().chain(STYLES).chain(SCRIPTS);
-            assert!(all.any(|(known, _)| name == *known), "{name:?} is not listed");
+            assert!(all.any(|file| name == file.name), "{name:?} is not listed");
         }
     }
 }

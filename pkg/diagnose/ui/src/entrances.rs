@@ -1,5 +1,5 @@
-//! The external entry points of each Service: hosts and paths, LoadBalancer addresses, external addresses and
-//! node ports.
+//! Collects the external entry points (entrances) of each Service: hosts and paths, LoadBalancer addresses,
+//! external addresses and node ports.
 //!
 //! Ingresses and routes are shown as written, regardless of which controller serves them.
 
@@ -62,6 +62,30 @@ pub(crate) struct Routing {
 struct Parents {
     gateways: HashMap<ObjectKey, gateway_view::Gateway>,
     sets: HashMap<ObjectKey, listener_set::ListenerSet>,
+}
+
+/// A host under which a route is served.
+struct Attachment<'a> {
+    /// `None` if the route matches no listener.
+    listener: Option<&'a Listener>,
+    host: String,
+    /// The addresses of the listener's Gateway.
+    addresses: &'a [String],
+}
+
+/// An address of a Service that is reachable from outside the cluster.
+struct ExternalAddress<'a> {
+    /// The value of [`Entrance::kind`].
+    kind: &'static str,
+    ip: IpAddr,
+    /// The node that receives its traffic, if known.
+    node: Option<&'a String>,
+}
+
+#[derive(Clone, Copy)]
+enum Scheme {
+    Http,
+    Https,
 }
 
 struct Builder<'a> {
@@ -154,7 +178,7 @@ impl Builder<'_> {
 
         let all = self.entrances.entry(service.to_string()).or_default();
         match all.iter_mut().find(|known| known.id == entrance.id) {
-            // Several matches of a route for one path.
+            // A route may have several matches for one path.
             Some(known) if !known.note.contains(&entrance.note) => {
                 known.note += &format!("; {}", entrance.note)
             }
@@ -208,6 +232,7 @@ impl Builder<'_> {
             .tls
             .iter()
             .any(|tls| tls.hosts.is_empty() || tls.hosts.iter().any(|name| gateway_view::covers(name, host)));
+        let scheme = if is_secure { Scheme::Https } else { Scheme::Http };
         let service = ObjectKey::new(&key.namespace, &backend.service);
 
         let entrance = Entrance {
@@ -215,7 +240,7 @@ impl Builder<'_> {
             origin: format!("Ingress {key}"),
             addresses: ingress.addresses.clone(),
             problem: self.missing_backend(&service, &backend.port),
-            ..web_entrance(is_secure, host, None, path)
+            ..web_entrance(scheme, host, None, path)
         };
         self.add(&service, entrance);
     }
@@ -225,31 +250,40 @@ impl Builder<'_> {
         let origin = format!("{} {}", kind.name(), ObjectKey::of(&object.metadata));
         let references = &route.spec.parents;
 
-        let mut places: Vec<(Option<&Listener>, String, &[String])> = Vec::new();
+        let mut attachments = Vec::new();
         for (listener, addresses) in references
             .iter()
             .flat_map(|parent| parents.listeners(parent, kind))
         {
             for host in common_hosts(&route.spec.hostnames, listener) {
-                places.push((Some(listener), host, addresses));
+                attachments.push(Attachment {
+                    listener: Some(listener),
+                    host,
+                    addresses,
+                });
             }
         }
 
         // A route without a listener is still shown: its status reports the problem.
-        if places.is_empty()
+        if attachments.is_empty()
             && references
                 .iter()
                 .any(|parent| parent.gateway.is_some() || parent.set.is_some())
         {
-            places.push((
-                None,
-                route.spec.hostnames.first().cloned().unwrap_or_default(),
-                &[],
-            ));
+            attachments.push(Attachment {
+                listener: None,
+                host: route.spec.hostnames.first().cloned().unwrap_or_default(),
+                addresses: &[],
+            });
         }
 
         let refusal = not_accepted(Status::new(&route.status));
-        for (listener, host, addresses) in &places {
+        for Attachment {
+            listener,
+            host,
+            addresses,
+        } in &attachments
+        {
             for rule in &route.spec.rules {
                 let mut matches: Vec<Option<&Match>> = rule.matches.iter().map(Some).collect();
                 if matches.is_empty() {
@@ -296,13 +330,21 @@ impl Builder<'_> {
         let announcer = cluster.announcers.get(&key.to_string());
         let announced = published_addresses(service).map(|ip| {
             let owner = cluster.node_at(ip).and_then(|node| node.metadata.name.as_ref());
-            ("LB", ip, announcer.or(owner))
+            ExternalAddress {
+                kind: "LB",
+                ip,
+                node: announcer.or(owner),
+            }
         });
-        let external = service::external_ips(service).map(|ip| ("IP", ip, None));
-        let addresses: Vec<(&str, IpAddr, Option<&String>)> = announced.chain(external).collect();
+        let external = service::external_ips(service).map(|ip| ExternalAddress {
+            kind: "IP",
+            ip,
+            node: None,
+        });
+        let addresses: Vec<ExternalAddress<'_>> = announced.chain(external).collect();
 
         for port in service::ports(service) {
-            for (kind, ip, node) in &addresses {
+            for ExternalAddress { kind, ip, node } in &addresses {
                 let label = address_label(Some(*ip), port.number, port.protocol);
                 let entrance = Entrance {
                     kind,
@@ -349,14 +391,32 @@ pub(crate) fn counter(host: &str, path: &str) -> String {
     format!("{host}{}", if path.is_empty() { "/" } else { path })
 }
 
-fn web_entrance(is_secure: bool, host: &str, port: Option<i64>, path: &str) -> Entrance {
-    let (kind, scheme, usual_port) = if is_secure {
-        ("HTTPS", "https", 443)
-    } else {
-        ("HTTP", "http", 80)
-    };
+impl Scheme {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Https => "https",
+        }
+    }
+
+    fn protocol(self) -> &'static str {
+        match self {
+            Self::Http => "HTTP",
+            Self::Https => "HTTPS",
+        }
+    }
+
+    fn default_port(self) -> i64 {
+        match self {
+            Self::Http => 80,
+            Self::Https => 443,
+        }
+    }
+}
+
+fn web_entrance(scheme: Scheme, host: &str, port: Option<i64>, path: &str) -> Entrance {
     let port = match port {
-        Some(port) if port != usual_port => format!(":{port}"),
+        Some(port) if port != scheme.default_port() => format!(":{port}"),
         _ => String::new(),
     };
     let (shown, example) = match host {
@@ -371,9 +431,9 @@ fn web_entrance(is_secure: bool, host: &str, port: Option<i64>, path: &str) -> E
         .collect();
 
     Entrance {
-        kind,
+        kind: scheme.protocol(),
         label: counter(&format!("{shown}{port}"), path),
-        target: Some(format!("{scheme}://{example}{port}{literal}")),
+        target: Some(format!("{}://{example}{port}{literal}", scheme.name())),
         counter: counter(host, path),
         ..Entrance::default()
     }
@@ -400,16 +460,13 @@ fn route_entrance(
         RouteKind::Tcp => stream_entrance("TCP", host, port),
         RouteKind::Udp => stream_entrance("UDP", host, port),
         RouteKind::Http | RouteKind::Grpc => {
-            let is_secure =
-                listener.is_some_and(|listener| listener.protocol == gateway_view::Protocol::Https);
+            let scheme = match listener {
+                Some(listener) if listener.protocol == gateway_view::Protocol::Https => Scheme::Https,
+                _ => Scheme::Http,
+            };
             Entrance {
                 note: matched.map(conditions).unwrap_or_default(),
-                ..web_entrance(
-                    is_secure,
-                    host,
-                    port,
-                    matched.map_or("/", |matched| &matched.path),
-                )
+                ..web_entrance(scheme, host, port, matched.map_or("/", |matched| &matched.path))
             }
         }
     }
@@ -447,7 +504,7 @@ fn canary_note(canary: &Canary) -> String {
     format!("canary {}", criteria.join(", "))
 }
 
-/// The hosts of a route that a listener serves. A route without any inherits that of the listener.
+/// The hosts of a route that a listener serves. A route without hostnames inherits the listener's.
 fn common_hosts(of_route: &[String], listener: &Listener) -> Vec<String> {
     if of_route.is_empty() {
         return vec![listener.hostname.clone()];

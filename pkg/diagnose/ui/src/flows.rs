@@ -51,8 +51,21 @@ struct Denied {
     isolated: BTreeSet<IpAddr>,
 }
 
-/// Client, server, Service, and for drops whether the client's egress caused them.
-type Key = (Peer, Peer, Option<String>, Option<bool>);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    from: Peer,
+    to: Peer,
+    /// The Service whose address the client used.
+    via: Option<String>,
+    /// For a drop, the direction of the policies that caused it.
+    denied_at: Option<Direction>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Direction {
+    Ingress,
+    Egress,
+}
 
 pub(crate) struct Flows<'a> {
     book: &'a AddressBook,
@@ -106,7 +119,12 @@ impl<'a> Flows<'a> {
             (None, None) => &[],
         };
 
-        let row = self.row((from, to, via.map(ToString::to_string), None));
+        let row = self.row(Key {
+            from,
+            to,
+            via: via.map(ToString::to_string),
+            denied_at: None,
+        });
         row.counts.add(counts);
         row.rate = f64::from(row.counts.recent) / RECENT.as_secs_f64();
         extend(&mut row.services, services.iter().cloned());
@@ -115,7 +133,7 @@ impl<'a> Flows<'a> {
         }
     }
 
-    /// A packet is dropped once, so every node's drops count.
+    /// Adds a drop that `node` observed. A packet is dropped only once, so the drops of all nodes count.
     pub(crate) fn add_drop(&mut self, node: &str, dropped: &DroppedFlow) {
         let book = self.book;
         let (from, source) = if dropped.is_from_ingress {
@@ -130,7 +148,17 @@ impl<'a> Flows<'a> {
         };
         let (to, _) = self.peer_and_source(dropped.server.ip(), node);
 
-        let row = self.row((from, to, None, Some(dropped.is_egress)));
+        let direction = if dropped.is_egress {
+            Direction::Egress
+        } else {
+            Direction::Ingress
+        };
+        let row = self.row(Key {
+            from,
+            to,
+            via: None,
+            denied_at: Some(direction),
+        });
         extend(
             &mut row.services,
             book.services_of(dropped.server, dropped.protocol).iter().cloned(),
@@ -164,7 +192,7 @@ impl<'a> Flows<'a> {
     fn row(&mut self, key: Key) -> &mut FlowRow {
         self.rows
             .entry(key)
-            .or_insert_with_key(|(from, to, via, _)| FlowRow {
+            .or_insert_with_key(|Key { from, to, via, .. }| FlowRow {
                 from: from.clone(),
                 to: to.clone(),
                 via: via.clone(),
@@ -179,8 +207,10 @@ impl<'a> Flows<'a> {
 
     /// The busiest flows and the latest drops, by a stable key, and whether rows were omitted.
     pub(crate) fn finish(self) -> (BTreeMap<String, FlowRow>, bool) {
-        let (mut drops, mut flows): (Vec<_>, Vec<_>) =
-            self.rows.into_iter().partition(|(key, _)| key.3.is_some());
+        let (mut drops, mut flows): (Vec<_>, Vec<_>) = self
+            .rows
+            .into_iter()
+            .partition(|(key, _)| key.denied_at.is_some());
 
         // The client's node sees a connection that the server's node drops as unanswered.
         let denied: BTreeSet<_> = drops.iter().map(|(_, row)| (&row.from, &row.to)).collect();
@@ -224,12 +254,13 @@ fn is_pod(peer: &Peer) -> bool {
     matches!(peer.kind, PeerKind::Workload | PeerKind::Unknown)
 }
 
-fn row_id((from, to, via, is_egress): Key) -> String {
-    let [from, to] = [from, to].map(|peer| format!("{:?} {}/{}", peer.kind, peer.namespace, peer.name));
-    let how = match is_egress {
-        Some(true) => "egress denied".to_string(),
-        Some(false) => "ingress denied".to_string(),
-        None => via.unwrap_or_default(),
+fn row_id(key: Key) -> String {
+    let [from, to] =
+        [key.from, key.to].map(|peer| format!("{:?} {}/{}", peer.kind, peer.namespace, peer.name));
+    let how = match key.denied_at {
+        Some(Direction::Egress) => "egress denied".to_string(),
+        Some(Direction::Ingress) => "ingress denied".to_string(),
+        None => key.via.unwrap_or_default(),
     };
     format!("{from} > {to} {how}")
 }

@@ -1,4 +1,4 @@
-//! The kinds that the picture depends on.
+//! The kinds that the dashboard watches, and how it reacts to their changes.
 
 use kube::api::DynamicObject;
 use svcnet_ingress::gateway_view::LISTENER_SETS;

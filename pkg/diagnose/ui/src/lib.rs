@@ -12,8 +12,8 @@
 //! `live` drives this for one viewer, with that viewer's client. Viewers share nothing, so no data crosses
 //! permission boundaries, and nothing runs without a viewer. The modules in the middle are pure.
 //!
-//! The browser receives the `picture`, never an API object. It holds only names, addresses, ports, selectors
-//! and the texts of problems.
+//! The `picture` is the view model: the tables that a viewer sees. The browser receives only that, never an
+//! API object. It holds only names, addresses, ports, selectors and the texts of problems.
 
 mod address_book;
 mod conntrack_flows;

@@ -1,4 +1,4 @@
-//! Keeps the [`Picture`] of one viewer up to date.
+//! Keeps the view model ([`Picture`]) of one viewer up to date.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use svcnet_agent_api::Agents;
 use svcnet_ingress::gateway_view::{GATEWAYS, LISTENER_SETS, RouteKind};
-use svcnet_status::{Evidence, Inventory, InventoryReader, Reports, RoutingObjects, Survey};
+use svcnet_status::{Inventory, InventoryReader, RoutingObjects, Survey};
 use svcnet_why::Cluster;
 use svcnet_why::gather::balancing::{self, Balancing};
 use svcnet_why::gather::kinds::{INGRESSES, POLICIES, SERVICES};
@@ -24,7 +24,7 @@ use crate::observations::observed;
 use crate::picture::Picture;
 use crate::policy_matrix::policy_matrix;
 use crate::problems::problems;
-use crate::samples::{INTERVAL_MIN, Samples, Wanted};
+use crate::samples::{AgentReports, INTERVAL_MIN, Samples, Wanted};
 use crate::services;
 use crate::watches::{Snapshot, Watches};
 
@@ -46,7 +46,7 @@ const INVENTORY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const MATRIX: &str = "matrix";
 
-/// The error is a message, because the channel's values are cloned.
+/// The latest picture. An error is stored as its message, because the channel's values must be cloneable.
 type Latest = Result<Arc<Picture>, String>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,14 +132,20 @@ async fn follow_inventory(reader: InventoryReader, inventories: watch::Sender<Op
 struct Workloads {
     services: Vec<Option<String>>,
     expires: Instant,
-    /// Contains only what [`workloads::read`] adds.
-    read: Cluster,
+    /// A cluster that has only the fields that [`workloads::read`] sets.
+    cached: Cluster,
 }
 
 impl Workloads {
     fn is_fresh_for(&self, services: &[Option<String>]) -> bool {
         self.expires > Instant::now() && services.iter().all(|uid| self.services.contains(uid))
     }
+}
+
+/// The load balancer state, with the [`Snapshot::balancing_version`] at which it was read.
+struct CachedBalancing {
+    version: u64,
+    state: Balancing,
 }
 
 struct Builder {
@@ -149,8 +155,7 @@ struct Builder {
     display: Display,
     /// Set only for a browser whose user may list Pods and NetworkPolicies.
     book: Option<Arc<AddressBook>>,
-    /// The load balancer state, with the [`Snapshot::balancing_version`] at which it was read.
-    balancing: Option<(u64, Balancing)>,
+    balancing: Option<CachedBalancing>,
     workloads: Option<Workloads>,
     inventories: watch::Receiver<Option<Inventory>>,
     /// The last inventory that arrived while the API was reachable.
@@ -184,7 +189,7 @@ impl Builder {
                 || self.samples.has_new_reports()
                 || self.balancing.is_none()
             {
-                self.picture.notices = Arc::new(notices(&snapshot)?);
+                self.picture.warnings = Arc::new(warnings(&snapshot)?);
                 took = self.update(snapshot).await?;
             }
 
@@ -213,13 +218,16 @@ impl Builder {
         let mut listings = snapshot.to_listings();
         let routes = RoutingObjects::take(&mut listings);
         let routing = routing(&snapshot);
-        let balancing = match self.balancing.take() {
-            Some((version, known)) if version == snapshot.balancing_version || !is_reachable => {
-                (version, known)
-            }
-            _ => (snapshot.balancing_version, balancing::read(&self.client).await),
+        let version = snapshot.balancing_version;
+        let cached = match self.balancing.take() {
+            Some(cached) if cached.version == version || !is_reachable => cached,
+            _ => CachedBalancing {
+                version,
+                state: balancing::read(&self.client).await,
+            },
         };
-        let balancing = self.balancing.insert(balancing).1.clone();
+        let balancing = cached.state.clone();
+        self.balancing = Some(cached);
 
         let may_list_policies = !matches!(
             snapshot.failure(POLICIES.resource().name),
@@ -311,20 +319,20 @@ impl Builder {
         if let Some(known) = &self.workloads
             && (known.is_fresh_for(&services) || !is_reachable)
         {
-            copy_workloads(&known.read, cluster);
+            copy_workloads(&known.cached, cluster);
             return;
         }
 
         let begun = Instant::now();
-        let mut read = Cluster::default();
+        let mut cached = Cluster::default();
         workloads::read(&self.client, cluster).await;
-        copy_workloads(cluster, &mut read);
+        copy_workloads(cluster, &mut cached);
 
         let expires = Instant::now() + WORKLOADS_TTL.max(begun.elapsed() * WORKLOADS_FACTOR);
         self.workloads = Some(Workloads {
             services,
             expires,
-            read,
+            cached,
         });
     }
 }
@@ -336,8 +344,8 @@ fn copy_workloads(from: &Cluster, to: &mut Cluster) {
 }
 
 /// Describes what is missing from the picture. Fails if essential objects are missing.
-fn notices(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
-    let mut notices = BTreeMap::new();
+fn warnings(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
+    let mut warnings = BTreeMap::new();
     for listing in &snapshot.listings {
         let plural = listing.kind.resource.name.plural;
         match (&listing.failure, listing.kind.resource.need) {
@@ -352,15 +360,15 @@ fn notices(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
             }
             (Some(Failure::Unreachable(why)), Need::Essential | Need::Expected) => {
                 let text = format!("This is the last known state. The API server is not responding: {why}");
-                notices.entry(String::new()).or_insert(text);
+                warnings.entry(String::new()).or_insert(text);
             }
             (Some(Failure::Refused(why)), Need::Expected) => {
-                notices.insert(plural.to_string(), format!("Not shown: {why}"));
+                warnings.insert(plural.to_string(), format!("Not shown: {why}"));
             }
             _ => {}
         }
     }
-    Ok(notices)
+    Ok(warnings)
 }
 
 fn routing(snapshot: &Snapshot) -> Routing {
@@ -382,7 +390,7 @@ fn picture(
     routing: &Routing,
     routes: RoutingObjects,
     inventory: Inventory,
-    (reports, evidence): (Reports, BTreeMap<String, Evidence>),
+    AgentReports { reports, evidence }: AgentReports,
     old: Picture,
 ) -> Picture {
     let survey = Survey::with_inventory(objects, routes, inventory, reports, evidence);

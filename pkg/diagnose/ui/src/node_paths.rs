@@ -70,7 +70,7 @@ impl AgentRow {
         {
             row.usual_path = None;
             for (node, peer) in peers {
-                row.path_to(node).set_wireguard(peer);
+                row.path_to(node).set_wireguard(&WireguardPeer::parse(peer));
             }
         }
 
@@ -116,7 +116,7 @@ impl AgentRow {
             .or_insert_with(|| self.usual_path.clone().unwrap_or_default())
     }
 
-    /// `VXLAN, MTU 1500; n3: unreachable`
+    /// Summarizes the paths, as in `VXLAN, MTU 1500; n3: unreachable`.
     pub(crate) fn paths_text(&self) -> String {
         let mut nodes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for (node, path) in &self.other_paths {
@@ -143,34 +143,72 @@ impl AgentRow {
     }
 }
 
-impl NodePath {
-    /// Reads raw JSON, so that a kind of path from a newer agent is shown by its name.
-    fn set_wireguard(&mut self, peer: &Value) {
-        let path = peer.get("path").unwrap_or(&Value::Null);
-        let kind = path.text("kind");
-        let cause = peer.get("cause").and_then(Value::as_str);
+/// A WireGuard peer in an agent's status. It is read field by field, so that a kind of path from a newer
+/// agent is shown by its name.
+struct WireguardPeer<'a> {
+    path: WireguardPath<'a>,
+    cause: Option<&'a str>,
+    mtu: Option<u32>,
+    handshake_age_seconds: Option<u64>,
+}
 
-        self.kind = match kind {
-            "direct" => "WireGuard".to_string(),
-            "relayed" => format!("WireGuard through {}", path.text("relay")),
-            "unencrypted" => "not encrypted".to_string(),
-            other => other.to_string(),
+enum WireguardPath<'a> {
+    Direct,
+    Relayed { relay: &'a str },
+    Unencrypted,
+    None,
+    Other(&'a str),
+}
+
+impl<'a> WireguardPeer<'a> {
+    fn parse(peer: &'a Value) -> Self {
+        let path = peer.get("path").unwrap_or(&Value::Null);
+        let path = match path.text("kind") {
+            "direct" => WireguardPath::Direct,
+            "relayed" => WireguardPath::Relayed {
+                relay: path.text("relay"),
+            },
+            "unencrypted" => WireguardPath::Unencrypted,
+            "none" => WireguardPath::None,
+            other => WireguardPath::Other(other),
         };
-        self.limited |= kind != "direct";
-        if kind == "none" {
-            self.problem = Some(cause.unwrap_or("WireGuard has no path").to_string());
+
+        Self {
+            path,
+            cause: peer.get("cause").and_then(Value::as_str),
+            mtu: peer
+                .get("mtu")
+                .and_then(Value::as_u64)
+                .and_then(|mtu| mtu.try_into().ok()),
+            handshake_age_seconds: peer.get("handshakeSecondsAgo").and_then(Value::as_u64),
         }
-        self.mtu = peer
-            .get("mtu")
-            .and_then(Value::as_u64)
-            .and_then(|mtu| mtu.try_into().ok());
+    }
+}
+
+impl NodePath {
+    fn set_wireguard(&mut self, peer: &WireguardPeer<'_>) {
+        self.mtu = peer.mtu;
+        self.kind = match peer.path {
+            WireguardPath::Direct => "WireGuard".to_string(),
+            WireguardPath::Relayed { relay } => format!("WireGuard through {relay}"),
+            WireguardPath::Unencrypted => "not encrypted".to_string(),
+            WireguardPath::None => "none".to_string(),
+            WireguardPath::Other(kind) => kind.to_string(),
+        };
+
+        if !matches!(peer.path, WireguardPath::Direct) {
+            self.limited = true;
+        }
+        if matches!(peer.path, WireguardPath::None) {
+            self.problem = Some(peer.cause.unwrap_or("WireGuard has no path").to_string());
+        }
 
         // Use minutes, so that the row does not change with each report. WireGuard rekeys every two minutes.
-        self.detail = match peer.get("handshakeSecondsAgo").and_then(Value::as_u64) {
+        self.detail = match peer.handshake_age_seconds {
             Some(seconds) => format!("handshake within {} min", seconds / 60 + 1),
             None => "no handshake".to_string(),
         };
-        if let Some(cause) = cause {
+        if let Some(cause) = peer.cause {
             self.detail += &format!("; {cause}");
         }
     }

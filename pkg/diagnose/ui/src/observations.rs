@@ -106,7 +106,7 @@ impl Observed {
 }
 
 impl<'a> Gap<'a> {
-    /// Returns what is known, and records what is not.
+    /// Returns a node's response, and records the node if the response is missing or truncated.
     fn check<T>(
         &mut self,
         node: &'a str,

@@ -37,10 +37,10 @@ pub(crate) struct Picture {
     /// The agent reports, by node.
     pub(crate) agents: Table<AgentRow>,
     pub(crate) problems: Table<ProblemRow>,
-    /// What the optional features report as working. Each text is its own key.
+    /// The states of the optional features that work. Each text is its own key.
     pub(crate) features: Table<String>,
-    /// What is missing from the picture, and why.
-    pub(crate) notices: Table<String>,
+    /// The parts of the picture that are missing or stale, and why.
+    pub(crate) warnings: Table<String>,
     /// The only row is `matrix`.
     pub(crate) policies: Table<PolicyMatrix>,
     /// The number of times that the agents were sampled.
@@ -63,7 +63,7 @@ impl Picture {
             ("agents", changed_rows(&old.agents, &self.agents)),
             ("problems", changed_rows(&old.problems, &self.problems)),
             ("features", changed_rows(&old.features, &self.features)),
-            ("notices", changed_rows(&old.notices, &self.notices)),
+            ("notices", changed_rows(&old.warnings, &self.warnings)),
             ("policies", changed_rows(&old.policies, &self.policies)),
         ];
 
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn only_rows_that_differ_are_sent() {
         let picture = |rows: &[(&str, &str)]| Picture {
-            notices: Arc::new(
+            warnings: Arc::new(
                 rows.iter()
                     .map(|(key, text)| (key.to_string(), text.to_string()))
                     .collect(),

@@ -18,7 +18,7 @@ const OTHER_ADDRESSES: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Group {
-    /// Empty for addresses outside the cluster.
+    /// The namespace, which is empty for addresses outside the cluster.
     pub(crate) namespace: String,
     /// The names of workloads, of standalone pods, or of an `ipBlock`.
     pub(crate) names: BTreeSet<String>,
@@ -99,9 +99,14 @@ impl<'a> References<'a> {
         for Rule { peers, ports } in rules {
             for peer in peers.iter().flatten() {
                 match peer {
-                    Peer::Pods(selector) if known.insert(selector) => all.selectors.push(selector),
+                    Peer::Pods(selector) => {
+                        let is_new = known.insert(selector);
+                        if is_new {
+                            all.selectors.push(selector);
+                        }
+                    }
                     Peer::Block(block) if !all.blocks.contains(&block) => all.blocks.push(block),
-                    _ => {}
+                    Peer::Block(_) => {}
                 }
             }
 
@@ -217,7 +222,7 @@ pub(crate) fn workload_name(pod: &Pod) -> String {
     deployment.unwrap_or(&owner.name).to_string()
 }
 
-/// A Node owns the mirror Pods of its static pods, which are not one workload.
+/// Whether an owner is a Node. A Node owns the mirror Pods of its static pods, which are not one workload.
 fn is_node(owner: &OwnerReference) -> bool {
     owner.api_version == "v1" && owner.kind == "Node"
 }

@@ -157,11 +157,25 @@ fn names(policies: Vec<ObjectKey>) -> BTreeSet<String> {
     policies.iter().map(ToString::to_string).collect()
 }
 
-fn range_text((protocol, first, last): (Protocol, u16, u16)) -> String {
-    match (first, last) {
-        (1, u16::MAX) => format!("all {protocol}"),
-        _ if first == last => format!("{protocol} {first}"),
-        _ => format!("{protocol} {first}-{last}"),
+/// An inclusive range of ports.
+struct PortRange {
+    protocol: Protocol,
+    first: u16,
+    last: u16,
+}
+
+impl PortRange {
+    fn text(&self) -> String {
+        let Self {
+            protocol,
+            first,
+            last,
+        } = *self;
+        match (first, last) {
+            (1, u16::MAX) => format!("all {protocol}"),
+            _ if first == last => format!("{protocol} {first}"),
+            _ => format!("{protocol} {first}-{last}"),
+        }
     }
 }
 
@@ -185,7 +199,7 @@ fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access
     };
 
     let mut access = Access::default();
-    let mut allowed: Vec<(Protocol, u16, u16)> = Vec::new();
+    let mut allowed: Vec<PortRange> = Vec::new();
     for (protocol, starts) in range_starts(view, from, to) {
         let lasts = starts.iter().skip(1).map(|next| next - 1).chain([u16::MAX]);
         for (first, last) in starts.iter().copied().zip(lasts) {
@@ -203,8 +217,14 @@ fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access
             }
 
             match allowed.last_mut() {
-                Some((of, _, end)) if *of == protocol && *end + 1 == first => *end = last,
-                _ => allowed.push((protocol, first, last)),
+                Some(previous) if previous.protocol == protocol && previous.last + 1 == first => {
+                    previous.last = last
+                }
+                _ => allowed.push(PortRange {
+                    protocol,
+                    first,
+                    last,
+                }),
             }
         }
     }
@@ -214,8 +234,8 @@ fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access
     }
     access.example = allowed
         .first()
-        .map(|(protocol, first, _)| port_text(*first, *protocol));
-    access.ports = Some(allowed.into_iter().map(range_text).collect());
+        .map(|range| port_text(range.first, range.protocol));
+    access.ports = Some(allowed.iter().map(PortRange::text).collect());
     access
 }
 

@@ -14,7 +14,8 @@ pub(crate) struct ProblemRow {
     kind: ProblemKind,
 }
 
-/// The keys sort as the findings do: errors first, and causes before their effects.
+/// Converts the findings to rows. The keys sort as the findings do: errors first, and causes before their
+/// effects.
 pub(crate) fn problems(findings: &[Finding]) -> BTreeMap<String, ProblemRow> {
     let mut rows = BTreeMap::new();
     for finding in findings {

@@ -8,7 +8,7 @@ use svcnet_ingress::responses::{Origin, Outcome, RecentResponses, RouteResponses
 use crate::entrances::counter;
 
 /// A route counts as failing, or as recovered, once it has had only errors, or none, for this long.
-const SETTLED_MS: u64 = 5000;
+const HEALTH_DELAY_MS: u64 = 5000;
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -79,25 +79,30 @@ pub(crate) fn route_stats<'a>(
         .collect()
 }
 
-/// The most recent outcome that is a server error, or the most recent one that is not.
-fn latest(sum: &RouteResponses, is_error: bool) -> Option<&Outcome> {
+fn is_server_error(outcome: &Outcome) -> bool {
+    outcome.status >= 500
+}
+
+/// The most recent outcome that matches the predicate.
+fn latest(sum: &RouteResponses, predicate: fn(&Outcome) -> bool) -> Option<&Outcome> {
     sum.outcomes
         .iter()
-        .filter(|outcome| (outcome.status >= 500) == is_error)
+        .filter(|outcome| predicate(outcome))
         .min_by_key(|outcome| outcome.age_ms)
 }
 
 fn is_older(a: &Outcome, b: &Outcome) -> bool {
-    a.age_ms > b.age_ms.saturating_add(SETTLED_MS)
+    a.age_ms > b.age_ms.saturating_add(HEALTH_DELAY_MS)
 }
 
 impl RouteStats {
     fn of(sum: &RouteResponses, rate: f64) -> Self {
         let count = sum.count();
         let errors = sum.server_errors();
-        let last_error = latest(sum, true);
+        let last_error = latest(sum, is_server_error);
+        let last_success = latest(sum, |outcome| !is_server_error(outcome));
 
-        let health = match (last_error, latest(sum, false)) {
+        let health = match (last_error, last_success) {
             (None, _) => Health::Good,
             (Some(_), None) => Health::Bad,
             (Some(error), Some(other)) if is_older(other, error) => Health::Bad,

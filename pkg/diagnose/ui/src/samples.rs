@@ -30,7 +30,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(20);
 const RETRY_FORBIDDEN: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
-struct Answers {
+struct State {
     /// The nodes to poll, each with its query for the findings.
     nodes: HashMap<String, Inquiry>,
     evidence: BTreeMap<String, Evidence>,
@@ -38,13 +38,24 @@ struct Answers {
     has_routes: bool,
     reports: Reports,
     has_new_reports: bool,
-    traffic: HashMap<String, (Vec<EndpointConnections>, RequestRates)>,
+    traffic: HashMap<String, TrafficSample>,
     /// `None` in a terminal, which shows none of `observations`.
     wanted: Option<Wanted>,
     observations: HashMap<String, NodeObservations>,
 }
 
-/// What the dashboard needs besides status codes.
+struct TrafficSample {
+    connections: Vec<EndpointConnections>,
+    requests: RequestRates,
+}
+
+/// The latest responses of all agents to the queries for findings, by node.
+pub(crate) struct AgentReports {
+    pub(crate) reports: Reports,
+    pub(crate) evidence: BTreeMap<String, Evidence>,
+}
+
+/// The observations that the dashboard needs besides status codes.
 #[derive(Clone)]
 pub(crate) struct Wanted {
     /// `None` if the viewer lacks the permissions. In that case drops are not requested either.
@@ -53,7 +64,7 @@ pub(crate) struct Wanted {
 }
 
 #[derive(Clone, Default)]
-struct Shared(Arc<Mutex<Answers>>);
+struct Shared(Arc<Mutex<State>>);
 
 /// The samples of all agents. Dropping it stops the polling.
 pub(crate) struct Samples {
@@ -81,11 +92,11 @@ impl Samples {
         }
         while self.tasks.try_join_next().is_some() {}
 
-        let mut answers = self.shared.0.lock();
-        answers.evidence.retain(|name, _| nodes.contains_key(name));
-        answers.reports.retain(|name, _| nodes.contains_key(name));
-        answers.traffic.retain(|name, _| nodes.contains_key(name));
-        answers.observations.retain(|name, _| nodes.contains_key(name));
+        let mut state = self.shared.0.lock();
+        state.evidence.retain(|name, _| nodes.contains_key(name));
+        state.reports.retain(|name, _| nodes.contains_key(name));
+        state.traffic.retain(|name, _| nodes.contains_key(name));
+        state.observations.retain(|name, _| nodes.contains_key(name));
 
         let mut delay = Duration::ZERO;
         for name in nodes.keys() {
@@ -101,8 +112,8 @@ impl Samples {
             });
         }
 
-        answers.nodes = nodes;
-        answers.has_routes = has_routes;
+        state.nodes = nodes;
+        state.has_routes = has_routes;
     }
 
     pub(crate) fn observe(&self, wanted: Wanted) {
@@ -111,12 +122,12 @@ impl Samples {
 
     /// Returns an entry for every node.
     pub(crate) fn observations(&self) -> BTreeMap<String, NodeObservations> {
-        let answers = self.shared.0.lock();
-        answers
+        let state = self.shared.0.lock();
+        state
             .nodes
             .keys()
             .map(|node| {
-                let known = answers.observations.get(node).cloned();
+                let known = state.observations.get(node).cloned();
                 (node.clone(), known.unwrap_or_default())
             })
             .collect()
@@ -126,18 +137,21 @@ impl Samples {
         self.shared.0.lock().has_new_reports
     }
 
-    pub(crate) fn reports(&self) -> (Reports, BTreeMap<String, Evidence>) {
-        let mut answers = self.shared.0.lock();
-        answers.has_new_reports = false;
-        (answers.reports.clone(), answers.evidence.clone())
+    pub(crate) fn reports(&self) -> AgentReports {
+        let mut state = self.shared.0.lock();
+        state.has_new_reports = false;
+        AgentReports {
+            reports: state.reports.clone(),
+            evidence: state.evidence.clone(),
+        }
     }
 
     pub(crate) fn traffic(&self) -> BTreeMap<String, ServiceTraffic> {
-        let answers = self.shared.0.lock();
-        let nodes = answers
+        let state = self.shared.0.lock();
+        let nodes = state
             .traffic
             .values()
-            .map(|(connections, requests)| (&connections[..], requests));
+            .map(|sample| (&sample.connections[..], &sample.requests));
         traffic(nodes)
     }
 }
@@ -185,26 +199,22 @@ impl Sampler {
         let inquiry = self.shared.0.lock().nodes.get(&self.node).cloned();
         let (report, evidence) = inquiry.unwrap_or_default().ask(&self.agents, &self.node).await;
 
-        let mut answers = self.shared.0.lock();
-        answers.evidence.insert(self.node.clone(), evidence);
+        let mut state = self.shared.0.lock();
+        state.evidence.insert(self.node.clone(), evidence);
         if report.is_err() {
-            answers.traffic.remove(&self.node);
+            state.traffic.remove(&self.node);
         }
-        answers.reports.insert(self.node.clone(), report);
-        answers.has_new_reports = true;
+        state.reports.insert(self.node.clone(), report);
+        state.has_new_reports = true;
     }
 
     /// Queries the dashboard's observations. Flows need a pass over conntrack, so flows and drops are only
     /// queried if `with_flows` is set. `error` is the error of the latest report.
     async fn observe(&self, with_flows: bool, error: Option<&AskError>) {
         let (wanted, has_routes, mut known) = {
-            let answers = self.shared.0.lock();
-            let known = answers.observations.get(&self.node).cloned();
-            (
-                answers.wanted.clone(),
-                answers.has_routes,
-                known.unwrap_or_default(),
-            )
+            let state = self.shared.0.lock();
+            let known = state.observations.get(&self.node).cloned();
+            (state.wanted.clone(), state.has_routes, known.unwrap_or_default())
         };
         let Some(wanted) = wanted else { return };
 
@@ -260,7 +270,10 @@ impl Sampler {
         };
         self.requests = requests;
 
-        let sample = (connections.unwrap_or_default(), rates);
+        let sample = TrafficSample {
+            connections: connections.unwrap_or_default(),
+            requests: rates,
+        };
         self.shared.0.lock().traffic.insert(self.node.clone(), sample);
     }
 }

@@ -109,11 +109,11 @@ fn traffic_summary(picture: &Picture) -> String {
     )
 }
 
-/// The notices, followed by the findings.
+/// The warnings about missing data, followed by the findings.
 fn problems(picture: &Picture, width: usize) -> Vec<Line> {
     let mut lines = Vec::new();
-    for notice in picture.notices.values() {
-        lines.extend(wrapped(Style::Warning, "! ", notice, width));
+    for warning in picture.warnings.values() {
+        lines.extend(wrapped(Style::Warning, "! ", warning, width));
     }
 
     for ProblemRow { finding, .. } in picture.problems.values() {
@@ -231,7 +231,7 @@ fn services(picture: &Picture) -> Vec<Line> {
     )
 }
 
-/// `2/3 on n1, n2`
+/// Summarizes the endpoints, as in `2/3 on n1, n2`.
 fn endpoints_text(service: &ServiceRow) -> String {
     let ready = service
         .endpoints
@@ -261,7 +261,7 @@ mod tests {
     fn sentences_are_wrapped_and_cannot_steer_the_terminal() {
         let notice = "a pod says \u{1b}[2Jhello\nto all who read this";
         let picture = Picture {
-            notices: Arc::new([(String::new(), notice.to_string())].into()),
+            warnings: Arc::new([(String::new(), notice.to_string())].into()),
             ..Picture::default()
         };
         let texts: Vec<String> = lines(&picture, 24).into_iter().map(|line| line.text).collect();

@@ -24,7 +24,7 @@ pub(crate) struct ServiceRow {
     pub(crate) selector: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) external_name: Option<String>,
-    /// What serves the Service instead of endpoints.
+    /// A description of what serves the Service instead of endpoints.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) served_by: Option<String>,
     /// The settings that affect endpoint selection.
@@ -77,7 +77,7 @@ pub(crate) struct NodeRow {
     pub(crate) pod: Option<String>,
 }
 
-/// `80`, `53/udp`
+/// Formats a port as `80` or `53/udp`.
 pub(crate) fn port_text(number: u16, protocol: Protocol) -> String {
     match protocol {
         Protocol::Tcp => number.to_string(),
@@ -204,8 +204,8 @@ fn endpoints(slices: &[&EndpointSlice], node_at: &HashMap<IpAddr, &str>) -> Vec<
                 },
             });
 
-            if let Err(place) = known.addresses.binary_search(&address) {
-                known.addresses.insert(place, address);
+            if let Err(index) = known.addresses.binary_search(&address) {
+                known.addresses.insert(index, address);
             }
         }
     }

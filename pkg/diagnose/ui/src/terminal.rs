@@ -62,8 +62,8 @@ async fn print_changes(mut live: Live, format: WatchFormat) -> anyhow::Result<()
             .problems
             .values()
             .map(|row| (row.finding.text.clone(), Some(row.finding.clone())));
-        let notices = picture.notices.values().map(|text| (text.clone(), None));
-        let now: BTreeMap<_, _> = findings.chain(notices).collect();
+        let warnings = picture.warnings.values().map(|text| (text.clone(), None));
+        let now: BTreeMap<_, _> = findings.chain(warnings).collect();
         let summary = screen::summary(&picture);
 
         for (text, finding) in known.iter().filter(|(text, _)| !now.contains_key(*text)) {

@@ -36,9 +36,16 @@ pub(crate) struct ServiceTraffic {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RequestCounts(HashMap<String, HashMap<String, f64>>);
 
-/// Requests per second.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct RequestRates(Vec<((String, String), f64)>);
+pub(crate) struct RequestRates(Vec<RequestRate>);
+
+#[derive(Debug, Clone, PartialEq)]
+struct RequestRate {
+    service: String,
+    /// The host and path.
+    entrance: String,
+    per_second: f64,
+}
 
 impl RequestCounts {
     /// Parses the Prometheus text format.
@@ -71,7 +78,11 @@ impl RequestCounts {
                 let before = earlier.0.get(service).and_then(|counts| counts.get(entrance));
                 let added = count - before.unwrap_or(&0.0);
                 if added > 0.0 {
-                    rates.push(((service.clone(), entrance.clone()), added / elapsed.as_secs_f64()));
+                    rates.push(RequestRate {
+                        service: service.clone(),
+                        entrance: entrance.clone(),
+                        per_second: added / elapsed.as_secs_f64(),
+                    });
                 }
             }
         }
@@ -84,7 +95,7 @@ fn label<'a>(labels: &'a HashMap<&str, String>, name: &str) -> &'a str {
     labels.get(name).map_or("", String::as_str)
 }
 
-/// `a="1",b="with \" and \\"`
+/// Parses the labels of a series, such as `a="1",b="with \" and \\"`.
 fn parse_labels(mut text: &str) -> HashMap<&str, String> {
     let mut labels = HashMap::new();
     while let Some((name, rest)) = text.split_once("=\"") {
@@ -125,10 +136,10 @@ pub(crate) fn traffic<'a>(
             }
         }
 
-        for ((service, entrance), rate) in &requests.0 {
-            let service = all.entry(service.clone()).or_default();
-            service.requests += rate;
-            service.entrances.entry(entrance.clone()).or_default().rate += rate;
+        for rate in &requests.0 {
+            let service = all.entry(rate.service.clone()).or_default();
+            service.requests += rate.per_second;
+            service.entrances.entry(rate.entrance.clone()).or_default().rate += rate.per_second;
         }
     }
     all

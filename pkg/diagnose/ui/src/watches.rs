@@ -54,7 +54,8 @@ impl Snapshot {
         self.listing(name)?.failure.as_ref()
     }
 
-    /// What lists would return, except that only a refusal is an error.
+    /// Converts the snapshot to the results of list requests. Of the failures, only a refusal becomes an
+    /// error.
     pub(crate) fn to_listings(&self) -> Listings {
         let mut listings = Listings::default();
         for listing in &self.listings {
@@ -126,7 +127,7 @@ impl Watches {
         self.shared.changed.notified().await;
     }
 
-    /// `None` until each kind is listed, or has failed.
+    /// Returns `None` until each kind has been listed or has failed.
     pub(crate) fn snapshot(&self) -> Option<Snapshot> {
         let snapshot = self.shared.snapshot.lock();
         let is_complete = snapshot
@@ -194,12 +195,16 @@ impl Watch {
                 }),
                 Event::Apply(json) => {
                     if let (key, Some(object)) = self.decode(&json) {
-                        self.update(|listing| _ = listing.objects.insert(key, object));
+                        self.update(|listing| {
+                            listing.objects.insert(key, object);
+                        });
                     }
                 }
                 Event::Delete(json) => {
                     let key = key(&json);
-                    self.update(|listing| _ = listing.objects.remove(&key));
+                    self.update(|listing| {
+                        listing.objects.remove(&key);
+                    });
                 }
             }
         }
@@ -213,7 +218,8 @@ impl Watch {
             .cloned()
     }
 
-    /// Returns no object if it is undecodable. It then keeps its last good state, and the agents report it.
+    /// Decodes an event. An undecodable object is `None`: it keeps its last good state, and the agents report
+    /// it.
     fn decode(&self, json: &str) -> (ObjectKey, Option<AnyObject>) {
         let object = if self.kind.on_change == OnChange::ReadBalancing {
             Some(Arc::new(()) as AnyObject)
