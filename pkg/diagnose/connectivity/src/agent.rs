@@ -196,7 +196,7 @@ fn connect(request: &Attempts, data_dir: &Path) -> anyhow::Result<Vec<AttemptRes
     let prepared = netns.run(|| request.attempts.iter().map(prepare).collect::<Vec<_>>())?;
     let attempts = prepared.into_iter().map(async |prepared| match prepared? {
         PreparedRequest::Done => Ok(Reply::default()),
-        PreparedRequest::Socket(client, to, duration) => client.exchange(to, duration).await,
+        PreparedRequest::Socket { client, to, duration } => client.exchange(to, duration).await,
     });
     let results = Handle::current().block_on(join_all(attempts));
 
@@ -207,32 +207,49 @@ fn connect(request: &Attempts, data_dir: &Path) -> anyhow::Result<Vec<AttemptRes
 }
 
 enum PreparedRequest {
-    Socket(Client, SocketAddr, Option<Duration>),
+    Socket {
+        client: Client,
+        to: SocketAddr,
+        /// How long to measure the throughput, if at all.
+        duration: Option<Duration>,
+    },
+    /// The attempt has already succeeded.
     Done,
 }
 
 /// The part of an attempt that needs a thread in the client's network namespace.
 fn prepare(attempt: &Attempt) -> anyhow::Result<PreparedRequest> {
-    let (client, to, duration) = match *attempt {
-        Attempt::Tcp(to) => (Client::tcp(to), to, None),
-        Attempt::Udp(to) => (Client::udp(to), to, None),
-        Attempt::Throughput(to, duration) => (Client::tcp(to), to, Some(duration.min(DURATION_MAX))),
-        Attempt::Dns { server, ref expected } => {
-            return match query_dns(of_cluster(server)?, expected) {
-                DnsAnswer::Answered(found) if found == expected.addresses => Ok(PreparedRequest::Done),
-                DnsAnswer::Answered(found) => {
-                    bail!("the DNS answer is {found:?}, expected {:?}", expected.addresses)
-                }
-                DnsAnswer::Silent { why, .. } => bail!(why),
-            };
+    match *attempt {
+        Attempt::Tcp(to) => prepare_socket(Client::tcp, to, None),
+        Attempt::Udp(to) => prepare_socket(Client::udp, to, None),
+        Attempt::Throughput(to, duration) => {
+            prepare_socket(Client::tcp, to, Some(duration.min(DURATION_MAX)))
         }
-    };
-
-    of_cluster(to.ip())?;
-    Ok(PreparedRequest::Socket(client?, to, duration))
+        Attempt::Dns { server, ref expected } => match query_dns(cluster_address(server)?, expected) {
+            DnsAnswer::Answered(found) if found == expected.addresses => Ok(PreparedRequest::Done),
+            DnsAnswer::Answered(found) => {
+                bail!("the DNS answer is {found:?}, expected {:?}", expected.addresses)
+            }
+            DnsAnswer::Silent { why, .. } => bail!(why),
+        },
+    }
 }
 
-fn of_cluster(ip: IpAddr) -> anyhow::Result<IpAddr> {
+fn prepare_socket(
+    open: fn(SocketAddr) -> std::io::Result<Client>,
+    to: SocketAddr,
+    duration: Option<Duration>,
+) -> anyhow::Result<PreparedRequest> {
+    cluster_address(to.ip())?;
+    Ok(PreparedRequest::Socket {
+        client: open(to)?,
+        to,
+        duration,
+    })
+}
+
+/// Returns the canonical form of an address, and fails if the test may not connect to it.
+fn cluster_address(ip: IpAddr) -> anyhow::Result<IpAddr> {
     let ip = ip.to_canonical();
     ensure!(is_remote_unicast(ip), "{ip} is not a cluster address");
     Ok(ip)

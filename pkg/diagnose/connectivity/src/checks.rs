@@ -63,7 +63,7 @@ pub(crate) struct TestNode {
 /// Where the servers can be reached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Targets {
-    pub(crate) sites: Vec<TestNode>,
+    pub(crate) test_nodes: Vec<TestNode>,
     pub(crate) cluster_ips: Vec<IpAddr>,
     /// The full name of the Service.
     pub(crate) name: String,
@@ -174,7 +174,7 @@ fn tcp_and_udp(from: Source, to: &str, at: SocketAddr, expected: Expected) -> [C
     [tcp(from, to, at, expected), udp]
 }
 
-fn at(addresses: &[IpAddr], port: u16) -> impl Iterator<Item = SocketAddr> {
+fn with_port(addresses: &[IpAddr], port: u16) -> impl Iterator<Item = SocketAddr> {
     addresses.iter().map(move |ip| SocketAddr::new(*ip, port))
 }
 
@@ -189,39 +189,39 @@ impl Targets {
     /// The checks of one kind. Only `PodToPod` covers every pair of nodes. The others connect each node to
     /// the next, so their number grows linearly.
     pub(crate) fn checks(&self, kind: CheckKind) -> Vec<Check> {
-        let successors = self.sites.iter().cycle().skip(1);
-        self.sites
+        let successors = self.test_nodes.iter().cycle().skip(1);
+        self.test_nodes
             .iter()
             .zip(successors)
-            .flat_map(|(site, next)| self.checks_from(kind, site, next))
+            .flat_map(|(test_node, next)| self.checks_from(kind, test_node, next))
             .collect()
     }
 
     /// Whether some nodes are not expected to reach each other's node ports.
     pub(crate) fn spans_networks(&self) -> bool {
-        self.sites
+        self.test_nodes
             .iter()
-            .any(|site| self.sites.iter().any(|other| !site.reaches(other)))
+            .any(|test_node| self.test_nodes.iter().any(|other| !test_node.reaches(other)))
     }
 
-    fn checks_from(&self, kind: CheckKind, site: &TestNode, next: &TestNode) -> Vec<Check> {
-        let pod = site.source(Some(PodRole::Client));
-        let host = site.source(None);
+    fn checks_from(&self, kind: CheckKind, test_node: &TestNode, next: &TestNode) -> Vec<Check> {
+        let pod = test_node.source(Some(PodRole::Client));
+        let host = test_node.source(None);
 
         let mut checks = Vec::new();
         match kind {
             CheckKind::PodToPod => {
-                for other in &self.sites {
-                    checks.extend(pod_to_pod(site, other));
+                for other in &self.test_nodes {
+                    checks.extend(pod_to_pod(test_node, other));
                 }
             }
             CheckKind::NodeToPod => {
-                for address in at(&next.server, PORT) {
+                for address in with_port(&next.server, PORT) {
                     checks.push(tcp(host.clone(), &next.server_name(), address, Expected::Answer));
                 }
             }
             CheckKind::Service => {
-                for address in at(&self.cluster_ips, PORT) {
+                for address in with_port(&self.cluster_ips, PORT) {
                     for from in [&pod, &host] {
                         checks.extend(tcp_and_udp(
                             from.clone(),
@@ -238,7 +238,7 @@ impl Targets {
                 }
             }
             CheckKind::NodePort => {
-                let next = self.first_reachable(site, next);
+                let next = self.first_reachable(test_node, next);
                 let to = format!("the node port of {}", next.node);
                 for address in self.node_port_addresses(next) {
                     for from in [&pod, &host] {
@@ -249,27 +249,32 @@ impl Targets {
             CheckKind::LoadBalancer => {
                 let mut addresses = self.load_balancer.addresses.clone();
                 if self.load_balancer.is_on_nodes {
-                    let next = self.first_reachable(site, next);
+                    let next = self.first_reachable(test_node, next);
                     addresses.retain(|address| next.addresses.contains(address));
                 }
 
                 let to = "the LoadBalancer address";
-                for address in at(&addresses, PORT) {
+                for address in with_port(&addresses, PORT) {
                     for from in [&pod, &host] {
                         checks.push(tcp(from.clone(), to, address, Expected::Answer));
                     }
                 }
             }
             CheckKind::Policy => {
-                let rules = [
-                    (PodRole::Client, PORT, Expected::Answer),
-                    (PodRole::Client, GUARDED_PORT, Expected::NoAnswer),
-                    (PodRole::Server, GUARDED_PORT, Expected::Answer),
-                ];
-                for (role, port, expected) in rules {
-                    for address in at(&next.server, port) {
+                for (role, port) in [
+                    (PodRole::Client, PORT),
+                    (PodRole::Client, GUARDED_PORT),
+                    (PodRole::Server, GUARDED_PORT),
+                ] {
+                    let is_denied = matches!(role, PodRole::Client) && port == GUARDED_PORT;
+                    let expected = if is_denied {
+                        Expected::NoAnswer
+                    } else {
+                        Expected::Answer
+                    };
+                    for address in with_port(&next.server, port) {
                         checks.push(tcp(
-                            site.source(Some(role)),
+                            test_node.source(Some(role)),
                             &next.server_name(),
                             address,
                             expected,
@@ -293,14 +298,14 @@ impl Targets {
             .collect()
     }
 
-    /// The first node of the ring, starting at `next`, whose own addresses `site` is expected to reach.
-    fn first_reachable<'a>(&'a self, site: &'a TestNode, next: &TestNode) -> &'a TestNode {
-        self.sites
+    /// The first node of the ring, starting at `next`, whose own addresses `test_node` is expected to reach.
+    fn first_reachable<'a>(&'a self, test_node: &'a TestNode, next: &TestNode) -> &'a TestNode {
+        self.test_nodes
             .iter()
             .skip_while(|other| *other != next)
-            .chain(&self.sites)
-            .find(|other| site.reaches(other))
-            .unwrap_or(site)
+            .chain(&self.test_nodes)
+            .find(|other| test_node.reaches(other))
+            .unwrap_or(test_node)
     }
 
     fn dns(&self, from: &Source, server: IpAddr) -> Check {
@@ -320,7 +325,7 @@ impl Targets {
 /// Checks pod-to-pod traffic, which must preserve the client's address.
 fn pod_to_pod(from: &TestNode, to: &TestNode) -> Vec<Check> {
     let mut checks = Vec::new();
-    for address in at(&to.server, PORT) {
+    for address in with_port(&to.server, PORT) {
         if let Some(client) = of_family(&from.client, address.ip()) {
             let source = from.source(Some(PodRole::Client));
             checks.extend(tcp_and_udp(
@@ -340,7 +345,7 @@ mod tests {
     use crate::sockets::Reply;
 
     fn targets(nodes: u8) -> Targets {
-        let site = |n: u8| TestNode {
+        let test_node = |n: u8| TestNode {
             node: format!("n{n}"),
             addresses: vec![[192, 0, 2, n].into()],
             paths: BTreeMap::new(),
@@ -348,7 +353,7 @@ mod tests {
             server: vec![[10, 244, n, 3].into()],
         };
         Targets {
-            sites: (1..=nodes).map(site).collect(),
+            test_nodes: (1..=nodes).map(test_node).collect(),
             cluster_ips: vec![[10, 96, 0, 80].into()],
             node_port: Some(30080),
             ..Targets::default()
@@ -393,9 +398,9 @@ mod tests {
     fn node_ports_tried(nodes: u8, path: impl Fn(u8, u8) -> Path) -> Vec<String> {
         let mut targets = targets(nodes);
         assert!(!targets.spans_networks());
-        for (from, site) in (1..).zip(&mut targets.sites) {
+        for (from, test_node) in (1..).zip(&mut targets.test_nodes) {
             let peers = (1..=nodes).filter(|to| *to != from);
-            site.paths = peers.map(|to| (format!("n{to}"), path(from, to))).collect();
+            test_node.paths = peers.map(|to| (format!("n{to}"), path(from, to))).collect();
         }
         assert!(targets.spans_networks());
 

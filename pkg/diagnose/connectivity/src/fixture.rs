@@ -34,7 +34,7 @@ pub(crate) const POLL: Duration = Duration::from_millis(300);
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Nodes add their addresses one by one. The list counts as complete once it is unchanged for this long.
-const NODES_SETTLE: Duration = Duration::from_secs(2);
+const NODES_QUIET_PERIOD: Duration = Duration::from_secs(2);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest node name that is used in a pod's name. Longer names are hashed.
 const NODE_NAME_MAX: usize = 48;
@@ -42,7 +42,7 @@ const NODE_NAME_MAX: usize = 48;
 /// The outcome of requesting a LoadBalancer address.
 pub(crate) enum Assignment {
     Assigned(LoadBalancer),
-    /// With the reason.
+    /// The Service got no address, for this reason.
     Unassigned(String),
 }
 
@@ -196,13 +196,14 @@ impl Fixture {
             }
 
             let is_overdue = begun.elapsed() > ADDRESS_TIMEOUT;
-            let is_complete = !known.is_on_nodes || is_overdue || changed.elapsed() > NODES_SETTLE;
+            let is_complete = !known.is_on_nodes || is_overdue || changed.elapsed() > NODES_QUIET_PERIOD;
             if !known.addresses.is_empty() && is_complete {
                 return Ok(Assignment::Assigned(known));
             }
 
             let mut refusal = svcnet_model::metallb::refusal(&found);
-            // The nodes' refusal is not final: it also covers the time until the first one decides.
+            // A refusal by the nodes is not final, because it is also reported until the first node has
+            // decided.
             if refusal.is_none() && is_overdue {
                 refusal = node_addresses::refusal(&found);
             }

@@ -141,8 +141,9 @@ impl fmt::Display for Report {
                     writeln!(f, "    why: {cause}")?;
                 }
             }
-            if let Some(more @ 1..) = result.failures.len().checked_sub(LISTED_MAX) {
-                writeln!(f, "  and {more} more; -o json lists all")?;
+            let omitted = result.failures.len().saturating_sub(LISTED_MAX);
+            if omitted > 0 {
+                writeln!(f, "  and {omitted} more; -o json lists all")?;
             }
         }
 

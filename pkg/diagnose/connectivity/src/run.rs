@@ -161,9 +161,12 @@ impl Test<'_> {
             2 * nodes.len()
         ));
         self.fixture.create().await?;
-        let sites = self.start_sites(&nodes).await?;
-        self.report.nodes = sites.iter().map(|site| site.node.clone()).collect();
-        let mut targets = self.targets(sites, roles).await?;
+        let test_nodes = self.start_test_nodes(&nodes).await?;
+        self.report.nodes = test_nodes
+            .iter()
+            .map(|test_node| test_node.node.clone())
+            .collect();
+        let mut targets = self.targets(test_nodes, roles).await?;
 
         for kind in CheckKind::ALL {
             let result = match self.prepare(kind, &mut targets, roles).await? {
@@ -175,13 +178,13 @@ impl Test<'_> {
         }
 
         if let Some(duration) = self.options.throughput {
-            self.measure(&targets.sites, duration).await;
+            self.measure(&targets.test_nodes, duration).await;
         }
         Ok(())
     }
 
     /// Starts the pods and their servers. A node on which that fails is excluded.
-    async fn start_sites(&mut self, nodes: &[Node]) -> anyhow::Result<Vec<TestNode>> {
+    async fn start_test_nodes(&mut self, nodes: &[Node]) -> anyhow::Result<Vec<TestNode>> {
         let started: Vec<anyhow::Result<()>> = stream::iter(nodes)
             .map(|node| self.fixture.start_pods(self.agents, node, &self.options.image))
             .buffered(PARALLEL)
@@ -199,28 +202,30 @@ impl Test<'_> {
         let begun = Instant::now();
         let found = loop {
             let pods = self.fixture.pods().await?;
-            let found: Vec<Option<TestNode>> =
-                waiting.iter().map(|node| self.ready_site(node, &pods)).collect();
+            let found: Vec<Option<TestNode>> = waiting
+                .iter()
+                .map(|node| self.ready_test_node(node, &pods))
+                .collect();
             if found.iter().all(Option::is_some) || begun.elapsed() > self.options.start_timeout {
                 break found;
             }
             sleep(POLL).await;
         };
 
-        let mut sites = Vec::new();
-        for (node, site) in waiting.iter().map(|node| node.name_any()).zip(found) {
-            match self.listen(&node, site).await {
-                Ok(site) => sites.push(site),
+        let mut test_nodes = Vec::new();
+        for (node, test_node) in waiting.iter().map(|node| node.name_any()).zip(found) {
+            match self.listen(&node, test_node).await {
+                Ok(test_node) => test_nodes.push(test_node),
                 Err(error) => self.exclude(node, error.to_string()),
             }
         }
 
-        ensure!(!sites.is_empty(), self.no_node());
-        Ok(sites)
+        ensure!(!test_nodes.is_empty(), self.no_node());
+        Ok(test_nodes)
     }
 
-    /// `None` until both pods of the node are ready.
-    fn ready_site(&self, node: &Node, pods: &[Pod]) -> Option<TestNode> {
+    /// Returns `None` until both pods of the node are ready.
+    fn ready_test_node(&self, node: &Node, pods: &[Pod]) -> Option<TestNode> {
         let name = node.name_any();
         Some(TestNode {
             addresses: node::internal_ips(node).collect(),
@@ -231,9 +236,9 @@ impl Test<'_> {
         })
     }
 
-    async fn listen(&self, node: &str, site: Option<TestNode>) -> anyhow::Result<TestNode> {
+    async fn listen(&self, node: &str, test_node: Option<TestNode>) -> anyhow::Result<TestNode> {
         let server = self.fixture.pod(node, PodRole::Server);
-        let Some(site) = site else {
+        let Some(test_node) = test_node else {
             let target = format!("{}.{}:{PORT}", SERVICE, server.namespace);
             let cause = self
                 .why(&format!("{}/{}", server.namespace, server.name), &target)
@@ -243,10 +248,10 @@ impl Test<'_> {
         };
 
         self.agents.post::<()>(node, LISTEN, &server).await?;
-        Ok(site)
+        Ok(test_node)
     }
 
-    async fn targets(&self, sites: Vec<TestNode>, roles: &Status) -> anyhow::Result<Targets> {
+    async fn targets(&self, test_nodes: Vec<TestNode>, roles: &Status) -> anyhow::Result<Targets> {
         let found = self.fixture.service(SERVICE).await?;
         let mut dns_servers = LocalNode::of_roles("", "".as_ref(), roles.clone()).dns;
         if dns_servers.is_empty() {
@@ -262,7 +267,7 @@ impl Test<'_> {
 
         let domain = domain(roles).unwrap_or_else(|| DEFAULT_CLUSTER_DOMAIN.to_string());
         Ok(Targets {
-            sites,
+            test_nodes,
             cluster_ips: service::cluster_ips(&found).collect(),
             name: format!("{SERVICE}.{}.svc.{domain}", self.fixture.namespace),
             dns_servers,
@@ -292,8 +297,8 @@ impl Test<'_> {
             CheckKind::Policy => self.fixture.create_policy().await?,
             // The paths of a new node are known only once its pods have reached the others.
             CheckKind::NodePort => {
-                stream::iter(&mut targets.sites)
-                    .for_each_concurrent(PARALLEL, |site| self.read_paths(site))
+                stream::iter(&mut targets.test_nodes)
+                    .for_each_concurrent(PARALLEL, |test_node| self.read_paths(test_node))
                     .await;
             }
             CheckKind::LoadBalancer => match self.fixture.load_balancer().await? {
@@ -305,11 +310,16 @@ impl Test<'_> {
         Ok(None)
     }
 
-    /// An agent that does not respond fails its checks anyway.
-    async fn read_paths(&self, site: &mut TestNode) {
-        let roles: Status = self.agents.get(&site.node, "/status").await.unwrap_or_default();
+    /// Reads a node's WireGuard paths. Errors are ignored, because an agent that does not respond fails its
+    /// checks.
+    async fn read_paths(&self, test_node: &mut TestNode) {
+        let roles: Status = self
+            .agents
+            .get(&test_node.node, "/status")
+            .await
+            .unwrap_or_default();
         let wireguard = reported::<OverlayStatus>(&roles, "overlay").and_then(|overlay| overlay.wireguard);
-        site.paths = match wireguard {
+        test_node.paths = match wireguard {
             Some(wireguard) => wireguard
                 .peers
                 .into_iter()
@@ -436,7 +446,7 @@ impl Test<'_> {
         self.why(&source, &target).await
     }
 
-    /// What `svcnet why --probe` finds, if anything.
+    /// The cause that `svcnet why --probe` finds, if any.
     async fn why(&self, source: &str, target: &str) -> Option<String> {
         let explanation = answer(self.agents, &source.parse().ok()?, &target.parse().ok()?, true).await;
         let reason = match explanation.ok()?.outcome {
@@ -448,11 +458,11 @@ impl Test<'_> {
     }
 
     /// Measures one pair at a time, so that measurements do not compete.
-    async fn measure(&mut self, sites: &[TestNode], duration: Duration) {
-        let pairs = sites
+    async fn measure(&mut self, test_nodes: &[TestNode], duration: Duration) {
+        let pairs = test_nodes
             .iter()
-            .flat_map(|from| sites.iter().map(move |to| (from, to)));
-        let total = sites.len() * sites.len();
+            .flat_map(|from| test_nodes.iter().map(move |to| (from, to)));
+        let total = test_nodes.len() * test_nodes.len();
         for (index, (from, to)) in pairs.enumerate() {
             let number = index + 1;
             (self.progress)(&format!(

@@ -108,11 +108,11 @@ async fn accept(listener: TcpListener) -> io::Result<()> {
 }
 
 async fn answer(socket: UdpSocket) -> io::Result<()> {
-    let mut question = [0; LINE_MAX];
+    let mut request = [0; LINE_MAX];
     loop {
         // A reply is never larger than its request, and is never a valid request. This prevents amplification
         // and loops.
-        let (length, from) = socket.recv_from(&mut question).await?;
+        let (length, from) = socket.recv_from(&mut request).await?;
         if length == LINE_MAX {
             _ = socket.send_to(greeting(from).as_bytes(), from).await;
         }
@@ -192,7 +192,8 @@ async fn transfer(mut stream: TcpStream, duration: Option<Duration>) -> anyhow::
     Ok(reply)
 }
 
-/// The server sends nothing after a line until the client has acted on it.
+/// Reads one line. The temporary buffer loses nothing, because the server sends no more until the client has
+/// acted on the line.
 async fn line(stream: &mut TcpStream) -> io::Result<String> {
     let mut line = String::new();
     BufReader::new(stream.take(LINE_MAX as u64))
