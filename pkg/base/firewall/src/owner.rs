@@ -24,7 +24,7 @@ pub enum Owner {
     Podman,
     Svcnet,
     Ufw,
-    /// Usually the operator.
+    /// An unrecognized owner, which is usually the operator.
     #[serde(other)]
     Unknown,
 }

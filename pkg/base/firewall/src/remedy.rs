@@ -1,6 +1,7 @@
 //! Builds the command that allows packets through a firewall, in that firewall's own syntax.
 
 use ipnet::IpNet;
+use svcnet_netlink::ip_protocol;
 use svcnet_netlink::nft::{Family, NfFamily, Packet, Table};
 
 use crate::{Flow, Owner};
@@ -27,9 +28,36 @@ pub(crate) struct Remedy {
 struct AllowRule {
     from: Option<IpNet>,
     to: Option<IpNet>,
-    /// Protocol and port of a service on this host.
-    service: Option<(&'static str, u16)>,
+    service: Option<LocalService>,
     v6: bool,
+}
+
+/// A port of this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct LocalService {
+    protocol: &'static str,
+    port: u16,
+}
+
+impl LocalService {
+    /// Returns `None` for protocols other than TCP and UDP.
+    fn new(protocol: u8, port: Option<u16>) -> Option<Self> {
+        let protocol = match protocol {
+            ip_protocol::TCP => "tcp",
+            ip_protocol::UDP => "udp",
+            _ => return None,
+        };
+        Some(Self {
+            protocol,
+            port: port?,
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+enum IptablesVariant {
+    Default,
+    Legacy,
 }
 
 impl AllowRule {
@@ -53,7 +81,8 @@ pub(crate) fn remedy(place: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Reme
     let rules = allow_rules(place.hook, flow, packet);
 
     match place.owner {
-        // The guard of the VXLAN port: the sender is not a node, or its Node object has another address.
+        // This table guards the VXLAN port, so the sender is not a node, or its Node object has another
+        // address.
         Owner::Svcnet if place.table.name == "svcnet-overlay" => Remedy::persistent(format!(
             "kubectl get nodes -o wide  # INTERNAL-IP must show {}",
             packet.from
@@ -72,12 +101,12 @@ pub(crate) fn remedy(place: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Reme
             Remedy::persistent(commands.join(" && "))
         }
         Owner::Ufw => Remedy::persistent(join_commands(&rules, |rule| ufw(rule, place.hook))),
-        // Tables that iptables manages, and the chain for the operator's rules.
+        // iptables manages these tables. Docker has a separate chain for the operator's rules.
         _ if matches!(place.table.family, NfFamily::IP | NfFamily::IP6) && place.table.name == "filter" => {
             let docker = place.owner == Owner::Docker && place.hook == "forward";
             let chain = if docker { "DOCKER-USER" } else { place.base };
             Remedy {
-                command: join_commands(&rules, |rule| iptables(rule, chain, "")),
+                command: join_commands(&rules, |rule| iptables(rule, chain, IptablesVariant::Default)),
                 keep: Some("netfilter-persistent save".to_string()),
             }
         }
@@ -91,7 +120,8 @@ pub(crate) fn remedy(place: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Reme
 /// Returns the remedy for a chain of legacy iptables, which does not report the packet.
 pub(crate) fn legacy_remedy(family: Family, chain: &str, flow: &Flow) -> String {
     let service = if chain == "INPUT" {
-        flow.protocol.and_then(protocol_name).zip(flow.port)
+        flow.protocol
+            .and_then(|protocol| LocalService::new(protocol, flow.port))
     } else {
         None
     };
@@ -108,19 +138,11 @@ pub(crate) fn legacy_remedy(family: Family, chain: &str, flow: &Flow) -> String 
         rules.push(rule.reversed());
     }
 
-    join_commands(&rules, |rule| iptables(rule, chain, "-legacy"))
+    join_commands(&rules, |rule| iptables(rule, chain, IptablesVariant::Legacy))
 }
 
 fn join_commands(rules: &[AllowRule], command: impl Fn(&AllowRule) -> String) -> String {
     rules.iter().map(command).collect::<Vec<_>>().join(" && ")
-}
-
-fn protocol_name(number: u8) -> Option<&'static str> {
-    match number {
-        6 => Some("tcp"),
-        17 => Some("udp"),
-        _ => None,
-    }
 }
 
 /// Returns what to allow for a flow: one direction for traffic to this host, both for forwarded traffic. Pods
@@ -153,7 +175,7 @@ fn allow_rules(hook: &str, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
         }
         "input" if from_network => vec![network],
         "input" => {
-            let service = protocol_name(packet.protocol).zip(flow.port);
+            let service = LocalService::new(packet.protocol, flow.port);
             vec![AllowRule { service, ..source }]
         }
         "output" if to_network => vec![network.reversed()],
@@ -163,7 +185,9 @@ fn allow_rules(hook: &str, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
 
 fn firewalld(rule: &AllowRule, packet: &Packet) -> String {
     match (rule.service, rule.from.or(rule.to)) {
-        (Some((protocol, port)), None) => format!("firewall-cmd --permanent --add-port={port}/{protocol}"),
+        (Some(LocalService { protocol, port }), None) => {
+            format!("firewall-cmd --permanent --add-port={port}/{protocol}")
+        }
         (_, Some(net)) => format!("firewall-cmd --permanent --zone=trusted --add-source={net}"),
         (None, None) => format!(
             "firewall-cmd --permanent --zone=trusted --add-source={}",
@@ -179,7 +203,9 @@ fn ufw(rule: &AllowRule, hook: &str) -> String {
     match (hook, rule.service) {
         ("forward", _) => format!("ufw route allow from {from} to {to}"),
         ("output", _) => format!("ufw allow out from any to {to}"),
-        (_, Some((protocol, port))) => format!("ufw allow from {from} to any port {port} proto {protocol}"),
+        (_, Some(LocalService { protocol, port })) => {
+            format!("ufw allow from {from} to any port {port} proto {protocol}")
+        }
         (_, None) => format!("ufw allow from {from}"),
     }
 }
@@ -188,10 +214,12 @@ fn ufw_address(net: Option<IpNet>) -> String {
     net.map_or_else(|| "any".to_string(), |net| net.to_string())
 }
 
-/// `variant` is empty or `-legacy`.
-fn iptables(rule: &AllowRule, chain: &str, variant: &str) -> String {
+fn iptables(rule: &AllowRule, chain: &str, variant: IptablesVariant) -> String {
     let program = if rule.v6 { "ip6tables" } else { "iptables" };
-    let mut command = format!("{program}{variant} -I {chain}");
+    let mut command = match variant {
+        IptablesVariant::Default => format!("{program} -I {chain}"),
+        IptablesVariant::Legacy => format!("{program}-legacy -I {chain}"),
+    };
 
     if let Some(net) = rule.from {
         command += &format!(" -s {net}");
@@ -199,7 +227,7 @@ fn iptables(rule: &AllowRule, chain: &str, variant: &str) -> String {
     if let Some(net) = rule.to {
         command += &format!(" -d {net}");
     }
-    if let Some((protocol, port)) = rule.service {
+    if let Some(LocalService { protocol, port }) = rule.service {
         command += &format!(" -p {protocol} --dport {port}");
     }
 
@@ -216,7 +244,7 @@ fn nft(rule: &AllowRule, place: DropPoint<'_>) -> String {
     if let Some(net) = rule.to {
         command += &format!(" {family} daddr {net}");
     }
-    if let Some((protocol, port)) = rule.service {
+    if let Some(LocalService { protocol, port }) = rule.service {
         command += &format!(" {protocol} dport {port}");
     }
 

@@ -17,7 +17,7 @@ use crate::remedy::{DropPoint, legacy_remedy, remedy};
 use crate::{Error, Flow, Obstacle, Owner};
 
 /// How long to wait for the last packets, which may still be traversing the host.
-const SETTLE: Duration = Duration::from_millis(50);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Traces packets of these flows while `send` runs, and returns what dropped one of them on this host.
 ///
@@ -78,7 +78,7 @@ impl Trace {
     /// Stops the trace, and returns what dropped the first packet.
     pub fn finish(mut self) -> Result<Option<Obstacle>, Error> {
         let start = Instant::now();
-        // By trace ID: the packet, and the base chain that it is in.
+        // The packet of each trace ID, and the base chain that it is traversing.
         let mut packets = HashMap::new();
         let mut bases = HashMap::new();
 
@@ -105,7 +105,7 @@ impl Trace {
                 return Ok(Some(self.obstacle(&step, &base, &packet)?));
             }
 
-            if start.elapsed() >= SETTLE {
+            if start.elapsed() >= DRAIN_TIMEOUT {
                 return Ok(self.dropped_by_legacy());
             }
 

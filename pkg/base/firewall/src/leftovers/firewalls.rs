@@ -1,5 +1,5 @@
-//! Firewalls that drop pod traffic, and to which svcnet adds no rules. It does add rules to the tables of
-//! iptables-nft.
+//! Finds firewalls that drop pod traffic, and to which svcnet adds no rules. The tables of iptables-nft are
+//! not among them, because svcnet adds its rules there.
 
 use ipnet::IpNet;
 use svcnet_netlink::iptables::DropPolicy;
@@ -50,12 +50,12 @@ fn firewalld(settings: &Settings, chains: &[ObservedChain]) -> Option<Leftover> 
         remedy: format!(
             "firewall-cmd --permanent --zone=trusted {} && firewall-cmd --permanent --add-port={}/udp && firewall-cmd --reload",
             sources.join(" "),
-            settings.vxlan.1
+            settings.vxlan_port()
         ),
     })
 }
 
-/// A chain that the operator has written, as in Debian's `/etc/nftables.conf`.
+/// Checks a chain that the operator has written, as in Debian's `/etc/nftables.conf`.
 fn closed_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> {
     let ObservedChain { table, name, .. } = chain;
     let family = table.family;
@@ -67,7 +67,7 @@ fn closed_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> 
     // Packets to this host have its own address as destination.
     let (fields, service): (&[&str], _) = match chain.hook {
         Some("forward") => (&["saddr", "daddr"], None),
-        Some("input") => (&["saddr"], Some(format!("udp dport {}", settings.vxlan.1))),
+        Some("input") => (&["saddr"], Some(format!("udp dport {}", settings.vxlan_port()))),
         _ => return None,
     };
 
@@ -105,8 +105,8 @@ fn closed_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> 
     })
 }
 
-/// svcnet cannot add rules to legacy iptables: that means writing a whole table, which races with other
-/// programs.
+/// Checks a drop policy of legacy iptables. svcnet cannot add rules there: that requires writing a whole
+/// table, which races with other programs.
 fn legacy_policy(settings: &Settings, family: Family, policy: &DropPolicy) -> Option<Leftover> {
     let DropPolicy { chain, accepted, .. } = policy;
     let closed: Vec<&IpNet> = settings
@@ -123,7 +123,7 @@ fn legacy_policy(settings: &Settings, family: Family, policy: &DropPolicy) -> Op
     let mut rules: Vec<String> = closed.iter().map(|net| format!("-s {net}")).collect();
     match *chain {
         "FORWARD" => rules.extend(closed.iter().map(|net| format!("-d {net}"))),
-        "INPUT" => rules.push(format!("-p udp --dport {}", settings.vxlan.1)),
+        "INPUT" => rules.push(format!("-p udp --dport {}", settings.vxlan_port())),
         _ => return None,
     }
 

@@ -35,17 +35,31 @@ pub struct Settings {
     pub links: Vec<String>,
 }
 
+impl Settings {
+    fn vxlan_port(&self) -> u16 {
+        let (_vni, port) = self.vxlan;
+        port
+    }
+}
+
 /// Other software on the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Observed {
-    /// Networks of container runtimes: file name and first plugin.
-    cni: Vec<(String, String)>,
+    cni: Vec<CniConfig>,
     links: Vec<ObservedLink>,
     chains: Vec<ObservedChain>,
     /// Drop policies of legacy iptables.
     legacy: Vec<(Family, DropPolicy)>,
     /// Processes on the port of the cluster's DNS.
     dns: Vec<ListeningProcess>,
+}
+
+/// A network configuration of container runtimes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct CniConfig {
+    file_name: String,
+    /// The type of its first plugin.
+    plugin: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -113,18 +127,24 @@ fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover> {
     found
 }
 
-/// Runtimes use the first file by name.
-fn cni_network(settings: &Settings, files: &[(String, String)]) -> Option<Leftover> {
+/// Finds a configuration that takes precedence over svcnet's. Runtimes use the first file by name.
+fn cni_network(settings: &Settings, files: &[CniConfig]) -> Option<Leftover> {
     // Multus delegates to the next network.
     let mut before: Vec<_> = files
         .iter()
-        .filter(|(name, plugin)| *name < settings.cni_conf_file && !plugin.starts_with("multus"))
+        .filter(|config| config.file_name < settings.cni_conf_file && !config.plugin.starts_with("multus"))
         .collect();
     before.compact_sort();
 
-    let (first, plugin) = before.first()?;
+    let CniConfig {
+        file_name: first,
+        plugin,
+    } = before.first()?;
     let dir = settings.cni_conf_dir.display();
-    let paths: Vec<String> = before.iter().map(|(name, _)| format!("{dir}/{name}")).collect();
+    let paths: Vec<String> = before
+        .iter()
+        .map(|config| format!("{dir}/{}", config.file_name))
+        .collect();
 
     Some(Leftover {
         what: "container network".to_string(),
@@ -227,44 +247,60 @@ fn dnsmasq_remedy(settings: &Settings, links: &[ObservedLink]) -> String {
     )
 }
 
-/// Rules of other container networks.
-fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
-    // Each entry has the chain prefix, the owner, a marker in the owner's rules, and the effect. The kubelet
-    // creates some KUBE- chains of its own: KUBE-FIREWALL, KUBE-MARK-DROP, KUBE-KUBELET-CANARY.
-    let known = [
-        (
-            "KUBE-SERVICES",
-            Owner::KubeProxy,
-            "KUBE-",
-            "they translate Service addresses too",
-        ),
-        (
-            "KUBE-ROUTER-",
-            Owner::KubeRouter,
-            "KUBE-",
-            "they reject packets by the NetworkPolicies of the previous pod network",
-        ),
-        (
-            "cali-",
-            Owner::Calico,
-            "cali",
-            "they drop and translate packets by rules of the previous pod network",
-        ),
-        (
-            "FLANNEL-",
-            Owner::Flannel,
-            "FLANNEL-",
-            "they masquerade client addresses, so pods do not see them",
-        ),
-    ];
+/// The iptables rules of another container network.
+struct ForeignRules {
+    owner: Owner,
+    /// The prefix of a chain that shows that the rules are present.
+    chain_prefix: &'static str,
+    /// A string that all of the owner's rules contain.
+    marker: &'static str,
+    effect: &'static str,
+}
 
+const FOREIGN_RULES: [ForeignRules; 4] = [
+    ForeignRules {
+        owner: Owner::KubeProxy,
+        // The kubelet creates some KUBE- chains of its own: KUBE-FIREWALL, KUBE-MARK-DROP,
+        // KUBE-KUBELET-CANARY.
+        chain_prefix: "KUBE-SERVICES",
+        marker: "KUBE-",
+        effect: "they translate Service addresses too",
+    },
+    ForeignRules {
+        owner: Owner::KubeRouter,
+        chain_prefix: "KUBE-ROUTER-",
+        marker: "KUBE-",
+        effect: "they reject packets by the NetworkPolicies of the previous pod network",
+    },
+    ForeignRules {
+        owner: Owner::Calico,
+        chain_prefix: "cali-",
+        marker: "cali",
+        effect: "they drop and translate packets by rules of the previous pod network",
+    },
+    ForeignRules {
+        owner: Owner::Flannel,
+        chain_prefix: "FLANNEL-",
+        marker: "FLANNEL-",
+        effect: "they masquerade client addresses, so pods do not see them",
+    },
+];
+
+/// Finds the rules of other container networks.
+fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
     let mut found = Vec::new();
-    for (prefix, owner, marker, harm) in known {
+    for ForeignRules {
+        owner,
+        chain_prefix,
+        marker,
+        effect,
+    } in FOREIGN_RULES
+    {
         let mut commands = Vec::new();
         for (family, program) in [(NfFamily::IP, "iptables"), (NfFamily::IP6, "ip6tables")] {
             let has_chain = chains
                 .iter()
-                .any(|chain| chain.table.family == family && chain.name.starts_with(prefix));
+                .any(|chain| chain.table.family == family && chain.name.starts_with(chain_prefix));
             if has_chain {
                 commands.push(format!("{program}-save | grep -v {marker} | {program}-restore"));
             }
@@ -274,7 +310,7 @@ fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
             found.push(Leftover {
                 what: format!("rules of {owner}"),
                 breaks: false,
-                detail: harm.to_string(),
+                detail: effect.to_string(),
                 remedy: commands.join(" && "),
             });
         }

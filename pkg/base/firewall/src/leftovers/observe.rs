@@ -10,7 +10,7 @@ use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 use svcnet_netlink::nft::{NfFamily, Socket, Table};
 use svcnet_netlink::{Rtnl, nft};
 
-use super::{Observed, ObservedChain, ObservedLink, Settings};
+use super::{CniConfig, Observed, ObservedChain, ObservedLink, Settings};
 use crate::{Error, Owner};
 
 pub(super) fn observe(settings: &Settings) -> Result<Observed, Error> {
@@ -27,8 +27,8 @@ pub(super) fn observe(settings: &Settings) -> Result<Observed, Error> {
     })
 }
 
-/// The configurations that libcni reads, with the type of their first plugin.
-fn container_networks(dir: &Path) -> io::Result<Vec<(String, String)>> {
+/// The configurations that libcni reads.
+fn container_networks(dir: &Path) -> io::Result<Vec<CniConfig>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)?.flatten() {
         let path = entry.path();
@@ -44,7 +44,11 @@ fn container_networks(dir: &Path) -> io::Result<Vec<(String, String)>> {
 
         let text = svcnet_text::read(&path).unwrap_or_default();
         let config: Value = serde_json::from_str(&text).unwrap_or_default();
-        found.push((name, first_plugin(&config).unwrap_or("unknown").to_string()));
+        let plugin = first_plugin(&config).unwrap_or("unknown").to_string();
+        found.push(CniConfig {
+            file_name: name,
+            plugin,
+        });
     }
 
     Ok(found)

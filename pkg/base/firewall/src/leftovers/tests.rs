@@ -52,10 +52,22 @@ fn texts(observed: &Observed) -> String {
 fn leftovers_of_flannel_and_kube_proxy_are_reported_with_a_remedy() {
     let observed = Observed {
         cni: vec![
-            ("87-podman-bridge.conflist".into(), "bridge".into()),
-            ("10-svcnet.conflist".into(), "svcnet-cni".into()),
-            ("10-flannel.conflist".into(), "flannel".into()),
-            ("00-multus.conf".into(), "multus".into()),
+            CniConfig {
+                file_name: "87-podman-bridge.conflist".into(),
+                plugin: "bridge".into(),
+            },
+            CniConfig {
+                file_name: "10-svcnet.conflist".into(),
+                plugin: "svcnet-cni".into(),
+            },
+            CniConfig {
+                file_name: "10-flannel.conflist".into(),
+                plugin: "flannel".into(),
+            },
+            CniConfig {
+                file_name: "00-multus.conf".into(),
+                plugin: "multus".into(),
+            },
         ],
         links: vec![
             link("eth0", None, &["10.0.0.5/8"]),
