@@ -19,7 +19,7 @@ use crate::storage::Storage;
 #[non_exhaustive]
 pub struct Row {
     pub port: Port,
-    /// `*` for all addresses.
+    /// The address, or `*` for all.
     pub address: String,
     pub state: State,
     pub user: String,

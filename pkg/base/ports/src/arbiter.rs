@@ -1,4 +1,5 @@
-//! Decides again whenever a claim, a listener or the file changes, and publishes the result to the roles.
+//! Recomputes the assignment of ports whenever a claim, a listener or the ledger's file changes, and
+//! publishes it to the roles.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,13 +26,14 @@ use crate::storage::Storage;
 
 /// The kernel does not notify of new listeners, so they are polled.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
-/// While no object could lose a port to a program, only every fifth scan is made.
+/// While no object could lose a port to a program, only one in this many scans is performed.
 const IDLE_SCANS: u32 = 5;
-/// A decision covers all claims and sockets, so submitted claims wait for this multiple of the last one's
-/// duration.
+/// The pause before new claims are decided, as a multiple of the duration of the last decision. Each decision
+/// covers all claims and sockets, so the pause bounds the CPU time.
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// The precision of the uptime. An unchanged node is decided again at this interval, for its reservations to age.
+/// The resolution of the uptime. An unchanged ledger is decided again at this interval, so that its
+/// reservations expire.
 const UPTIME_STEP_SECONDS: u64 = 60;
 /// How long new LoadBalancer Services wait for a role that has never submitted its claims.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,14 +62,22 @@ struct Shared {
     /// Includes `process`.
     roles: Vec<Role>,
     listeners: Vec<Claim>,
-    /// The parts of a keeper that have sockets for objects of the cluster.
+    /// The handovers from the keeper, the process that holds the sockets of the ingress and the relays during
+    /// a restart.
     keepers: [Handover; 2],
     started: Instant,
-    pending: Mutex<BTreeMap<Role, (Vec<Claim>, Grants)>>,
+    pending: Mutex<BTreeMap<Role, Submission>>,
     submitted: Notify,
     /// Locked for a whole decision.
     state: Mutex<State>,
     ledger: watch::Sender<Arc<Ledger>>,
+}
+
+/// The claims of a role that wait for the next decision.
+struct Submission {
+    claims: Vec<Claim>,
+    /// The grants in the Node's annotation.
+    former: Grants,
 }
 
 struct State {
@@ -179,7 +189,13 @@ impl Arbiter {
         if !pending.contains_key(&role) && self.ledger().has_claims(role, &claims) {
             return false;
         }
-        pending.insert(role, (claims, former.clone()));
+        pending.insert(
+            role,
+            Submission {
+                claims,
+                former: former.clone(),
+            },
+        );
         true
     }
 
@@ -264,14 +280,16 @@ impl Shared {
             ledger.submit(self.process, self.process, self.listeners.clone(), &Grants::new());
         }
         let pending = std::mem::take(&mut *self.pending.lock());
-        for (role, (claims, former)) in pending {
+        for (role, Submission { claims, former }) in pending {
             ledger.submit(self.process, role, claims, &former);
         }
     }
 
     fn observe(&self, state: &mut State, ledger: &Ledger, sockets: io::Result<Vec<Socket>>) -> Host {
         match &sockets {
-            Ok(_) => _ = state.scan_failures.reset(),
+            Ok(_) => {
+                state.scan_failures.reset();
+            }
             Err(error) => {
                 let what = "cannot list the host's sockets: no further port of the node is assigned";
                 state.scan_failures.failed(what, &error.to_string());

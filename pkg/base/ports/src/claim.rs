@@ -52,7 +52,7 @@ pub enum Holder {
 #[non_exhaustive]
 pub enum Reach {
     All,
-    /// All addresses but that of the cluster DNS. As in Kubernetes, programs on loopback are no obstacle.
+    /// All addresses except that of the cluster DNS. As in Kubernetes, programs on loopback do not conflict.
     HostPort,
     /// These addresses, and every other one that no program uses, except loopback.
     Node(Vec<IpAddr>),
@@ -104,7 +104,7 @@ impl Claim {
         }
     }
 
-    /// Whether the two cannot hold the same port.
+    /// Whether the two claims conflict if they have a port in common.
     pub(crate) fn excludes(&self, other: &Self) -> bool {
         // Containers can share a port by address and by family. The CNI daemon checks that for each sandbox.
         if self.holder == other.holder || self.holder.is_container() && other.holder.is_container() {
@@ -124,7 +124,8 @@ impl Claim {
         }
     }
 
-    /// Node port 53 needs a range that only the administrator can choose.
+    /// Whether the claim conflicts with the cluster DNS. A node port does not: port 53 needs a range that
+    /// only the administrator can choose.
     fn displaces_cluster_dns(&self) -> bool {
         self.reach == Reach::All && !matches!(self.holder, Holder::NodePort(_))
     }

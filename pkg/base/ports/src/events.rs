@@ -10,9 +10,9 @@ use svcnet_runtime::events::Recorder;
 use crate::ledger::Refusal;
 
 const REASON: &str = "PortUnavailable";
-/// Events expire after an hour, and get lost while the API is down.
+/// How often an Event is repeated. Events expire after an hour, and get lost while the API is down.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(600);
-/// Every node writes these Events.
+/// The maximum number of objects that get an Event. It is low, because every node writes them.
 const EVENTS_MAX: usize = 50;
 
 /// Records an Event when an object begins to wait, and repeats it while it waits.
@@ -26,9 +26,9 @@ pub struct WaitingEvents {
 impl WaitingEvents {
     /// Must be called in the runtime.
     pub fn start(context: &Context) -> Self {
-        let (recorder, notices) = Recorder::new("svcnet-ports");
+        let (recorder, writer) = Recorder::new("svcnet-ports");
         let node = context.node_name.clone();
-        svcnet_runtime::task::spawn(notices.write(context.client.clone(), Some(node.clone())));
+        svcnet_runtime::task::spawn(writer.write(context.client.clone(), Some(node.clone())));
         Self {
             node,
             recorder,
@@ -36,7 +36,7 @@ impl WaitingEvents {
         }
     }
 
-    /// Takes all objects that wait now.
+    /// Records the Events that are due. `waiting` has all objects that currently wait.
     pub fn update(&mut self, waiting: Vec<(ObjectReference, &Refusal)>) {
         let before = std::mem::take(&mut self.recorded);
         for (object, refusal) in waiting.into_iter().take(EVENTS_MAX) {

@@ -13,12 +13,12 @@ use crate::claim::{Claim, Holder, Reach, Role};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Ledger {
-    /// Grows with every change.
+    /// A counter that increases with every change.
     pub(crate) generation: u64,
     /// The host's uptime at which unused hours were last counted.
     pub(crate) aged_at_seconds: u64,
     pub(crate) sources: BTreeMap<Role, Source>,
-    /// Ordered by port and address.
+    /// The reservations, ordered by port and address.
     pub(crate) reservations: Vec<Reservation>,
 }
 
@@ -58,12 +58,13 @@ pub struct Entry {
 #[serde(rename_all = "camelCase")]
 pub struct Reservation {
     pub port: Port,
-    /// `0.0.0.0` stands for all addresses of both families.
+    /// The bound address. `0.0.0.0` means all addresses of both families.
     pub address: IpAddr,
-    /// Only for messages.
+    /// The program's name, which is used only in messages.
     pub(crate) program: Option<String>,
     pub(crate) is_in_use: bool,
-    /// Whether it ends with its socket: a loopback listener, such as a tunnel, only borrows a forwarded port.
+    /// Whether the reservation is deleted when its socket closes. That applies to a loopback listener, such
+    /// as a tunnel, on a port that the proxy forwards.
     #[serde(default)]
     pub(crate) is_borrowed: bool,
     pub(crate) unused_hours: u32,
@@ -83,7 +84,7 @@ pub enum Refusal {
     Busy(Port, Option<String>),
     /// The host's sockets cannot be listed.
     Unknown,
-    /// Not all roles have said what they serve.
+    /// Not all roles have submitted their claims yet.
     Starting,
 }
 
@@ -132,8 +133,9 @@ impl Ledger {
 
     /// Replaces the claims of a role. A new or changed claim starts with the ports that its holder has.
     ///
-    /// The first claims of a role, after an upgrade or the loss of the file, describe what it already serves.
-    /// For LoadBalancer Services, only `former`, the Node's annotation, does.
+    /// The first claims of a role, after an upgrade or the loss of the file, describe the ports that it
+    /// already serves. LoadBalancer Services are the exception: their ports come from `former`, the Node's
+    /// annotation.
     pub(crate) fn submit(&mut self, process: Role, role: Role, claims: Vec<Claim>, former: &Grants) {
         let is_first = !self.knows(role);
         if is_first && role == Role::Ingress {
@@ -145,7 +147,7 @@ impl Ledger {
             .iter()
             .map(|entry| (&entry.claim, entry))
             .collect();
-        let mut held: BTreeMap<(&Holder, bool), BTreeSet<Port>> = BTreeMap::new();
+        let mut held: BTreeMap<ClaimIdentity<'_>, BTreeSet<Port>> = BTreeMap::new();
         for entry in self.entries() {
             held.entry(identity(&entry.claim))
                 .or_default()
@@ -205,7 +207,8 @@ impl Ledger {
                 .any(|entry| entry.claim.forward_to == claim.forward_to && entry.held == claim.ports)
     }
 
-    /// An ingress in another process looks like a program until it submits its claims.
+    /// Deletes the reservations that the ingress's own sockets have caused. An ingress in another process
+    /// looks like a program of the host until it submits its claims.
     fn release_listeners_of_ingress(&mut self) {
         let ports: Vec<Port> = self
             .entries()
@@ -225,9 +228,19 @@ impl Ledger {
     }
 }
 
-/// Claims with the same identity pass their ports on to each other. A share of a port is not the port.
-fn identity(claim: &Claim) -> (&Holder, bool) {
-    (&claim.holder, claim.reach == Reach::Shared)
+/// A new claim inherits the ports of earlier claims with the same identity.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ClaimIdentity<'a> {
+    holder: &'a Holder,
+    /// A claim that shares the ingress's socket does not hold the port itself, so it must not pass it on.
+    is_shared: bool,
+}
+
+fn identity(claim: &Claim) -> ClaimIdentity<'_> {
+    ClaimIdentity {
+        holder: &claim.holder,
+        is_shared: claim.reach == Reach::Shared,
+    }
 }
 
 fn common(ports: &BTreeSet<Port>, others: Option<&BTreeSet<Port>>) -> BTreeSet<Port> {

@@ -8,7 +8,7 @@
 //! | module | job |
 //! |---|---|
 //! | `claim`, `ledger` | the requests, and the state |
-//! | `decide` | the rules. Pure |
+//! | `decide` | assigns the ports to claims (pure) |
 //! | `sockets`, `scanner` | the host's listeners, and which of them belong to programs |
 //! | `storage` | the ledger's file |
 //! | `arbiter` | applies the rules whenever a claim or a listener changes |

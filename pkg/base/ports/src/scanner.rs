@@ -2,7 +2,8 @@
 //! clients.
 //!
 //! Process names prove nothing, and other processes are invisible from a container. A socket is svcnet's if
-//! this process has it open. It may be svcnet's while a keeper runs, or while another process serves its port.
+//! this process has it open. It may be svcnet's while another process serves its port, or while the keeper,
+//! which holds sockets during a restart, is running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,7 +34,7 @@ pub(crate) struct Scanner {
 enum Known {
     /// A UDP socket on an ephemeral port, first seen at this time.
     Client(Instant),
-    /// Bound to the address of a Service or of a multicast group.
+    /// A socket that is bound to the address of a Service or of a multicast group.
     Unrelated,
     Own {
         address: IpAddr,
@@ -42,7 +43,7 @@ enum Known {
     Foreign {
         address: IpAddr,
         program: Option<String>,
-        /// When it last may have been svcnet's.
+        /// The last time at which the socket may have belonged to svcnet.
         ambiguous_at: Option<Instant>,
     },
 }
@@ -79,28 +80,39 @@ impl Scanner {
 
         let mut found = Vec::new();
         for (id, known) in &mut self.known {
-            let (address, program, is_program) = match known {
+            let port = id.port;
+            let socket = match known {
                 Known::Unrelated => continue,
-                Known::Client(_) => (Ipv4Addr::UNSPECIFIED.into(), None, false),
-                Known::Own { address, .. } => (*address, Some("svcnet".to_string()), false),
+                Known::Client(_) => Socket {
+                    port,
+                    address: Ipv4Addr::UNSPECIFIED.into(),
+                    program: None,
+                    is_program: false,
+                },
+                Known::Own { address, .. } => Socket {
+                    port,
+                    address: *address,
+                    program: Some("svcnet".to_string()),
+                    is_program: false,
+                },
                 Known::Foreign {
                     address,
                     program,
                     ambiguous_at,
                 } => {
-                    let entries = entries.get(&id.port).map_or(&[][..], Vec::as_slice);
-                    if has_keeper || is_explained(id.port, *address, entries, ledger, roles) {
+                    let entries = entries.get(&port).map_or(&[][..], Vec::as_slice);
+                    if has_keeper || is_explained(port, *address, entries, ledger, roles) {
                         *ambiguous_at = Some(now);
                     }
-                    (*address, program.clone(), ambiguous_at.is_none())
+                    Socket {
+                        port,
+                        address: *address,
+                        program: program.clone(),
+                        is_program: ambiguous_at.is_none(),
+                    }
                 }
             };
-            found.push(Socket {
-                port: id.port,
-                address,
-                program,
-                is_program,
-            });
+            found.push(socket);
         }
 
         Ok(found)
@@ -115,9 +127,12 @@ impl Scanner {
         let ephemeral = sockets::ephemeral_ports();
         let mut new = Vec::new();
         for id in open {
-            let may_be_client = id.port.1 == Protocol::Udp && id.inode != 0 && ephemeral.contains(&id.port.0);
+            let Port(number, protocol) = id.port;
+            let may_be_client = protocol == Protocol::Udp && id.inode != 0 && ephemeral.contains(&number);
             match self.known.get(&id) {
-                None if may_be_client => _ = self.known.insert(id, Known::Client(now)),
+                None if may_be_client => {
+                    self.known.insert(id, Known::Client(now));
+                }
                 None => new.push(id),
                 Some(Known::Client(since)) if now - *since >= CLIENT_LIFETIME => new.push(id),
                 // This process may have inherited the socket meanwhile.

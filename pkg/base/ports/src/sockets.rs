@@ -13,18 +13,21 @@ use svcnet_netlink::listeners;
 
 /// The kernel's default of `net.ipv4.ip_local_port_range`.
 const EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
-/// `TCP_LISTEN`, and `TCP_CLOSE` for an unconnected UDP socket, as /proc prints them.
-const TABLES: [(&str, Protocol, &str); 4] = [
-    ("tcp", Protocol::Tcp, "0A"),
-    ("tcp6", Protocol::Tcp, "0A"),
-    ("udp", Protocol::Udp, "07"),
-    ("udp6", Protocol::Udp, "07"),
+const TABLES: [(&str, Protocol); 4] = [
+    ("tcp", Protocol::Tcp),
+    ("tcp6", Protocol::Tcp),
+    ("udp", Protocol::Udp),
+    ("udp6", Protocol::Udp),
 ];
+/// The state of a listening TCP socket, as /proc prints it.
+const TCP_LISTEN: &str = "0A";
+/// The state of an unconnected UDP socket.
+const TCP_CLOSE: &str = "07";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SocketId {
     pub(crate) port: Port,
-    /// Zero for the kernel's own sockets.
+    /// The inode, which is zero for the kernel's own sockets.
     pub(crate) inode: u32,
 }
 
@@ -51,7 +54,12 @@ pub(crate) fn list() -> io::Result<BTreeSet<SocketId>> {
 /// The address of each socket. Both wildcard addresses are returned as `0.0.0.0`.
 pub(crate) fn addresses() -> io::Result<BTreeMap<SocketId, IpAddr>> {
     let mut found = BTreeMap::new();
-    for (name, protocol, listening) in TABLES {
+    for (name, protocol) in TABLES {
+        let listening = if protocol == Protocol::Tcp {
+            TCP_LISTEN
+        } else {
+            TCP_CLOSE
+        };
         let file = match File::open(format!("/proc/thread-self/net/{name}")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && name.ends_with('6') => continue,
             file => file?,
@@ -124,9 +132,11 @@ pub(crate) fn own_descriptors(
         if inodes.is_empty() {
             break;
         }
-        if let Some(inode) = inode(&directory.join(descriptor.to_string()))
-            && inodes.remove(&inode)
-        {
+        let Some(inode) = inode(&directory.join(descriptor.to_string())) else {
+            continue;
+        };
+        let is_wanted = inodes.remove(&inode);
+        if is_wanted {
             found.insert(inode, descriptor);
         }
     }

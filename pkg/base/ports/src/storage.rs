@@ -16,7 +16,8 @@ use crate::ledger::Ledger;
 
 /// The directory of the ledger, in the data directory.
 pub const DIRECTORY: &str = "ports";
-/// A process that is stopped while it holds the lock must not block the others.
+/// The timeout for the lock, so that a process that is stopped while it holds the lock does not block the
+/// others.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(5);
 
@@ -37,8 +38,14 @@ struct Version {
     stamp: Option<Stamp>,
 }
 
-/// The inode, the size and the modification time.
-type Stamp = (u64, u64, i64, i64);
+/// The metadata by which a change of the file is detected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    size: u64,
+    mtime: i64,
+    mtime_nsec: i64,
+}
 
 impl Storage {
     pub(crate) fn new(data_dir: &Path, run_dir: &Path) -> Self {
@@ -109,7 +116,12 @@ impl Version {
 
     fn current_stamp(&self) -> io::Result<Stamp> {
         let file = fs::metadata(&self.path)?;
-        Ok((file.ino(), file.size(), file.mtime(), file.mtime_nsec()))
+        Ok(Stamp {
+            inode: file.ino(),
+            size: file.size(),
+            mtime: file.mtime(),
+            mtime_nsec: file.mtime_nsec(),
+        })
     }
 
     fn load(&mut self) -> anyhow::Result<Option<Ledger>> {
@@ -118,9 +130,10 @@ impl Version {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             stamp => stamp.context(failed.clone())?,
         };
-        if self.stamp.replace(stamp) == Some(stamp) {
+        if self.stamp == Some(stamp) {
             return Ok(None);
         }
+        self.stamp = Some(stamp);
 
         let content = fs::read(&self.path).context(failed.clone())?;
         serde_json::from_slice(&content).map(Some).context(failed)

@@ -1,7 +1,7 @@
-//! The rules. Pure.
+//! Assigns the ports of a node to claims. This module is pure.
 //!
-//! svcnet's listeners come first, then the host's programs, then the holders of the last decision, and last
-//! the waiting claims in the order of their arrival.
+//! svcnet's listeners have the highest priority, then the host's programs, then the holders of the last
+//! decision, and last the waiting claims in the order of their arrival.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,18 +14,19 @@ use crate::ledger::{Entry, Ledger, Refusal, Reservation};
 
 /// How long a port stays reserved for a program that does not listen on it.
 pub(crate) const RESERVED_HOURS: u32 = 7 * 24;
-/// How long the claims of another process outlive it.
+/// How long the claims of another process are kept after it has exited.
 const ABSENT_HOURS: u32 = 3;
-/// Bounds the reservations that programs with random ports leave behind.
+/// The maximum number of unused reservations. Programs with random ports leave many behind.
 const UNUSED_MAX: usize = 1024;
 const HOUR_SECONDS: u64 = 3600;
 
-/// What a process observes on its host.
+/// The state of the host, as one process observes it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Host {
-    /// `None` if they cannot be listed.
+    /// The listening sockets, or `None` if they cannot be listed.
     pub(crate) sockets: Option<Vec<Socket>>,
-    /// Unlike the time of day, the uptime does not jump when a host without a hardware clock synchronizes.
+    /// The clock for reservations. Unlike the time of day, it does not jump when a host without a hardware
+    /// clock synchronizes.
     pub(crate) uptime_seconds: u64,
     /// The roles of the observing process.
     pub(crate) roles: Vec<Role>,
@@ -45,7 +46,7 @@ pub(crate) struct Socket {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum ClaimState {
     Holding,
     Waiting,
 }
@@ -114,7 +115,8 @@ fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
     ledger.reservations = all.into_values().collect();
 }
 
-/// Counts at most one hour at a time, so that only the time in which svcnet watched the host counts.
+/// Ages and expires the unused reservations and the claims of absent processes. One call adds at most one
+/// hour, so that only the time in which svcnet watched the host counts.
 fn age(ledger: &mut Ledger, host: &Host) {
     let mut counters = Vec::new();
     for (role, source) in &mut ledger.sources {
@@ -188,7 +190,7 @@ fn assign(ledger: &mut Ledger, host: &Host) {
         }
     }
 
-    // Only now are all holders known, so the next decision gives the same reasons.
+    // Compute the refusals once all holders are known, so that the next decision gives the same reasons.
     for entry in queue {
         entry.refusal = obstacles.refusal(entry);
     }
@@ -217,9 +219,9 @@ impl<'a> Obstacles<'a> {
         obstacles
     }
 
-    /// Grants each of the ports that nothing with a higher rank needs.
+    /// Grants those of the ports that conflict with nothing of a higher priority.
     fn keep(&mut self, entry: &mut Entry, mut ports: BTreeSet<Port>) {
-        ports.retain(|port| self.find(&entry.claim, *port, Standing::Holding).is_none());
+        ports.retain(|port| self.find(&entry.claim, *port, ClaimState::Holding).is_none());
         self.grant(entry, ports);
     }
 
@@ -237,23 +239,23 @@ impl<'a> Obstacles<'a> {
             .claim
             .ports
             .difference(&entry.held)
-            .find_map(|port| self.find(&entry.claim, *port, Standing::Waiting))
+            .find_map(|port| self.find(&entry.claim, *port, ClaimState::Waiting))
     }
 
-    fn find(&self, claim: &Claim, port: Port, standing: Standing) -> Option<Refusal> {
+    fn find(&self, claim: &Claim, port: Port, state: ClaimState) -> Option<Refusal> {
         if let Some(holders) = self.holders.get(&port)
             && let Some(other) = holders.iter().find(|other| other.excludes(claim))
         {
             return Some(Refusal::Held(port, other.holder.clone()));
         }
 
-        match (&claim.holder, standing) {
+        match (&claim.holder, state) {
             // As with kube-proxy, a node port stays when a program binds it, perhaps as a random port.
-            (Holder::Container(_), _) | (Holder::NodePort(_), Standing::Holding) => None,
-            (Holder::NodePort(_), Standing::Waiting) | (_, Standing::Holding) => {
+            (Holder::Container(_), _) | (Holder::NodePort(_), ClaimState::Holding) => None,
+            (Holder::NodePort(_), ClaimState::Waiting) | (_, ClaimState::Holding) => {
                 self.reservation(claim, port)
             }
-            (_, Standing::Waiting) => self
+            (_, ClaimState::Waiting) => self
                 .reservation(claim, port)
                 .or_else(|| self.transient_refusal(claim, port)),
         }
