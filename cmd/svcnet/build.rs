@@ -13,13 +13,13 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     // Debug builds omit the commit; otherwise every commit would trigger a rebuild.
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
-        name_commit();
+        embed_commit();
         warn_if_dynamic();
         fold_identical_code();
     }
 }
 
-fn name_commit() {
+fn embed_commit() {
     // In an unpacked archive, git would find an unrelated enclosing repository.
     if !Path::new(ROOT).join(".git").exists() {
         return;
@@ -49,16 +49,13 @@ fn name_commit() {
         return;
     };
 
-    let status = [
-        &["status", "--porcelain", "--untracked-files=no", "--"][..],
-        &SOURCES,
-    ]
-    .concat();
-    let changes = git(&status).is_none_or(|changes| !changes.is_empty());
+    let mut status = vec!["status", "--porcelain", "--untracked-files=no", "--"];
+    status.extend(SOURCES);
+    let is_modified = git(&status).is_none_or(|changes| !changes.is_empty());
 
     println!(
         "cargo::rustc-env=SVCNET_COMMIT={hash}{}",
-        if changes { "-modified" } else { "" }
+        if is_modified { "-modified" } else { "" }
     );
     println!("cargo::rustc-env=SVCNET_COMMIT_DATE={date}");
 }

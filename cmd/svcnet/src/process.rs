@@ -44,7 +44,7 @@ pub(crate) struct Process {
     /// The handlers of the operations port under `/inspect/`.
     pub(crate) routes: Routes,
     pub(crate) findings: FindingsGauge,
-    /// The TCP listeners that are opened before the roles of the node start, for the arbiter of ports.
+    /// The TCP listeners that are opened before the roles of the node start, for the port arbiter.
     pub(crate) listeners: Vec<(&'static str, SocketAddr)>,
     /// The health component that becomes ready once the roles have started. Until then, it reports what the
     /// process is waiting for.
@@ -54,13 +54,18 @@ pub(crate) struct Process {
     /// still run.
     pub(crate) stopping: CancellationToken,
     /// Cancelled before `stopping` and `shutdown` if the process must restart itself.
-    start_again: CancellationToken,
+    restart_requested: CancellationToken,
     restart: Restart,
     draining: TaskTracker,
     /// See [`Self::before_shutdown`].
     last_steps: Vec<Pin<Box<dyn Future<Output = ()> + Send>>>,
     metrics: PrometheusHandle,
-    roles: JoinSet<(&'static str, anyhow::Result<()>)>,
+    roles: JoinSet<RoleExit>,
+}
+
+struct RoleExit {
+    name: &'static str,
+    result: anyhow::Result<()>,
 }
 
 /// Runs until a signal arrives or a role fails.
@@ -80,7 +85,7 @@ pub(crate) fn run(
         .context("start the runtime")?;
     let restart = Restart::new(restart);
 
-    // Boxed: the runtime's code is compiled once, not for each command.
+    // The future is boxed so that the runtime's code is compiled once, not for each command.
     let work: Pin<Box<dyn Future<Output = anyhow::Result<bool>> + '_>> = Box::pin(async {
         let mut process = Process::new(metrics, restart.clone())?;
         let start = process.start.clone();
@@ -96,8 +101,11 @@ pub(crate) fn run(
             () = stopping.cancelled() => Ok(()),
         };
 
-        let start_again = process.start_again.clone();
-        process.finish(started).await.map(|()| start_again.is_cancelled())
+        let restart_requested = process.restart_requested.clone();
+        process
+            .finish(started)
+            .await
+            .map(|()| restart_requested.is_cancelled())
     });
     let result = runtime.block_on(work);
 
@@ -106,13 +114,13 @@ pub(crate) fn run(
     let finished = restart.finish();
 
     if result? {
-        return Err(start_again());
+        return Err(reexec());
     }
     finished
 }
 
 /// Re-executes this program with the same arguments. Returns only on failure.
-fn start_again() -> anyhow::Error {
+fn reexec() -> anyhow::Error {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
 
@@ -129,7 +137,7 @@ fn start_again() -> anyhow::Error {
 fn stop_on_signals(stopping: CancellationToken, restart: Restart) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
-    // Caught and ignored: closing a terminal must not stop a node's network.
+    // SIGHUP is caught and ignored, because closing a terminal must not stop a node's network.
     let mut hangup = signal(SignalKind::hangup()).context("listen for SIGHUP")?;
 
     svcnet_runtime::task::spawn(async move {
@@ -156,7 +164,7 @@ fn stop_on_signals(stopping: CancellationToken, restart: Restart) -> anyhow::Res
 }
 
 impl Process {
-    /// Must be called in the runtime.
+    /// This must be called inside the Tokio runtime.
     fn new(metrics: PrometheusHandle, restart: Restart) -> anyhow::Result<Self> {
         let health = Health::default();
         let process = Self {
@@ -167,7 +175,7 @@ impl Process {
             listeners: Vec::new(),
             shutdown: CancellationToken::new(),
             stopping: CancellationToken::new(),
-            start_again: CancellationToken::new(),
+            restart_requested: CancellationToken::new(),
             restart,
             draining: TaskTracker::new(),
             last_steps: Vec::new(),
@@ -315,15 +323,19 @@ impl Process {
     ) where
         E: Into<anyhow::Error>,
     {
-        // Boxed: the code that runs a task is compiled once, not for each role.
-        let role: Pin<Box<dyn Future<Output = _> + Send>> =
-            Box::pin(async move { (name, role.await.map_err(Into::into)) });
+        // The future is boxed so that the code that runs a task is compiled once, not for each role.
+        let role: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move {
+            RoleExit {
+                name,
+                result: role.await.map_err(Into::into),
+            }
+        });
         self.roles.spawn(role);
     }
 
     /// Restarts the process when `event` completes. The data plane keeps forwarding meanwhile.
     pub(crate) fn restart_after(&self, event: impl Future<Output = ()> + Send + 'static) {
-        let restart = self.start_again.clone();
+        let restart = self.restart_requested.clone();
         let stopping = self.stopping.clone();
 
         svcnet_runtime::task::spawn(async move {
@@ -375,8 +387,11 @@ impl Process {
         }
 
         match outcome {
-            Ok((name, Err(error))) => Err(error.context(format!("the role {name} failed"))),
-            Ok((name, Ok(()))) => Err(anyhow!("the role {name} exited unexpectedly")),
+            Ok(RoleExit {
+                name,
+                result: Err(error),
+            }) => Err(error.context(format!("the role {name} failed"))),
+            Ok(RoleExit { name, result: Ok(()) }) => Err(anyhow!("the role {name} exited unexpectedly")),
             Err(error) => Err(anyhow!(error).context("a role panicked")),
         }
     }
@@ -385,8 +400,11 @@ impl Process {
         let all = async {
             while let Some(outcome) = self.roles.join_next().await {
                 match outcome {
-                    Ok((_, Ok(()))) => {}
-                    Ok((role, Err(error))) => tracing::warn!(role, "stopped with an error: {error:#}"),
+                    Ok(RoleExit { result: Ok(()), .. }) => {}
+                    Ok(RoleExit {
+                        name,
+                        result: Err(error),
+                    }) => tracing::warn!(role = name, "stopped with an error: {error:#}"),
                     Err(error) => tracing::warn!(%error, "a role panicked while stopping"),
                 }
             }

@@ -1,4 +1,5 @@
-//! The phase between stopping the roles and exiting, in which a process forks a keeper or becomes one.
+//! Runs between the stop of the roles and the exit, when a process forks a keeper or becomes one. A keeper is
+//! a background process that holds the sockets during a restart, until the next process takes them over.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -132,7 +133,8 @@ impl Restart {
                 let served = self.keeper.serve();
                 tracing::info!(pid, "the background process has finished");
                 output::flush();
-                std::process::exit(i32::from(served.is_err()))
+                let exit_code = if served.is_ok() { 0 } else { 1 };
+                std::process::exit(exit_code)
             }
             Err(error) => {
                 tracing::warn!(

@@ -40,12 +40,12 @@ pub(super) fn serve(
 
     let this = node.clone();
     let metrics = process.render_metrics();
-    routes.add(REPORT, move |question| {
+    routes.add(REPORT, move |query| {
         let mut roles = this.ctx.health.components();
         super::version::build().add_to(&mut roles);
         let proxy = this.proxy.as_ref();
         Ok(NodeReport::read(
-            &question,
+            &query,
             roles,
             &this.ctx.data_dir,
             proxy,
@@ -54,27 +54,27 @@ pub(super) fn serve(
     });
 
     let this = node.clone();
-    routes.add(OBSERVE, move |question: NodeQuery| {
-        Ok(this.observer(&this.here()).observe(&question))
+    routes.add(OBSERVE, move |query: NodeQuery| {
+        Ok(this.observer(&this.here()).observe(&query))
     });
 
     let data_dir = ctx.data_dir.clone();
-    routes.add(WALK, move |leg: HopQuery| Ok(leg.walk(&data_dir)));
+    routes.add(WALK, move |query: HopQuery| Ok(query.walk(&data_dir)));
     let data_dir = ctx.data_dir.clone();
     routes.add_for_administrators(FETCH, move |fetch: Fetch| fetch.send(&data_dir));
     routes.add(ADDRESSES, |NoParameters {}| own_addresses());
 
     let data_dir = ctx.data_dir.clone();
     let run_dir = ctx.run_dir.clone();
-    routes.add(PORTS, move |question| {
-        Withheld::read(&question, &arbiter.ledger(), &data_dir, &run_dir)
+    routes.add(PORTS, move |query| {
+        Withheld::read(&query, &arbiter.ledger(), &data_dir, &run_dir)
     });
 
     let health = ctx.health.clone();
     routes.add(LAN_NAME, move |query: LanQuery| query.send(&health.components()));
 
-    routes.add(WATCH, move |question: NodeQuery| {
-        node.observer(&node.here()).watch(&question)
+    routes.add(WATCH, move |query: NodeQuery| {
+        node.observer(&node.here()).watch(&query)
     });
 }
 
@@ -82,7 +82,7 @@ fn serve_proxy(process: &Process, proxy: &Inspector) {
     let routes = &process.routes;
     routes.add(answers::SERVICES, {
         let proxy = proxy.clone();
-        move |question| answers::services(&proxy, &question)
+        move |query| answers::services(&proxy, &query)
     });
     routes.add(answers::CONNECTIONS, {
         let proxy = proxy.clone();

@@ -191,10 +191,10 @@ pub(super) struct ApiServerOptions<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) node_name: String,
     pub(super) node_ip: IpAddr,
-    /// `--api-address`
+    /// The value of `--api-address`.
     pub(super) virtual_address: Option<IpAddr>,
     pub(super) data_dir: PathBuf,
-    /// `--default-ssl-certificate`
+    /// The value of `--default-ssl-certificate`.
     pub(super) default_certificate: Option<ObjectKey>,
 }
 

@@ -193,19 +193,7 @@ fn ranges(args: &Args, given: &GivenSettings, status: &Status) -> Ranges {
         dns: args.cluster_dns.clone(),
     };
 
-    let known = match LocalNode::of_agent(status.clone()) {
-        Some((here, proxy)) => Some((
-            comma_separated(&proxy.config.cluster_cidrs),
-            comma_separated(&proxy.config.service_cidrs),
-            here.dns,
-        )),
-        None => svcnet_join::joined(Path::new(DEFAULT_DATA_DIR)).map(|facts| {
-            let dns = facts.cluster_dns.split(',').filter_map(|ip| ip.parse().ok());
-            (facts.cluster_cidr, facts.service_cidr, dns.collect())
-        }),
-    };
-
-    let Some((pods, services, dns)) = known else {
+    let Some(KnownRanges { pods, services, dns }) = KnownRanges::read(status) else {
         return ranges;
     };
 
@@ -224,6 +212,36 @@ fn ranges(args: &Args, given: &GivenSettings, status: &Status) -> Ranges {
     }
 
     ranges
+}
+
+/// The ranges of the cluster that this host belongs to. The CIDRs are in the syntax of their flags.
+struct KnownRanges {
+    pods: String,
+    services: String,
+    dns: Vec<IpAddr>,
+}
+
+impl KnownRanges {
+    fn read(status: &Status) -> Option<Self> {
+        if let Some((here, proxy)) = LocalNode::of_agent(status.clone()) {
+            return Some(Self {
+                pods: comma_separated(&proxy.config.cluster_cidrs),
+                services: comma_separated(&proxy.config.service_cidrs),
+                dns: here.dns,
+            });
+        }
+
+        let facts = svcnet_join::joined(Path::new(DEFAULT_DATA_DIR))?;
+        Some(Self {
+            dns: facts
+                .cluster_dns
+                .split(',')
+                .filter_map(|ip| ip.parse().ok())
+                .collect(),
+            pods: facts.cluster_cidr,
+            services: facts.service_cidr,
+        })
+    }
 }
 
 fn comma_separated(networks: &[IpNet]) -> String {

@@ -67,7 +67,8 @@ pub(crate) struct Args {
     force: bool,
 }
 
-/// Stops the keepers, whose sockets would prevent other programs from listening.
+/// Stops the keepers, the processes that hold sockets during a restart. Their sockets would prevent other
+/// programs from listening.
 fn stop_keepers(run_dirs: &[PathBuf]) {
     for dir in run_dirs {
         svcnet_handover::terminate_keepers(dir);
@@ -92,13 +93,13 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         if !args.dry_run {
             stop_keepers(&run_dirs);
         }
-        say("no traces of svcnet remain in this host's network");
-        svcnet_cleanup::kept_data(&scope).iter().for_each(say);
+        print_line("no traces of svcnet remain in this host's network");
+        svcnet_cleanup::kept_data(&scope).iter().for_each(print_line);
         return Ok(ExitCode::SUCCESS);
     }
 
     if args.dry_run {
-        say(plan.to_string().trim_end());
+        print_line(plan.to_string().trim_end());
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -112,12 +113,12 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     stop_keepers(&run_dirs);
 
     let plan = svcnet_cleanup::plan(&scope)?;
-    plan.filter_removal().iter().for_each(say);
+    plan.filter_removal().iter().for_each(print_line);
     svcnet_cleanup::apply(&plan, &mut report)?;
 
-    let left = svcnet_cleanup::plan(&scope)?;
-    if left.is_empty() {
-        svcnet_cleanup::kept_data(&scope).iter().for_each(say);
+    let remaining = svcnet_cleanup::plan(&scope)?;
+    if remaining.is_empty() {
+        svcnet_cleanup::kept_data(&scope).iter().for_each(print_line);
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -125,7 +126,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         .first()
         .map(|process| format!(" ({process} restores it)"));
     bail!(
-        "not everything could be removed{}. Still to do:\n{left}",
+        "not everything could be removed{}. Still to do:\n{remaining}",
         why.unwrap_or_default()
     )
 }
@@ -137,14 +138,16 @@ fn refuse(why: &str) -> ExitCode {
 
 /// Prints a line and ignores errors: the cleanup must finish even if the reader closes the pipe, as `head`
 /// does.
-fn say(line: impl Display) {
+fn print_line(line: impl Display) {
     _ = writeln!(terminal::stdout(), "{line}");
 }
 
-fn report<O: Display>(operation: &O, done: anyhow::Result<()>) {
-    match done {
-        Ok(()) => say(operation),
-        Err(error) => _ = writeln!(terminal::stderr(), "svcnet: cannot {operation}: {error:#}"),
+fn report<O: Display>(operation: &O, result: anyhow::Result<()>) {
+    match result {
+        Ok(()) => print_line(operation),
+        Err(error) => {
+            _ = writeln!(terminal::stderr(), "svcnet: cannot {operation}: {error:#}");
+        }
     }
 }
 
@@ -154,12 +157,12 @@ fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<ExitCode>
     let names = names.join(" and ");
 
     if plan.is_empty() {
-        say(format!("no traces of {names} remain in this host's network"));
+        print_line(format!("no traces of {names} remain in this host's network"));
         return Ok(ExitCode::SUCCESS);
     }
 
     if args.dry_run {
-        plan.iter().for_each(say);
+        plan.iter().for_each(print_line);
         return Ok(ExitCode::SUCCESS);
     }
     if let Some(why) = replaced_programs::in_use(programs)?
@@ -172,15 +175,15 @@ fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<ExitCode>
         report(operation, replaced_programs::execute(operation));
     }
 
-    let left = replaced_programs::plan(programs)?;
-    if left.is_empty() {
+    let remaining = replaced_programs::plan(programs)?;
+    if remaining.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let left: Vec<String> = left.iter().map(ToString::to_string).collect();
+    let remaining: Vec<String> = remaining.iter().map(ToString::to_string).collect();
     bail!(
         "{names} could not be removed completely. Still to do:\n{}",
-        left.join("\n")
+        remaining.join("\n")
     )
 }
 

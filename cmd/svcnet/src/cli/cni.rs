@@ -52,7 +52,7 @@ pub(crate) fn is_plugin_call(args: &[OsString]) -> bool {
     args.len() <= 1 && std::env::var_os("CNI_COMMAND").is_some_and(|command| !command.is_empty())
 }
 
-/// Errors go to standard output, as the CNI specification requires.
+/// Runs the plugin. Errors go to standard output, as the CNI specification requires.
 pub(crate) fn plugin() -> ExitCode {
     svcnet_cni::plugin::main()
 }

@@ -56,7 +56,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints candidates if a shell asks for them.
+/// Prints candidates if a shell requests them, and returns whether it did.
 pub(crate) fn answer(args: &[OsString]) -> clap::error::Result<bool> {
     CompleteEnv::with_factory(super::command)
         .var(VARIABLE)

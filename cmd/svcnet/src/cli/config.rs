@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail};
 use clap::FromArgMatches as _;
 use svcnet_text::config_file;
 
+use super::agent::ProcessKind;
 use super::{Cli, build, start_check, tls_san};
 use crate::flags::{List, NodeName};
 use crate::settings::{ConfigError, FileRequirement, GivenSettings, Problems};
@@ -93,7 +94,7 @@ struct Settings {
     start: Result<(), ConfigError>,
 }
 
-fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
+fn parse(args: &Args, requirement: FileRequirement) -> anyhow::Result<Settings> {
     if !ROLES.contains(&args.role.as_str()) {
         bail!("{:?} is not a role: use one of {}", args.role, ROLES.join(", "));
     }
@@ -104,7 +105,7 @@ fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
     let command = super::command();
     let mut line = vec![OsString::from("svcnet"), OsString::from(&args.role)];
     line.extend_from_slice(&args.flags);
-    let given = GivenSettings::read(&line, &command, named)?;
+    let given = GivenSettings::read(&line, &command, requirement)?;
     let matches = given.parse(command.clone(), &line)?;
     let parsed = Cli::from_arg_matches(&matches)?;
     let (role, matches) = matches.subcommand().context("the role is missing")?;
@@ -118,8 +119,8 @@ fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
         NodeName::from_arg_matches(matches)?.name(&mut problems);
     }
     let warning = match &parsed.command {
-        super::Command::Server(args) => args.agent.check_build(true, &mut problems),
-        super::Command::Agent(args) => args.agent.check_build(false, &mut problems),
+        super::Command::Server(args) => args.agent.check_build(ProcessKind::Server, &mut problems),
+        super::Command::Agent(args) => args.agent.check_build(ProcessKind::Agent, &mut problems),
         _ => None,
     };
 

@@ -46,7 +46,7 @@ pub(super) struct DatastoreFlags {
 
 #[derive(Debug)]
 pub(super) struct Datastore {
-    /// `None` for the embedded store.
+    /// The etcd cluster, or `None` for the embedded store.
     pub(super) etcd: Option<EtcdConfig>,
     pub(super) token: Option<String>,
 }
@@ -73,7 +73,7 @@ impl DatastoreFlags {
         };
 
         let text = text.trim().to_string();
-        // It is stored on one line of a file and sent in an HTTP header.
+        // The token is stored on one line of a file and sent in an HTTP header.
         if text.is_empty() || !text.bytes().all(|b| b.is_ascii_graphic()) {
             problems.add(flag, "the token must be one word of ASCII characters");
             return None;

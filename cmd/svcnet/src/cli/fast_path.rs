@@ -29,7 +29,8 @@ pub(crate) struct FastPathFlags {
 }
 
 impl FastPathFlags {
-    /// `probe_source` is `None` if the agent does not connect pods.
+    /// Starts the fast path if it is enabled, and otherwise removes its filters. `probe_source` is `None` if
+    /// the agent does not connect pods.
     pub(super) fn start(
         &self,
         process: &mut Process,

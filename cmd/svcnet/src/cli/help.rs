@@ -10,23 +10,29 @@ pub(super) const ABOUT: &str = if build::IS_FULL {
     "Kubernetes networking in one binary: API server, pod network, Services, DNS\nand load balancer (core build)"
 };
 
-/// The headings of the main help, with their commands and summaries. clap cannot group subcommands.
+/// A heading of the main help. clap cannot group subcommands.
+struct Group {
+    heading: &'static str,
+    /// The name and the summary of each command.
+    commands: &'static [(&'static str, &'static str)],
+}
+
 #[rustfmt::skip]
-const GROUPS: &[(&str, &[(&str, &str)])] = &[
-    ("Run a cluster", &[
+const GROUPS: &[Group] = &[
+    Group { heading: "Run a cluster", commands: &[
         ("lab", "Run a test cluster in network namespaces on this machine"),
         ("server", "Run the API server, the controllers and an agent"),
         ("agent", "Join a cluster and run this node's network"),
         ("token", "Manage tokens for joining nodes and for API clients"),
-    ]),
-    ("Install", &[
+    ] },
+    Group { heading: "Install", commands: &[
         ("install", "Install svcnet as a service, or change its settings"),
         ("upgrade", "Install the server's version, or another binary"),
         ("stop", "Stop svcnet and its pods, and keep the data"),
         ("uninstall", "Remove svcnet from this host"),
         ("bundle", "Download the node runtime for hosts without internet"),
-    ]),
-    ("Troubleshoot", &[
+    ] },
+    Group { heading: "Troubleshoot", commands: &[
         ("status", "Show the health of this host and the cluster"),
         ("why", "Explain why a connection works or fails"),
         ("ui", "Open the network dashboard in a browser"),
@@ -36,8 +42,8 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("policy audit", "Show what NetworkPolicies would deny"),
         ("ingress log", "Follow the access log of the ingress"),
         ("ingress report", "Check manifests written for ingress-nginx"),
-    ]),
-    ("Administer", &[
+    ] },
+    Group { heading: "Administer", commands: &[
         ("config", "Write or validate the configuration file"),
         ("ports", "List the ports of this node, or release a reserved one"),
         ("backup", "Save this host's cluster to one file"),
@@ -51,8 +57,8 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("wait", "Wait until svcnet on this host is ready"),
         ("stop-keeper", "Stop the background process that serves during restarts"),
         ("cleanup", "Remove svcnet's network configuration from this host"),
-    ]),
-    ("Run a single role", &[
+    ] },
+    Group { heading: "Run a single role", commands: &[
         ("apiserver", "Run only the API server"),
         ("controller", "Run only the controllers"),
         ("overlay", "Run only the pod network between nodes"),
@@ -61,11 +67,11 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("announcer", "Run only the announcer of LoadBalancer addresses"),
         ("ingress", "Run only the ingress"),
         ("cni", "Run as the CNI plugin of a container runtime"),
-    ]),
-    ("Other", &[
+    ] },
+    Group { heading: "Other", commands: &[
         ("completion", "Print a shell completion script"),
         ("version", "Print the version and the build (also -V, --version)"),
-    ]),
+    ] },
 ];
 
 const LAB_EXAMPLE: &str = "\
@@ -92,7 +98,7 @@ pub(super) fn format(root: Command) -> Command {
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{FOOTER}\n",
         overview(&root)
     );
-    // Every command accepts it, but only the overview lists it.
+    // Every command accepts this flag, but only the overview lists it.
     let version = Arg::new("version")
         .short('V')
         .long("version")
@@ -110,7 +116,7 @@ pub(super) fn format(root: Command) -> Command {
 fn overview(root: &Command) -> String {
     let mut text = String::new();
     let mut missing = Vec::new();
-    for (heading, commands) in GROUPS {
+    for Group { heading, commands } in GROUPS {
         text += &format!("{heading}:\n");
         for (name, summary) in *commands {
             let command = name.split(' ').next().and_then(|name| root.find_subcommand(name));
@@ -187,7 +193,7 @@ mod tests {
         let root = command();
         let listed: Vec<&str> = GROUPS
             .iter()
-            .flat_map(|(_, commands)| *commands)
+            .flat_map(|group| group.commands)
             .map(|(name, _)| *name)
             .collect();
 

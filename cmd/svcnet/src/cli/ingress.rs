@@ -36,14 +36,19 @@ use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 10254;
 
-/// Starts the ingress. `node_ips` are the addresses of the Pod that represents it; without them, no Pod is
-/// created.
+/// The node on which the ingress runs.
+pub(super) struct IngressNode<'a> {
+    /// The addresses of the Pod that represents the ingress. Without them, no Pod is created.
+    pub(super) node_ips: Option<NodeIps>,
+    pub(super) kubeconfig: &'a Path,
+}
+
 pub(super) fn start(
     process: &mut Process,
     ctx: &Context,
     cluster: &Cluster,
     flags: &IngressFlags,
-    (node_ips, kubeconfig): (Option<NodeIps>, &Path),
+    IngressNode { node_ips, kubeconfig }: IngressNode<'_>,
     policy: Option<Evaluator>,
     arbiter: Arbiter,
 ) -> anyhow::Result<()> {
@@ -169,7 +174,10 @@ pub(crate) fn run(args: &IngressArgs, given: &GivenSettings) -> anyhow::Result<E
                 ctx,
                 &args.cluster,
                 &args.ingress,
-                (args.single_role.node.node_ip, &args.single_role.kubeconfig()),
+                IngressNode {
+                    node_ips: args.single_role.node.node_ip,
+                    kubeconfig: &args.single_role.kubeconfig(),
+                },
                 None,
                 arbiter,
             )

@@ -221,7 +221,8 @@ fn parse_in_any_order(words: Vec<OsString>) -> Result<InstallArgs, clap::Error> 
     InstallArgs::from_arg_matches(&command.try_get_matches_from(own)?)
 }
 
-/// The role would reject these too, but does not know the installer's flags.
+/// Rejects flags that resemble the installer's own. The role would reject them too, but could not suggest the
+/// right name.
 fn reject_misspelled_flags(flags: &[OsString]) -> anyhow::Result<()> {
     let command = super::command();
     let mut of_roles = settings::settings_of(&command, "server");
@@ -246,7 +247,7 @@ fn reject_misspelled_flags(flags: &[OsString]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes `--config FILE` from the flags of a role: it says where the settings are, and is none of them.
+/// Removes `--config FILE` from the flags of a role. It locates the settings, and is not a setting itself.
 fn take_config(flags: &mut Vec<OsString>) -> Option<PathBuf> {
     for index in 0..flags.len() {
         if let Some(path) = flags[index]

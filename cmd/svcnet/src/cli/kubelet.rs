@@ -146,7 +146,7 @@ pub(super) fn configured() -> anyhow::Result<(HostFlags, PathBuf)> {
 }
 
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
-    let mut shown = String::new();
+    let mut last_reason = String::new();
     loop {
         let reason = match block_on(prepare(args, given)) {
             Ok(mut kubelet) => anyhow!(kubelet.exec()).context("start the kubelet"),
@@ -154,9 +154,9 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         };
 
         let reason = format!("{reason:#}");
-        if reason != shown {
+        if reason != last_reason {
             eprintln!("svcnet: cannot start the kubelet yet: {reason}");
-            shown = reason;
+            last_reason = reason;
         }
         std::thread::sleep(RETRY_INTERVAL);
     }

@@ -81,7 +81,8 @@ fn https_url(text: &str) -> anyhow::Result<String> {
 }
 
 impl NameFlags {
-    /// `announced` are the LoadBalancer addresses of this node's announcer.
+    /// Starts the role, if a flag enables it. `announced` are the LoadBalancer addresses of this node's
+    /// announcer.
     pub(super) fn start(
         &self,
         process: &mut Process,

@@ -51,7 +51,7 @@ pub(crate) struct NetworkFlags {
     /// Public WireGuard endpoint of a node behind NAT with port forwarding: ADDRESS or ADDRESS:PORT [default:
     /// learned from its packets]
     #[arg(long, value_name = "ADDRESS", value_parser = endpoint)]
-    wireguard_endpoint: Option<(IpAddr, Option<u16>)>,
+    wireguard_endpoint: Option<PublicEndpoint>,
     /// Relay encrypted packets between nodes without a direct path; all nodes must reach this node's
     /// --wireguard-port [default: true on servers]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
@@ -68,14 +68,24 @@ fn vni(text: &str) -> anyhow::Result<u32> {
     Ok(Vni::new(number)?.get())
 }
 
-fn endpoint(text: &str) -> anyhow::Result<(IpAddr, Option<u16>)> {
+#[derive(Debug, Clone, Copy)]
+struct PublicEndpoint {
+    address: IpAddr,
+    /// `None` means the local WireGuard port.
+    port: Option<u16>,
+}
+
+fn endpoint(text: &str) -> anyhow::Result<PublicEndpoint> {
     if let Ok(endpoint) = text.parse::<SocketAddr>()
         && endpoint.port() > 0
     {
-        return Ok((endpoint.ip(), Some(endpoint.port())));
+        return Ok(PublicEndpoint {
+            address: endpoint.ip(),
+            port: Some(endpoint.port()),
+        });
     }
     if let Ok(address) = text.parse() {
-        return Ok((address, None));
+        return Ok(PublicEndpoint { address, port: None });
     }
     bail!("{text:?} is not an ADDRESS or ADDRESS:PORT, as in 203.0.113.7:51820")
 }
@@ -89,7 +99,7 @@ impl NetworkFlags {
             port,
             endpoint: self
                 .wireguard_endpoint
-                .map(|(address, outer)| (address, outer.unwrap_or(port)).into()),
+                .map(|public| SocketAddr::new(public.address, public.port.unwrap_or(port))),
             is_relay: self.wireguard_relay.unwrap_or(is_server),
             api_hosts: kubeconfig.as_ref().map(servers::hosts).unwrap_or_default(),
             network: ClusterNetwork {

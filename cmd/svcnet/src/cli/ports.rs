@@ -1,4 +1,4 @@
-//! `svcnet ports`, and the arbiter of a process.
+//! Implements `svcnet ports`, and starts the port arbiter, which assigns host ports to their claimants.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -114,7 +114,7 @@ impl Args {
     }
 }
 
-/// Starts the arbiter of a process, which adds the listeners that it has opened so far to those of `config`.
+/// Starts the port arbiter. The listeners that the process has already opened are added to `config`.
 pub(super) fn start_arbiter(
     process: &Process,
     ctx: &Context,

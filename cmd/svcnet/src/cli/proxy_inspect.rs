@@ -285,7 +285,7 @@ async fn diff(of: &ProxyTarget) -> anyhow::Result<ExitCode> {
     Ok(exit_code(diff.missing_operations == 0))
 }
 
-/// `1 operation`, `2 operations`.
-fn count(number: usize, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+/// Formats a count, as in `1 operation` or `2 operations`.
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -24,35 +24,29 @@ pub(super) fn attach(server: ApiServer, data_dir: &Path, agent: Option<&AgentFla
     server.with_installer(move |request| publisher.clone().respond(request).boxed())
 }
 
-/// The flags in which all nodes must agree, unless they have their defaults. Agents learn the address ranges
-/// and the domain when they join.
+/// Returns the non-default flags that must be the same on all nodes. The address ranges and the domain are
+/// omitted, because agents receive them when they join.
 fn shared_flags(agent: &AgentFlags) -> Vec<String> {
     let network = &agent.network;
-    let settings = [
-        (
-            "overlay",
-            network.overlay.to_string(),
-            Mode::default().to_string(),
-        ),
-        (
-            "vxlan-port",
-            network.vxlan_port.to_string(),
-            VXLAN_PORT.to_string(),
-        ),
-        ("vxlan-vni", network.vxlan_vni.to_string(), VXLAN_VNI.to_string()),
-        (
-            "wireguard-port",
-            network.wireguard_port.to_string(),
-            WIREGUARD_PORT.to_string(),
-        ),
-        ("disable", agent.disabled().join(","), String::new()),
-    ];
-
     let mut flags = Vec::new();
-    for (name, value, default) in settings {
-        if value != default {
-            flags.extend([format!("--{name}"), value]);
-        }
+
+    let overlay = network.overlay.to_string();
+    if overlay != Mode::default().to_string() {
+        flags.extend(["--overlay".to_string(), overlay]);
+    }
+    if network.vxlan_port != VXLAN_PORT {
+        flags.extend(["--vxlan-port".to_string(), network.vxlan_port.to_string()]);
+    }
+    if network.vxlan_vni != VXLAN_VNI {
+        flags.extend(["--vxlan-vni".to_string(), network.vxlan_vni.to_string()]);
+    }
+    if network.wireguard_port != WIREGUARD_PORT {
+        flags.extend(["--wireguard-port".to_string(), network.wireguard_port.to_string()]);
+    }
+
+    let disabled = agent.disabled().join(",");
+    if !disabled.is_empty() {
+        flags.extend(["--disable".to_string(), disabled]);
     }
     flags
 }

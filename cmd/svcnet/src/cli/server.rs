@@ -12,7 +12,7 @@ use svcnet_node::{NodeName, ServerLabel, host_address};
 use svcnet_overlay::Mode;
 use svcnet_runtime::{Context, Health, node_of, output};
 
-use super::agent::{self, Agent, AgentFlags, AgentRole};
+use super::agent::{self, Agent, AgentFlags, AgentRole, ProcessKind};
 use super::apiserver::{self, ApiFlags, ApiServerOptions};
 use super::datastore::Datastore;
 use super::lan::{self, ControllerFlags};
@@ -67,9 +67,15 @@ pub(crate) struct Args {
     ops: OpsFlags,
 }
 
+pub(super) struct ValidatedSettings {
+    name: NodeName,
+    datastore: Datastore,
+    options: Options,
+}
+
 impl Args {
     /// Checks the settings, at the start and for `svcnet config check`.
-    pub(super) fn validate(&self, problems: &mut Problems<'_>) -> (NodeName, Datastore, Options) {
+    pub(super) fn validate(&self, problems: &mut Problems<'_>) -> ValidatedSettings {
         let name = self.node_name(problems.given, problems);
         let datastore = self.api.check(self.process.dirs.has_run_server(), problems);
         self.cluster.check(problems);
@@ -79,10 +85,14 @@ impl Args {
             lan::check_api_address(address, &self.api.bind_address, &self.cluster, problems);
         }
 
-        (name, datastore, options)
+        ValidatedSettings {
+            name,
+            datastore,
+            options,
+        }
     }
 
-    /// Must be called before the server starts, which rewrites its agent's kubeconfig.
+    /// Reads the node name. Call this before the server starts, because that rewrites the agent's kubeconfig.
     fn node_name(&self, given: &GivenSettings, problems: &mut Problems<'_>) -> NodeName {
         let former = node_of(&KubeconfigFlags::own(&self.process.dirs));
         let is_needed = given.has("node-name") || former.is_none();
@@ -106,8 +116,12 @@ fn has_pods() -> bool {
 
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
-    let (name, datastore, options) = args.validate(&mut problems);
-    let ignored = args.agent.check_build(true, &mut problems);
+    let ValidatedSettings {
+        name,
+        datastore,
+        options,
+    } = args.validate(&mut problems);
+    let ignored = args.agent.check_build(ProcessKind::Server, &mut problems);
     problems.check()?;
 
     let restart = args.restart.config(&args.process.dirs);
@@ -193,7 +207,7 @@ async fn start(
             ranges_of: RangesOf::ThisServer,
             registers_node: true,
             kubeconfig: &agent_config,
-            follows: None,
+            joined_kubeconfig: None,
         };
 
         let ctx = process
@@ -252,7 +266,11 @@ fn start_controllers(
 }
 
 async fn until_ready(health: &Health) {
-    while !health.report().0 {
+    loop {
+        let (is_ready, _) = health.report();
+        if is_ready {
+            return;
+        }
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
 }

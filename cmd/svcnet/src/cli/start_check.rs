@@ -20,12 +20,18 @@ use super::lan::ControllerFlags;
 use crate::flags::{Cluster, Directories, NodeName};
 use crate::settings::Problems;
 
-/// The settings with a path that a role creates, and whether it is a directory.
-const CREATED_PATHS: [(&str, bool); 4] = [
-    ("data-dir", true),
-    ("run-dir", true),
-    ("kubeconfig-out", false),
-    ("audit-log-path", false),
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PathKind {
+    Directory,
+    File,
+}
+
+/// The settings that name a path that a role creates.
+const CREATED_PATHS: [(&str, PathKind); 4] = [
+    ("data-dir", PathKind::Directory),
+    ("run-dir", PathKind::Directory),
+    ("kubeconfig-out", PathKind::File),
+    ("audit-log-path", PathKind::File),
 ];
 
 /// Adds the problems of a role's settings. `matches` are those of its subcommand.
@@ -41,9 +47,9 @@ pub(super) fn check(role: &Command, matches: &ArgMatches, problems: &mut Problem
         _ => single_role(role, matches, problems)?,
     }
 
-    for (flag, is_directory) in CREATED_PATHS {
+    for (flag, kind) in CREATED_PATHS {
         if let Some(path) = value::<PathBuf>(matches, flag)
-            && let Some(why) = obstacle(path, is_directory)
+            && let Some(why) = creation_error(path, kind)
         {
             problems.add(flag, why);
         }
@@ -141,9 +147,9 @@ fn metrics_port(matches: &ArgMatches, problems: &mut Problems<'_>) {
 }
 
 /// Explains why a file or directory cannot be created.
-fn obstacle(path: &Path, is_directory: bool) -> Option<String> {
+fn creation_error(path: &Path, kind: PathKind) -> Option<String> {
     let existing = path.ancestors().find(|ancestor| ancestor.exists())?;
-    let must_be_directory = is_directory || existing != path;
+    let must_be_directory = kind == PathKind::Directory || existing != path;
     match (must_be_directory, existing.is_dir()) {
         (true, false) => Some(format!("{} is not a directory", existing.display())),
         (false, true) => Some(format!("{} is a directory: name a file", existing.display())),

@@ -43,7 +43,7 @@ fn is_valid(name: &str) -> bool {
     let domain = name.strip_prefix("*.").unwrap_or(name);
     let domain = domain.strip_suffix('.').unwrap_or(domain);
 
-    // As in 10.0.0.256.
+    // A mistyped address such as 10.0.0.256 must not pass as a DNS name.
     let is_numeric = domain.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     name.parse::<IpAddr>().is_ok() || (domain.split('.').all(is_label) && !is_numeric)
 }

@@ -24,14 +24,14 @@ pub(crate) struct Args {
 #[serde(rename_all = "camelCase")]
 struct Version {
     version: &'static str,
-    /// Ends in `-modified` if the sources had uncommitted changes.
+    /// The commit, which ends in `-modified` if the sources had uncommitted changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     commit: Option<&'static str>,
-    /// RFC 3339.
+    /// A timestamp in RFC 3339 format.
     #[serde(skip_serializing_if = "Option::is_none")]
     commit_date: Option<&'static str>,
     platform: &'static str,
-    /// `full` or `core`.
+    /// The build variant, either `full` or `core`.
     build: &'static str,
 }
 

@@ -44,16 +44,16 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> ExitCode {
     let deadline = Instant::now() + args.timeout;
     loop {
-        let missing = missing(args);
-        if missing.is_empty() && args.with_pod {
+        let reasons = not_ready_reasons(args);
+        if reasons.is_empty() && args.with_pod {
             return run_test_pod(args, deadline.saturating_duration_since(Instant::now()));
         }
-        if missing.is_empty() {
+        if reasons.is_empty() {
             return ExitCode::SUCCESS;
         }
 
         if Instant::now() >= deadline {
-            for reason in &missing {
+            for reason in &reasons {
                 eprintln!("svcnet: {reason}");
             }
             return ExitCode::FAILURE;
@@ -74,8 +74,7 @@ fn run_test_pod(args: &Args, timeout: Duration) -> ExitCode {
     }
 }
 
-/// Why svcnet is not ready.
-fn missing(args: &Args) -> Vec<String> {
+fn not_ready_reasons(args: &Args) -> Vec<String> {
     let address = args.metrics_bind_address;
     match ops::status(address) {
         Ok(status) if status.is_empty() => vec!["starting".to_string()],

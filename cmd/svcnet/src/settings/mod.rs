@@ -53,18 +53,21 @@ struct File {
 
 impl File {
     /// Reads the file that the arguments or the environment name, else [`DEFAULT_FILE`] if it exists.
-    fn read(args: &[OsString], command: &Command, named: FileRequirement) -> Result<Self, ConfigError> {
+    fn read(args: &[OsString], command: &Command, requirement: FileRequirement) -> Result<Self, ConfigError> {
         let name = config_path_in(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from));
-        let may_be_missing = name.is_none() || named == FileRequirement::MayBeMissing;
+        let may_be_missing = name.is_none() || requirement == FileRequirement::MayBeMissing;
         let path = name.unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
 
         match svcnet_text::read(&path) {
             Ok(text) => Self::parse(&path, &text, &flags_of_all_roles(command)),
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound && may_be_missing => Ok(Self {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound && may_be_missing => Ok(Self {
                 path,
                 values: BTreeMap::new(),
             }),
-            Err(e) => Err(ConfigError(vec![format!("{} (--config): {e}", path.display())])),
+            Err(error) => Err(ConfigError(vec![format!(
+                "{} (--config): {error}",
+                path.display()
+            )])),
         }
     }
 
@@ -206,7 +209,7 @@ fn variable(flag: &str) -> String {
 pub(crate) struct GivenSettings {
     /// Flags on the command line.
     flags: BTreeSet<String>,
-    /// None for commands that read neither the environment nor the file.
+    /// This is `None` for commands that read neither the environment nor the file.
     file: Option<File>,
 }
 
@@ -223,11 +226,11 @@ impl GivenSettings {
     pub(crate) fn read(
         args: &[OsString],
         command: &Command,
-        named: FileRequirement,
+        requirement: FileRequirement,
     ) -> Result<Self, ConfigError> {
         let role = args.get(1).and_then(|role| command.find_subcommand(role));
         let file = if role.is_some_and(takes_settings) {
-            Some(File::read(args, command, named)?)
+            Some(File::read(args, command, requirement)?)
         } else {
             None
         };

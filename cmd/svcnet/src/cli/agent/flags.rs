@@ -17,6 +17,13 @@ use crate::flags::{List, list, list_of};
 use crate::k3s;
 use crate::settings::Problems;
 
+/// The command in whose process an agent runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProcessKind {
+    Server,
+    Agent,
+}
+
 /// A value of `--disable`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AgentRole {
@@ -29,7 +36,7 @@ pub(crate) enum AgentRole {
     Ingress,
     /// The announcer, and on a server also the assignment of addresses.
     LoadBalancer,
-    /// Only affects servers.
+    /// The provisioner of local-path volumes, which runs only on servers.
     LocalStorage,
 }
 
@@ -146,17 +153,17 @@ impl AgentFlags {
 
     /// Rejects flags that this build lacks. Returns a warning if the environment or the file has such
     /// settings.
-    pub(crate) fn check_build(&self, is_server: bool, problems: &mut Problems<'_>) -> Option<String> {
-        build::check_settings(|setting| self.uses(setting, is_server), problems)
+    pub(crate) fn check_build(&self, process: ProcessKind, problems: &mut Problems<'_>) -> Option<String> {
+        build::check_settings(|setting| self.uses(setting, process), problems)
     }
 
     /// Whether a setting would have an effect in the full build.
-    fn uses(&self, setting: &str, is_server: bool) -> bool {
+    fn uses(&self, setting: &str, process: ProcessKind) -> bool {
         match setting {
             "ingress" => self.ingress == Some(true),
             "lab-pods" => self.lab().is_some(),
             // The API server lets full agents read this Secret.
-            "default-ssl-certificate" => !is_server,
+            "default-ssl-certificate" => process == ProcessKind::Agent,
             _ => true,
         }
     }

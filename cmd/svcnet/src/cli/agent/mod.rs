@@ -15,7 +15,7 @@ use svcnet_node::host_address;
 use svcnet_runtime::join::{JoinToken, TokenReach};
 use svcnet_runtime::{Context, renew, servers};
 
-pub(super) use self::flags::{AgentFlags, AgentRole};
+pub(super) use self::flags::{AgentFlags, AgentRole, ProcessKind};
 pub(super) use self::roles::Agent;
 use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags};
 use crate::process::{self, Process};
@@ -79,17 +79,21 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
 
     let name = args.node.name.name(&mut problems);
     let token = args.token(kubeconfig.exists(), &mut problems);
-    let ignored = args.agent.check_build(false, &mut problems);
+    let ignored = args.agent.check_build(ProcessKind::Agent, &mut problems);
     args.cluster.check(&mut problems);
     args.require_server(&kubeconfig, &mut problems);
     problems.check()?;
 
     // A kubeconfig from the user belongs to another Kubernetes, or is renewed by other means.
-    let is_own = args.api.kubeconfig.is_none();
+    let manages_kubeconfig = args.api.kubeconfig.is_none();
     let membership = Membership {
         kubeconfig,
         facts: svcnet_join::facts_path(&dirs.data_dir),
-        server: if is_own { args.server.clone() } else { None },
+        server: if manages_kubeconfig {
+            args.server.clone()
+        } else {
+            None
+        },
         token,
         node: name.clone(),
     };
@@ -103,9 +107,9 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         let mut ips = host_address::node_ips(&process.start, args.node.node_ip, &underlay).await;
         let member = svcnet_join::establish(&membership, ips.primary(), &process.start).await?;
         if let Some((id, reach)) = member.as_ref().and_then(|member| member.unneeded_token.as_ref())
-            && let Some(left) = forget_token(given, id, reach.as_ref())
+            && let Some(leftover) = forget_token(given, id, reach.as_ref())
         {
-            process.start.tell(left);
+            process.start.tell(leftover);
         }
 
         let cluster = args.cluster_of(given, member.as_ref())?;
@@ -123,7 +127,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
                 Some(args.restart.cache(dirs)),
             )
             .await?;
-        if is_own && (member.is_some() || membership.facts.exists()) {
+        if manages_kubeconfig && (member.is_some() || membership.facts.exists()) {
             let kubeconfig = membership.kubeconfig.clone();
             let renewing = renew::keep(ctx.client.clone(), kubeconfig, name.clone(), ctx.shutdown.clone());
             process.spawn("certificate", renewing);
@@ -138,9 +142,9 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             ips,
             underlay: &underlay,
             ranges_of: RangesOf::OtherServer,
-            registers_node: args.register_node.unwrap_or(is_own),
+            registers_node: args.register_node.unwrap_or(manages_kubeconfig),
             kubeconfig: &membership.kubeconfig,
-            follows: if is_own {
+            joined_kubeconfig: if manages_kubeconfig {
                 Some(&membership.kubeconfig)
             } else {
                 None
@@ -300,7 +304,13 @@ impl Args {
             }
         };
 
-        // The error does not repeat the secret.
-        text.parse().map_err(|error| problems.add(flag, error)).ok()
+        match text.parse() {
+            Ok(token) => Some(token),
+            Err(error) => {
+                // The error does not repeat the secret.
+                problems.add(flag, error);
+                None
+            }
+        }
     }
 }

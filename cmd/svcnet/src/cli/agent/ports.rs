@@ -1,4 +1,4 @@
-//! The arbiter of an agent, and the ports on which the agent's roles listen.
+//! Starts the agent's port arbiter, with claims for the ports on which the agent's roles listen.
 
 use svcnet_api::types::Protocol::{Tcp, Udp};
 use svcnet_api::wellknown::{HEARTBEAT_PORT, LAN_ZONE_PORT};
@@ -67,7 +67,7 @@ impl Agent<'_> {
 
         let network = &flags.network;
         if flags.runs(AgentRole::Overlay) && network.overlay == Mode::Wireguard {
-            // The direct paths, the relayed ones, and VPN clients.
+            // WireGuard uses three consecutive ports: for direct paths, relayed paths, and VPN clients.
             let ports = network.wireguard_port..=network.wireguard_port.saturating_add(2);
             claims.extend(ports.map(|port| Claim::own("overlay", Port(port, Udp))));
         } else if flags.runs(AgentRole::Overlay) && network.overlay.encapsulates() {

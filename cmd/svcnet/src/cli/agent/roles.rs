@@ -49,8 +49,9 @@ pub(crate) struct Agent<'a> {
     /// Whether the agent registers the Node; false where a kubelet does.
     pub(crate) registers_node: bool,
     pub(crate) kubeconfig: &'a Path,
-    /// The kubeconfig of an agent that follows its server to another address.
-    pub(crate) follows: Option<&'a Path>,
+    /// The kubeconfig, if the agent obtained it by joining. The agent then updates it when its server moves
+    /// to another address.
+    pub(crate) joined_kubeconfig: Option<&'a Path>,
 }
 
 impl Agent<'_> {
@@ -68,7 +69,7 @@ impl Agent<'_> {
             && self.flags.ingress.unwrap_or(self.registers_node)
     }
 
-    /// Under another Kubernetes, only these roles have the permission to watch Pods.
+    /// Whether the agent watches all Pods. Under another Kubernetes, only these roles have the permission.
     pub(super) fn watches_pods(&self) -> bool {
         self.flags.runs(AgentRole::Dns) || self.flags.runs(AgentRole::Policy)
     }
@@ -77,7 +78,7 @@ impl Agent<'_> {
     pub(crate) fn own_pods(&self, ctx: &Context) -> Option<Scope> {
         if self.watches_pods() {
             Some(Scope::default())
-        } else if self.registers_node || self.follows.is_some() {
+        } else if self.registers_node || self.joined_kubeconfig.is_some() {
             Some(Scope {
                 fields: Some(format!("spec.nodeName={}", ctx.node_name)),
                 ..Scope::default()
@@ -98,7 +99,7 @@ impl Agent<'_> {
         process.spawn("roles", RolesNote::new(ctx, &self.roles()).run());
         self.start_volumes(process, ctx);
         process.spawn("host-addresses", HostAddresses::new(ctx, cluster.dns()).run());
-        if self.follows.is_some() || self.ranges_of == RangesOf::ThisServer {
+        if self.joined_kubeconfig.is_some() || self.ranges_of == RangesOf::ThisServer {
             process.spawn("servers", discover_servers(ctx, self.kubeconfig));
         }
 
@@ -197,7 +198,7 @@ impl Agent<'_> {
         process.spawn("volumes", volumes.run());
     }
 
-    /// Returns the addresses that it announces.
+    /// Starts the announcer, and returns the addresses that it announces.
     fn start_announcer(
         &self,
         process: &mut Process,
@@ -208,7 +209,7 @@ impl Agent<'_> {
         let node_ips = if is_fixed { Some(self.ips) } else { None };
         let (moved, announced) = announcer::start(process, ctx, &self.flags.announcer, node_ips)?;
 
-        if let Some(kubeconfig) = self.follows {
+        if let Some(kubeconfig) = self.joined_kubeconfig {
             let client = ctx.client.clone();
             let kubeconfig = kubeconfig.to_path_buf();
             process.restart_after(async move { follow_servers(&client, &kubeconfig, moved).await });
@@ -233,7 +234,9 @@ impl Agent<'_> {
         };
         let mut config = flags.proxy.config(cluster, node_local);
         // The announcer must be the only one to answer for an address.
-        config.strict_arp |= flags.runs(AgentRole::Announcer);
+        if flags.runs(AgentRole::Announcer) {
+            config.strict_arp = true;
+        }
 
         let ports = LoadBalancerPorts::new(ctx, self.watches_pods()).with_arbiter(arbiter.clone());
         process.spawn("load-balancer-ports", ports.run());
@@ -258,7 +261,7 @@ impl Agent<'_> {
         build::serve_process_pods(self, process, ctx);
 
         // Under another Kubernetes, the kubelet forwards requests to the agent instead.
-        if self.follows.is_some() || self.registers_node {
+        if self.joined_kubeconfig.is_some() || self.registers_node {
             let standby = svcnet_agent_api::stand_by(ctx.clone(), process.routes.clone());
             process.spawn("standby", standby);
         }
@@ -392,7 +395,7 @@ impl Agent<'_> {
                 pods: cluster.cluster_cidr.iter().collect(),
                 dns,
                 vxlan: (flags.network.vxlan_vni, flags.network.vxlan_port),
-                // Empty: this agent does not configure container runtimes.
+                // The path is empty if this agent does not configure container runtimes.
                 cni_conf_dir: flags.runtimes.cni_conf_dir.clone().unwrap_or_default(),
                 cni_conf_file: svcnet_cni::conflist::FILE_NAME.to_string(),
                 links: OWN_LINKS.map(str::to_string).to_vec(),

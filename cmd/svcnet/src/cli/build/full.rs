@@ -127,7 +127,10 @@ pub(in crate::cli) fn start_ingress(
         ctx,
         agent.cluster,
         flags,
-        (Some(agent.ips), agent.kubeconfig),
+        ingress::IngressNode {
+            node_ips: Some(agent.ips),
+            kubeconfig: agent.kubeconfig,
+        },
         policy,
         arbiter,
     )?;
@@ -172,7 +175,7 @@ pub(in crate::cli) fn start_lab_pods(agent: &Agent<'_>, process: &mut Process, c
     process.spawn("pods", Kubelet::new(config, ctx).run());
 }
 
-/// Looks after the Pods of `svcnet pod run`, and adds the handlers for their logs and for `svcnet test`.
+/// Cleans up abandoned Pods of `svcnet pod run`, and adds the handlers for their logs and for `svcnet test`.
 pub(in crate::cli) fn serve_process_pods(agent: &Agent<'_>, process: &mut Process, ctx: &Context) {
     if let Some(scope) = agent.own_pods(ctx) {
         process.spawn(

@@ -1,5 +1,5 @@
-//! What differs between the two builds. `full.rs` and `network_only.rs` define the same items, and the rest
-//! of the command line calls them without knowing which one is compiled.
+//! The items that differ between the two builds. `full.rs` and `network_only.rs` define the same ones, and
+//! the rest of the command line calls them without knowing which file is compiled.
 //!
 //! The core build (`--no-default-features`) omits the lab, the workload controllers, the ingress and the
 //! dashboard. It stores the same objects and parses the same configuration file, so a host can switch in

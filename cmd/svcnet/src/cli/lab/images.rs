@@ -70,17 +70,14 @@ fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
 
     let mut replaced = Vec::new();
     let mut kept = BTreeSet::new();
-    for pod in pods.list("items") {
-        let Some(metadata) = pod.get("metadata") else {
-            continue;
-        };
-        if !uses_image(pod, &wanted) || metadata.has("deletionTimestamp") {
+    for pod in pods.list("items").iter().filter_map(ListedPod::parse) {
+        let uses_image = pod.images.into_iter().any(|image| image_matches(image, &wanted));
+        if !uses_image || pod.is_terminating {
             continue;
         }
 
-        let namespace = metadata.text("namespace");
-        let name = metadata.text("name");
-        if metadata.has("ownerReferences") {
+        let ListedPod { namespace, name, .. } = pod;
+        if pod.has_owner {
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
             up::request_on_server::<Value>(dir, "DELETE", &path)?;
             replaced.push(name);
@@ -99,15 +96,31 @@ fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads raw JSON, because svcnet's `Pod` type omits the images.
-fn uses_image(pod: &Value, wanted: &Reference) -> bool {
-    let Some(spec) = pod.get("spec") else {
-        return false;
-    };
-    spec.list("containers")
-        .iter()
-        .filter_map(|container| container.get("image")?.as_str()?.parse().ok())
-        .any(|image| image_matches(image, wanted))
+/// The fields of a Pod that decide whether it is replaced. svcnet's `Pod` type omits the images.
+struct ListedPod<'a> {
+    namespace: &'a str,
+    name: &'a str,
+    is_terminating: bool,
+    has_owner: bool,
+    images: Vec<Reference>,
+}
+
+impl<'a> ListedPod<'a> {
+    fn parse(pod: &'a Value) -> Option<Self> {
+        let metadata = pod.get("metadata")?;
+        let containers = pod.get("spec")?.list("containers");
+
+        Some(Self {
+            namespace: metadata.text("namespace"),
+            name: metadata.text("name"),
+            is_terminating: metadata.has("deletionTimestamp"),
+            has_owner: metadata.has("ownerReferences"),
+            images: containers
+                .iter()
+                .filter_map(|container| container.get("image")?.as_str()?.parse().ok())
+                .collect(),
+        })
+    }
 }
 
 /// A reference without a tag matches all tags.

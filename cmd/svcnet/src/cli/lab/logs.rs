@@ -30,15 +30,16 @@ pub(super) fn print(lab: &LabName, args: &LogsArgs) -> anyhow::Result<()> {
 
     let mut file = std::fs::File::open(&path).with_context(|| format!("lab {lab} has no {}", args.member))?;
     let mut out = io::stdout().lock();
-    let mut read = match args.tail {
+    let mut offset = match args.tail {
         Some(lines) => start_of_last(&std::fs::read(&path)?, lines),
         None => 0,
     };
 
     loop {
         let mut text = Vec::new();
-        file.seek(SeekFrom::Start(read))?;
-        read += u64::try_from(file.read_to_end(&mut text)?)?;
+        file.seek(SeekFrom::Start(offset))?;
+        let length = file.read_to_end(&mut text)?;
+        offset += u64::try_from(length)?;
 
         // The reader may have closed the pipe: `svcnet lab logs n1 | head`.
         if out.write_all(&text).and_then(|()| out.flush()).is_err() || !args.follow {

@@ -86,9 +86,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 fn take_down(name: &LabName) -> anyhow::Result<()> {
     match down::down(name)? {
-        Some(gone) => println!(
+        Some(removed) => println!(
             "removed lab \"{name}\": {} processes, {} network namespaces",
-            gone.processes, gone.namespaces
+            removed.processes, removed.namespaces
         ),
         None => println!("lab {name} does not exist"),
     }
@@ -348,9 +348,9 @@ fn run_node(lab: &LabName, command: NodeCommand) -> anyhow::Result<()> {
             agent_arg,
             no_wait,
         } => {
-            let mut more = agent_arg;
+            let mut extra_args = agent_arg;
             if node == NodeId::SERVER {
-                more.extend(server_arg);
+                extra_args.extend(server_arg);
             } else if !server_arg.is_empty() {
                 bail!(
                     "the server runs on {}, not on {node}: use --agent-arg",
@@ -358,10 +358,13 @@ fn run_node(lab: &LabName, command: NodeCommand) -> anyhow::Result<()> {
                 );
             }
 
-            match node::start(lab, node, &more, !no_wait)? {
-                true if no_wait => println!("{node} is started"),
-                true => println!("{node} is ready"),
-                false => println!("{node} is already running"),
+            let was_started = node::start(lab, node, &extra_args, !no_wait)?;
+            if !was_started {
+                println!("{node} is already running");
+            } else if no_wait {
+                println!("{node} is started");
+            } else {
+                println!("{node} is ready");
             }
         }
         NodeCommand::Restart { node } => {
