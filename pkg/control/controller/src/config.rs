@@ -7,8 +7,8 @@ use svcnet_runtime::Context;
 use crate::alloc::ServiceAllocator;
 use crate::selection::Selection;
 
-/// As [`Config::load_balancer_class`], leaves all LoadBalancer Services and the status of the pools to another
-/// implementation. It is not a valid class name.
+/// The value of [`Config::load_balancer_class`] that leaves all LoadBalancer Services and the status of the
+/// pools to another implementation. It is not a valid class name.
 pub const NO_LOAD_BALANCER: &str = "(none)";
 
 #[derive(Clone)]
@@ -29,7 +29,7 @@ pub struct Config {
 pub struct Options {
     /// `--node-load-balancer`: LoadBalancer Services without a class get the nodes' addresses.
     pub node_load_balancer: bool,
-    /// Whether one of the tasks orders certificates, and so needs to know who holds each host name.
+    /// Whether one of the tasks orders certificates, and so needs the claims to host names.
     pub orders_certificates: bool,
     /// Whether one of the tasks runs the workload controllers. A leader without them yields to such a process.
     pub runs_workloads: bool,

@@ -47,7 +47,7 @@ pub struct Controllers {
     synced: mpsc::Receiver<&'static str>,
 }
 
-const CLUSTER_CIDR: &str = "cannot assign pod CIDRs to nodes (--cluster-cidr)";
+const CLUSTER_CIDR_CONTEXT: &str = "cannot assign pod CIDRs to nodes (--cluster-cidr)";
 
 impl Controllers {
     /// Subscribes to the kinds that the controllers watch. The informers of the context must not have
@@ -64,8 +64,8 @@ impl Controllers {
         renewals: Option<watch::Receiver<Option<Instant>>>,
     ) -> anyhow::Result<Self> {
         let shutdown = context.shutdown.clone();
-        let (recorder, notices) = Recorder::new(COMPONENT);
-        let node_networks = NodeNetworkController::new(&config.cluster_cidr).context(CLUSTER_CIDR)?;
+        let (recorder, event_writer) = Recorder::new(COMPONENT);
+        let node_networks = NodeNetworkController::new(&config.cluster_cidr).context(CLUSTER_CIDR_CONTEXT)?;
         let (synced_sender, synced) = mpsc::channel(8);
 
         let mut all = Self {
@@ -82,15 +82,19 @@ impl Controllers {
             synced,
         };
 
-        let writer = notices.write(all.client.clone(), None);
+        let writer = event_writer.write(all.client.clone(), None);
         all.tasks
             .spawn(async move { _ = shutdown.run_until_cancelled(writer).await });
 
         let warnings = config.allocator.as_ref().map(ServiceAllocator::take_warnings);
         for restored in warnings.unwrap_or_default() {
             let key = ObjectKey::new(restored.namespace, restored.name);
-            let about = reference::<Service>(&key, restored.uid);
-            recorder.warning(about, restored.warning.reason(), restored.warning.to_string());
+            let object_ref = reference::<Service>(&key, restored.uid);
+            recorder.warning(
+                object_ref,
+                restored.warning.reason(),
+                restored.warning.to_string(),
+            );
         }
 
         all.add(EndpointsController::new(recorder.clone()));
@@ -123,7 +127,7 @@ impl Controllers {
 
     /// Checks the configuration as [`new`](Self::new) does.
     pub fn check(config: &Config) -> anyhow::Result<()> {
-        crate::nodes::check(&config.cluster_cidr).context(CLUSTER_CIDR)
+        crate::nodes::check(&config.cluster_cidr).context(CLUSTER_CIDR_CONTEXT)
     }
 
     /// Adds a controller, if it is selected.
@@ -166,11 +170,11 @@ impl Controllers {
             tokio::select! {
                 () = self.shutdown.cancelled() => break,
                 Some(name) = self.synced.recv() => { self.unsynced.remove(name); }
-                Some(ended) = self.tasks.join_next() => {
+                Some(joined) = self.tasks.join_next() => {
                     if !self.shutdown.is_cancelled() {
                         // This is a bug: controllers run until shutdown.
-                        let why = ended.err().map_or_else(|| "early".to_string(), |error| error.to_string());
-                        bail!("a controller stopped: {why}");
+                        let reason = joined.err().map_or_else(|| "early".to_string(), |error| error.to_string());
+                        bail!("a controller stopped: {reason}");
                     }
                 }
             }

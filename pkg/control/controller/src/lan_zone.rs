@@ -26,8 +26,13 @@ const SERVICE: &str = "lan-dns";
 /// The API's limit for one EndpointSlice.
 const ENDPOINTS_MAX: usize = 1000;
 
-/// An address, its node, and whether that is ready.
-type Endpoint = (IpAddr, String, bool);
+/// An address of a node that serves the zone.
+#[derive(Debug, Clone, PartialEq)]
+struct Endpoint {
+    ip: IpAddr,
+    node: String,
+    is_ready: bool,
+}
 
 pub(crate) enum Event {
     Node(Change<Node>),
@@ -83,7 +88,11 @@ fn endpoints_of_node(object: &Node) -> Option<Vec<Endpoint>> {
     let is_ready = node::is_ready(object);
     Some(
         node::internal_ips(object)
-            .map(|ip| (ip, name.clone(), is_ready))
+            .map(|ip| Endpoint {
+                ip,
+                node: name.clone(),
+                is_ready,
+            })
             .collect(),
     )
 }
@@ -96,7 +105,13 @@ fn endpoints_of_slice(slice: &EndpointSlice) -> Option<Vec<Endpoint>> {
     }
 
     let endpoints = endpoint_slice::endpoints(slice)
-        .filter_map(|endpoint| Some((endpoint.address()?, endpoint.node?.to_string(), endpoint.ready)))
+        .filter_map(|endpoint| {
+            Some(Endpoint {
+                ip: endpoint.address()?,
+                node: endpoint.node?.to_string(),
+                is_ready: endpoint.ready,
+            })
+        })
         .collect();
     Some(endpoints)
 }
@@ -158,7 +173,7 @@ impl Controller for LanZoneController {
             .nodes
             .iter()
             .flat_map(|(_, endpoints)| endpoints)
-            .filter(|(ip, ..)| Family::of(*ip) == family)
+            .filter(|endpoint| Family::of(endpoint.ip) == family)
             .take(ENDPOINTS_MAX)
             .cloned()
             .collect();
@@ -176,9 +191,10 @@ impl Controller for LanZoneController {
             return None;
         }
 
-        let endpoints: Vec<Value> = desired.iter().map(|(ip, node, ready)| {
-json!({"addresses": [ip], "nodeName": node, "conditions": {"ready": ready}})
-}).collect();
+        let mut endpoints = Vec::new();
+        for Endpoint { ip, node, is_ready } in &desired {
+            endpoints.push(json!({"addresses": [ip], "nodeName": node, "conditions": {"ready": is_ready}}));
+        }
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
             "metadata": {

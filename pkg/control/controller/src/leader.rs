@@ -1,5 +1,5 @@
-//! Of several processes, the holder of a Lease runs the controllers. A single server needs this too, as
-//! `svcnet controller` may run next to it.
+//! Leader election: the process that holds a Lease runs the controllers. A single server needs this too,
+//! because `svcnet controller` may run next to it.
 //!
 //! A holder that cannot renew its Lease suspends its writes, but keeps its caches until another process has
 //! acquired the Lease.
@@ -56,17 +56,17 @@ pub async fn lead_with(
     loop {
         health.not_ready("waiting for the controllers' Lease");
         // A standby is ready when it can take over.
-        let acquiring = handover.requesting(candidate.acquire(|| health.ready()));
+        let acquiring = handover.request_while(candidate.acquire(|| health.ready()));
         if context.shutdown.run_until_cancelled(acquiring).await.is_none() {
             return Ok(());
         }
 
         let mut running = Box::pin(term.controllers.run());
         let mut hands_over = false;
-        let ended = tokio::select! {
-            ended = &mut running => Some(ended),
+        let result = tokio::select! {
+            result = &mut running => Some(result),
             () = candidate.hold() => None,
-            () = handover.requested() => {
+            () = handover.wait_for_request() => {
                 hands_over = true;
                 None
             }
@@ -74,8 +74,8 @@ pub async fn lead_with(
         };
 
         term.stop.cancel();
-        if let Some(ended) = ended {
-            return ended;
+        if let Some(result) = result {
+            return result;
         }
         running.await?;
 
@@ -106,7 +106,7 @@ struct LeaderTerm {
 
 impl LeaderTerm {
     /// The controllers do not share the process's watches, which replay the last known state until the server
-    /// answers. That is right for a data plane, but controllers must decide by the present state.
+    /// responds. That suits a data plane, but controllers must act on the current state.
     fn new(
         config: &Config,
         options: &Options,

@@ -21,7 +21,7 @@ use crate::selection::Selection;
 /// The name of the Lease that requests a handover.
 const REQUEST: &str = "svcnet-controller-handover";
 /// Follows the node name in the holder identity. Node names contain no underscore.
-const MARK: &str = "_core";
+const CORE_SUFFIX: &str = "_core";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Participant {
@@ -57,14 +57,14 @@ impl LeaseHandover {
     pub(crate) fn candidate_context(&self, context: &Context) -> Context {
         let mut context = context.clone();
         if self.participant == Participant::Core {
-            context.node_name += MARK;
+            context.node_name += CORE_SUFFIX;
         }
         context
     }
 
     /// Waits for `acquiring`. Meanwhile, a full process requests the Lease from any core process that holds
     /// it.
-    pub(crate) async fn requesting(&self, acquiring: impl Future<Output = ()>) {
+    pub(crate) async fn request_while(&self, acquiring: impl Future<Output = ()>) {
         let requests = async {
             loop {
                 self.wait().await;
@@ -83,7 +83,7 @@ impl LeaseHandover {
     async fn request(&self) -> Result<(), kube::Error> {
         let lease = self.leases.get_opt(LEASE_CONTROLLER).await?;
         let holder = lease.and_then(|lease| lease.spec?.holder_identity);
-        let is_core = holder.is_some_and(|holder| holder.contains(MARK));
+        let is_core = holder.is_some_and(|holder| holder.contains(CORE_SUFFIX));
 
         if is_core && self.leases.get_opt(REQUEST).await?.is_none() {
             let mut request = Lease::default();
@@ -95,12 +95,12 @@ impl LeaseHandover {
     }
 
     /// Completes when this leader should release the Lease, which only happens in a core process.
-    pub(crate) async fn requested(&self) {
+    pub(crate) async fn wait_for_request(&self) {
         if self.participant != Participant::Core {
             return pending().await;
         }
 
-        // The author of an earlier request may be gone. If it is not, it repeats the request.
+        // Discard an earlier request, whose sender may be gone. A sender that still runs repeats it.
         self.take_request().await;
         loop {
             self.wait().await;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use svcnet_api::metallb::CONDITION_ADDRESS;
 use svcnet_api::node_addresses::{self, CONDITION, Grants, Port, SERVICES_MAX};
 use svcnet_api::read::{node, service};
-use svcnet_api::types::{ObjectKey, legacy};
+use svcnet_api::types::{Family, ObjectKey, legacy};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Index, Informers, Scope};
@@ -28,7 +28,7 @@ use crate::versioned_index::{Version, VersionedIndex};
 pub(crate) const NAME: &str = "node-addresses";
 /// The number of nodes whose refusals a message lists.
 const LISTED_MAX: usize = 3;
-/// The limit on one node's part of a message, which the node writes.
+/// The maximum length of one node's refusal in a message. The node supplies that text.
 const REFUSAL_CHARS_MAX: usize = 200;
 const WAITING: &str = "waiting for a ready node to check the ports";
 
@@ -38,15 +38,15 @@ pub(crate) enum Event {
 }
 
 pub(crate) struct NodeAddressController {
-    by_default: NodeDefault,
-    services: VersionedIndex<Balanced>,
+    node_default: NodeDefault,
+    services: VersionedIndex<ServiceState>,
     /// The ready nodes that have grants.
-    nodes: Index<Granting>,
+    nodes: Index<NodeState>,
 }
 
 /// A Service that requests the nodes' addresses, or still has them.
 #[derive(Debug, Clone, PartialEq)]
-struct Balanced {
+struct ServiceState {
     /// `None` if it no longer requests them.
     request: Option<Request>,
     status: Status,
@@ -55,8 +55,7 @@ struct Balanced {
 #[derive(Debug, Clone, PartialEq)]
 struct Request {
     ports: BTreeSet<Port>,
-    /// Whether each of the Service's families is IPv6.
-    families: Vec<bool>,
+    families: Vec<Family>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -66,8 +65,9 @@ struct Status {
     message: Option<String>,
 }
 
+/// The addresses of a ready node, and the ports that it has granted to Services.
 #[derive(Debug, PartialEq)]
-struct Granting {
+struct NodeState {
     addresses: Vec<IpAddr>,
     grants: Grants,
 }
@@ -86,9 +86,9 @@ impl fmt::Display for Plan {
 }
 
 impl NodeAddressController {
-    pub(crate) fn new(by_default: NodeDefault) -> Self {
+    pub(crate) fn new(node_default: NodeDefault) -> Self {
         Self {
-            by_default,
+            node_default,
             services: VersionedIndex::default(),
             nodes: Index::default(),
         }
@@ -111,15 +111,15 @@ impl NodeAddressController {
             };
 
             match &grant.refusal {
-                Some(why) => {
-                    let why: String = why.chars().take(REFUSAL_CHARS_MAX).collect();
-                    refusals.push(format!("{}: {}", key.name, printable(&why)));
+                Some(reason) => {
+                    let reason: String = reason.chars().take(REFUSAL_CHARS_MAX).collect();
+                    refusals.push(format!("{}: {}", key.name, printable(&reason)));
                 }
                 None if grant.ports.is_superset(&request.ports) => {
                     addresses.extend(
                         node.addresses
                             .iter()
-                            .filter(|ip| request.families.contains(&ip.is_ipv6())),
+                            .filter(|ip| request.families.contains(&Family::of(**ip))),
                     );
                 }
                 // The node has not seen the latest ports yet.
@@ -145,12 +145,12 @@ impl NodeAddressController {
     }
 }
 
-impl Balanced {
-    fn of(object: &Service, by_default: NodeDefault) -> Option<Self> {
-        let request = if by_default.is_requested(object) {
+impl ServiceState {
+    fn of(object: &Service, node_default: NodeDefault) -> Option<Self> {
+        let request = if node_default.is_requested(object) {
             Some(Request {
                 ports: node_addresses::ports(object),
-                families: service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect(),
+                families: service::cluster_ips(object).map(Family::of).collect(),
             })
         } else {
             None
@@ -169,7 +169,7 @@ impl Balanced {
     }
 }
 
-impl Granting {
+impl NodeState {
     fn of(object: &Node) -> Option<Self> {
         let grants = node_addresses::grants(object);
         if !node::is_ready(object) || grants.is_empty() {
@@ -209,13 +209,14 @@ impl Controller for NodeAddressController {
             Event::Service(change) => {
                 let updates = self
                     .services
-                    .take(change, |service| Balanced::of(service, self.by_default));
+                    .take(change, |service| ServiceState::of(service, self.node_default));
                 for update in updates {
                     mark(update.key);
                 }
             }
             Event::Node(change) => {
-                if !self.nodes.take(change, Granting::of).is_empty() {
+                let updates = self.nodes.take(change, NodeState::of);
+                if !updates.is_empty() {
                     for (key, _) in self.services.iter() {
                         mark(key.clone());
                     }
@@ -229,13 +230,13 @@ impl Controller for NodeAddressController {
     }
 
     fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
-        let (version, balanced) = self.services.get(key)?;
-        let status = balanced
+        let (version, state) = self.services.get(key)?;
+        let status = state
             .request
             .as_ref()
             .map(|request| self.desired(key, request))
             .unwrap_or_default();
-        if status == balanced.status {
+        if status == state.status {
             return None;
         }
 
@@ -281,9 +282,9 @@ impl Controller for NodeAddressController {
             && addresses.is_empty()
             && message != WAITING
         {
-            let about = reference::<Service>(&plan.service, plan.version.uid.as_str());
+            let object_ref = reference::<Service>(&plan.service, plan.version.uid.as_str());
             writer.recorder.warning(
-                about,
+                object_ref,
                 "AllocationFailed",
                 format!("No node can serve the Service: {message}"),
             );
@@ -323,7 +324,7 @@ mod tests {
 
         let request = Request {
             ports: [Port(80, svcnet_api::types::Protocol::Tcp)].into(),
-            families: vec![false],
+            families: vec![Family::V4],
         };
         let status = controller.desired(&ObjectKey::new("default", "web"), &request);
         assert_eq!(status.addresses, [IpAddr::from([10, 0, 0, 1])]);
@@ -340,7 +341,7 @@ mod tests {
         };
         let full = "n1: a node forwards the ports of at most 400 Services";
         for (count, expected) in [(SERVICES_MAX - 1, WAITING), (SERVICES_MAX, full)] {
-            let node = Granting {
+            let node = NodeState {
                 addresses: Vec::new(),
                 grants: (0..count)
                     .map(|number| (format!("a/{number}"), grant.clone()))

@@ -132,7 +132,7 @@ impl Controller for OrphanController {
     type Plan = Plan;
 
     const NAME: &'static str = "orphans";
-    /// As `gcCheckPeriod`.
+    /// The same as `gcCheckPeriod` in Kubernetes.
     const PERIOD: Duration = Duration::from_secs(20);
 
     fn watch(informers: &Informers) -> Events<Event> {
@@ -178,7 +178,7 @@ impl Controller for OrphanController {
 
     /// Marks the pod as failed first, because no agent is left to report its termination.
     async fn apply(Plan { key, pod, cause }: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
-        // The watch may lag behind.
+        // Read the node again, because the watch may lag behind.
         if let Some(node) = &pod.node {
             let nodes: Api<Node> = Api::all(writer.client.clone());
             let expected = match cause {

@@ -8,11 +8,11 @@ use crate::versioned_index::{StoredVersion, Version};
 const UUID_LENGTH: usize = 36;
 const UUID_HYPHENS: [usize; 4] = [8, 13, 18, 23];
 
-/// Each version has exactly one form, so the forms compare like the versions.
+/// Each version has exactly one representation, so the derived equality matches that of [`Version`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PackedVersion {
     /// A UUID in lower case, and a number without sign or leading zeros.
-    Usual {
+    Canonical {
         uid: [u8; 16],
         revision: u64,
     },
@@ -22,7 +22,7 @@ pub(crate) enum PackedVersion {
 impl PackedVersion {
     pub(crate) fn unpack(&self) -> Version {
         match self {
-            Self::Usual { uid, revision } => Version {
+            Self::Canonical { uid, revision } => Version {
                 uid: format_uuid(*uid),
                 revision: revision.to_string(),
             },
@@ -36,14 +36,14 @@ impl StoredVersion for PackedVersion {
         let uid = meta.uid.as_deref().and_then(parse_uuid);
         let revision = meta.resource_version.as_deref().and_then(canonical_revision);
         match (uid, revision) {
-            (Some(uid), Some(revision)) => Self::Usual { uid, revision },
+            (Some(uid), Some(revision)) => Self::Canonical { uid, revision },
             _ => Self::Other(Box::new(Version::of(meta))),
         }
     }
 
     fn is_same_object(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Usual { uid: mine, .. }, Self::Usual { uid: others, .. }) => mine == others,
+            (Self::Canonical { uid: mine, .. }, Self::Canonical { uid: others, .. }) => mine == others,
             (Self::Other(mine), Self::Other(others)) => mine.is_same_object(others),
             _ => self.unpack().is_same_object(&other.unpack()),
         }
@@ -51,7 +51,9 @@ impl StoredVersion for PackedVersion {
 
     fn is_after(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Usual { revision: mine, .. }, Self::Usual { revision: others, .. }) => mine > others,
+            (Self::Canonical { revision: mine, .. }, Self::Canonical { revision: others, .. }) => {
+                mine > others
+            }
             (Self::Other(mine), Self::Other(others)) => mine.is_newer_than(others),
             _ => self.unpack().is_newer_than(&other.unpack()),
         }
@@ -101,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_usual_version_needs_no_allocation() {
-        assert!(matches!(both_forms(UUID, "7").1, PackedVersion::Usual { .. }));
+        assert!(matches!(both_forms(UUID, "7").1, PackedVersion::Canonical { .. }));
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(crate) async fn patch<K: Watched>(api: &Api<K>, name: &str, patch: Value) ->
     send_patch(api, name, None, Patch::Strategic(patch)).await
 }
 
-/// The response also has the fields that other clients wrote, so it is decoded as the watch does.
+/// Decodes the response leniently, like the watch, because it includes the fields that other clients wrote.
 async fn send_patch<K: Watched>(
     api: &Api<K>,
     name: &str,

@@ -31,7 +31,8 @@ pub enum Selection {
     Only(BTreeSet<&'static str>),
 }
 
-/// The controllers of a cluster work together, and a second allocator would assign addresses twice.
+/// The error for a selection of controllers with svcnet's own API server. That server already runs all of
+/// them, and a second allocator would assign addresses twice.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "svcnet's own API server needs all controllers: omit this flag, or select another Kubernetes cluster \

@@ -8,14 +8,14 @@ use svcnet_api::types::ObjectKey;
 use super::{Cidr, IpAddressView, Plan};
 use crate::versioned_index::Version;
 
-/// Plans the IPAddress of an address. `holder` is the Service that has the address, `present` the existing
+/// Plans the IPAddress of an address. `holder` is the Service that has the address, `observed` the existing
 /// IPAddress of that name.
 pub(super) fn address(
     address: IpAddr,
     holder: Option<&ObjectKey>,
-    present: Option<(&Version, &IpAddressView)>,
+    observed: Option<(&Version, &IpAddressView)>,
 ) -> Option<Plan> {
-    let Some((version, present)) = present else {
+    let Some((version, observed)) = observed else {
         return holder.map(|service| Plan::Create {
             address,
             service: service.clone(),
@@ -23,14 +23,14 @@ pub(super) fn address(
     };
 
     // The owner of an IPAddress is immutable, so the object is deleted and then recreated.
-    if present.service.is_some() && present.service.as_ref() != holder {
+    if observed.service.is_some() && observed.service.as_ref() != holder {
         return Some(Plan::Delete {
             address,
             uid: version.uid.clone(),
         });
     }
 
-    if present.has_former_label {
+    if observed.has_former_label {
         return Some(Plan::Relabel { address });
     }
     None

@@ -130,12 +130,12 @@ impl AddressController {
     /// All addresses in use.
     fn in_use(&self) -> impl Iterator<Item = IpAddr> {
         // Our own IPAddresses only reflect their Services, and may be about to be deleted.
-        let of_others = self
+        let foreign = self
             .addresses
             .iter()
             .filter(|(_, recorded)| recorded.service.is_none())
             .map(|(_, recorded)| recorded.address);
-        self.holders.keys().copied().chain(of_others)
+        self.holders.keys().copied().chain(foreign)
     }
 
     fn observe_services(&mut self, change: Change<Service>, mark: Mark<'_, Key>) -> bool {

@@ -134,9 +134,9 @@ mod tests {
     #[test]
     fn network_and_broadcast_addresses_are_never_allocated() {
         let mut small = allocator("10.0.0.0/29");
-        let given: Vec<IpAddr> = std::iter::from_fn(|| small.take_any(5).ok()).collect();
-        assert_eq!(given.len(), 6);
-        assert!(!given.contains(&address("10.0.0.0")) && !given.contains(&address("10.0.0.7")));
+        let assigned: Vec<IpAddr> = std::iter::from_fn(|| small.take_any(5).ok()).collect();
+        assert_eq!(assigned.len(), 6);
+        assert!(!assigned.contains(&address("10.0.0.0")) && !assigned.contains(&address("10.0.0.7")));
         assert_eq!(small.take_any(0), Err(RangeRejection::Full));
         assert_eq!(small.take(address("10.0.0.0")), Err(RangeRejection::OutOfRange));
         assert_eq!(small.take(address("10.0.0.7")), Err(RangeRejection::OutOfRange));
@@ -158,8 +158,8 @@ mod tests {
     fn reserved_addresses_are_given_only_on_request() {
         let dns = address("10.0.0.2");
         let mut range = AddressAllocator::new("10.0.0.0/29".parse().unwrap(), &[dns]).unwrap();
-        let given: Vec<IpAddr> = std::iter::from_fn(|| range.take_any(0).ok()).collect();
-        assert!(given.len() == 5 && !given.contains(&dns));
+        let assigned: Vec<IpAddr> = std::iter::from_fn(|| range.take_any(0).ok()).collect();
+        assert!(assigned.len() == 5 && !assigned.contains(&dns));
         assert_eq!(range.take(dns), Ok(()));
     }
 

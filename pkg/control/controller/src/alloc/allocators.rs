@@ -52,27 +52,27 @@ impl Allocations {
     /// The keys of these allocations in a shared datastore.
     pub(super) fn claims(&self) -> Vec<String> {
         let addresses = self.addresses.iter().copied().map(address_claim);
-        let ports = self.ports.iter().map(|port| format!("{PORT}{port}"));
+        let ports = self.ports.iter().map(|port| format!("{PORT_PREFIX}{port}"));
         addresses.chain(ports).collect()
     }
 }
 
-const ADDRESS: &str = "ip-";
-const PORT: &str = "port-";
-const NETWORK: &str = "net-";
-const LISTENING: &str = "listening-";
+const ADDRESS_PREFIX: &str = "ip-";
+const PORT_PREFIX: &str = "port-";
+const NETWORK_PREFIX: &str = "net-";
+const LISTENING_PREFIX: &str = "listening-";
 
 /// The key of an address in a shared datastore.
 pub(super) fn address_claim(address: IpAddr) -> String {
-    format!("{ADDRESS}{address}")
+    format!("{ADDRESS_PREFIX}{address}")
 }
 
 /// The key of a ServiceCIDR's network in a shared datastore.
 pub(super) fn network_claim(name: &str, net: IpNet) -> String {
-    format!("{NETWORK}{}_{}-{name}", net.addr(), net.prefix_len())
+    format!("{NETWORK_PREFIX}{}_{}-{name}", net.addr(), net.prefix_len())
 }
 
-fn network_of(claim: &str) -> Option<(IpNet, Owner)> {
+fn parse_network_claim(claim: &str) -> Option<(IpNet, Owner)> {
     let (net, name) = claim.split_once('-')?;
     let net = net.replace('_', "/").parse().ok()?;
     Some((net, Owner::Object(name.to_string())))
@@ -85,10 +85,10 @@ pub(super) fn listening_claim(node: &str, ports: &[u16]) -> Option<String> {
     }
 
     let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
-    Some(format!("{LISTENING}{}-{node}", ports.join(".")))
+    Some(format!("{LISTENING_PREFIX}{}-{node}", ports.join(".")))
 }
 
-fn listening_of(claim: &str) -> Option<(Vec<u16>, &str)> {
+fn parse_listening_claim(claim: &str) -> Option<(Vec<u16>, &str)> {
     let (ports, node) = claim.split_once('-')?;
     let ports: Result<Vec<u16>, _> = ports.split('.').map(str::parse).collect();
     Some((ports.ok()?, node))
@@ -100,7 +100,7 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// A request for any number only fails if all are taken.
+    /// The error of a request without a specific number, which fails only if the range is exhausted.
     fn range_full(what: &str) -> Self {
         Self::Internal(format!("failed to allocate a {what}: range is full"))
     }
@@ -108,14 +108,15 @@ impl Failure {
     pub(super) fn into_error(self, kind: &Kind, name: &str) -> ApiError {
         match self {
             Self::Invalid(errors) => ApiError::invalid(kind, name, &errors),
-            Self::Internal(why) => ApiError::internal(why),
+            Self::Internal(message) => ApiError::internal(message),
         }
     }
 }
 
 impl Allocators {
-    /// Allocates what `new` needs and `old` does not have. Changes of immutable numbers are ignored:
-    /// validation rejects them later, while "already allocated" would depend on other Services.
+    /// Allocates the addresses and ports that `new` needs and `old` does not have. Changes of immutable
+    /// values are left for validation to reject, because an "already allocated" error would depend on other
+    /// Services.
     pub(super) fn take(
         &mut self,
         new: &mut ServiceFields,
@@ -143,7 +144,7 @@ impl Allocators {
         old: Option<&ServiceFields>,
         taken: &mut Allocations,
     ) -> Result<(), Failure> {
-        let had = old
+        let old_count = old
             .filter(|old| old.needs_cluster_ip())
             .map_or(0, |old| old.cluster_ips.len());
 
@@ -162,15 +163,15 @@ impl Allocators {
                 new.cluster_ips.push(address.to_string());
                 continue;
             };
-            if index < had {
+            if index < old_count {
                 continue;
             }
             let Some(address) = legacy::address(requested) else {
                 continue;
             };
 
-            if let Err(refusal) = self.addresses.take(address) {
-                let why = match refusal {
+            if let Err(rejection) = self.addresses.take(address) {
+                let message = match rejection {
                     RangeRejection::OutOfRange => {
                         let nets = join_networks(&self.addresses.open_nets(family));
                         format!("provided IP is not in the valid range. The range of valid IPs is {nets}")
@@ -179,12 +180,12 @@ impl Allocators {
                         "provided IP is already allocated".to_string()
                     }
                 };
-                let why = format!("failed to allocate IP {requested}: {why}");
+                let message = format!("failed to allocate IP {requested}: {message}");
                 let path = FieldPath::new("spec").child("clusterIPs");
                 return Err(Failure::Invalid(vec![FieldError::invalid(
                     path,
                     json!(new.cluster_ips),
-                    why,
+                    message,
                 )]));
             }
 
@@ -205,7 +206,7 @@ impl Allocators {
         taken: &mut Allocations,
     ) -> Result<(), Failure> {
         let is_new = old.is_none();
-        let before: HashSet<i64> = old.into_iter().flat_map(ServiceFields::held_node_ports).collect();
+        let old_ports: HashSet<i64> = old.into_iter().flat_map(ServiceFields::held_node_ports).collect();
         let mut added: HashSet<i64> = taken.ports.iter().copied().collect();
         // In a new Service, TCP and UDP of the same port share a node port.
         let mut shared: HashMap<i64, i64> = HashMap::new();
@@ -231,28 +232,28 @@ impl Allocators {
                 0 => None,
                 requested => Some(requested),
             };
-            let given = match requested {
+            let assigned = match requested {
                 None => {
-                    let given = self.any_node_port()?;
-                    taken.ports.push(given);
-                    given
+                    let assigned = self.any_node_port()?;
+                    taken.ports.push(assigned);
+                    assigned
                 }
                 Some(requested) => {
-                    let is_held = before.contains(&requested) || sibling == Some(requested);
+                    let is_held = old_ports.contains(&requested) || sibling == Some(requested);
                     if !is_held && (is_new || !added.contains(&requested)) {
                         self.ports
                             .take(requested)
-                            .map_err(|refusal| self.port_refused(index, requested, refusal))?;
+                            .map_err(|rejection| self.port_rejected(index, requested, rejection))?;
                         taken.ports.push(requested);
                     }
                     requested
                 }
             };
 
-            added.insert(given);
-            shared.entry(port.port).or_insert(given);
+            added.insert(assigned);
+            shared.entry(port.port).or_insert(assigned);
             if let Some(port) = new.ports.get_mut(index) {
-                port.node_port = given;
+                port.node_port = assigned;
             }
         }
 
@@ -271,19 +272,19 @@ impl Allocators {
         }
 
         if requested == 0 {
-            let given = self
+            let assigned = self
                 .ports
                 .take_any(rand::random())
                 .map_err(|_| Failure::range_full("HealthCheck NodePort 0"))?;
-            taken.ports.push(given);
-            new.health_check_node_port = given;
+            taken.ports.push(assigned);
+            new.health_check_node_port = assigned;
             return Ok(());
         }
 
-        self.ports.take(requested).map_err(|refusal| {
-            let why = self.port_error(refusal);
+        self.ports.take(requested).map_err(|rejection| {
+            let message = self.port_error(rejection);
             Failure::Internal(format!(
-                "failed to allocate requested HealthCheck NodePort {requested}: {why}"
+                "failed to allocate requested HealthCheck NodePort {requested}: {message}"
             ))
         })?;
 
@@ -297,16 +298,16 @@ impl Allocators {
             .map_err(|_| Failure::range_full("nodePort"))
     }
 
-    fn port_refused(&self, index: usize, port: i64, refusal: RangeRejection) -> Failure {
+    fn port_rejected(&self, index: usize, port: i64, rejection: RangeRejection) -> Failure {
         let path = FieldPath::new("spec")
             .child("ports")
             .index(index)
             .child("nodePort");
-        Failure::Invalid(vec![FieldError::invalid(path, port, self.port_error(refusal))])
+        Failure::Invalid(vec![FieldError::invalid(path, port, self.port_error(rejection))])
     }
 
-    fn port_error(&self, refusal: RangeRejection) -> String {
-        match refusal {
+    fn port_error(&self, rejection: RangeRejection) -> String {
+        match rejection {
             RangeRejection::OutOfRange => {
                 let range = self.ports.range();
                 format!("provided port is not in the valid range. The range of valid ports is {range}")
@@ -351,22 +352,25 @@ impl Allocators {
             self.ports.release(*port);
         }
 
-        self.publish();
+        self.update_metrics();
     }
 
     /// Applies an allocation or release of another server.
     pub(super) fn observe(&mut self, claim: &str, taken: bool) {
-        if let Some(Ok(address)) = claim.strip_prefix(ADDRESS).map(str::parse) {
+        if let Some(Ok(address)) = claim.strip_prefix(ADDRESS_PREFIX).map(str::parse) {
             self.addresses.observe(address, taken);
-        } else if let Some((net, owner)) = claim.strip_prefix(NETWORK).and_then(network_of) {
+        } else if let Some((net, owner)) = claim.strip_prefix(NETWORK_PREFIX).and_then(parse_network_claim) {
             self.observe_network(&owner, net, taken);
-        } else if let Some((ports, node)) = claim.strip_prefix(LISTENING).and_then(listening_of) {
+        } else if let Some((ports, node)) = claim
+            .strip_prefix(LISTENING_PREFIX)
+            .and_then(parse_listening_claim)
+        {
             self.ports.observe_host_ports(node, ports, taken);
-        } else if let Some(Ok(port)) = claim.strip_prefix(PORT).map(str::parse) {
+        } else if let Some(Ok(port)) = claim.strip_prefix(PORT_PREFIX).map(str::parse) {
             self.ports.observe(port, taken);
         }
 
-        self.publish();
+        self.update_metrics();
     }
 
     /// A network whose object is being deleted assigns no new addresses, but may have some in use.
@@ -378,7 +382,7 @@ impl Allocators {
         }
     }
 
-    pub(super) fn publish(&mut self) {
+    pub(super) fn update_metrics(&mut self) {
         self.gauges = self
             .addresses
             .usage()

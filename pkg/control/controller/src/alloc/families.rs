@@ -51,9 +51,9 @@ pub(super) fn resolve(
     Ok(())
 }
 
-/// Whether an unchanged Service has `PreferDualStack`. It then stays unchanged, even if the cluster's
+/// Whether a `PreferDualStack` Service is unchanged. Such a Service keeps its families, even if the cluster's
 /// families have changed.
-pub(super) fn is_settled(new: &ServiceFields, old: &ServiceFields) -> bool {
+pub(super) fn is_unchanged_prefer_dual(new: &ServiceFields, old: &ServiceFields) -> bool {
     new.policy == Some(FamilyPolicy::Prefer)
         && new.policy == old.policy
         && new.type_ == old.type_
@@ -62,7 +62,7 @@ pub(super) fn is_settled(new: &ServiceFields, old: &ServiceFields) -> bool {
 }
 
 /// Whether addresses and families parse and match. If not, validation has a better error message.
-pub(super) fn is_plausible(new: &ServiceFields) -> bool {
+pub(super) fn is_well_formed(new: &ServiceFields) -> bool {
     let ips = &new.cluster_ips;
     if new.cluster_ip != ips.first().map(String::as_str).unwrap_or_default() {
         return false;
@@ -113,12 +113,12 @@ fn release_secondary(
     }
 
     if old.cluster_ips.len() == 2 && new.cluster_ips.len() == 1 {
-        let why = "must be 'SingleStack' to release the secondary cluster IP";
-        errors.push(policy_error(policy, why));
+        let message = "must be 'SingleStack' to release the secondary cluster IP";
+        errors.push(policy_error(policy, message));
     }
     if old.families.len() == 2 && new.families.len() == 1 {
-        let why = "must be 'SingleStack' to release the secondary IP family";
-        errors.push(policy_error(policy, why));
+        let message = "must be 'SingleStack' to release the secondary IP family";
+        errors.push(policy_error(policy, message));
     }
 }
 
@@ -128,12 +128,14 @@ fn check_policy(new: &ServiceFields, policy: FamilyPolicy, errors: &mut Vec<Fiel
     }
 
     if new.cluster_ips.len() == 2 {
-        let why = "must be 'RequireDualStack' or 'PreferDualStack' when multiple cluster IPs are specified";
-        errors.push(policy_error(policy, why));
+        let message =
+            "must be 'RequireDualStack' or 'PreferDualStack' when multiple cluster IPs are specified";
+        errors.push(policy_error(policy, message));
     }
     if new.families.len() == 2 {
-        let why = "must be 'RequireDualStack' or 'PreferDualStack' when multiple IP families are specified";
-        errors.push(policy_error(policy, why));
+        let message =
+            "must be 'RequireDualStack' or 'PreferDualStack' when multiple IP families are specified";
+        errors.push(policy_error(policy, message));
     }
 }
 
@@ -147,8 +149,8 @@ fn infer_from_addresses(new: &mut ServiceFields, configured: &[Family], errors: 
             new.families.push(family);
         } else {
             let path = FieldPath::new("spec").child("clusterIPs").index(index);
-            let why = format!("{} is not configured on this cluster", family.as_str());
-            errors.push(FieldError::invalid(path, json!(new.cluster_ips), why));
+            let message = format!("{} is not configured on this cluster", family.as_str());
+            errors.push(FieldError::invalid(path, json!(new.cluster_ips), message));
         }
     }
 }
@@ -180,9 +182,9 @@ fn check_cluster(
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
-fn policy_error(policy: FamilyPolicy, why: impl Into<String>) -> FieldError {
+fn policy_error(policy: FamilyPolicy, message: impl Into<String>) -> FieldError {
     let path = FieldPath::new("spec").child("ipFamilyPolicy");
-    FieldError::invalid(path, Value::from(policy.as_str()), why)
+    FieldError::invalid(path, Value::from(policy.as_str()), message)
 }
 
 #[cfg(test)]
@@ -202,7 +204,7 @@ mod tests {
 
     fn resolved(spec: Value, configured: &[Family]) -> Result<(&'static str, Vec<&'static str>), String> {
         let mut new = fields(spec);
-        assert!(is_plausible(&new), "{new:?}");
+        assert!(is_well_formed(&new), "{new:?}");
         resolve(&mut new, None, configured).map_err(|errors| {
             errors
                 .iter()
@@ -305,7 +307,7 @@ mod tests {
             json!({"clusterIPs": ["10.0.0.1"], "ipFamilies": ["IPv6"]}),
             json!({"ipFamilies": ["IPv6", "IPv6"]}),
         ] {
-            assert!(!is_plausible(&fields(spec.clone())), "{spec}");
+            assert!(!is_well_formed(&fields(spec.clone())), "{spec}");
         }
     }
 }

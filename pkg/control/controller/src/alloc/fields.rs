@@ -135,33 +135,20 @@ impl ServiceFields {
         };
 
         let families: Vec<&str> = self.families.iter().map(|family| family.as_str()).collect();
-        put(
-            spec,
-            "clusterIP",
-            !self.cluster_ip.is_empty(),
-            json!(self.cluster_ip),
-        );
-        put(
-            spec,
-            "clusterIPs",
-            !self.cluster_ips.is_empty(),
-            json!(self.cluster_ips),
-        );
-        put(spec, "ipFamilies", !families.is_empty(), json!(families));
-        put(
+        set_or_remove(spec, "clusterIP", json!(self.cluster_ip));
+        set_or_remove(spec, "clusterIPs", json!(self.cluster_ips));
+        set_or_remove(spec, "ipFamilies", json!(families));
+        set_or_remove(
             spec,
             "ipFamilyPolicy",
-            self.policy.is_some(),
             json!(self.policy.map(FamilyPolicy::as_str)),
         );
-
-        let health = self.health_check_node_port;
-        put(spec, "healthCheckNodePort", health != 0, json!(health));
+        set_or_remove(spec, "healthCheckNodePort", json!(self.health_check_node_port));
 
         let ports = spec.get_mut("ports").and_then(Value::as_array_mut);
         for (port, fields) in ports.into_iter().flatten().zip(&self.ports) {
             if let Some(port) = port.as_object_mut() {
-                put(port, "nodePort", fields.node_port != 0, json!(fields.node_port));
+                set_or_remove(port, "nodePort", json!(fields.node_port));
             }
         }
     }
@@ -232,7 +219,15 @@ impl ServiceFields {
     }
 }
 
-fn put(object: &mut Map<String, Value>, key: &str, is_set: bool, value: Value) {
+/// Sets a field, or removes it if the value is empty, like `omitempty` in Go.
+fn set_or_remove(object: &mut Map<String, Value>, key: &str, value: Value) {
+    let is_set = match &value {
+        Value::Null => false,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        other => other.as_i64() != Some(0),
+    };
+
     if is_set {
         object.insert(key.to_string(), value);
     } else {

@@ -1,9 +1,9 @@
 //! Allocates ClusterIPs and node ports as part of writing a Service.
 //!
-//! The allocators ([`range`], [`addresses`], [`networks`], [`ports`]) are pure. [`fields`] and [`families`]
-//! read what a Service requests, and [`service`] is the transaction that the API server runs with every
-//! write. [`objects`] does the same for other objects that affect the ranges: ServiceCIDRs, IPAddresses and
-//! Nodes.
+//! The allocators ([`number_range`], [`addresses`], [`networks`], [`node_ports`]) do no I/O. [`fields`] and
+//! [`families`] read what a Service requests, and [`service`] is the transaction that the API server runs
+//! with every write. [`objects`] does the same for other objects that affect the ranges: ServiceCIDRs,
+//! IPAddresses and Nodes.
 
 mod addresses;
 mod allocators;

@@ -39,7 +39,7 @@ impl Network {
             .any(|other| other != owner && !self.terminating.contains(other))
     }
 
-    fn is_of(&self, family: Family) -> bool {
+    fn has_family(&self, family: Family) -> bool {
         Family::of(self.allocator.net().network()) == family
     }
 }
@@ -78,7 +78,11 @@ impl Networks {
 
     /// Starts to allocate from a network.
     pub(super) fn open(&mut self, owner: &Owner, net: IpNet) -> Result<(), AddressRangeError> {
-        if let Some(network) = self.networks.iter_mut().find(|n| n.allocator.net() == net) {
+        if let Some(network) = self
+            .networks
+            .iter_mut()
+            .find(|network| network.allocator.net() == net)
+        {
             network.owners.insert(owner.clone());
             network.terminating.remove(owner);
             return Ok(());
@@ -98,10 +102,14 @@ impl Networks {
         Ok(())
     }
 
-    /// Stops or resumes allocation for an owner. False if nothing changes.
+    /// Stops or resumes allocation from the networks of an owner. Returns whether anything has changed.
     pub(super) fn set_terminating(&mut self, owner: &Owner, terminating: bool) -> bool {
         let mut changed = false;
-        for network in self.networks.iter_mut().filter(|n| n.owners.contains(owner)) {
+        for network in self
+            .networks
+            .iter_mut()
+            .filter(|network| network.owners.contains(owner))
+        {
             changed |= if terminating {
                 network.terminating.insert(owner.clone())
             } else {
@@ -121,21 +129,21 @@ impl Networks {
         self.networks.retain(|network| !network.owners.is_empty());
     }
 
-    /// An address in use that would be outside all networks without the owner.
+    /// Returns an allocated address that no open network would contain if the owner were removed.
     pub(super) fn needed_for(&self, owner: &Owner) -> Option<IpAddr> {
         let own: Vec<&Network> = self
             .networks
             .iter()
-            .filter(|n| n.owners.contains(owner))
+            .filter(|network| network.owners.contains(owner))
             .collect();
-        if own.iter().all(|n| n.is_open_without(owner)) {
+        if own.iter().all(|network| network.is_open_without(owner)) {
             return None;
         }
 
         let others: Vec<&Network> = self
             .networks
             .iter()
-            .filter(|n| n.is_open_without(owner))
+            .filter(|network| network.is_open_without(owner))
             .collect();
         self.held
             .keys()
@@ -144,15 +152,15 @@ impl Networks {
     }
 
     pub(super) fn has(&self, family: Family) -> bool {
-        self.networks.iter().any(|n| n.is_of(family))
+        self.networks.iter().any(|network| network.has_family(family))
     }
 
     /// The networks of one family that assign new addresses.
     pub(super) fn open_nets(&self, family: Family) -> Vec<IpNet> {
         self.networks
             .iter()
-            .filter(|n| n.is_open() && n.is_of(family))
-            .map(|n| n.allocator.net())
+            .filter(|network| network.is_open() && network.has_family(family))
+            .map(|network| network.allocator.net())
             .collect()
     }
 
@@ -161,7 +169,7 @@ impl Networks {
         let is_in_range = self
             .networks
             .iter()
-            .any(|n| n.is_open() && n.allocator.contains(address));
+            .any(|network| network.is_open() && network.allocator.contains(address));
         if !is_in_range {
             return Err(RangeRejection::OutOfRange);
         }
@@ -185,8 +193,8 @@ impl Networks {
         let address = self
             .networks
             .iter_mut()
-            .filter(|n| n.is_open() && n.is_of(family))
-            .find_map(|n| n.allocator.take_any(random).ok())
+            .filter(|network| network.is_open() && network.has_family(family))
+            .find_map(|network| network.allocator.take_any(random).ok())
             .ok_or(RangeRejection::Full)?;
 
         self.hold(address);
@@ -206,7 +214,10 @@ impl Networks {
     /// Marks an address of a stored object as allocated, even if it is outside all networks or taken.
     pub(super) fn restore(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
         let taken = self.held.contains_key(&address);
-        let outside = !self.networks.iter().any(|n| n.allocator.contains(address));
+        let outside = !self
+            .networks
+            .iter()
+            .any(|network| network.allocator.contains(address));
         self.hold(address);
 
         match (outside, taken) {
@@ -246,14 +257,14 @@ impl Networks {
     pub(super) fn is_owner(&self, owner: &Owner, net: IpNet) -> bool {
         self.networks
             .iter()
-            .any(|n| n.allocator.net() == net && n.owners.contains(owner))
+            .any(|network| network.allocator.net() == net && network.owners.contains(owner))
     }
 
     pub(super) fn of(&self, owner: &Owner) -> Vec<IpNet> {
         self.networks
             .iter()
-            .filter(|n| n.owners.contains(owner))
-            .map(|n| n.allocator.net())
+            .filter(|network| network.owners.contains(owner))
+            .map(|network| network.allocator.net())
             .collect()
     }
 
@@ -261,12 +272,12 @@ impl Networks {
     pub(super) fn usage(&self) -> impl Iterator<Item = (IpNet, u64)> {
         self.networks
             .iter()
-            .map(|n| (n.allocator.net(), n.allocator.taken()))
+            .map(|network| (network.allocator.net(), network.allocator.taken()))
     }
 }
 
 fn any_contains(networks: &[&Network], address: IpAddr) -> bool {
-    networks.iter().any(|n| n.allocator.contains(address))
+    networks.iter().any(|network| network.allocator.contains(address))
 }
 
 #[cfg(test)]
@@ -377,7 +388,7 @@ mod tests {
             let mut all = networks("10.0.0.0/29");
             let mut held: Vec<IpAddr> = Vec::new();
             for step in steps {
-                let given = match step {
+                let assigned = match step {
                     Step::Any(random) => all.take_any(Family::V4, random),
                     Step::Name(last) => {
                         let requested = address(&format!("10.0.0.{last}"));
@@ -401,8 +412,8 @@ mod tests {
                         continue;
                     }
                 };
-                let given = match given {
-                    Ok(given) => given,
+                let assigned = match assigned {
+                    Ok(assigned) => assigned,
                     Err(RangeRejection::Full) => {
                         for net in all.open_nets(Family::V4) {
                             let last = net.hosts().count();
@@ -412,9 +423,9 @@ mod tests {
                     }
                     Err(_) => continue,
                 };
-                prop_assert!(!held.contains(&given), "{} twice", given);
-                prop_assert!(all.open_nets(Family::V4).iter().any(|net| net.contains(&given)));
-                held.push(given);
+                prop_assert!(!held.contains(&assigned), "{} twice", assigned);
+                prop_assert!(all.open_nets(Family::V4).iter().any(|net| net.contains(&assigned)));
+                held.push(assigned);
             }
             let distinct: BTreeSet<&IpAddr> = held.iter().collect();
             prop_assert_eq!(distinct.len(), held.len());

@@ -18,9 +18,9 @@ pub(super) struct NumberRange {
     band_static: Range<u64>,
     band_dynamic: Range<u64>,
     slots: Slots,
-    /// Only assigned on request.
+    /// The numbers that are assigned only if a Service requests them explicitly.
     reserved: BTreeSet<u64>,
-    /// The number of additional holders of numbers that several stored objects have.
+    /// For each number that several stored objects share, the count of holders beyond the first.
     shared: BTreeMap<u64, u32>,
 }
 
@@ -88,7 +88,7 @@ impl NumberRange {
         None
     }
 
-    /// Marks the number of a stored object as allocated. False if it was already.
+    /// Marks the number of a stored object as allocated. Returns false if it was already allocated.
     pub(super) fn restore(&mut self, number: u64) -> bool {
         let free = self.slots.insert(number);
         if !free {
@@ -100,8 +100,12 @@ impl NumberRange {
     pub(super) fn release(&mut self, number: u64) {
         match self.shared.get_mut(&number) {
             Some(surplus) if *surplus > 1 => *surplus -= 1,
-            Some(_) => _ = self.shared.remove(&number),
-            None => _ = self.slots.remove(number),
+            Some(_) => {
+                self.shared.remove(&number);
+            }
+            None => {
+                self.slots.remove(number);
+            }
         }
     }
 
@@ -129,8 +133,8 @@ mod tests {
     #[test]
     fn the_lower_band_is_used_when_the_upper_one_is_full() {
         let mut range = NumberRange::new(10..20, 15, [16]);
-        let given: Vec<u64> = (0..9).map(|_| range.take_any(3).unwrap()).collect();
-        assert_eq!(given, [18, 19, 15, 17, 10, 11, 12, 13, 14]);
+        let assigned: Vec<u64> = (0..9).map(|_| range.take_any(3).unwrap()).collect();
+        assert_eq!(assigned, [18, 19, 15, 17, 10, 11, 12, 13, 14]);
         assert_eq!(range.take_any(0), Err(RangeRejection::Full));
         assert_eq!(range.take(16), Ok(()));
         assert_eq!(range.take(16), Err(RangeRejection::Taken));
@@ -160,8 +164,8 @@ mod tests {
                             prop_assert!(!held.contains(&number) && (1..40).contains(&number) && number != 20);
                             held.push(number);
                         }
-                        Err(refusal) => {
-                            prop_assert_eq!(refusal, RangeRejection::Full);
+                        Err(rejection) => {
+                            prop_assert_eq!(rejection, RangeRejection::Full);
                             prop_assert_eq!(held.len(), 38);
                         }
                     }

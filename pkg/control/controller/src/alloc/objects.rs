@@ -51,14 +51,14 @@ impl AllocationKind {
     }
 }
 
-/// The effect of a write on the ranges.
+/// Validates a write, and returns its effect on the allocators.
 pub(super) fn admit(
     allocators: &mut Allocators,
-    subject: AllocationKind,
+    allocation_kind: AllocationKind,
     request: &Request<'_>,
     new: Option<&mut Value>,
 ) -> Result<Option<AllocationChange>, ApiError> {
-    match subject {
+    match allocation_kind {
         AllocationKind::Service => Ok(None),
         AllocationKind::ServiceCidr => admit_cidr(allocators, request, new).map(Some),
         AllocationKind::IpAddress => admit_address(allocators, request, new.as_deref()),
@@ -79,9 +79,9 @@ pub(super) fn admit(
 }
 
 /// Applies a stored object.
-pub(super) fn restore(allocators: &mut Allocators, subject: AllocationKind, object: &Value) {
+pub(super) fn restore(allocators: &mut Allocators, allocation_kind: AllocationKind, object: &Value) {
     let name = meta::name(object);
-    match subject {
+    match allocation_kind {
         AllocationKind::Service => {}
         AllocationKind::ServiceCidr => {
             let owner = Owner::Object(name.to_string());
@@ -130,14 +130,14 @@ fn admit_cidr(
     for (index, net) in nets.iter().enumerate() {
         if let Err(error) = allocators.addresses.check(*net) {
             let path = FieldPath::new("spec").child("cidrs").index(index);
-            let why = match error {
+            let message = match error {
                 AddressRangeError::TooLarge(_) => format!(
                     "shortest allowed prefix length for service CIDR is 64, got {}",
                     net.prefix_len()
                 ),
                 AddressRangeError::TooSmall(_) => error.to_string(),
             };
-            let error = FieldError::invalid(path, net.to_string(), why);
+            let error = FieldError::invalid(path, net.to_string(), message);
             return Err(ApiError::invalid(request.kind, request.name, &[error]));
         }
     }
@@ -232,7 +232,7 @@ fn host_ports(node: &Value) -> Vec<u16> {
         .collect()
 }
 
-/// The effect of a write.
+/// The effect of a write on the allocators.
 pub(super) enum AllocationChange {
     Service {
         taken: Allocations,
@@ -303,9 +303,9 @@ fn owner_claim(owner: &Owner, net: IpNet) -> Option<String> {
     }
 }
 
-pub(super) fn claims(subject: AllocationKind, object: &Value) -> Vec<String> {
+pub(super) fn claims(allocation_kind: AllocationKind, object: &Value) -> Vec<String> {
     let name = meta::name(object);
-    match subject {
+    match allocation_kind {
         AllocationKind::ServiceCidr if !is_terminating(object) => networks(object)
             .into_iter()
             .map(|net| network_claim(name, net))
@@ -356,7 +356,7 @@ impl Drop for Pending {
             (AllocationChange::Service { taken, .. }, false) => allocators.release(taken),
             (AllocationChange::Open(owner, nets), true) => {
                 for net in nets {
-                    // Checked before the write.
+                    // This cannot fail, because admission has checked the network.
                     _ = addresses.open(owner, *net);
                 }
                 addresses.set_terminating(owner, false);
@@ -366,7 +366,7 @@ impl Drop for Pending {
             }
             (AllocationChange::Close { owner, .. }, true) => {
                 addresses.close(owner);
-                allocators.publish();
+                allocators.update_metrics();
             }
             (AllocationChange::Close { owner, was_open }, false) => {
                 if *was_open {

@@ -135,10 +135,10 @@ impl ServiceAllocator {
         old: Option<&ServiceFields>,
     ) -> Result<Option<AllocationChange>, Failure> {
         if new.needs_cluster_ip() {
-            if !families::is_plausible(new) {
+            if !families::is_well_formed(new) {
                 return Ok(None);
             }
-            if !old.is_some_and(|old| families::is_settled(new, old)) {
+            if !old.is_some_and(|old| families::is_unchanged_prefer_dual(new, old)) {
                 families::resolve(new, old, &self.families).map_err(Failure::Invalid)?;
             }
         }
@@ -190,7 +190,9 @@ impl Admission for ServiceAllocator {
     ) -> Result<Option<Box<dyn Reservation>>, ApiError> {
         let change = match AllocationKind::of(request.kind) {
             Some(AllocationKind::Service) => self.admit_service(request, new)?,
-            Some(subject) => objects::admit(&mut self.allocators.lock(), subject, request, new)?,
+            Some(allocation_kind) => {
+                objects::admit(&mut self.allocators.lock(), allocation_kind, request, new)?
+            }
             None => None,
         };
         let Some(change) = change else {
@@ -211,7 +213,7 @@ impl Admission for ServiceAllocator {
                 Some(fields) => Allocations::of(&fields).claims(),
                 None => Vec::new(),
             },
-            Some(subject) => objects::claims(subject, object),
+            Some(allocation_kind) => objects::claims(allocation_kind, object),
             None => Vec::new(),
         }
     }
@@ -223,7 +225,9 @@ impl Admission for ServiceAllocator {
     fn restore(&self, kind: &'static Kind, object: &Value) {
         match AllocationKind::of(kind) {
             Some(AllocationKind::Service) => {}
-            Some(subject) => return objects::restore(&mut self.allocators.lock(), subject, object),
+            Some(allocation_kind) => {
+                return objects::restore(&mut self.allocators.lock(), allocation_kind, object);
+            }
             None => return,
         }
 

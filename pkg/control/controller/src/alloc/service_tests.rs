@@ -306,7 +306,7 @@ fn servers_follow_each_others_ranges_addresses_and_taken_ports() {
     // In one transaction, in any order.
     all.observe(&listening, true);
     all.observe(&previous, false);
-    let given: Vec<i64> = (0..9)
+    let assigned: Vec<i64> = (0..9)
         .map(|_| {
             node_port(
                 &create(&all, json!({"type": "NodePort", "ports": [{"port": 80}]})).unwrap(),
@@ -315,8 +315,8 @@ fn servers_follow_each_others_ranges_addresses_and_taken_ports() {
         })
         .collect();
     assert!(
-        given.contains(&30001) && !given.contains(&30003) && !given.contains(&30004),
-        "{given:?}"
+        assigned.contains(&30001) && !assigned.contains(&30003) && !assigned.contains(&30004),
+        "{assigned:?}"
     );
 }
 

@@ -42,7 +42,7 @@ impl Slots {
         }
     }
 
-    /// False if it was taken.
+    /// Marks a number as taken. Returns false if it was already taken, or is out of range.
     pub(crate) fn insert(&mut self, number: u64) -> bool {
         if number >= self.size || self.contains(number) {
             return false;
@@ -54,14 +54,16 @@ impl Slots {
                     *word |= bit_of(number);
                 }
             }
-            Set::Sparse(taken) => _ = taken.insert(number),
+            Set::Sparse(taken) => {
+                taken.insert(number);
+            }
         }
 
         self.taken += 1;
         true
     }
 
-    /// False if it was free.
+    /// Frees a number. Returns false if it was already free.
     pub(crate) fn remove(&mut self, number: u64) -> bool {
         if !self.contains(number) {
             return false;
@@ -73,7 +75,9 @@ impl Slots {
                     *word &= !bit_of(number);
                 }
             }
-            Set::Sparse(taken) => _ = taken.remove(&number),
+            Set::Sparse(taken) => {
+                taken.remove(&number);
+            }
         }
 
         self.taken -= 1;

@@ -27,9 +27,13 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 
     for op in plan.ops {
         match op {
-            Operation::WriteSlice { name, slice, over } => {
-                let object = slice.to_object(metadata(namespace, &name, trigger, over.as_ref()));
-                let stored = match over {
+            Operation::WriteSlice {
+                name,
+                slice,
+                replaces,
+            } => {
+                let object = slice.to_object(metadata(namespace, &name, trigger, replaces.as_ref()));
+                let stored = match replaces {
                     None => slices.create(&params, &object).await?,
                     Some(_) => slices.replace(&name, &params, &object).await?,
                 };
@@ -47,10 +51,10 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             }
             Operation::WriteEndpoints {
                 endpoints: content,
-                over,
+                replaces,
             } => {
-                let object = content.to_object(metadata(namespace, service, trigger, over.as_ref()));
-                let stored = match over {
+                let object = content.to_object(metadata(namespace, service, trigger, replaces.as_ref()));
+                let stored = match replaces {
                     None => endpoints.create(&params, &object).await?,
                     Some(_) => endpoints.replace(service, &params, &object).await?,
                 };
@@ -72,7 +76,12 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
     Ok(())
 }
 
-fn metadata(namespace: &str, name: &str, trigger: Option<Timestamp>, over: Option<&Version>) -> ObjectMeta {
+fn metadata(
+    namespace: &str,
+    name: &str,
+    trigger: Option<Timestamp>,
+    replaces: Option<&Version>,
+) -> ObjectMeta {
     let mut annotations = Labels::new();
     if let Some(time) = trigger {
         annotations.insert(ANNOTATION_TRIGGER_TIME.to_string(), time.to_string());
@@ -82,8 +91,8 @@ fn metadata(namespace: &str, name: &str, trigger: Option<Timestamp>, over: Optio
         name: Some(name.to_string()),
         namespace: Some(namespace.to_string()),
         annotations: Some(annotations),
-        resource_version: over.map(|version| version.revision.clone()),
-        uid: over.map(|version| version.uid.clone()),
+        resource_version: replaces.map(|version| version.revision.clone()),
+        uid: replaces.map(|version| version.uid.clone()),
         ..ObjectMeta::default()
     }
 }

@@ -43,7 +43,7 @@ pub(super) enum Desired {
         /// Time of the newest change that caused it.
         newest: Option<Timestamp>,
         /// The result of assigning topology hints, if the Service requests them.
-        hinted: Option<Result<(), NoHints>>,
+        hints_result: Option<Result<(), NoHints>>,
     },
     /// The Service has Endpoints that a user writes.
     Mirrored {
@@ -52,7 +52,7 @@ pub(super) enum Desired {
         annotations: Labels,
         owner: OwnerReference,
     },
-    /// The Service no longer has a selector: its Endpoints and slices stay, and users may edit them.
+    /// The Service no longer has a selector: its Endpoints and slices are kept, and users may edit them.
     Unchanged { owner: String },
 }
 
@@ -83,14 +83,14 @@ pub(super) fn selected<'a>(
         groups.extend(found);
     }
 
-    let mut hinted = None;
+    let mut hints_result = None;
     if service.distribution == Distribution::ByCpus {
-        // A family without hints does not prevent those of the other one.
+        // If one family gets no hints, the other family may still get them.
         let mut result = Ok(());
         for family in &service.families {
             result = result.and(hint(&mut groups, *family));
         }
-        hinted = Some(result);
+        hints_result = Some(result);
     }
 
     let mut subsets = subsets_of(service, &served);
@@ -125,12 +125,12 @@ pub(super) fn selected<'a>(
         },
         over_capacity,
         newest,
-        hinted,
+        hints_result,
     }
 }
 
 /// Whether Endpoints opt out of mirroring (pkg/controller/endpointslicemirroring: shouldMirror).
-pub(super) fn refuses_mirror(endpoints: &Endpoints) -> bool {
+pub(super) fn skips_mirroring(endpoints: &Endpoints) -> bool {
     let skips = endpoints.labels.get(LABEL_SKIP_MIRROR);
     skips.is_some_and(|value| value == "true") || endpoints.annotations.contains_key(ANNOTATION_LEADER)
 }
@@ -138,7 +138,7 @@ pub(super) fn refuses_mirror(endpoints: &Endpoints) -> bool {
 /// The endpoints mirrored from the Endpoints object with the Service's name.
 pub(super) fn mirrored(name: &str, uid: &str, endpoints: &Endpoints) -> Desired {
     let mut groups: BTreeMap<(Family, Vec<Port>), Group> = BTreeMap::new();
-    let subsets = if refuses_mirror(endpoints) {
+    let subsets = if skips_mirroring(endpoints) {
         &[]
     } else {
         endpoints.subsets.as_slice()

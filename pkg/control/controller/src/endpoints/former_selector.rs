@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::desired::refuses_mirror;
+use super::desired::skips_mirroring;
 use super::model::{ANNOTATION_OVER_CAPACITY, Endpoints, Family, MANAGER_SELECTED, Port, Service, Slice};
 use crate::versioned_index::Version;
 
@@ -35,10 +35,18 @@ pub(super) fn is_edited(
     }
 
     let is_newest = previous.iter().all(|(slice, _)| version.is_newer_than(slice));
-    is_newest && !refuses_mirror(endpoints) && !is_same(service, endpoints, previous)
+    is_newest && !skips_mirroring(endpoints) && !is_same(service, endpoints, previous)
 }
 
-type Served<'a> = BTreeSet<(IpAddr, bool, Option<&'a Port>)>;
+/// One port of an address, in a form in which slices and Endpoints can be compared.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ServedPort<'a> {
+    ip: IpAddr,
+    ready: bool,
+    port: Option<&'a Port>,
+}
+
+type Served<'a> = BTreeSet<ServedPort<'a>>;
 
 fn is_same(service: &Service, endpoints: &Endpoints, previous: &[Versioned<'_>]) -> bool {
     // Endpoints have only the first family, and no terminating pods unless not-ready addresses are published.
@@ -66,14 +74,22 @@ fn is_same(service: &Service, endpoints: &Endpoints, previous: &[Versioned<'_>])
     }
 
     // A pod without any of the ports is in a slice, but not in the Endpoints.
-    let has_ports = in_endpoints.iter().any(|(_, _, port)| port.is_some());
-    in_slices.retain(|(_, _, port)| port.is_some() || !has_ports);
+    let has_ports = in_endpoints.iter().any(|served| served.port.is_some());
+    in_slices.retain(|served| served.port.is_some() || !has_ports);
     in_endpoints == in_slices
 }
 
 fn add<'a>(into: &mut Served<'a>, ip: IpAddr, ready: bool, ports: &'a [Port]) {
     if ports.is_empty() {
-        into.insert((ip, ready, None));
+        into.insert(ServedPort {
+            ip,
+            ready,
+            port: None,
+        });
     }
-    into.extend(ports.iter().map(|port| (ip, ready, Some(port))));
+    into.extend(ports.iter().map(|port| ServedPort {
+        ip,
+        ready,
+        port: Some(port),
+    }));
 }

@@ -7,8 +7,8 @@ use svcnet_runtime::SharedKey;
 
 #[derive(Debug, Default)]
 pub(super) struct LabelIndex {
-    /// Objects by namespace, then by `key=value` (a label contains no `=`). Other indexes have the same keys,
-    /// so they need no memory of their own.
+    /// Objects by namespace, then by `key=value` (a label contains no `=`). The object keys are shared with
+    /// other indexes, so they need no additional memory.
     namespaces: BTreeMap<String, BTreeMap<String, BTreeSet<SharedKey>>>,
 }
 
@@ -55,7 +55,7 @@ impl LabelIndex {
         }
     }
 
-    /// The label with the fewest names.
+    /// Returns the label that the fewest objects have.
     pub(super) fn least_common<'a>(
         &self,
         namespace: &str,
@@ -69,7 +69,7 @@ impl LabelIndex {
         })
     }
 
-    /// Names with at least one of the labels.
+    /// Returns the names of the objects that have at least one of the labels.
     pub(super) fn any<'a>(
         &self,
         namespace: &str,
@@ -87,7 +87,8 @@ impl LabelIndex {
             .collect()
     }
 
-    /// Candidates for names with all of the labels: those with the rarest one.
+    /// Returns the names of the objects with the rarest of the labels. They include all that have every
+    /// label.
     pub(super) fn rarest<'a>(
         &self,
         namespace: &str,

@@ -34,7 +34,7 @@ use crate::versioned_index::VersionedIndex;
 
 use desired::Desired;
 use index::LabelIndex;
-use model::{Distribution, Endpoints, Family, Labels, Pod, Service, Slice};
+use model::{Distribution, Endpoints, Family, Labels, Pod, Service, ServiceSlice, Slice};
 use plan::{Observed, Plan};
 use svcnet_sort::CompactSort as _;
 use topology::{NoHints, NodeZone, ZoneCapacity};
@@ -51,11 +51,10 @@ pub(crate) struct EndpointsController {
     recorder: Recorder,
     services: VersionedIndex<Service>,
     pods: VersionedIndex<Pod, PackedVersion>,
-    places: Index<NodeZone>,
-    shares: ZoneCapacity,
+    node_zones: Index<NodeZone>,
+    zone_capacity: ZoneCapacity,
     endpoints: VersionedIndex<Endpoints>,
-    /// Each slice with the name of its Service.
-    slices: VersionedIndex<(String, Slice)>,
+    slices: VersionedIndex<ServiceSlice>,
     slices_of: BTreeMap<ObjectKey, BTreeSet<String>>,
     pods_by_label: LabelIndex,
     /// Services by one label of their selector, which `indexed_by` holds.
@@ -75,8 +74,8 @@ impl EndpointsController {
             recorder,
             services: VersionedIndex::default(),
             pods: VersionedIndex::default(),
-            places: Index::default(),
-            shares: ZoneCapacity::of([]),
+            node_zones: Index::default(),
+            zone_capacity: ZoneCapacity::of([]),
             endpoints: VersionedIndex::default(),
             slices: VersionedIndex::default(),
             slices_of: BTreeMap::new(),
@@ -124,10 +123,10 @@ impl EndpointsController {
             index.remove(&key.namespace, &key.name, [(&label, &value)]);
         }
 
-        if let Some(pair) = index.least_common(&key.namespace, selector.into_iter().flatten()) {
-            index.insert(&key.namespace, &key.name, [pair]);
+        if let Some((label, value)) = index.least_common(&key.namespace, selector.into_iter().flatten()) {
+            index.insert(&key.namespace, &key.name, [(label, value)]);
             self.indexed_by
-                .insert(key.clone(), (pair.0.clone(), pair.1.clone()));
+                .insert(key.clone(), (label.clone(), value.clone()));
         }
     }
 
@@ -164,9 +163,12 @@ impl EndpointsController {
     }
 
     fn observe_nodes(&mut self, change: Change<core::Node>, mark: Mark<'_, ObjectKey>) {
-        for Update { key, old } in self.places.take(change, |node| Some(NodeZone::of(node))) {
-            let new = self.places.get(&key).and_then(|place| place.zone.as_ref());
-            if old.and_then(|place| place.zone).as_ref() != new {
+        for Update { key, old } in self.node_zones.take(change, |node| Some(NodeZone::of(node))) {
+            let new = self
+                .node_zones
+                .get(&key)
+                .and_then(|node_zone| node_zone.zone.as_ref());
+            if old.and_then(|node_zone| node_zone.zone).as_ref() != new {
                 // Zones rarely change, so iterating over all pods is acceptable.
                 for (_, pod) in self.pods.iter() {
                     if pod.node.as_ref() == Some(&key.name) {
@@ -176,9 +178,9 @@ impl EndpointsController {
             }
         }
 
-        let shares = ZoneCapacity::of(self.places.iter().map(|(_, place)| place));
-        if shares != self.shares {
-            self.shares = shares;
+        let zone_capacity = ZoneCapacity::of(self.node_zones.iter().map(|(_, node_zone)| node_zone));
+        if zone_capacity != self.zone_capacity {
+            self.zone_capacity = zone_capacity;
             for (key, service) in self.services.iter() {
                 if service.distribution == Distribution::ByCpus {
                     mark(key.clone());
@@ -197,13 +199,13 @@ impl EndpointsController {
         }
 
         for Update { key, old } in self.slices.take(change, Slice::from_object) {
-            if let Some((service, _)) = old {
+            if let Some(ServiceSlice { service, .. }) = old {
                 let service = ObjectKey::new(&key.namespace, service);
                 remove_member(&mut self.slices_of, &service, &key.name);
                 mark(service);
             }
 
-            if let Some((_, (service, _))) = self.slices.get(&key) {
+            if let Some((_, ServiceSlice { service, .. })) = self.slices.get(&key) {
                 let service = ObjectKey::new(&key.namespace, service);
                 mark(service.clone());
                 self.slices_of.entry(service).or_default().insert(key.name);
@@ -232,16 +234,23 @@ impl EndpointsController {
             service,
             &pods,
             |node| self.zone_of(node),
-            |groups, family| topology::hint(groups, family, &self.shares, &self.present_hints(key, family)),
+            |groups, family| {
+                topology::hint(
+                    groups,
+                    family,
+                    &self.zone_capacity,
+                    &self.observed_hints(key, family),
+                )
+            },
         )
     }
 
     fn zone_of(&self, node: &str) -> Option<&str> {
-        self.places.get(&node_key(node))?.zone.as_deref()
+        self.node_zones.get(&node_key(node))?.zone.as_deref()
     }
 
     /// The zones in the current hints of a Service's endpoints.
-    fn present_hints(&self, key: &ObjectKey, family: Family) -> topology::Zones {
+    fn observed_hints(&self, key: &ObjectKey, family: Family) -> topology::Zones {
         self.observed(key)
             .slices
             .into_values()
@@ -289,7 +298,9 @@ impl EndpointsController {
     fn observed(&self, key: &ObjectKey) -> Observed<'_> {
         let mut slices = BTreeMap::new();
         for name in self.slices_of.get(key).into_iter().flatten() {
-            if let Some((version, (_, slice))) = self.slices.get(&ObjectKey::new(&key.namespace, name)) {
+            if let Some((version, ServiceSlice { slice, .. })) =
+                self.slices.get(&ObjectKey::new(&key.namespace, name))
+            {
                 slices.insert(name.as_str(), (version, slice));
             }
         }
@@ -304,7 +315,7 @@ impl EndpointsController {
     /// Records an Event for the Service when it gains or loses topology hints, as Kubernetes does.
     fn report_hints(&mut self, key: &ObjectKey, desired: &Desired) {
         let Desired::Selected {
-            hinted: Some(hinted),
+            hints_result: Some(hints_result),
             owner,
             ..
         } = desired
@@ -313,20 +324,22 @@ impl EndpointsController {
             return;
         };
 
-        if self.hints_reported.insert(key.clone(), *hinted) == Some(*hinted) {
+        let reported = self.hints_reported.insert(key.clone(), *hints_result);
+        if reported == Some(*hints_result) {
             return;
         }
 
-        let about = reference::<core::Service>(key, owner.uid.as_str());
-        match hinted {
+        let object_ref = reference::<core::Service>(key, owner.uid.as_str());
+        match hints_result {
             Ok(()) => {
                 let message = "Topology Aware Hints has been enabled";
-                self.recorder.normal(about, "TopologyAwareHintsEnabled", message);
-            }
-            Err(why) => {
-                let message = why.to_string();
                 self.recorder
-                    .warning(about, "TopologyAwareHintsDisabled", message);
+                    .normal(object_ref, "TopologyAwareHintsEnabled", message);
+            }
+            Err(reason) => {
+                let message = reason.to_string();
+                self.recorder
+                    .warning(object_ref, "TopologyAwareHintsDisabled", message);
             }
         }
     }
@@ -338,8 +351,9 @@ impl EndpointsController {
         };
         let newest = (*newest)?;
 
-        match self.written_up_to.insert(key.clone(), newest) {
-            Some(before) if before >= newest => None,
+        let previous = self.written_up_to.insert(key.clone(), newest);
+        match previous {
+            Some(previous) if previous >= newest => None,
             _ => Some(newest),
         }
     }
@@ -383,7 +397,7 @@ impl Controller for EndpointsController {
     fn is_synced(&self) -> bool {
         self.services.is_synced()
             && self.pods.is_synced()
-            && self.places.is_synced()
+            && self.node_zones.is_synced()
             && self.endpoints.is_synced()
             && self.slices.is_synced()
     }

@@ -92,7 +92,7 @@ impl Distribution {
         }
     }
 
-    /// Only ready endpoints get hints, because clients ignore those of others.
+    /// Returns the hints of an endpoint. Clients ignore the hints of endpoints that are not ready.
     pub(super) fn hints(self, ready: bool, node: Option<&str>, zone: Option<&str>) -> Hints {
         let mut hints = Hints::default();
         if !ready {
@@ -131,6 +131,13 @@ struct PodPort {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct PodPorts(Vec<PodPort>);
 
+/// `spec.hostname` and `spec.subdomain` of a pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct DnsName {
+    pub(super) hostname: String,
+    pub(super) subdomain: String,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Pod {
     pub(super) target: Interned<Target>,
@@ -141,8 +148,8 @@ pub(super) struct Pod {
     /// When `ready` last changed.
     pub(super) ready_since: Option<Timestamp>,
     pub(super) terminating: bool,
-    /// Boxed, because few pods have them.
-    pub(super) hostname_and_subdomain: Option<Box<(String, String)>>,
+    /// Boxed, because few pods have one.
+    pub(super) dns_name: Option<Box<DnsName>>,
     ports: Interned<PodPorts>,
 }
 
@@ -178,11 +185,20 @@ pub(super) struct Endpoint {
 }
 
 /// Identifies an endpoint across its states.
-pub(super) type EndpointId = (IpAddr, Option<Interned<Target>>, Option<String>);
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct EndpointId {
+    address: IpAddr,
+    target: Option<Interned<Target>>,
+    hostname: Option<String>,
+}
 
 impl Endpoint {
     pub(super) fn id(&self) -> EndpointId {
-        (self.address, self.target.clone(), self.hostname.clone())
+        EndpointId {
+            address: self.address,
+            target: self.target.clone(),
+            hostname: self.hostname.clone(),
+        }
     }
 }
 
@@ -197,6 +213,13 @@ pub(super) struct Slice {
     pub(super) annotations: Labels,
     pub(super) owner: Option<OwnerReference>,
     pub(super) foreign: ForeignMetadata,
+}
+
+/// A slice with the name of its Service.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct ServiceSlice {
+    pub(super) service: String,
+    pub(super) slice: Slice,
 }
 
 /// The metadata that other clients wrote, and that an update must keep.
@@ -322,9 +345,14 @@ impl Pod {
     pub(super) fn from_object(object: &types::Pod) -> Self {
         let meta = &object.metadata;
         let ready = pod::ready(object);
-        let names = pod::hostname_and_subdomain(object);
+        let dns_name = pod::hostname_and_subdomain(object).map(|(hostname, subdomain)| {
+            Box::new(DnsName {
+                hostname: hostname.to_string(),
+                subdomain: subdomain.to_string(),
+            })
+        });
 
-        // Only needed for lookups by name.
+        // Unnamed ports are omitted, because ports are only looked up by name.
         let ports = pod::ports(object).filter_map(|port| {
             Some(PodPort {
                 name: port.name?.to_string(),
@@ -350,7 +378,7 @@ impl Pod {
                 .and_then(|condition| condition.last_transition_time.as_ref())
                 .map(|time| time.0),
             terminating: meta.deletion_timestamp.is_some(),
-            hostname_and_subdomain: names.map(|(a, b)| Box::new((a.to_string(), b.to_string()))),
+            dns_name,
             ports: Interned::of(&PodPorts(ports.collect())),
         }
     }
@@ -364,7 +392,7 @@ impl Pod {
 
     /// The pod's hostname, if the Service is its subdomain.
     pub(super) fn hostname_in(&self, service: &Service) -> Option<String> {
-        let (hostname, subdomain) = self.hostname_and_subdomain.as_deref()?;
+        let DnsName { hostname, subdomain } = self.dns_name.as_deref()?;
         if *subdomain != service.name {
             return None;
         }

@@ -27,58 +27,58 @@ pub(super) fn pack<'a>(
     existing: impl IntoIterator<Item = (&'a str, &'a [Endpoint])>,
     desired: impl IntoIterator<Item = Endpoint>,
 ) -> Packing {
-    let mut left: BTreeMap<EndpointId, Endpoint> = BTreeMap::new();
+    let mut remaining: BTreeMap<EndpointId, Endpoint> = BTreeMap::new();
     for endpoint in desired {
-        left.entry(endpoint.id()).or_insert(endpoint);
+        remaining.entry(endpoint.id()).or_insert(endpoint);
     }
 
     let mut packing = Packing::default();
     let mut unchanged: Vec<(&str, &[Endpoint])> = Vec::new();
     for (name, endpoints) in existing {
-        let staying: Vec<Endpoint> = endpoints
+        let kept: Vec<Endpoint> = endpoints
             .iter()
-            .filter_map(|old| left.remove(&old.id()))
+            .filter_map(|old| remaining.remove(&old.id()))
             .collect();
-        if staying.is_empty() {
+        if kept.is_empty() {
             packing.delete.push(name.to_string());
-        } else if staying == endpoints && staying.len() <= SLICE_MAX {
+        } else if kept == endpoints && kept.len() <= SLICE_MAX {
             unchanged.push((name, endpoints));
         } else {
-            packing.update.push((name.to_string(), staying));
+            packing.update.push((name.to_string(), kept));
         }
     }
 
-    let mut left: Vec<Endpoint> = left.into_values().collect();
+    let mut remaining: Vec<Endpoint> = remaining.into_values().collect();
     // Existing slices may be longer than the limit.
     for (_, endpoints) in &mut packing.update {
-        left.extend(endpoints.drain(endpoints.len().min(SLICE_MAX)..));
+        remaining.extend(endpoints.drain(endpoints.len().min(SLICE_MAX)..));
     }
 
     packing
         .update
         .compact_sort_by_key(|(_, endpoints)| std::cmp::Reverse(endpoints.len()));
     for (_, endpoints) in &mut packing.update {
-        let count = SLICE_MAX.saturating_sub(endpoints.len()).min(left.len());
-        endpoints.extend(left.drain(..count));
+        let count = SLICE_MAX.saturating_sub(endpoints.len()).min(remaining.len());
+        endpoints.extend(remaining.drain(..count));
     }
 
     // Reuse slices that lost all their endpoints.
-    while !left.is_empty()
+    while !remaining.is_empty()
         && let Some(name) = packing.delete.pop()
     {
         packing
             .update
-            .push((name, left.drain(..left.len().min(SLICE_MAX)).collect()));
+            .push((name, remaining.drain(..remaining.len().min(SLICE_MAX)).collect()));
     }
 
-    while left.len() >= SLICE_MAX {
-        packing.create.push(left.drain(..SLICE_MAX).collect());
+    while remaining.len() >= SLICE_MAX {
+        packing.create.push(remaining.drain(..SLICE_MAX).collect());
     }
 
-    if !left.is_empty() {
+    if !remaining.is_empty() {
         let fullest = unchanged
             .iter()
-            .filter(|(_, endpoints)| endpoints.len() + left.len() <= SLICE_MAX)
+            .filter(|(_, endpoints)| endpoints.len() + remaining.len() <= SLICE_MAX)
             .max_by_key(|(_, endpoints)| endpoints.len())
             .copied();
         match fullest {
@@ -86,9 +86,9 @@ pub(super) fn pack<'a>(
                 unchanged.retain(|(other, _)| *other != name);
                 packing
                     .update
-                    .push((name.to_string(), [endpoints, &left].concat()));
+                    .push((name.to_string(), [endpoints, &remaining].concat()));
             }
-            None => packing.create.push(left),
+            None => packing.create.push(remaining),
         }
     }
 

@@ -31,20 +31,20 @@ pub(super) struct Observed<'a> {
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Operation {
-    /// Creates a slice, or replaces one (`over`).
+    /// Creates a slice, or replaces the version in `replaces`.
     WriteSlice {
         name: String,
         slice: Slice,
-        over: Option<Version>,
+        replaces: Option<Version>,
     },
     DeleteSlice {
         name: String,
         version: Version,
     },
-    /// Creates the Endpoints, or replaces them (`over`).
+    /// Creates the Endpoints, or replaces the version in `replaces`.
     WriteEndpoints {
         endpoints: Endpoints,
-        over: Option<Version>,
+        replaces: Option<Version>,
     },
     DeleteEndpoints {
         version: Version,
@@ -75,8 +75,12 @@ impl fmt::Display for Plan {
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::WriteSlice { name, slice, over } => {
-                let verb = if over.is_some() { "update" } else { "create" };
+            Self::WriteSlice {
+                name,
+                slice,
+                replaces,
+            } => {
+                let verb = if replaces.is_some() { "update" } else { "create" };
                 let ports: Vec<String> = slice
                     .ports
                     .iter()
@@ -91,8 +95,8 @@ impl fmt::Display for Operation {
                 )
             }
             Self::DeleteSlice { name, .. } => write!(f, "delete slice {name}"),
-            Self::WriteEndpoints { endpoints, over } => {
-                let verb = if over.is_some() { "update" } else { "create" };
+            Self::WriteEndpoints { endpoints, replaces } => {
+                let verb = if replaces.is_some() { "update" } else { "create" };
                 let ready: usize = endpoints.subsets.iter().map(|subset| subset.ready.len()).sum();
                 let not_ready: usize = endpoints
                     .subsets
@@ -109,14 +113,14 @@ impl fmt::Display for Operation {
 /// The writes that turn `observed` into `desired`; empty if they are equal.
 pub(super) fn plan(service: &ObjectKey, desired: &Desired, observed: &Observed<'_>) -> Vec<Operation> {
     let mut ops = match desired {
-        Desired::Nothing => Slices::new(service, "", observed).finish(),
+        Desired::Nothing => Slices::new(service, None, observed).finish(),
         Desired::Selected {
             groups,
             labels,
             owner,
             ..
         } => {
-            let mut slices = Slices::new(service, MANAGER_SELECTED, observed);
+            let mut slices = Slices::new(service, Some(MANAGER_SELECTED), observed);
             slices.fill(groups, labels, None, owner);
             slices.finish()
         }
@@ -126,7 +130,7 @@ pub(super) fn plan(service: &ObjectKey, desired: &Desired, observed: &Observed<'
             annotations,
             owner,
         } => {
-            let mut slices = Slices::new(service, MANAGER_MIRRORED, observed);
+            let mut slices = Slices::new(service, Some(MANAGER_MIRRORED), observed);
             slices.fill(groups, labels, Some(annotations), owner);
             slices.finish()
         }
@@ -143,9 +147,9 @@ pub(super) fn plan(service: &ObjectKey, desired: &Desired, observed: &Observed<'
 fn delete_previous(owner: &str, observed: &Observed<'_>) -> Vec<Operation> {
     let mut ops = Vec::new();
     for (name, (version, slice)) in &observed.slices {
-        if let Some(present) = &slice.owner
-            && present.kind == "Service"
-            && present.uid != owner
+        if let Some(current) = &slice.owner
+            && current.kind == "Service"
+            && current.uid != owner
         {
             ops.push(Operation::DeleteSlice {
                 name: (*name).to_string(),
@@ -167,9 +171,9 @@ fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Operation>
     };
 
     let mut endpoints = endpoints.clone();
-    if let Some((_, present)) = observed.endpoints {
-        endpoints.annotations.clone_from(&present.annotations);
-        endpoints.foreign.clone_from(&present.foreign);
+    if let Some((_, current)) = observed.endpoints {
+        endpoints.annotations.clone_from(&current.annotations);
+        endpoints.foreign.clone_from(&current.foreign);
     }
 
     if *over_capacity {
@@ -181,10 +185,10 @@ fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Operation>
     }
 
     match observed.endpoints {
-        Some((_, present)) if *present == endpoints => None,
-        present => Some(Operation::WriteEndpoints {
+        Some((_, current)) if *current == endpoints => None,
+        current => Some(Operation::WriteEndpoints {
             endpoints,
-            over: present.map(|(version, _)| version.clone()),
+            replaces: current.map(|(version, _)| version.clone()),
         }),
     }
 }
@@ -206,7 +210,7 @@ fn delete_orphan(desired: &Desired, observed: &Observed<'_>) -> Option<Operation
 struct Slices<'a> {
     service: &'a ObjectKey,
     /// Slices that are not assigned yet. Any that remain are deleted.
-    open: BTreeMap<&'a str, (&'a Version, &'a Slice)>,
+    unassigned: BTreeMap<&'a str, (&'a Version, &'a Slice)>,
     /// Slices of the other manager: they are deleted, and their names are not reused.
     foreign: Vec<(&'a str, &'a Version)>,
     names: HashSet<String>,
@@ -214,26 +218,28 @@ struct Slices<'a> {
 }
 
 impl<'a> Slices<'a> {
-    fn new(service: &'a ObjectKey, manager: &str, observed: &Observed<'a>) -> Self {
-        let (open, foreign): (BTreeMap<_, _>, BTreeMap<_, _>) = observed
-            .slices
-            .iter()
-            .map(|(name, entry)| (*name, *entry))
-            .partition(|(_, (_, slice))| slice.manager() == manager);
+    /// Without a `manager`, all slices are deleted.
+    fn new(service: &'a ObjectKey, manager: Option<&str>, observed: &Observed<'a>) -> Self {
+        let mut unassigned = BTreeMap::new();
+        let mut foreign = Vec::new();
+        for (&name, &(version, slice)) in &observed.slices {
+            if manager == Some(slice.manager()) {
+                unassigned.insert(name, (version, slice));
+            } else {
+                foreign.push((name, version));
+            }
+        }
 
         Self {
             service,
-            open,
-            foreign: foreign
-                .into_iter()
-                .map(|(name, (version, _))| (name, version))
-                .collect(),
+            unassigned,
+            foreign,
             names: observed.slices.keys().map(ToString::to_string).collect(),
             writes: Vec::new(),
         }
     }
 
-    /// Without `annotations`, each slice keeps its own.
+    /// Plans the slices for these groups of endpoints. If `annotations` is `None`, each slice keeps its own.
     fn fill(
         &mut self,
         groups: &[Group],
@@ -245,7 +251,7 @@ impl<'a> Slices<'a> {
         for group in groups {
             let ports = sorted(&group.ports);
             let existing: BTreeMap<&str, &[Endpoint]> = self
-                .open
+                .unassigned
                 .iter()
                 .filter(|(_, (_, slice))| slice.family == group.family && sorted(&slice.ports) == ports)
                 .map(|(name, (_, slice))| (*name, slice.endpoints.as_slice()))
@@ -295,24 +301,24 @@ impl<'a> Slices<'a> {
 
     /// Replaces the content of an existing slice if it differs.
     fn write(&mut self, name: &str, mut slice: Slice, keeps_annotations: bool) {
-        let Some((version, present)) = self.open.remove(name) else {
+        let Some((version, current)) = self.unassigned.remove(name) else {
             return;
         };
 
         if keeps_annotations {
-            slice.annotations.clone_from(&present.annotations);
+            slice.annotations.clone_from(&current.annotations);
         }
-        slice.foreign.clone_from(&present.foreign);
+        slice.foreign.clone_from(&current.foreign);
 
-        let mut same = present.clone();
-        if sorted(&slice.ports) == sorted(&present.ports) {
-            same.ports.clone_from(&slice.ports);
+        let mut normalized = current.clone();
+        if sorted(&slice.ports) == sorted(&current.ports) {
+            normalized.ports.clone_from(&slice.ports);
         }
-        if slice != same {
+        if slice != normalized {
             self.writes.push(Operation::WriteSlice {
                 name: name.to_string(),
                 slice,
-                over: Some(version.clone()),
+                replaces: Some(version.clone()),
             });
         }
     }
@@ -320,7 +326,7 @@ impl<'a> Slices<'a> {
     /// Reuses a slice that is no longer needed, or else creates one.
     fn create(&mut self, slice: Slice, keeps_annotations: bool) {
         let spare = self
-            .open
+            .unassigned
             .iter()
             .find(|(_, (_, spare))| spare.family == slice.family);
         if let Some((&name, _)) = spare {
@@ -333,15 +339,18 @@ impl<'a> Slices<'a> {
         self.writes.push(Operation::WriteSlice {
             name,
             slice,
-            over: None,
+            replaces: None,
         });
     }
 
     /// Writes come before deletions, so that a client sees an endpoint twice rather than not at all.
     fn finish(self) -> Vec<Operation> {
         let mut ops = self.writes;
-        let open = self.open.into_iter().map(|(name, (version, _))| (name, version));
-        for (name, version) in open.chain(self.foreign) {
+        let unassigned = self
+            .unassigned
+            .into_iter()
+            .map(|(name, (version, _))| (name, version));
+        for (name, version) in unassigned.chain(self.foreign) {
             ops.push(Operation::DeleteSlice {
                 name: name.to_string(),
                 version: version.clone(),

@@ -84,10 +84,14 @@ impl Held {
                 revision: self.writes.to_string(),
             };
             match op {
-                Operation::WriteSlice { name, slice, over } => {
+                Operation::WriteSlice {
+                    name,
+                    slice,
+                    replaces,
+                } => {
                     assert_eq!(
                         self.slices.get(&name).map(|(version, _)| version),
-                        over.as_ref(),
+                        replaces.as_ref(),
                         "{name}"
                     );
                     let before = self.slices.insert(name, (version, slice.clone()));
@@ -102,8 +106,11 @@ impl Held {
                         Some(version)
                     );
                 }
-                Operation::WriteEndpoints { endpoints, over } => {
-                    assert_eq!(self.endpoints.as_ref().map(|(version, _)| version), over.as_ref());
+                Operation::WriteEndpoints { endpoints, replaces } => {
+                    assert_eq!(
+                        self.endpoints.as_ref().map(|(version, _)| version),
+                        replaces.as_ref()
+                    );
                     self.endpoints = Some((version, endpoints));
                 }
                 Operation::DeleteEndpoints { version } => {
@@ -262,7 +269,10 @@ fn finished_pods_and_pods_without_an_address_are_no_endpoints() {
 fn headless_services_are_marked_and_give_pods_their_names() {
     let mut held = Held::default();
     let mut named = pod("a", "10.244.1.5", true, 80);
-    named.hostname_and_subdomain = Some(Box::new(("web-0".to_string(), "nginx".to_string())));
+    named.dns_name = Some(Box::new(crate::endpoints::model::DnsName {
+        hostname: "web-0".to_string(),
+        subdomain: "nginx".to_string(),
+    }));
     held.converge(&desired(
         &service(json!({"clusterIP": "None", "ports": []})),
         &[named],

@@ -27,7 +27,8 @@ pub(super) fn repack(serving: impl IntoIterator<Item = SubsetEntry>) -> Vec<Subs
     for SubsetEntry { address, port, ready } in serving {
         let uid = address.target.as_ref().map(|target| target.uid.clone());
         let id = (address.ip, uid.unwrap_or_default());
-        *by_port.entry(port).or_default().entry(id.clone()).or_default() |= ready;
+        let is_ready = by_port.entry(port).or_default().entry(id.clone()).or_default();
+        *is_ready |= ready;
         addresses.entry(id).or_insert(address);
     }
 

@@ -120,17 +120,21 @@ impl World {
 
     fn write(&mut self, key: &ObjectKey, op: Operation) -> Event {
         let revision = self.revision();
-        let meta = |name: String, over: Option<Version>| ObjectMeta {
+        let meta = |name: String, replaces: Option<Version>| ObjectMeta {
             namespace: Some(key.namespace.clone()),
-            uid: Some(over.map_or_else(|| format!("uid-{revision}"), |over| over.uid)),
+            uid: Some(replaces.map_or_else(|| format!("uid-{revision}"), |replaces| replaces.uid)),
             name: Some(name),
             resource_version: Some(revision.clone()),
             ..ObjectMeta::default()
         };
         match op {
-            Operation::WriteSlice { name, slice, over } => {
+            Operation::WriteSlice {
+                name,
+                slice,
+                replaces,
+            } => {
                 self.slices.insert(name.clone(), slice.clone());
-                Event::Slice(Change::Apply(Arc::new(slice.to_object(meta(name, over)))))
+                Event::Slice(Change::Apply(Arc::new(slice.to_object(meta(name, replaces)))))
             }
             Operation::DeleteSlice { name, version } => {
                 self.slices.remove(&name);
@@ -140,8 +144,8 @@ impl World {
                     ..EndpointSlice::default()
                 })))
             }
-            Operation::WriteEndpoints { endpoints, over } => {
-                let object = endpoints.to_object(meta(key.name.clone(), over));
+            Operation::WriteEndpoints { endpoints, replaces } => {
+                let object = endpoints.to_object(meta(key.name.clone(), replaces));
                 Event::Endpoints(Change::Apply(Arc::new(object)))
             }
             Operation::DeleteEndpoints { version } => {

@@ -111,10 +111,10 @@ fn millicpus(quantity: &str) -> Option<u64> {
 pub(super) struct ZoneCapacity(Result<BTreeMap<String, f64>, NoHints>);
 
 impl ZoneCapacity {
-    pub(super) fn of<'a>(places: impl IntoIterator<Item = &'a NodeZone>) -> Self {
+    pub(super) fn of<'a>(node_zones: impl IntoIterator<Item = &'a NodeZone>) -> Self {
         let mut by_zone: BTreeMap<String, u64> = BTreeMap::new();
-        for place in places {
-            match (place.millicpus, &place.zone) {
+        for node_zone in node_zones {
+            match (node_zone.millicpus, &node_zone.zone) {
                 (None, _) => {}
                 (Some(0), _) | (_, None) => return Self(Err(NoHints::NodeInfo)),
                 (Some(cpus), Some(zone)) => *by_zone.entry(zone.clone()).or_default() += cpus,
@@ -135,7 +135,7 @@ impl ZoneCapacity {
 
     /// Divides a number of endpoints among the zones.
     fn allocate(&self, endpoints: usize) -> Result<BTreeMap<&str, Allocation>, NoHints> {
-        let shares = self.0.as_ref().map_err(|why| *why)?;
+        let shares = self.0.as_ref().map_err(|reason| *reason)?;
         let zones = shares.len();
         if zones > endpoints {
             return Err(NoHints::FewEndpoints { endpoints, zones });
@@ -248,28 +248,28 @@ fn balance(zones: &mut [String], allocations: &BTreeMap<&str, Allocation>) {
     let own: Vec<String> = zones.to_vec();
 
     loop {
-        let Some((&giver, &gives)) = surplus.iter().max_by(|a, b| a.1.total_cmp(b.1)) else {
+        let Some((&donor, &excess)) = surplus.iter().max_by(|(_, a), (_, b)| a.total_cmp(b)) else {
             return;
         };
-        let Some((&taker, &lowest)) = surplus.iter().min_by(|a, b| a.1.total_cmp(b.1)) else {
+        let Some((&recipient, &lowest)) = surplus.iter().min_by(|(_, a), (_, b)| a.total_cmp(b)) else {
             return;
         };
-        let takes = -lowest;
-        if (gives < 1.0 && takes < 1.0) || gives < 0.5 || takes < 0.5 {
+        let deficit = -lowest;
+        if (excess < 1.0 && deficit < 1.0) || excess < 0.5 || deficit < 0.5 {
             return;
         }
 
         let unmoved = zones
             .iter_mut()
             .zip(&own)
-            .find(|(zone, own)| **zone == **own && own.as_str() == giver);
+            .find(|(zone, own)| **zone == **own && own.as_str() == donor);
         let Some((zone, _)) = unmoved else {
             return;
         };
 
-        *zone = taker.to_string();
-        surplus.insert(giver, gives - 1.0);
-        surplus.insert(taker, 1.0 - takes);
+        *zone = recipient.to_string();
+        surplus.insert(donor, excess - 1.0);
+        surplus.insert(recipient, 1.0 - deficit);
     }
 }
 
@@ -281,7 +281,7 @@ mod tests {
 
     use super::*;
 
-    fn place(zone: &str, cpus: &str, ready: &str, labels: &[&str]) -> NodeZone {
+    fn node_zone(zone: &str, cpus: &str, ready: &str, labels: &[&str]) -> NodeZone {
         let mut all: serde_json::Map<_, _> = labels
             .iter()
             .map(|label| ((*label).to_string(), json!("")))
@@ -293,15 +293,15 @@ mod tests {
     }
 
     fn shares(zones: &[(&str, &str)]) -> ZoneCapacity {
-        let places: Vec<NodeZone> = zones
+        let node_zones: Vec<NodeZone> = zones
             .iter()
-            .map(|(zone, cpus)| place(zone, cpus, "True", &[]))
+            .map(|(zone, cpus)| node_zone(zone, cpus, "True", &[]))
             .collect();
-        ZoneCapacity::of(&places)
+        ZoneCapacity::of(&node_zones)
     }
 
     /// The hints of endpoints in these zones.
-    fn hinted(zones: &str, shares: &ZoneCapacity, held: &str) -> Result<String, NoHints> {
+    fn hints_result(zones: &str, shares: &ZoneCapacity, held: &str) -> Result<String, NoHints> {
         let address = |number: usize| IpAddr::from([10, 0, 0, u8::try_from(number).unwrap()]);
         let endpoint = |(number, zone): (usize, char)| Endpoint {
             address: address(number),
@@ -334,12 +334,12 @@ mod tests {
     #[test]
     fn zones_get_endpoints_in_proportion_to_their_cpus() {
         let even = shares(&[("a", "4"), ("b", "3500m"), ("b", "0.5")]);
-        assert_eq!(hinted("aabb", &even, "").unwrap(), "aabb");
-        assert_eq!(hinted("aaab", &even, "").unwrap(), "baab");
+        assert_eq!(hints_result("aabb", &even, "").unwrap(), "aabb");
+        assert_eq!(hints_result("aaab", &even, "").unwrap(), "baab");
         let uneven = shares(&[("a", "6"), ("b", "2")]);
-        assert_eq!(hinted("aaaabbbb", &uneven, "").unwrap(), "aaaaaabb");
+        assert_eq!(hints_result("aaaabbbb", &uneven, "").unwrap(), "aaaaaabb");
         let three = shares(&[("a", "1"), ("b", "1"), ("c", "1")]);
-        assert_eq!(hinted("aaa", &three, "").unwrap(), "bca");
+        assert_eq!(hints_result("aaa", &three, "").unwrap(), "bca");
     }
 
     #[test]
@@ -347,10 +347,14 @@ mod tests {
         let even = shares(&[("a", "4"), ("b", "4")]);
         // 15 endpoints: each zone needs 7.5, and 7 are enough.
         let (zones, first) = ("aaaaaaaaaabbbbb", "bbaaaaaaaabbbbb");
-        assert_eq!(hinted(zones, &even, "").unwrap(), first);
-        assert_eq!(hinted(zones, &even, first).unwrap(), first, "the fixed point");
-        assert_eq!(hinted("aaaabbbb", &even, "bbbbaaaa").unwrap(), "bbbbaaaa");
-        assert_eq!(hinted("aaaabbbb", &even, "aaaaaabb").unwrap(), "aaaabbbb");
+        assert_eq!(hints_result(zones, &even, "").unwrap(), first);
+        assert_eq!(
+            hints_result(zones, &even, first).unwrap(),
+            first,
+            "the fixed point"
+        );
+        assert_eq!(hints_result("aaaabbbb", &even, "bbbbaaaa").unwrap(), "bbbbaaaa");
+        assert_eq!(hints_result("aaaabbbb", &even, "aaaaaabb").unwrap(), "aaaabbbb");
     }
 
     #[test]
@@ -358,24 +362,27 @@ mod tests {
         let even = shares(&[("a", "4"), ("b", "4")]);
         let zones = 2;
         assert_eq!(
-            hinted("a", &even, ""),
+            hints_result("a", &even, ""),
             Err(NoHints::FewEndpoints { endpoints: 1, zones })
         );
         assert_eq!(
-            hinted("aab", &even, ""),
+            hints_result("aab", &even, ""),
             Err(NoHints::Overload { endpoints: 3, zones })
         );
-        assert_eq!(hinted("aab-", &even, ""), Err(NoHints::EndpointWithoutZone));
-        assert_eq!(hinted("aabb", &shares(&[("a", "4")]), ""), Err(NoHints::OneZone));
+        assert_eq!(hints_result("aab-", &even, ""), Err(NoHints::EndpointWithoutZone));
         assert_eq!(
-            hinted("aabb", &shares(&[("a", "4"), ("b", "0")]), ""),
+            hints_result("aabb", &shares(&[("a", "4")]), ""),
+            Err(NoHints::OneZone)
+        );
+        assert_eq!(
+            hints_result("aabb", &shares(&[("a", "4"), ("b", "0")]), ""),
             Err(NoHints::NodeInfo)
         );
         let control = ["node-role.kubernetes.io/control-plane"];
         let left = [
-            place("a", "4", "True", &[]),
-            place("b", "4", "True", &control),
-            place("c", "4", "False", &[]),
+            node_zone("a", "4", "True", &[]),
+            node_zone("b", "4", "True", &control),
+            node_zone("c", "4", "False", &[]),
         ];
         assert_eq!(ZoneCapacity::of(&left), ZoneCapacity(Err(NoHints::OneZone)));
     }

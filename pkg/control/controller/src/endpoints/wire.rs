@@ -11,15 +11,15 @@ use svcnet_runtime::Interned;
 
 use super::model::{
     ANNOTATION_TRIGGER_TIME, Address, ENDPOINTS_MANAGER, Endpoint, Endpoints, Family, ForeignMetadata, Hints,
-    LABEL_ENDPOINTS_MANAGED_BY, Labels, MANAGER_MIRRORED, MANAGER_SELECTED, Port, Slice, Subset, Target,
-    collect_exactly,
+    LABEL_ENDPOINTS_MANAGED_BY, Labels, MANAGER_MIRRORED, MANAGER_SELECTED, Port, ServiceSlice, Slice,
+    Subset, Target, collect_exactly,
 };
 
 const ANNOTATION_LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 impl Slice {
-    /// A slice with the name of its Service. `None` unless one of this controller's two managers owns it.
-    pub(super) fn from_object(object: &discovery::EndpointSlice) -> Option<(String, Self)> {
+    /// Returns `None` unless one of this controller's two managers owns the slice.
+    pub(super) fn from_object(object: &discovery::EndpointSlice) -> Option<ServiceSlice> {
         let labels = object.metadata.labels.clone()?;
         let manager = labels.get(LABEL_MANAGED_BY)?;
         if manager != MANAGER_SELECTED && manager != MANAGER_MIRRORED {
@@ -30,7 +30,7 @@ impl Slice {
         let mut foreign = ForeignMetadata::of(&object.metadata);
         let own: Vec<OwnerReference> = foreign
             .owners
-            .extract_if(.., |owner| is_source(owner, &service))
+            .extract_if(.., |owner| is_managed_owner(owner, &service))
             .collect();
         foreign.owners.shrink_to_fit();
 
@@ -49,7 +49,7 @@ impl Slice {
             owner: own.into_iter().next(),
             foreign,
         };
-        Some((service, slice))
+        Some(ServiceSlice { service, slice })
     }
 
     pub(super) fn manager(&self) -> &str {
@@ -324,9 +324,9 @@ fn optional_text(text: &str) -> Option<String> {
 }
 
 /// Whether a slice's reference is the one that this controller writes. A slice can have only one controller.
-fn is_source(owner: &OwnerReference, service: &str) -> bool {
+fn is_managed_owner(owner: &OwnerReference, service: &str) -> bool {
     let is_of_service = matches!(owner.kind.as_str(), "Service" | "Endpoints") && owner.name == service;
-    owner.controller == Some(true) || owner.api_version == "v1" && is_of_service
+    owner.controller == Some(true) || (owner.api_version == "v1" && is_of_service)
 }
 
 fn with_labels(mut metadata: ObjectMeta, labels: &Labels, annotations: &Labels) -> ObjectMeta {
@@ -341,7 +341,7 @@ fn annotations_of(metadata: &ObjectMeta) -> Labels {
     annotations.remove(ANNOTATION_TRIGGER_TIME);
     annotations.remove(ANNOTATION_LAST_APPLIED);
 
-    // An emptied map keeps its node of 560 bytes.
+    // An emptied `BTreeMap` keeps its root node of 560 bytes, while a new one allocates nothing.
     if annotations.is_empty() {
         return Labels::new();
     }

@@ -8,11 +8,12 @@ use std::fmt;
 use std::net::IpAddr;
 
 use svcnet_api::metallb::SpecialRange;
-use svcnet_api::types::{ObjectKey, Protocol};
+use svcnet_api::types::{Family, ObjectKey, Protocol};
 
 use super::pool::Pool;
 use super::pools::PoolSet;
 use super::reservations::Holder;
+use super::service::LbService;
 use crate::multimap::remove_member;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +28,7 @@ impl fmt::Display for UsedPort {
     }
 }
 
-/// What two Services must have in common to share an address.
+/// The values that must be equal for two Services to share an address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct SharingKey {
     /// The annotation `allow-shared-ip`, or empty.
@@ -56,7 +57,7 @@ pub(super) enum UnassignedReason {
     PoolNotAllowed(String),
     #[error("pool {0:?} assigns no new addresses: {1}")]
     PoolIdle(String, String),
-    #[error("{} is not allowed in config", listed(.0))]
+    #[error("{} is not allowed in config", quoted_list(.0))]
     NotInConfig(Vec<IpAddr>),
     #[error("{address} is the address of {holder}")]
     Reserved { address: IpAddr, holder: Holder },
@@ -72,7 +73,7 @@ pub(super) enum UnassignedReason {
     PortInUse { port: UsedPort, address: IpAddr },
     #[error(
         "requested loadBalancer IP(s) {} is not compatible with requested address pool {pool}",
-        listed(.addresses)
+        quoted_list(.addresses)
     )]
     WrongPool { addresses: Vec<IpAddr>, pool: String },
 }
@@ -91,27 +92,40 @@ pub(super) enum NotShared {
 }
 
 /// Formats addresses as Go prints a list with %q.
-pub(super) fn listed(addresses: &[IpAddr]) -> String {
+pub(super) fn quoted_list(addresses: &[IpAddr]) -> String {
     let quoted: Vec<String> = addresses.iter().map(|address| format!("\"{address}\"")).collect();
     format!("[{}]", quoted.join(" "))
 }
 
+/// The addresses of one Service, and how it uses them.
+#[derive(Debug, Clone)]
+struct Assignment {
+    addresses: Vec<IpAddr>,
+    usage: Usage,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
-    of_service: BTreeMap<ObjectKey, (Vec<IpAddr>, Usage)>,
-    services_at: BTreeMap<IpAddr, BTreeSet<ObjectKey>>,
+    by_service: BTreeMap<ObjectKey, Assignment>,
+    by_address: BTreeMap<IpAddr, BTreeSet<ObjectKey>>,
     /// By pool and range, the offset below which all addresses are in use.
-    used_up_to: BTreeMap<(String, usize), usize>,
+    search_offsets: BTreeMap<(String, usize), usize>,
     /// Whether a Service released an address or a port, or changed its sharing key, since
-    /// [`take_vacated`](Self::take_vacated).
-    has_vacated: bool,
+    /// [`take_released`](Self::take_released).
+    has_released: bool,
 }
 
 impl Addresses {
     pub(super) fn of(&self, service: &ObjectKey) -> Option<&[IpAddr]> {
-        self.of_service
+        self.by_service
             .get(service)
-            .map(|(addresses, _)| addresses.as_slice())
+            .map(|assignment| assignment.addresses.as_slice())
+    }
+
+    /// The addresses of a Service. This table takes precedence, because an assignment may not have reached
+    /// the Service's status yet.
+    pub(super) fn current<'a>(&'a self, key: &ObjectKey, service: &'a LbService) -> &'a [IpAddr] {
+        self.of(key).unwrap_or(&service.record.addresses)
     }
 
     /// Assigns specific addresses. If that is not possible, the Service keeps its current ones.
@@ -148,13 +162,14 @@ impl Addresses {
     pub(super) fn allocate(
         &mut self,
         service: &ObjectKey,
-        v6: &[bool],
-        pool: (&Pool, &PoolSet),
+        families: &[Family],
+        pool: &Pool,
+        pools: &PoolSet,
         usage: &Usage,
     ) -> Option<Vec<IpAddr>> {
-        let found: Vec<IpAddr> = v6
+        let found: Vec<IpAddr> = families
             .iter()
-            .map(|v6| self.search(service, *v6, pool, usage))
+            .map(|family| self.search(service, *family, pool, pools, usage))
             .collect::<Option<_>>()?;
 
         self.put(service, found.clone(), usage);
@@ -162,38 +177,38 @@ impl Addresses {
     }
 
     /// Adds an address of the other family, from the pool of the Service's current address.
-    pub(super) fn extend(&mut self, service: &ObjectKey, v6: bool, pools: &PoolSet) -> Option<IpAddr> {
-        let (mut addresses, usage) = self.of_service.get(service)?.clone();
+    pub(super) fn extend(&mut self, service: &ObjectKey, family: Family, pools: &PoolSet) -> Option<IpAddr> {
+        let Assignment { mut addresses, usage } = self.by_service.get(service)?.clone();
         let member = pools.of(*addresses.first()?)?;
         if member.idle.is_some() {
             return None;
         }
 
-        let added = self.search(service, v6, (&member.pool, pools), &usage)?;
+        let added = self.search(service, family, &member.pool, pools, &usage)?;
 
         addresses.push(added);
         self.put(service, addresses, &usage);
         Some(added)
     }
 
-    /// Frees the Service's addresses. False if it had none.
+    /// Frees the Service's addresses. Returns false if it had none.
     pub(super) fn release(&mut self, service: &ObjectKey) -> bool {
-        let Some((addresses, _)) = self.of_service.remove(service) else {
+        let Some(Assignment { addresses, .. }) = self.by_service.remove(service) else {
             return false;
         };
 
         for address in addresses {
-            remove_member(&mut self.services_at, &address, service);
+            remove_member(&mut self.by_address, &address, service);
         }
 
-        self.used_up_to.clear();
-        self.has_vacated = true;
+        self.search_offsets.clear();
+        self.has_released = true;
         true
     }
 
     /// Whether an address may have become available to other Services since the last call.
-    pub(super) fn take_vacated(&mut self) -> bool {
-        std::mem::take(&mut self.has_vacated)
+    pub(super) fn take_released(&mut self) -> bool {
+        std::mem::take(&mut self.has_released)
     }
 
     fn put(&mut self, service: &ObjectKey, addresses: Vec<IpAddr>, usage: &Usage) {
@@ -202,35 +217,40 @@ impl Addresses {
         }
 
         for address in &addresses {
-            let services = self.services_at.entry(*address).or_default();
+            let services = self.by_address.entry(*address).or_default();
             services.insert(service.clone());
         }
 
-        let before = self
-            .of_service
-            .insert(service.clone(), (addresses, usage.clone()));
-        self.has_vacated |= before.is_some_and(|(_, before)| before != *usage);
+        let assignment = Assignment {
+            addresses,
+            usage: usage.clone(),
+        };
+        let previous = self.by_service.insert(service.clone(), assignment);
+        if previous.is_some_and(|previous| previous.usage != *usage) {
+            self.has_released = true;
+        }
     }
 
     /// The Services with an address, and how they use it.
     fn users(&self, address: IpAddr) -> impl Iterator<Item = (&ObjectKey, &Usage)> {
-        self.services_at
+        self.by_address
             .get(&address)
             .into_iter()
             .flatten()
-            .filter_map(|service| Some((service, &self.of_service.get(service)?.1)))
+            .filter_map(|service| Some((service, &self.by_service.get(service)?.usage)))
     }
 
     fn search(
         &mut self,
         service: &ObjectKey,
-        v6: bool,
-        (pool, pools): (&Pool, &PoolSet),
+        family: Family,
+        pool: &Pool,
+        pools: &PoolSet,
         usage: &Usage,
     ) -> Option<IpAddr> {
         if !usage.key.sharing.is_empty() {
-            let shared = self.services_at.keys().copied().find(|address| {
-                address.is_ipv6() == v6
+            let shared = self.by_address.keys().copied().find(|address| {
+                Family::of(*address) == family
                     && is_usable(*address, pool, pools)
                     && self.users(*address).any(|(_, other)| other.key == usage.key)
                     && self.check(service, *address, usage).is_ok()
@@ -241,21 +261,21 @@ impl Addresses {
         }
 
         for (index, range) in pool.assignable.iter().enumerate() {
-            if range.is_v6() != v6 {
+            if Family::of(range.first()) != family {
                 continue;
             }
 
             let range_key = (pool.name().to_string(), index);
-            let start = self.used_up_to.get(&range_key).copied().unwrap_or_default();
+            let start = self.search_offsets.get(&range_key).copied().unwrap_or_default();
             let free = range.iter().enumerate().skip(start).find(|(_, address)| {
-                is_usable(*address, pool, pools) && !self.services_at.contains_key(address)
+                is_usable(*address, pool, pools) && !self.by_address.contains_key(address)
             });
 
             let end = match free {
                 Some((offset, _)) => offset,
                 None => usize::try_from(range.size()).unwrap_or(usize::MAX),
             };
-            self.used_up_to.insert(range_key, end);
+            self.search_offsets.insert(range_key, end);
 
             if let Some((_, address)) = free {
                 return Some(address);
@@ -354,7 +374,7 @@ mod tests {
 
     fn allocate(all: &mut Addresses, pools: &PoolSet, name: &str, usage: &Usage) -> Option<String> {
         let pool = (&pools.get("a").unwrap().pool, pools);
-        let given = all.allocate(&service(name), &[false], pool, usage)?;
+        let given = all.allocate(&service(name), &[Family::V4], pool.0, pool.1, usage)?;
         Some(given[0].to_string())
     }
 

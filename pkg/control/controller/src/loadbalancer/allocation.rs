@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use svcnet_api::metallb::SpecialRange;
-use svcnet_api::types::ObjectKey;
+use svcnet_api::types::{Family, ObjectKey};
 
 use super::addresses::{Addresses, UnassignedReason};
 use super::pool::{Pool, Requester};
@@ -12,8 +12,8 @@ use super::pools::{Member, PoolSet};
 use super::reservations::Holder;
 use super::service::{AddressRequest, LbService, Request};
 
-/// Whether a Service may keep its addresses: they match its request, and a pool still provides them. The
-/// API takes its address from any Service, because administrators would lose their access otherwise.
+/// Whether a Service may keep its addresses: they match its request, and a pool still provides them. No
+/// Service may keep the API address, because administrators would lose their access.
 pub(super) fn may_keep(
     service: &LbService,
     requester: &Requester<'_>,
@@ -21,7 +21,7 @@ pub(super) fn may_keep(
     pools: &PoolSet,
 ) -> bool {
     let is_requested = match &service.request {
-        Request::Address(request) => fits(request, addresses, pools),
+        Request::Address(request) => matches_request(request, addresses, pools),
         // The Service keeps its address until its request is valid.
         Request::Invalid(_) => true,
         Request::Nothing | Request::OtherClass => false,
@@ -39,10 +39,11 @@ pub(super) fn may_keep(
 }
 
 /// Whether addresses are what a Service requests.
-fn fits(request: &AddressRequest, addresses: &[IpAddr], pools: &PoolSet) -> bool {
-    let present: BTreeSet<bool> = addresses.iter().map(IpAddr::is_ipv6).collect();
-    let requested: BTreeSet<bool> = request.v6.iter().copied().collect();
-    let has_families = present == requested || (request.prefers && present.is_subset(&requested));
+fn matches_request(request: &AddressRequest, addresses: &[IpAddr], pools: &PoolSet) -> bool {
+    let assigned: BTreeSet<Family> = addresses.iter().copied().map(Family::of).collect();
+    let requested: BTreeSet<Family> = request.families.iter().copied().collect();
+    let has_families =
+        assigned == requested || (request.prefers_dual_stack && assigned.is_subset(&requested));
     if !has_families {
         return false;
     }
@@ -97,7 +98,7 @@ pub(super) fn allocate(
     if candidates.iter().all(Vec::is_empty)
         && let Some(warning) = pools.warnings().first()
     {
-        let why = format!("{}: {}", warning.about, warning.message);
+        let why = format!("{}: {}", warning.object, warning.message);
         return Err(UnassignedReason::NoneUsable(why));
     }
     Err(UnassignedReason::NoneLeft)
@@ -113,14 +114,14 @@ fn allocate_from(
     candidates: &[&Pool],
     pools: &PoolSet,
 ) -> Option<Vec<IpAddr>> {
-    let mut attempts = vec![request.v6.as_slice()];
-    if request.prefers {
-        attempts.extend(request.v6.chunks(1));
+    let mut attempts = vec![request.families.as_slice()];
+    if request.prefers_dual_stack {
+        attempts.extend(request.families.chunks(1));
     }
 
     for families in attempts {
         for pool in candidates {
-            if let Some(addresses) = all.allocate(key, families, (pool, pools), &service.usage) {
+            if let Some(addresses) = all.allocate(key, families, pool, pools, &service.usage) {
                 return Some(addresses);
             }
         }
@@ -149,7 +150,7 @@ fn assign(
     }
 
     all.check_all(key, &request.addresses, &service.usage, pools)?;
-    if !fits(request, &request.addresses, pools) {
+    if !matches_request(request, &request.addresses, pools) {
         return Err(UnassignedReason::WrongPool {
             addresses: request.addresses.clone(),
             pool: request.pool.clone().unwrap_or_default(),

@@ -10,7 +10,7 @@ use svcnet_api::metallb::CONDITION_ADDRESS;
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::events::reference;
 
-use super::addresses::listed;
+use super::addresses::quoted_list;
 use super::service::{ANNOTATION_POOL, Record};
 use super::{Event, Plan};
 use crate::requests::patch_status;
@@ -19,10 +19,10 @@ use crate::requests::patch_status;
 const FAILED: &str = "AllocationFailed";
 
 pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
-    let about = reference::<Service>(&plan.service, plan.version.uid.as_str());
+    let object = reference::<Service>(&plan.service, plan.version.uid.as_str());
     if let Some(why) = &plan.failure {
         let message = format!("Failed to allocate IP for \"{}\": {why}", plan.service);
-        writer.recorder.warning(about.clone(), FAILED, message);
+        writer.recorder.warning(object.clone(), FAILED, message);
     }
 
     let Some(record) = &plan.record else {
@@ -43,7 +43,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         return Ok(());
     }
 
-    let addresses = listed(&record.addresses);
+    let addresses = quoted_list(&record.addresses);
     tracing::info!(
         object.kind = "Service",
         object.ns = plan.service.namespace,
@@ -54,13 +54,13 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 
     if !record.addresses.is_empty() {
         let message = format!("Assigned IP {addresses}");
-        writer.recorder.normal(about, "IPAllocated", message);
+        writer.recorder.normal(object, "IPAllocated", message);
     }
     Ok(())
 }
 
 fn ingress(addresses: &[IpAddr]) -> Value {
-    // Null removes the field, where an empty list would stay.
+    // In a patch, null removes the field, while an empty list would be stored.
     if addresses.is_empty() {
         return Value::Null;
     }

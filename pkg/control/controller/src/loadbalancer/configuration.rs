@@ -22,7 +22,7 @@ pub(super) struct Configuration {
     pools: Index<Configured<Pool>>,
     nodes: Index<Vec<IpAddr>>,
     config_map: Index<Configured<Vec<Pool>>>,
-    /// What the servers reserve.
+    /// The addresses and ranges that the servers reserve.
     reserved: Index<Result<Reserved, ConfigError>>,
 }
 
@@ -68,7 +68,8 @@ impl Configuration {
         }
     }
 
-    /// Another Kubernetes has no such ConfigMap. Without a type, a watch that it forbids is an empty list.
+    /// Another Kubernetes distribution has no such ConfigMap, and may forbid the watch. The scope is untyped,
+    /// because a forbidden untyped watch yields an empty list.
     pub(super) fn reserved_scope() -> Scope {
         Scope {
             namespace: Some(NAMESPACE_SYSTEM.to_string()),
@@ -124,7 +125,7 @@ impl Configuration {
         uid.unwrap_or_default()
     }
 
-    /// Whether the event changes the configuration.
+    /// Applies an event, and returns whether the configuration has changed.
     pub(super) fn observe(&mut self, event: Event) -> bool {
         match event {
             Event::Pool(change) => {
@@ -150,10 +151,10 @@ impl Configuration {
             }
             // The addresses stay in use, and the servers restore the ConfigMap.
             Event::Reserved(Change::Delete(_)) => false,
-            Event::Reserved(change) => !self
-                .reserved
-                .take(change, |map| Some(read_reserved(map)))
-                .is_empty(),
+            Event::Reserved(change) => {
+                let updates = self.reserved.take(change, |map| Some(read_reserved(map)));
+                !updates.is_empty()
+            }
             Event::Service(_) | Event::Namespace(_) => false,
         }
     }

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use svcnet_api::metallb::{IPAddressPool, SpecialRange};
-use svcnet_api::types::ObjectKey;
+use svcnet_api::types::{Family, ObjectKey};
 
 use super::Event;
 use super::configuration::Configuration;
@@ -88,13 +88,13 @@ pub fn missing_addresses(objects: AddressObjects<'_>) -> Vec<MissingAddress> {
         .collect()
 }
 
-struct Explained {
+struct Explanation {
     cause: String,
     remedy: String,
 }
 
-impl Explained {
-    fn about(self, service: &ObjectKey, family: Option<&'static str>) -> MissingAddress {
+impl Explanation {
+    fn for_service(self, service: &ObjectKey, family: Option<&'static str>) -> MissingAddress {
         MissingAddress {
             service: service.to_string(),
             family,
@@ -104,8 +104,8 @@ impl Explained {
     }
 }
 
-fn explained(cause: impl Into<String>, remedy: impl Into<String>) -> Explained {
-    Explained {
+fn explanation(cause: impl Into<String>, remedy: impl Into<String>) -> Explanation {
+    Explanation {
         cause: cause.into(),
         remedy: remedy.into(),
     }
@@ -121,24 +121,24 @@ impl State {
     fn explain(&self, key: &ObjectKey, service: &LbService) -> Option<MissingAddress> {
         let request = match &service.request {
             Request::Address(request) => request,
-            Request::Invalid(why) if service.record.addresses.is_empty() => {
+            Request::Invalid(reason) if service.record.addresses.is_empty() => {
                 let remedy = "correct spec.loadBalancerIP or the annotation metallb.io/loadBalancerIPs";
-                return Some(explained(why, remedy).about(key, None));
+                return Some(explanation(reason, remedy).for_service(key, None));
             }
             Request::Invalid(_) | Request::Nothing | Request::OtherClass => return None,
         };
 
         let present = &service.record.addresses;
-        let lacking: Vec<bool> = request
-            .v6
+        let missing_families: Vec<Family> = request
+            .families
             .iter()
             .copied()
-            .filter(|v6| !present.iter().any(|address| address.is_ipv6() == *v6))
+            .filter(|family| !present.iter().any(|address| Family::of(*address) == *family))
             .collect();
-        let first = *lacking.first()?;
+        let first = *missing_families.first()?;
 
-        let why = if request.addresses.is_empty() {
-            self.any_address(key, service, request, &lacking)?
+        let reason = if request.addresses.is_empty() {
+            self.any_address(key, service, request, &missing_families)?
         } else {
             request
                 .addresses
@@ -149,9 +149,9 @@ impl State {
         let missing_family = if present.is_empty() {
             None
         } else {
-            Some(family(first))
+            Some(first.as_str())
         };
-        Some(why.about(key, missing_family))
+        Some(reason.for_service(key, missing_family))
     }
 
     fn requester<'a>(&'a self, key: &'a ObjectKey, service: &'a LbService) -> Requester<'a> {
@@ -169,24 +169,24 @@ impl State {
         service: &LbService,
         request: &AddressRequest,
         address: IpAddr,
-    ) -> Option<Explained> {
+    ) -> Option<Explanation> {
         let Some(owner) = self.pools.of(address) else {
             let cause = format!("it requests {address}, which is in no IPAddressPool");
-            return Some(explained(cause, "add the address to one, or request another"));
+            return Some(explanation(cause, "add the address to one, or request another"));
         };
 
         let pool = owner.pool.name();
         if let Some(holder) = self.pools.reserved_for(address) {
             let cause = format!("it requests {address}, which is the address of {holder}");
-            return Some(explained(cause, "request another address"));
+            return Some(explanation(cause, "request another address"));
         }
         if let Some(range) = SpecialRange::of(address) {
             let cause = format!("it requests {address}, which is {range}");
-            return Some(explained(cause, "request another address"));
+            return Some(explanation(cause, "request another address"));
         }
 
-        if let Some(why) = &owner.idle {
-            return Some(idle(pool, why));
+        if let Some(reason) = &owner.idle {
+            return Some(idle(pool, reason));
         }
         if !owner.pool.admits(&self.requester(key, service)) {
             return Some(not_admitted(&[pool], &key.namespace));
@@ -197,14 +197,14 @@ impl State {
                 "it requests {address} from the pool {pool:?}, but its address-pool annotation specifies \
                  {named:?}"
             );
-            return Some(explained(cause, "remove one of the two"));
+            return Some(explanation(cause, "remove one of the two"));
         }
 
         let (other, holder) = self
             .services
             .iter()
             .find(|(other, holder)| *other != key && holder.record.addresses.contains(&address))?;
-        not_shared(address, (key, service), (other, holder))
+        not_shared(address, key, service, other, holder)
     }
 
     /// Why a Service without a specific request does not get an address of these families.
@@ -213,8 +213,8 @@ impl State {
         key: &ObjectKey,
         service: &LbService,
         request: &AddressRequest,
-        v6: &[bool],
-    ) -> Option<Explained> {
+        families: &[Family],
+    ) -> Option<Explanation> {
         let requester = self.requester(key, service);
         let pools = match &request.pool {
             Some(name) => match self.pools.get(name) {
@@ -222,10 +222,10 @@ impl State {
                     let cause =
                         format!("its address-pool annotation specifies {name:?}, which does not exist");
                     let remedy = format!("create the IPAddressPool {name:?}, or correct the annotation");
-                    return Some(explained(cause, remedy));
+                    return Some(explanation(cause, remedy));
                 }
                 Some(member) => match &member.idle {
-                    Some(why) => return Some(idle(name, why)),
+                    Some(reason) => return Some(idle(name, reason)),
                     None if !member.pool.admits(&requester) => {
                         return Some(not_admitted(&[name], &key.namespace));
                     }
@@ -242,14 +242,14 @@ impl State {
         let with_all: Vec<&Pool> = pools
             .iter()
             .copied()
-            .filter(|pool| v6.iter().all(|v6| pool.size(*v6) > 0))
+            .filter(|pool| families.iter().all(|family| pool.size(*family) > 0))
             .collect();
         if with_all.is_empty() {
-            let families: Vec<&str> = v6.iter().map(|v6| family(*v6)).collect();
+            let families: Vec<&str> = families.iter().map(|family| family.as_str()).collect();
             let families = families.join(" and ");
             let verb = if pools.len() == 1 { "is" } else { "are" };
-            let cause = format!("{} {verb} without {families} addresses", named_pools(&pools));
-            return Some(explained(
+            let cause = format!("{} {verb} without {families} addresses", describe_pools(&pools));
+            return Some(explanation(
                 cause,
                 format!("add an {families} range to a pool that admits it"),
             ));
@@ -257,23 +257,23 @@ impl State {
 
         let are_all_full = with_all
             .iter()
-            .all(|pool| v6.iter().any(|v6| self.free(pool, *v6) == 0));
+            .all(|pool| families.iter().any(|family| self.free(pool, *family) == 0));
         if !are_all_full {
             return None;
         }
 
-        let cause = format!("all addresses of {} are in use", named_pools(&with_all));
-        Some(explained(
+        let cause = format!("all addresses of {} are in use", describe_pools(&with_all));
+        Some(explanation(
             cause,
             "add addresses, or delete a Service that has one",
         ))
     }
 
     /// Why no pool is used for a Service without a specific request.
-    fn no_candidate(&self, key: &ObjectKey) -> Explained {
+    fn no_candidate(&self, key: &ObjectKey) -> Explanation {
         if let Some(warning) = self.pools.warnings().first() {
-            return explained(
-                format!("no pool can be used: {}: {}", warning.about, warning.message),
+            return explanation(
+                format!("no pool can be used: {}: {}", warning.object, warning.message),
                 "correct the pool",
             );
         }
@@ -282,11 +282,11 @@ impl State {
         let automatic: Vec<&str> = all.iter().filter(|p| p.auto_assign).map(|p| p.name()).collect();
 
         match (all.first(), automatic.is_empty()) {
-            (None, _) => explained(
+            (None, _) => explanation(
                 "there is no IPAddressPool",
                 "create one in the namespace metallb-system, with free addresses of your network",
             ),
-            (Some(first), true) => explained(
+            (Some(first), true) => explanation(
                 "all pools have autoAssign: false",
                 format!(
                     "set the annotation metallb.io/address-pool, for example to {:?}",
@@ -297,25 +297,21 @@ impl State {
         }
     }
 
-    fn free(&self, pool: &Pool, v6: bool) -> u128 {
+    fn free(&self, pool: &Pool, family: Family) -> u128 {
         let used: BTreeSet<&IpAddr> = self
             .services
             .values()
             .flat_map(|service| &service.record.addresses)
-            .filter(|address| address.is_ipv6() == v6 && pool.offers(**address))
+            .filter(|address| Family::of(**address) == family && pool.offers(**address))
             .collect();
 
-        let used = used.len() + self.pools.reserved_in(pool, v6);
-        pool.size(v6)
+        let used = used.len() + self.pools.reserved_in(pool, family);
+        pool.size(family)
             .saturating_sub(u128::try_from(used).unwrap_or(u128::MAX))
     }
 }
 
-fn family(v6: bool) -> &'static str {
-    if v6 { "IPv6" } else { "IPv4" }
-}
-
-/// `the IPAddressPool "a"`, or several.
+/// Formats pool names for a message, such as `the IPAddressPool "a"`.
 fn named(pools: &[&str]) -> String {
     let shown: Vec<String> = pools
         .iter()
@@ -332,21 +328,21 @@ fn named(pools: &[&str]) -> String {
     format!("the IPAddressPool{plural} {}{more}", shown.join(", "))
 }
 
-fn named_pools(pools: &[&Pool]) -> String {
+fn describe_pools(pools: &[&Pool]) -> String {
     let names: Vec<&str> = pools.iter().map(|pool| pool.name()).collect();
     named(&names)
 }
 
-fn idle(pool: &str, why: &str) -> Explained {
-    explained(
-        format!("the IPAddressPool {pool:?} assigns no new addresses: {why}"),
+fn idle(pool: &str, reason: &str) -> Explanation {
+    explanation(
+        format!("the IPAddressPool {pool:?} assigns no new addresses: {reason}"),
         "correct the pool",
     )
 }
 
-fn not_admitted(pools: &[&str], namespace: &str) -> Explained {
+fn not_admitted(pools: &[&str], namespace: &str) -> Explanation {
     let verb = if pools.len() == 1 { "does" } else { "do" };
-    explained(
+    explanation(
         format!("{} {verb} not admit it (serviceAllocation)", named(pools)),
         format!("add the namespace {namespace:?} or the Service's labels there, or create a pool for it"),
     )
@@ -363,29 +359,31 @@ fn annotate(service: &ObjectKey, sharing_key: &str) -> String {
 /// Why two Services do not share an address (MetalLB's rules).
 fn not_shared(
     address: IpAddr,
-    (key, service): (&ObjectKey, &LbService),
-    (other, holder): (&ObjectKey, &LbService),
-) -> Option<Explained> {
+    key: &ObjectKey,
+    service: &LbService,
+    other: &ObjectKey,
+    holder: &LbService,
+) -> Option<Explanation> {
     let new = &service.usage.key;
     let old = &holder.usage.key;
 
     let held = format!("it requests {address}, which {other} uses");
 
     Some(match (new.sharing.as_str(), old.sharing.as_str()) {
-        ("", "") => explained(
+        ("", "") => explanation(
             held,
             "request another address, or set the annotation metallb.io/allow-shared-ip to the same value on both",
         ),
-        ("", theirs) => explained(
+        ("", theirs) => explanation(
             format!("{held} with the sharing key {theirs:?}"),
             annotate(key, theirs),
         ),
-        (ours, "") => explained(format!("{held} without a sharing key"), annotate(other, ours)),
-        (ours, theirs) if ours != theirs => explained(
+        (ours, "") => explanation(format!("{held} without a sharing key"), annotate(other, ours)),
+        (ours, theirs) if ours != theirs => explanation(
             format!("{held} with the sharing key {theirs:?}, not {ours:?}"),
             annotate(key, theirs),
         ),
-        _ if new.backend != old.backend => explained(
+        _ if new.backend != old.backend => explanation(
             format!("{held}, and with externalTrafficPolicy Local both must select the same pods"),
             "set externalTrafficPolicy to Cluster on both, or request another address",
         ),
@@ -395,7 +393,7 @@ fn not_shared(
                 .ports
                 .iter()
                 .find(|port| holder.usage.ports.contains(port))?;
-            explained(
+            explanation(
                 format!("{held} with the same port {port}"),
                 "use another port, or request another address",
             )

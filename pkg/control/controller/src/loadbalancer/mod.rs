@@ -25,14 +25,14 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use kube::api::DynamicObject;
 use svcnet_api::metallb::IPAddressPool;
-use svcnet_api::types::ObjectKey;
+use svcnet_api::types::{Family, ObjectKey};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::{Change, Index, Informers, Scope, Update};
 
 use crate::versioned_index::{Version, VersionedIndex};
 
-use addresses::{Addresses, listed};
+use addresses::{Addresses, quoted_list};
 use allocation::{allocate, may_keep};
 use configuration::{Configuration, config_map_key};
 pub use explain::{AddressObjects, MissingAddress, missing_addresses};
@@ -85,7 +85,7 @@ impl fmt::Display for Plan {
                 None => f.write_str("keep the address")?,
             },
             Some(record) if record.addresses.is_empty() => f.write_str("remove the address")?,
-            Some(record) => write!(f, "assign {}", listed(&record.addresses))?,
+            Some(record) => write!(f, "assign {}", quoted_list(&record.addresses))?,
             None => f.write_str("keep the status")?,
         }
 
@@ -126,7 +126,7 @@ enum Decision {
     Refuse {
         why: String,
         /// Whether the Service keeps its current address.
-        keeps: bool,
+        keeps_address: bool,
     },
 }
 
@@ -166,15 +166,15 @@ impl LoadBalancerController {
         let is_invalid = warnings
             .iter()
             .any(|warning| warning.reason == WarningReason::InvalidConfig);
-        metrics::gauge!("svcnet_controller_pools_config_stale").set(f64::from(u8::from(is_invalid)));
+        metrics::gauge!("svcnet_controller_pools_config_stale").set(if is_invalid { 1.0 } else { 0.0 });
 
         for warning in warnings.difference(&self.reported) {
             tracing::warn!(
-            source = %warning.about,
-            reason = warning.message,
-            "invalid LoadBalancer address configuration"
+                source = %warning.object,
+                reason = warning.message,
+                "invalid LoadBalancer address configuration"
             );
-            let about = match &warning.about {
+            let object = match &warning.object {
                 ReportedObject::Pool(key) => reference::<IPAddressPool>(key, self.configuration.uid(key)),
                 ReportedObject::ConfigMap => {
                     let key = config_map_key();
@@ -186,7 +186,7 @@ impl LoadBalancerController {
                 }
             };
             self.recorder
-                .warning(about, warning.reason.as_str(), warning.message.as_str());
+                .warning(object, warning.reason.as_str(), warning.message.as_str());
         }
 
         self.reported = warnings;
@@ -195,19 +195,25 @@ impl LoadBalancerController {
     /// Rebuilds the table of addresses in use. Of two Services with the same address, the older one keeps it.
     fn restore(&mut self) {
         let before = std::mem::take(&mut self.addresses);
-        let mut services: Vec<(&ObjectKey, &LbService, &[IpAddr])> = self
+        let mut services: Vec<(&ObjectKey, &LbService)> = self
             .services
             .iter()
-            // An assigned address may not have reached the status yet.
-            .map(|(key, service)| (key, service, before.of(key).unwrap_or(&service.record.addresses)))
-            .filter(|(_, _, present)| !present.is_empty())
+            .filter(|(key, service)| !before.current(key, service).is_empty())
             .collect();
-        services.compact_sort_by_key(|(key, service, _)| (service.created, *key));
+        services.compact_sort_by_key(|(key, service)| (service.created, *key));
 
-        for (key, service, present) in services {
-            if may_keep(service, &self.requester(key, service), present, &self.pools) {
+        for (key, service) in services {
+            let current_addresses = before.current(key, service);
+            if may_keep(
+                service,
+                &self.requester(key, service),
+                current_addresses,
+                &self.pools,
+            ) {
                 // A Service that cannot keep its address is planned later.
-                _ = self.addresses.assign(key, present, &service.usage, &self.pools);
+                _ = self
+                    .addresses
+                    .assign(key, current_addresses, &service.usage, &self.pools);
             }
         }
     }
@@ -252,50 +258,55 @@ impl LoadBalancerController {
             namespace_labels,
             labels: &service.labels,
         };
-        let all = &mut self.addresses;
+        let table = &mut self.addresses;
         let pools = &self.pools;
 
-        let mut present = all.of(key).unwrap_or(&service.record.addresses).to_vec();
-        let keeps = !present.is_empty()
-            && may_keep(service, &requester, &present, pools)
-            && all.assign(key, &present, &service.usage, pools).is_ok();
-        let is_undecided = !keeps && present.iter().any(|address| pools.may_hold(*address));
+        let mut current_addresses = table.current(key, service).to_vec();
+        let keeps_address = !current_addresses.is_empty()
+            && may_keep(service, &requester, &current_addresses, pools)
+            && table
+                .assign(key, &current_addresses, &service.usage, pools)
+                .is_ok();
+        let is_undecided = !keeps_address
+            && current_addresses
+                .iter()
+                .any(|address| pools.may_be_in_invalid_pool(*address));
 
         let request = match &service.request {
             Request::Address(_) if is_undecided => return Decision::Keep,
             Request::Address(request) => request,
             Request::Invalid(why) => {
-                let keeps = keeps || is_undecided || present.is_empty();
-                if !keeps {
-                    all.release(key);
+                let keeps_address = keeps_address || is_undecided || current_addresses.is_empty();
+                if !keeps_address {
+                    table.release(key);
                 }
                 return Decision::Refuse {
                     why: why.clone(),
-                    keeps,
+                    keeps_address,
                 };
             }
             Request::Nothing | Request::OtherClass => return Decision::Keep,
         };
 
-        if keeps {
+        if keeps_address {
             let missing = request
-                .v6
+                .families
                 .iter()
-                .find(|v6| present.iter().all(|ip| ip.is_ipv6() != **v6));
-            if let Some(v6) = missing
-                && let Some(added) = all.extend(key, *v6, pools)
+                .find(|family| current_addresses.iter().all(|ip| Family::of(*ip) != **family));
+            if let Some(family) = missing
+                && let Some(added) = table.extend(key, *family, pools)
             {
-                present.push(added);
+                current_addresses.push(added);
             }
-            return Decision::Assign(present);
+            return Decision::Assign(current_addresses);
         }
 
-        all.release(key);
-        match allocate(all, key, service, request, &requester, pools) {
+        table.release(key);
+        match allocate(table, key, service, request, &requester, pools) {
             Ok(addresses) => Decision::Assign(addresses),
             Err(why) => Decision::Refuse {
                 why: why.to_string(),
-                keeps: false,
+                keeps_address: false,
             },
         }
     }
@@ -372,7 +383,7 @@ impl Controller for LoadBalancerController {
     /// An address, port or sharing key that one Service releases becomes available to waiting Services,
     /// oldest first.
     fn mark_dependents(&mut self, mark: Mark<'_, ObjectKey>) {
-        if !self.addresses.take_vacated() {
+        if !self.addresses.take_released() {
             return;
         }
 
@@ -380,7 +391,10 @@ impl Controller for LoadBalancerController {
             .waiting
             .keys()
             .chain(&self.partial)
-            .filter_map(|key| Some((self.services.get(key)?.1.created, key)))
+            .filter_map(|key| {
+                let (_, service) = self.services.get(key)?;
+                Some((service.created, key))
+            })
             .collect();
         waiting.compact_sort();
 
@@ -404,12 +418,14 @@ impl Controller for LoadBalancerController {
 
         let decision = self.decide(key, &service);
         let before = service.record;
-        let (desired, failure, keeps) = match decision {
+        let (desired, failure, keeps_address) = match decision {
             Decision::Keep => return None,
             Decision::Assign(addresses) => {
                 self.waiting.remove(key);
-                let is_partial =
-                    matches!(&service.request, Request::Address(r) if addresses.len() < r.v6.len());
+                let is_partial = match &service.request {
+                    Request::Address(request) => addresses.len() < request.families.len(),
+                    _ => false,
+                };
                 if is_partial {
                     self.partial.insert(key.clone());
                 } else {
@@ -424,7 +440,7 @@ impl Controller for LoadBalancerController {
                 };
                 (record, None, false)
             }
-            Decision::Refuse { why, keeps } => {
+            Decision::Refuse { why, keeps_address } => {
                 self.partial.remove(key);
                 let reported = self.waiting.insert(key.clone(), why.clone());
                 let failure = if reported.as_ref() == Some(&why) {
@@ -433,22 +449,26 @@ impl Controller for LoadBalancerController {
                     Some(why.clone())
                 };
 
-                let kept = if keeps { before.clone() } else { Record::default() };
+                let kept = if keeps_address {
+                    before.clone()
+                } else {
+                    Record::default()
+                };
                 let refusal = Some(printable(&why).into_owned());
-                (Record { refusal, ..kept }, failure, keeps)
+                (Record { refusal, ..kept }, failure, keeps_address)
             }
         };
 
-        let has_hostnames = service.has_status && before.addresses.is_empty() && !keeps;
-        let is_right = desired == before && !has_hostnames;
-        if is_right && failure.is_none() {
+        let has_hostnames = service.has_status && before.addresses.is_empty() && !keeps_address;
+        let is_up_to_date = desired == before && !has_hostnames;
+        if is_up_to_date && failure.is_none() {
             return None;
         }
 
         Some(Plan {
             service: key.clone(),
             version,
-            record: if is_right { None } else { Some(desired) },
+            record: if is_up_to_date { None } else { Some(desired) },
             before,
             has_hostnames,
             failure,

@@ -19,8 +19,8 @@ impl NodeDefault {
         Self { is_enabled, is_guest }
     }
 
-    /// Whether the Service should get the nodes' addresses. The default does not move it off a pool's
-    /// address.
+    /// Whether the Service should get the nodes' addresses. The default does not apply to a Service that
+    /// already has an address from a pool.
     pub(crate) fn is_requested(self, object: &Service) -> bool {
         let has_address = !service::load_balancer_ingress(object).is_empty();
         let annotations = object.metadata.annotations.as_ref();

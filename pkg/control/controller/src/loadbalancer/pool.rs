@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use svcnet_api::metallb::{AddressRange, IPAddressPool, Rank, ServiceAllocation, SpecialRange};
 use svcnet_api::selector::{LabelSelector, SelectorError};
+use svcnet_api::types::Family;
 
 use super::configuration::ConfigError;
 
@@ -73,9 +74,13 @@ impl Pool {
     }
 
     /// Number of addresses of a family that the pool offers.
-    pub(super) fn size(&self, v6: bool) -> u128 {
+    pub(super) fn size(&self, family: Family) -> u128 {
         let mut size: u128 = 0;
-        for range in self.assignable.iter().filter(|range| range.is_v6() == v6) {
+        for range in self
+            .assignable
+            .iter()
+            .filter(|range| Family::of(range.first()) == family)
+        {
             let avoided = if self.avoid_buggy { buggy_in(*range) } else { 0 };
             size = size.saturating_add(range.size() - avoided);
         }
@@ -116,7 +121,7 @@ impl Allocation {
             .filter(|p| *p > 0);
 
         Ok(Self {
-            // Just before the pools for all Services.
+            // A pool without a priority ranks just before the unrestricted pools.
             priority: priority.unwrap_or(u64::MAX - 1),
             namespaces: spec.namespaces.clone(),
             namespace_selectors: selectors(&spec.namespace_selectors)?,
@@ -167,7 +172,8 @@ fn buggy_in(range: AddressRange) -> u128 {
     }
 }
 
-/// Among the addresses below a given one, each started /24 has one .0, and each complete /24 one .255.
+/// Counts the .0 and .255 addresses below `address`: one .0 in each started /24, one .255 in each complete
+/// one.
 fn buggy_below(address: u64) -> u64 {
     address.div_ceil(256) + address / 256
 }
@@ -190,7 +196,7 @@ mod tests {
         let pool = pool(&["10.0.0.0/23", "fd00::/64"], true);
         let holds = |address: &str| pool.holds(address.parse().unwrap());
         assert!(!holds("10.0.0.255") && !holds("10.0.1.0") && holds("10.0.1.1"));
-        assert_eq!((pool.size(false), pool.size(true)), (508, 1 << 64));
+        assert_eq!((pool.size(Family::V4), pool.size(Family::V6)), (508, 1 << 64));
     }
 
     proptest! {
@@ -200,7 +206,7 @@ mod tests {
             let range = format!("{}-{}", std::net::Ipv4Addr::from(first), std::net::Ipv4Addr::from(last));
             let pool = pool(&[&range], true);
             let held = pool.ranges[0].iter().filter(|address| pool.offers(*address)).count();
-            prop_assert_eq!(pool.size(false), held as u128);
+            prop_assert_eq!(pool.size(Family::V4), held as u128);
         }
     }
 }

@@ -42,10 +42,10 @@ pub fn notes<'a>(
         .cloned()
         .chain(of_services)
         .map(|warning| Note {
-            text: format!("{}: {}", warning.about, warning.message),
+            text: format!("{}: {}", warning.object, warning.message),
             // A pool that contains a node's address works, without that address.
             is_fault: warning.reason == WarningReason::InvalidConfig
-                || matches!(warning.about, ReportedObject::Service(_)),
+                || matches!(warning.object, ReportedObject::Service(_)),
         })
         .collect()
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use svcnet_api::metallb::{Conflict, NamespaceEffect, SpecialRange};
-use svcnet_api::types::ObjectKey;
+use svcnet_api::types::{Family, ObjectKey};
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Index;
 use svcnet_sort::CompactSort as _;
@@ -28,7 +28,7 @@ pub(super) enum ReportedObject {
 /// A problem with a part of the configuration, for users.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Warning {
-    pub(super) about: ReportedObject,
+    pub(super) object: ReportedObject,
     pub(super) reason: WarningReason,
     pub(super) message: String,
 }
@@ -105,28 +105,28 @@ impl PoolSet {
             }
         }
 
-        // The first one is included in other messages, which must not depend on the order of the objects.
+        // Other messages quote the first warning, and must not depend on the order of the objects.
         set.warnings.compact_sort_by(|a, b| a.message.cmp(&b.message));
         set
     }
 
-    fn warn_of_error<T>(&mut self, object: &Configured<T>, about: ReportedObject) {
-        self.incomplete |= object.valid.is_none();
-        let Some(error) = &object.error else { return };
+    fn warn_of_error<T>(&mut self, configured: &Configured<T>, object: ReportedObject) {
+        self.incomplete |= configured.valid.is_none();
+        let Some(error) = &configured.error else { return };
 
-        let effect = if object.valid.is_some() {
+        let effect = if configured.valid.is_some() {
             "the last valid configuration stays in use"
         } else {
             "Services keep their addresses, but no new ones are assigned from it"
         };
         self.warnings.push(Warning {
-            about,
+            object,
             reason: WarningReason::InvalidConfig,
             message: format!("{error}; {effect}"),
         });
     }
 
-    fn add(&mut self, pool: &Pool, about: ReportedObject) {
+    fn add(&mut self, pool: &Pool, object: ReportedObject) {
         let idle = self.conflict(pool).or_else(|| self.reservations.conflict(pool));
         let standing = pool.rank.standing();
 
@@ -147,7 +147,7 @@ impl PoolSet {
         };
         if let Some((reason, message)) = warning {
             self.warnings.push(Warning {
-                about: about.clone(),
+                object: object.clone(),
                 reason,
                 message,
             });
@@ -157,17 +157,17 @@ impl PoolSet {
             return;
         }
 
-        self.warn_of_reserved(pool, &about);
+        self.warn_of_reserved(pool, &object);
         self.pools.push(Member {
             pool: pool.clone(),
             idle,
         });
     }
 
-    fn warn_of_reserved(&mut self, pool: &Pool, about: &ReportedObject) {
+    fn warn_of_reserved(&mut self, pool: &Pool, object: &ReportedObject) {
         for (address, holder) in self.reservations.within(pool) {
             self.warnings.push(Warning {
-                about: about.clone(),
+                object: object.clone(),
                 reason: reason_of(holder),
                 message: format!("{address} is the address of {holder}: it is not assigned to any Service"),
             });
@@ -175,7 +175,7 @@ impl PoolSet {
 
         for (node, address) in self.reservations.excess_within(pool) {
             self.warnings.push(Warning {
-                about: about.clone(),
+                object: object.clone(),
                 reason: WarningReason::NodeAddress,
                 message: format!(
                     "node {node:?} has more than {POOLED_PER_NODE_MAX} addresses in pools, and the others, \
@@ -186,7 +186,7 @@ impl PoolSet {
 
         for message in SpecialRange::warnings(&pool.ranges) {
             self.warnings.push(Warning {
-                about: about.clone(),
+                object: object.clone(),
                 reason: WarningReason::ReservedAddress,
                 message,
             });
@@ -220,8 +220,8 @@ impl PoolSet {
         &self.warnings
     }
 
-    /// Warns about reserved addresses that a Service has. It keeps that of a node or a server: it may have
-    /// been first, and a node must not be able to take an address over.
+    /// Warns about reserved addresses that a Service has. The Service keeps the address of a node or a
+    /// server: it may have had the address first, and a node must not be able to take it over.
     pub(super) fn warnings_for(&self, key: &ObjectKey, service: &LbService) -> Vec<Warning> {
         let mut warnings = Vec::new();
         if !matches!(service.request, Request::Address(_)) {
@@ -233,7 +233,7 @@ impl PoolSet {
                 && self.of(*address).is_some()
             {
                 warnings.push(Warning {
-                    about: ReportedObject::Service(key.clone()),
+                    object: ReportedObject::Service(key.clone()),
                     reason: WarningReason::ReservedAddress,
                     message: format!(
                         "{address} is {range}, at which other hosts cannot reach this Service: remove it \
@@ -253,7 +253,7 @@ impl PoolSet {
                 ),
             };
             warnings.push(Warning {
-                about: ReportedObject::Service(key.clone()),
+                object: ReportedObject::Service(key.clone()),
                 reason: reason_of(holder),
                 message,
             });
@@ -263,7 +263,7 @@ impl PoolSet {
     }
 
     /// Whether the address may belong to an object that never had a valid state.
-    pub(super) fn may_hold(&self, address: IpAddr) -> bool {
+    pub(super) fn may_be_in_invalid_pool(&self, address: IpAddr) -> bool {
         self.incomplete && self.of(address).is_none()
     }
 
@@ -280,10 +280,10 @@ impl PoolSet {
     }
 
     /// Number of a pool's addresses that are reserved.
-    pub(super) fn reserved_in(&self, pool: &Pool, v6: bool) -> usize {
+    pub(super) fn reserved_in(&self, pool: &Pool, family: Family) -> usize {
         self.reservations
             .within(pool)
-            .filter(|(address, _)| address.is_ipv6() == v6)
+            .filter(|(address, _)| Family::of(**address) == family)
             .count()
     }
 
@@ -432,7 +432,7 @@ mod tests {
         let told: Vec<String> = set
             .warnings()
             .iter()
-            .map(|r| format!("{}: {}", r.about, r.message))
+            .map(|r| format!("{}: {}", r.object, r.message))
             .collect();
         assert_eq!(
             told,
@@ -445,7 +445,7 @@ mod tests {
             ]
         );
         assert!(
-            set.may_hold("10.0.0.1".parse().unwrap()),
+            set.may_be_in_invalid_pool("10.0.0.1".parse().unwrap()),
             "the broken pool may have had it"
         );
     }

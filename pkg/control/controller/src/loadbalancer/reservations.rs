@@ -16,7 +16,7 @@ use super::pool::Pool;
 /// themselves, so a faulty or compromised one could otherwise exhaust every pool.
 pub(super) const POOLED_PER_NODE_MAX: usize = 8;
 
-/// Who has a reserved address.
+/// The holder of a reserved address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Holder {
     /// `--api-address`.

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1 as core;
 use svcnet_api::metallb::refusal;
 use svcnet_api::read::service;
-use svcnet_api::types::legacy;
+use svcnet_api::types::{Family, legacy};
 
 use super::addresses::{SharingKey, Usage, UsedPort};
 
@@ -52,9 +52,9 @@ pub(super) enum Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AddressRequest {
     /// The family of each address.
-    pub(super) v6: Vec<bool>,
+    pub(super) families: Vec<Family>,
     /// Whether one family is enough (`PreferDualStack`).
-    pub(super) prefers: bool,
+    pub(super) prefers_dual_stack: bool,
     /// Specific addresses; empty for any.
     pub(super) addresses: Vec<IpAddr>,
     pub(super) pool: Option<String>,
@@ -119,8 +119,8 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
         return Request::OtherClass;
     }
 
-    let mut v6: Vec<bool> = service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect();
-    if v6.is_empty() {
+    let mut families: Vec<Family> = service::cluster_ips(object).map(Family::of).collect();
+    if families.is_empty() {
         return Request::Nothing;
     }
 
@@ -141,28 +141,28 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
         }
     }
 
-    let families: Vec<bool> = addresses.iter().map(IpAddr::is_ipv6).collect();
-    let prefers = service::prefers_dual_stack(object);
+    let requested: Vec<Family> = addresses.iter().copied().map(Family::of).collect();
+    let prefers_dual_stack = service::prefers_dual_stack(object);
     // A Service that only prefers two families may request an address of either one.
-    if prefers && matches!(families[..], [family] if v6.contains(&family)) {
-        v6.clone_from(&families);
+    if prefers_dual_stack && matches!(requested[..], [family] if families.contains(&family)) {
+        families.clone_from(&requested);
     }
-    if !addresses.is_empty() && !same_set(&families, &v6) {
-        let list = super::addresses::listed(&addresses);
+    if !addresses.is_empty() && !same_set(&requested, &families) {
+        let list = super::addresses::quoted_list(&addresses);
         return Request::Invalid(format!(
             "requested loadBalancer IP(s) {list} does not match the ipFamily of the service"
         ));
     }
 
     Request::Address(AddressRequest {
-        v6,
-        prefers,
+        families,
+        prefers_dual_stack,
         addresses,
         pool: annotation(annotations, "address-pool").map(ToString::to_string),
     })
 }
 
-fn same_set(a: &[bool], b: &[bool]) -> bool {
+fn same_set(a: &[Family], b: &[Family]) -> bool {
     a.len() == b.len() && a.iter().all(|one| b.contains(one)) && b.iter().all(|one| a.contains(one))
 }
 

@@ -105,7 +105,7 @@ impl World {
         };
         let warnings = self.controller.reported.iter();
         let mut warnings: Vec<String> = warnings
-            .map(|r| format!("{}: {}", name(&r.about), r.message))
+            .map(|r| format!("{}: {}", name(&r.object), r.message))
             .collect();
         warnings.sort();
         warnings

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Service;
 use kube::Api;
 use serde_json::json;
 use svcnet_api::metallb::{IPAddressPool, IPAddressPoolStatus};
-use svcnet_api::types::ObjectKey;
+use svcnet_api::types::{Family, ObjectKey};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::ops::series::{Gauge, Labels};
 use svcnet_runtime::{Index, Informers, Scope};
@@ -77,22 +77,22 @@ impl UsageController {
             // If two pools have the same name, the addresses count for the first.
             gauges
                 .entry(member.pool.name().to_string())
-                .or_insert_with_key(|name| measure(name, &status));
+                .or_insert_with_key(|name| open_gauges(name, &status));
         }
         self.gauges = gauges;
     }
 }
 
 fn usage<'a>(pools: &'a PoolSet, addresses: &BTreeSet<IpAddr>) -> Vec<(&'a Member, IPAddressPoolStatus)> {
-    let owners: Vec<(bool, &Member)> = addresses
+    let owners: Vec<(Family, &Member)> = addresses
         .iter()
-        .filter_map(|address| Some((address.is_ipv6(), pools.of(*address)?)))
+        .filter_map(|address| Some((Family::of(*address), pools.of(*address)?)))
         .collect();
 
     let mut usage = Vec::new();
     for member in pools.iter() {
-        let (assigned_ipv4, available_ipv4) = counts(pools, &owners, member, false);
-        let (assigned_ipv6, available_ipv6) = counts(pools, &owners, member, true);
+        let (assigned_ipv4, available_ipv4) = counts(pools, &owners, member, Family::V4);
+        let (assigned_ipv6, available_ipv6) = counts(pools, &owners, member, Family::V6);
         let status = IPAddressPoolStatus {
             assigned_ipv4,
             assigned_ipv6,
@@ -106,17 +106,17 @@ fn usage<'a>(pools: &'a PoolSet, addresses: &BTreeSet<IpAddr>) -> Vec<(&'a Membe
 
 /// The numbers of assigned and of available addresses of one family in a pool. `owners` has the family and
 /// the pool of each address in use.
-fn counts(pools: &PoolSet, owners: &[(bool, &Member)], member: &Member, v6: bool) -> (i64, i64) {
+fn counts(pools: &PoolSet, owners: &[(Family, &Member)], member: &Member, family: Family) -> (i64, i64) {
     let assigned = owners
         .iter()
-        .filter(|(family, owner)| *family == v6 && std::ptr::eq(*owner, member))
+        .filter(|(used_family, owner)| *used_family == family && std::ptr::eq(*owner, member))
         .count();
-    let taken = assigned + pools.reserved_in(&member.pool, v6);
+    let taken = assigned + pools.reserved_in(&member.pool, family);
 
     let size = if member.idle.is_some() {
         0
     } else {
-        member.pool.size(v6)
+        member.pool.size(family)
     };
     let available = size.saturating_sub(taken as u128);
 
@@ -126,7 +126,7 @@ fn counts(pools: &PoolSet, owners: &[(bool, &Member)], member: &Member, v6: bool
     )
 }
 
-fn measure(pool: &str, status: &IPAddressPoolStatus) -> [Gauge; 2] {
+fn open_gauges(pool: &str, status: &IPAddressPoolStatus) -> [Gauge; 2] {
     let assigned = status.assigned_ipv4.saturating_add(status.assigned_ipv6);
     let available = status.available_ipv4.saturating_add(status.available_ipv6);
     let total = assigned.saturating_add(available);
@@ -200,8 +200,10 @@ impl Controller for UsageController {
             Event::ConfigMap(_) | Event::Namespace(_) | Event::Node(_) | Event::Reserved(_) => 0,
         };
 
-        let is_configured = self.configuration.observe(event);
-        self.is_current &= updates == 0 && !is_configured;
+        let is_reconfigured = self.configuration.observe(event);
+        if updates > 0 || is_reconfigured {
+            self.is_current = false;
+        }
     }
 
     fn is_synced(&self) -> bool {

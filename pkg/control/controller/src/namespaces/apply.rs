@@ -26,7 +26,7 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
     };
 
     for kind in discovered.kinds {
-        if let Err(error) = empty(client, &plan.namespace, &kind, &mut remaining).await {
+        if let Err(error) = delete_all(client, &plan.namespace, &kind, &mut remaining).await {
             // Continue with the other kinds.
             let failure = format!("{}: {}", resource(&kind), message(&error));
             remaining.failures.push(failure);
@@ -49,8 +49,8 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
     }
 
     let status = namespace.status.unwrap_or_default();
-    let present = status.conditions.unwrap_or_default();
-    if let Some(conditions) = remaining.conditions(&present, Timestamp::now()) {
+    let observed = status.conditions.unwrap_or_default();
+    if let Some(conditions) = remaining.conditions(&observed, Timestamp::now()) {
         // The patch replaces the whole list, which may have conditions of other controllers.
         let patch =
             Version::of(&namespace.metadata).conditional(json!({"status": {"conditions": conditions}}));
@@ -96,7 +96,7 @@ async fn discover(client: &Client) -> Result<Discovered, kube::Error> {
 }
 
 /// Deletes all objects of a kind, and counts those that finalizers or grace periods keep.
-async fn empty(
+async fn delete_all(
     client: &Client,
     namespace: &str,
     kind: &ApiResource,

@@ -14,10 +14,10 @@ use tokio::sync::Mutex;
 
 /// Objects in one page of a list.
 const PAGE_LENGTH: u32 = 500;
-/// Longer pages are read one at a time, in bytes.
+/// Pages that exceed this size are read one at a time, to bound the memory.
 const SHORT_PAGE_BYTES: u64 = 1 << 20;
 const PAGE_BYTES_MAX: u64 = 16 << 20;
-/// An extension API server may not support the first form.
+/// The `Accept` header. It falls back to plain JSON, because an extension API server may not serve metadata.
 const METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
@@ -109,7 +109,7 @@ impl<'a> Content<'a> {
             return decode(&text).map(Some);
         }
 
-        let _alone = LONG_PAGE.lock().await;
+        let _permit = LONG_PAGE.lock().await;
         response.set_limit(PAGE_BYTES_MAX - SHORT_PAGE_BYTES);
         response
             .read_to_end(&mut text)
@@ -140,9 +140,9 @@ impl Pages<'_> {
                     params.limit = params.limit.map(|limit| limit.div_ceil(8))
                 }
                 Ok(None) => {
-                    let why = format!("a list of one object is longer than {PAGE_BYTES_MAX} bytes");
+                    let message = format!("a list of one object is longer than {PAGE_BYTES_MAX} bytes");
                     return Err(kube::Error::Api(
-                        Status::failure(&why, "InternalError").with_code(500).boxed(),
+                        Status::failure(&message, "InternalError").with_code(500).boxed(),
                     ));
                 }
                 // The kind was removed after discovery, or its backend cannot list it. Kubernetes skips both.

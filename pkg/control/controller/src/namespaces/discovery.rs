@@ -22,7 +22,7 @@ impl Discovered {
             discovered.add(group);
         }
 
-        // Pods first. Events last, because deleting other objects may create some.
+        // Pods are deleted first, and Events last, because deleting other objects may create Events.
         discovered
             .kinds
             .compact_sort_by_key(|kind| (!is_pod(kind), kind.kind == "Event"));

@@ -38,7 +38,7 @@ impl fmt::Display for Plan {
 pub(crate) struct NamespaceController {
     /// The uids of namespaces that are being deleted.
     deleting: Index<String>,
-    /// The ends of their grace periods.
+    /// The deadlines of the grace periods of these namespaces.
     waiting: BTreeMap<ObjectKey, Instant>,
 }
 
@@ -89,7 +89,7 @@ impl Controller for NamespaceController {
         apply::apply(&writer.client, &plan).await
     }
 
-    /// Objects with finalizers may take a while.
+    /// Requeues the namespaces whose grace period has passed, because objects with finalizers may remain.
     fn tick(&mut self, now: Instant, mark: Mark<'_, ObjectKey>) {
         self.waiting.retain(|_, end| *end > now);
 

@@ -43,27 +43,27 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             tracing::warn!(node, reason, "the node is down: its Lease has expired");
 
             delete_announcements(writer.client.clone(), &node).await;
-            let about = reference::<Node>(&node_key(&node), version.uid);
+            let object_ref = reference::<Node>(&node_key(&node), version.uid);
             let message = format!("Node {node} status is now: NodeNotReady");
-            writer.recorder.normal(about, REASON_NODE_NOT_READY, message);
+            writer.recorder.normal(object_ref, REASON_NODE_NOT_READY, message);
         }
         Plan::NodeReady { node, version } => {
             let message = "the node's Lease is renewed again";
             patch_node(writer, &node, &version, "True", REASON_READY, message).await?;
             tracing::info!(node, "the node is up again");
 
-            let about = reference::<Node>(&node_key(&node), version.uid);
+            let object_ref = reference::<Node>(&node_key(&node), version.uid);
             let message = format!("Node {node} status is now: NodeReady");
-            writer.recorder.normal(about, "NodeReady", message);
+            writer.recorder.normal(object_ref, "NodeReady", message);
         }
         Plan::PodNotReady { pod, version } => {
             let message = "the node is not responding";
             let condition = condition("Ready", "False", Some(REASON_NODE_NOT_READY), Some(message));
 
-            let about = reference::<Pod>(&pod, version.uid.as_str());
+            let object_ref = reference::<Pod>(&pod, version.uid.as_str());
             writer
                 .recorder
-                .warning(about, REASON_NODE_NOT_READY, "Node is not ready");
+                .warning(object_ref, REASON_NODE_NOT_READY, "Node is not ready");
             patch_pod(writer, &pod, &version, condition).await?;
         }
         Plan::PodReady { pod, version } => {

@@ -21,10 +21,10 @@ use super::reception::Reception;
 const LEASE_DURATION: Duration = Duration::from_secs(6);
 /// How long a node may take to create its first Lease. Leases exist only in memory, so every agent recreates
 /// its own after a server restart.
-const FIRST_LEASE_WITHIN: Duration = Duration::from_secs(20);
+const FIRST_LEASE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long nodes may take to renew their Leases once the server recovers. They retry every two seconds, with
 /// a timeout of four.
-const RENEWED_WITHIN: Duration = Duration::from_secs(6);
+const RENEWAL_GRACE_PERIOD: Duration = Duration::from_secs(6);
 /// Checks run twice a second. A longer gap than this means that this process was not running.
 const PAUSE_MIN: Duration = Duration::from_millis(1500);
 /// The controllers renew their Lease every 2 s. A store stall must be detected before it costs a node two
@@ -72,7 +72,7 @@ pub(super) struct Liveness {
     last_check: Option<Instant>,
     reception: Reception,
     /// How long this host was partitioned during the current silence of all nodes.
-    cut_off: Duration,
+    partitioned_for: Duration,
     /// When the store last accepted a write of this process. `None` without leader election.
     pub(super) store_verified: Option<Instant>,
 }
@@ -83,7 +83,7 @@ struct Record {
     last: Option<ObservedRenewal>,
     /// The time since the last renewal in which this process and the store worked.
     silence: Duration,
-    excused_until: Option<Instant>,
+    extended_deadline: Option<Instant>,
 }
 
 impl Record {
@@ -91,18 +91,18 @@ impl Record {
     fn duration(&self) -> Duration {
         match &self.last {
             Some(last) => last.renewal.duration.unwrap_or(LEASE_DURATION),
-            None => FIRST_LEASE_WITHIN,
+            None => FIRST_LEASE_TIMEOUT,
         }
     }
 
     fn extend_deadline(&mut self, now: Instant) {
         // A kubelet renews its Lease of 40 s every 10 s.
-        let of_lease = if self.last.is_some() {
+        let lease_grace = if self.last.is_some() {
             self.duration() / 2
         } else {
             Duration::ZERO
         };
-        self.excused_until = Some(now + RENEWED_WITHIN.max(of_lease));
+        self.extended_deadline = Some(now + RENEWAL_GRACE_PERIOD.max(lease_grace));
     }
 }
 
@@ -131,7 +131,7 @@ impl Liveness {
             since: now,
             last: None,
             silence: Duration::ZERO,
-            excused_until: None,
+            extended_deadline: None,
         })
     }
 
@@ -161,20 +161,21 @@ impl Liveness {
         Some(self.nodes.get(node)?.last.as_ref()?.renewal)
     }
 
-    /// Decides whether a node is up. A node that is marked as down (`is_suspect`) needs an observed renewal.
-    pub(super) fn verdict(&self, node: &str, is_suspect: bool, now: Instant) -> LeaseStatus {
+    /// Decides whether a node is up. A node that is marked as down (`is_marked_down`) needs an observed
+    /// renewal.
+    pub(super) fn verdict(&self, node: &str, is_marked_down: bool, now: Instant) -> LeaseStatus {
         let Some(record) = self.nodes.get(node) else {
             return LeaseStatus::Undecided;
         };
         let since = record.last.as_ref().map_or(record.since, |last| last.at);
         let is_overdue = now.saturating_duration_since(since) > record.duration();
-        let has_expired = is_overdue && record.excused_until.is_none_or(|until| now > until);
+        let has_expired = is_overdue && record.extended_deadline.is_none_or(|until| now > until);
 
         match &record.last {
             None if has_expired => LeaseStatus::NeverRenewed,
             None => LeaseStatus::Undecided,
             Some(_) if has_expired => LeaseStatus::LeaseExpired,
-            Some(last) if is_suspect && (is_overdue || !last.is_observed) => LeaseStatus::Undecided,
+            Some(last) if is_marked_down && (is_overdue || !last.is_observed) => LeaseStatus::Undecided,
             Some(_) => LeaseStatus::Alive,
         }
     }
@@ -188,17 +189,18 @@ impl Liveness {
     }
 
     /// Extends the nodes' deadlines if their renewals may have been missed. Must precede each verdict that
-    /// marks a node as down. `is_witness` selects the nodes whose renewals show that this host is connected.
+    /// marks a node as down. `is_witness` selects the nodes whose renewals prove that this host is connected.
     pub(super) fn check(&mut self, now: Instant, is_witness: impl Fn(&str) -> bool) {
-        let elapsed = match self.last_check.replace(now) {
-            Some(last) => now.saturating_duration_since(last),
-            None => Duration::ZERO,
-        };
+        let elapsed = self
+            .last_check
+            .map_or(Duration::ZERO, |last| now.saturating_duration_since(last));
+        self.last_check = Some(now);
+
         let is_store_stalled = self
             .store_verified
             .is_some_and(|at| now.saturating_duration_since(at) > STORE_STALL_MIN);
-        let is_blind = elapsed > PAUSE_MIN || is_store_stalled;
-        if !is_blind {
+        let may_miss_renewals = elapsed > PAUSE_MIN || is_store_stalled;
+        if !may_miss_renewals {
             for record in self.nodes.values_mut() {
                 record.silence += elapsed;
             }
@@ -206,13 +208,13 @@ impl Liveness {
 
         let are_all_silent = self.are_all_silent(is_witness);
         if !are_all_silent {
-            self.cut_off = Duration::ZERO;
-        } else if !is_blind && self.reception.is_partitioned(now) {
-            self.cut_off += elapsed;
+            self.partitioned_for = Duration::ZERO;
+        } else if !may_miss_renewals && self.reception.is_partitioned(now) {
+            self.partitioned_for += elapsed;
         }
 
-        if is_blind || are_all_silent {
-            let limit = (EXTENSION_MAX + self.cut_off).min(PARTITION_MAX);
+        if may_miss_renewals || are_all_silent {
+            let limit = (EXTENSION_MAX + self.partitioned_for).min(PARTITION_MAX);
             for record in self.nodes.values_mut() {
                 if record.silence < record.duration() + limit {
                     record.extend_deadline(now);

@@ -37,7 +37,7 @@ const REASON_NEVER_UPDATED: &str = "NodeStatusNeverUpdated";
 const REASON_READY: &str = "KubeletReady";
 /// How long the agent of a deleted Node may take to register it again before its pods are marked as not
 /// ready. A running agent does so immediately, and its pods keep serving.
-const REGISTERS_AGAIN_WITHIN: Duration = Duration::from_secs(2);
+const REREGISTRATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) enum Event {
     Node(Change<Node>),
@@ -138,7 +138,7 @@ impl NodeLifecycleController {
     /// Whether a node was deleted and its agent did not register it again.
     fn is_deleted(&self, node: &ObjectKey, now: Instant) -> bool {
         let since = self.deleted.get(node);
-        since.is_some_and(|since| now.saturating_duration_since(*since) >= REGISTERS_AGAIN_WITHIN)
+        since.is_some_and(|since| now.saturating_duration_since(*since) >= REREGISTRATION_TIMEOUT)
     }
 
     fn observe_nodes(&mut self, change: Change<Node>, mark: Mark<'_, Key>) {
@@ -212,8 +212,8 @@ impl NodeLifecycleController {
                 pod,
                 version: version.unpack(),
             }),
-            // A node that is up will soon be ready again itself: its runtime determines the state of its
-            // pods.
+            // Skip a node that is alive again: it will soon be ready, and its runtime then determines the
+            // state of its pods.
             (Some((verdict, Ready::Revoked)), Ready::Yes) if verdict != LeaseStatus::Alive => {
                 Some(Plan::PodNotReady {
                     pod,
@@ -302,7 +302,7 @@ impl Controller for NodeLifecycleController {
             }
         }
 
-        // Pods whose node was still undecided when they were planned.
+        // Requeue the pods whose node was still undecided when they were last planned.
         for (key, pod) in self.pods.iter() {
             if pod.ready == Ready::Revoked {
                 mark(Key::Pod(key.clone()));

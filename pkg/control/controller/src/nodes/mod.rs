@@ -48,7 +48,7 @@ struct Observed {
     pod_cidrs: Vec<IpNet>,
     /// The networks of the node's running pods.
     requested: Vec<IpNet>,
-    /// Whether it has the condition that no network is left.
+    /// Whether the node has the condition that reports an exhausted cluster CIDR.
     is_unavailable: bool,
 }
 
@@ -150,7 +150,8 @@ impl Controller for NodeNetworkController {
             if !nets.is_empty() && self.assigned.get(&key) != Some(&nets) {
                 self.release(&key, mark);
                 for net in &nets {
-                    if !self.networks.occupy(*net) {
+                    let was_free = self.networks.occupy(*net);
+                    if !was_free {
                         tracing::warn!(node = key.name, net = %net, reason = "Overlap", "two nodes have the same pod network");
                     }
                 }

@@ -31,8 +31,8 @@ struct FamilyNetworks {
     prefix: u8,
     count: u64,
     slots: Slots,
-    /// Starts after the last one assigned, so that a freed network is reused as late as possible, because
-    /// caches may still contain its routes.
+    /// The slot at which the next search starts. It follows the last assigned slot, so that a freed network
+    /// is reused as late as possible: caches may still contain its routes.
     next: u64,
 }
 
@@ -72,7 +72,8 @@ impl NodeNetworks {
         Some(taken)
     }
 
-    /// Records that a network is in use. False if it was already. Networks outside the cluster's are ignored.
+    /// Marks a network as used, and returns whether it was free. Networks outside the cluster CIDR are
+    /// ignored.
     pub(super) fn occupy(&mut self, net: IpNet) -> bool {
         let mut is_free = true;
         for family in &mut self.families {

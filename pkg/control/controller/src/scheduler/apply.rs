@@ -16,7 +16,7 @@ use super::volumes::Reservation;
 use super::{Event, Plan};
 use crate::requests::condition;
 
-/// As in kube-scheduler's Events.
+/// The reasons of kube-scheduler's Events.
 const SCHEDULED: &str = "Scheduled";
 const FAILED: &str = "FailedScheduling";
 
@@ -32,9 +32,11 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 writer.stored.push(Event::Bound { pod, uid, node });
             }
         }
-        Plan::Report { pod, uid, why } => {
-            set_unschedulable(&writer.client, &pod, &uid, &why).await?;
-            writer.recorder.warning(reference::<Pod>(&pod, uid), FAILED, why);
+        Plan::Report { pod, uid, reason } => {
+            set_unschedulable(&writer.client, &pod, &uid, &reason).await?;
+            writer
+                .recorder
+                .warning(reference::<Pod>(&pod, uid), FAILED, reason);
         }
     }
     Ok(())
@@ -65,13 +67,13 @@ async fn set_unschedulable(
     client: &kube::Client,
     pod: &ObjectKey,
     uid: &str,
-    why: &str,
+    reason: &str,
 ) -> Result<(), Error> {
     let condition = condition(
         "PodScheduled",
         "False",
         Some("Unschedulable"),
-        Some(&printable(why)),
+        Some(&printable(reason)),
     );
     let patch = Patch::Strategic(json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}}));
 

@@ -15,10 +15,27 @@ use super::volumes::{ClaimProblem, PodVolumes, VolumeConflict};
 /// Nodes with their resource usage, and the pods that may affect the choice, with their nodes.
 #[derive(Debug)]
 pub(super) struct Cluster<'a> {
-    pub(super) nodes: Vec<(&'a str, &'a Candidate, &'a Usage)>,
+    pub(super) nodes: Vec<NodeInfo<'a>>,
     pub(super) pods: Vec<(&'a str, &'a PodFacts)>,
     /// The labels of the namespaces.
     pub(super) namespaces: &'a Index<Labels>,
+}
+
+/// A node with its resource usage.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NodeInfo<'a> {
+    pub(super) name: &'a str,
+    pub(super) node: &'a Candidate,
+    pub(super) usage: &'a Usage,
+}
+
+/// The preference among feasible nodes. The lowest rank wins, and the fields are compared in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank<'a> {
+    soft_taints: usize,
+    siblings: usize,
+    pods: usize,
+    name: &'a str,
 }
 
 /// Why a pod is unschedulable.
@@ -84,15 +101,16 @@ pub(super) fn choose<'a>(
     let topology = Topology::new(pod, constraints, cluster);
     let mut siblings: BTreeMap<&str, usize> = BTreeMap::new();
     for (node, other) in &cluster.pods {
-        if !pod.owner.is_empty() && other.owner == pod.owner {
+        if pod.is_sibling_of(other) {
             *siblings.entry(node).or_default() += 1;
         }
     }
 
-    let mut misfits: BTreeMap<UnfitReason, usize> = BTreeMap::new();
-    let mut best: Option<((usize, usize, usize), &str)> = None;
-    for (name, node, usage) in &cluster.nodes {
-        let mut found = node_unfit_reasons(pod, constraints, (name, node, usage));
+    let mut unfit_reasons: BTreeMap<UnfitReason, usize> = BTreeMap::new();
+    let mut best: Option<Rank<'a>> = None;
+    for info in &cluster.nodes {
+        let NodeInfo { name, node, usage } = *info;
+        let mut found = node_unfit_reasons(pod, constraints, *info);
         if found.is_empty()
             && let Some(reason) = topology.unfit_reason(node)
         {
@@ -105,24 +123,25 @@ pub(super) fn choose<'a>(
         }
 
         if found.is_empty() {
-            let rank = (
-                node.soft_taints,
-                siblings.get(name).copied().unwrap_or_default(),
-                usage.pods,
-            );
-            if best.is_none_or(|best| (rank, *name) < best) {
-                best = Some((rank, name));
+            let rank = Rank {
+                soft_taints: node.soft_taints,
+                siblings: siblings.get(name).copied().unwrap_or_default(),
+                pods: usage.pods,
+                name,
+            };
+            if best.is_none_or(|best| rank < best) {
+                best = Some(rank);
             }
         }
 
-        for misfit in found {
-            *misfits.entry(misfit).or_default() += 1;
+        for unfit_reason in found {
+            *unfit_reasons.entry(unfit_reason).or_default() += 1;
         }
     }
 
     match best {
-        Some((_, name)) => Ok(name),
-        None => Err(UnschedulableReason::NoneFits(cluster.nodes.len(), misfits)),
+        Some(best) => Ok(best.name),
+        None => Err(UnschedulableReason::NoneFits(cluster.nodes.len(), unfit_reasons)),
     }
 }
 
@@ -131,7 +150,7 @@ pub(super) fn choose<'a>(
 fn node_unfit_reasons(
     pod: &PodFacts,
     constraints: &Constraints,
-    (name, node, usage): (&str, &Candidate, &Usage),
+    NodeInfo { name, node, usage }: NodeInfo<'_>,
 ) -> Vec<UnfitReason> {
     let cordon = Taint {
         key: "node.kubernetes.io/unschedulable".to_string(),
@@ -164,17 +183,17 @@ fn node_unfit_reasons(
         return vec![UnfitReason::Ports];
     }
 
-    let mut misfits = Vec::new();
+    let mut unfit_reasons = Vec::new();
     if !node.has("pods", usage.pods as u128 + 1) {
-        misfits.push(UnfitReason::Pods);
+        unfit_reasons.push(UnfitReason::Pods);
     }
     for (resource, amount) in pod.requests.iter() {
         let used = usage.requests.get(resource).unwrap_or_default();
         if !node.has(resource, used.saturating_add(amount)) {
-            misfits.push(UnfitReason::Insufficient(resource.to_string()));
+            unfit_reasons.push(UnfitReason::Insufficient(resource.to_string()));
         }
     }
-    misfits
+    unfit_reasons
 }
 
 /// A topology domain: a node label with its value, such as a zone or a single node.
@@ -184,57 +203,62 @@ type Domain<'a> = (&'a str, &'a str);
 struct Topology<'a> {
     constraints: &'a Constraints,
     pod: &'a PodFacts,
-    /// Domains excluded by this pod's anti-affinity, and by the anti-affinity of existing pods.
-    avoided: BTreeSet<Domain<'a>>,
-    avoiding: BTreeSet<Domain<'a>>,
+    /// The domains that this pod's anti-affinity excludes.
+    anti_affinity_domains: BTreeSet<Domain<'a>>,
+    /// The domains that the anti-affinity of existing pods excludes.
+    existing_anti_affinity_domains: BTreeSet<Domain<'a>>,
     /// For each affinity term, the domains with matching pods. `None` if there are none yet, and the pod
     /// itself matches.
-    joined: Vec<Option<BTreeSet<Domain<'a>>>>,
-    /// For each spread constraint, the pod count of each domain, and the minimum count.
-    spread: Vec<(BTreeMap<&'a str, usize>, usize)>,
+    affinity_domains: Vec<Option<BTreeSet<Domain<'a>>>>,
+    /// One entry for each spread constraint.
+    spread: Vec<SpreadCounts<'a>>,
+}
+
+/// The numbers of pods that match a topology spread constraint.
+struct SpreadCounts<'a> {
+    by_domain: BTreeMap<&'a str, usize>,
+    /// The minimum among the domains that the pod could run in.
+    min: usize,
 }
 
 impl<'a> Topology<'a> {
     fn new(pod: &'a PodFacts, constraints: &'a Constraints, cluster: &Cluster<'a>) -> Self {
-        let nodes: BTreeMap<&str, &'a Candidate> = cluster
-            .nodes
-            .iter()
-            .map(|(name, node, _)| (*name, *node))
-            .collect();
+        let nodes: BTreeMap<&str, &'a Candidate> =
+            cluster.nodes.iter().map(|info| (info.name, info.node)).collect();
 
-        let mut avoided = BTreeSet::new();
+        let mut anti_affinity_domains = BTreeSet::new();
         for term in &pod.anti_affinity {
-            avoided.extend(matching_domains(term, cluster, &nodes));
+            anti_affinity_domains.extend(matching_domains(term, cluster, &nodes));
         }
 
-        let mut avoiding = BTreeSet::new();
+        let mut existing_anti_affinity_domains = BTreeSet::new();
         for (node, other) in &cluster.pods {
             for term in &other.anti_affinity {
                 if term.matches(pod, cluster.namespaces)
                     && let Some(domain) = domain_of(node, term, &nodes)
                 {
-                    avoiding.insert(domain);
+                    existing_anti_affinity_domains.insert(domain);
                 }
             }
         }
 
-        let mut joined = Vec::new();
-        for term in &constraints.together_with {
+        let mut affinity_domains = Vec::new();
+        for term in &constraints.affinity_terms {
             let domains = matching_domains(term, cluster, &nodes);
             // The first pod of a group with affinity to itself can run anywhere.
             if domains.is_empty() && term.matches(pod, cluster.namespaces) {
-                joined.push(None);
+                affinity_domains.push(None);
             } else {
-                joined.push(Some(domains));
+                affinity_domains.push(Some(domains));
             }
         }
 
         Self {
             constraints,
             pod,
-            avoided,
-            avoiding,
-            joined,
+            anti_affinity_domains,
+            existing_anti_affinity_domains,
+            affinity_domains,
             spread: constraints
                 .spreading
                 .iter()
@@ -245,18 +269,20 @@ impl<'a> Topology<'a> {
 
     /// Why the pod cannot be in the domains of a node.
     fn unfit_reason(&self, node: &Candidate) -> Option<UnfitReason> {
-        for (rule, (counts, fewest)) in self.constraints.spreading.iter().zip(&self.spread) {
+        for (rule, counts) in self.constraints.spreading.iter().zip(&self.spread) {
             let Some(domain) = node.labels.get(&rule.topology_key) else {
                 return Some(UnfitReason::SpreadingLabel);
             };
-            let itself = usize::from(rule.counts(&self.pod.namespace, self.pod));
-            let count = counts.get(domain.as_str()).copied().unwrap_or_default() + itself;
-            if count > fewest + rule.skew_max {
+            let mut count = counts.by_domain.get(domain.as_str()).copied().unwrap_or_default();
+            if rule.counts(&self.pod.namespace, self.pod) {
+                count += 1;
+            }
+            if count > counts.min + rule.skew_max {
                 return Some(UnfitReason::SpreadConstraint);
             }
         }
 
-        for (term, domains) in self.constraints.together_with.iter().zip(&self.joined) {
+        for (term, domains) in self.constraints.affinity_terms.iter().zip(&self.affinity_domains) {
             let is_met = match domains {
                 Some(domains) => is_in(node, domains),
                 None => node.labels.contains_key(&term.topology_key),
@@ -266,9 +292,9 @@ impl<'a> Topology<'a> {
             }
         }
 
-        if is_in(node, &self.avoided) {
+        if is_in(node, &self.anti_affinity_domains) {
             Some(UnfitReason::AntiAffinity)
-        } else if is_in(node, &self.avoiding) {
+        } else if is_in(node, &self.existing_anti_affinity_domains) {
             Some(UnfitReason::OthersAntiAffinity)
         } else {
             None
@@ -301,16 +327,15 @@ fn is_in(node: &Candidate, domains: &BTreeSet<Domain<'_>>) -> bool {
         .any(|(key, value)| node.labels.get(*key).is_some_and(|label| label == value))
 }
 
-/// The number of matching pods in each domain, and the minimum among the domains that the pod could run in.
 fn spread<'a>(
     rule: &'a SpreadConstraint,
     pod: &PodFacts,
     constraints: &Constraints,
     cluster: &Cluster<'a>,
-) -> (BTreeMap<&'a str, usize>, usize) {
+) -> SpreadCounts<'a> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     let mut domains: BTreeMap<&str, &str> = BTreeMap::new();
-    for (name, node, _) in &cluster.nodes {
+    for NodeInfo { name, node, .. } in &cluster.nodes {
         if let Some(domain) = node.labels.get(&rule.topology_key)
             && constraints.selector.matches(name, &node.labels)
         {
@@ -327,12 +352,15 @@ fn spread<'a>(
         }
     }
 
-    let fewest = if counts.len() < rule.domains_min {
+    let min = if counts.len() < rule.domains_min {
         0
     } else {
         counts.values().min().copied().unwrap_or_default()
     };
-    (counts, fewest)
+    SpreadCounts {
+        by_domain: counts,
+        min,
+    }
 }
 
 impl fmt::Display for UnschedulableReason {
@@ -344,10 +372,10 @@ impl fmt::Display for UnschedulableReason {
                  containerd, CRI-O or podman: its Pod appears by itself",
             ),
             Self::Claim(nodes, problem) => write!(f, "0/{nodes} nodes are available: {problem}."),
-            Self::NoneFits(nodes, misfits) => {
-                let mut reasons: Vec<String> = misfits
+            Self::NoneFits(nodes, unfit_reasons) => {
+                let mut reasons: Vec<String> = unfit_reasons
                     .iter()
-                    .map(|(misfit, count)| format!("{count} {misfit}"))
+                    .map(|(unfit_reason, count)| format!("{count} {unfit_reason}"))
                     .collect();
                 reasons.compact_sort();
                 write!(f, "0/{nodes} nodes are available: {}.", reasons.join(", "))
@@ -425,7 +453,11 @@ mod tests {
         let cluster = Cluster {
             nodes: nodes
                 .iter()
-                .map(|(name, node)| (*name, node, &usage[name]))
+                .map(|(name, node)| NodeInfo {
+                    name,
+                    node,
+                    usage: &usage[name],
+                })
                 .collect(),
             pods: others.iter().map(|(node, other)| (*node, other)).collect(),
             namespaces: &namespaces,
@@ -433,7 +465,7 @@ mod tests {
         let (facts, constraints) = pod(spec);
         match choose(&facts, &constraints, &PodVolumes::default(), &cluster) {
             Ok(node) => node.to_string(),
-            Err(why) => why.to_string(),
+            Err(reason) => reason.to_string(),
         }
     }
 

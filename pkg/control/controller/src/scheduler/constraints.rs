@@ -22,8 +22,8 @@ pub(super) type Labels = BTreeMap<String, String>;
 pub(super) struct PodFacts {
     pub(super) namespace: String,
     pub(super) labels: SharedLabels,
-    /// The uid of the pod's controller, or empty.
-    pub(super) owner: String,
+    /// The uid of the pod's controller.
+    pub(super) owner: Option<String>,
     pub(super) requests: ResourceAmounts,
     /// Names of the PersistentVolumeClaims.
     pub(super) claims: BTreeSet<String>,
@@ -32,8 +32,8 @@ pub(super) struct PodFacts {
     pub(super) anti_affinity: Vec<PodTerm>,
 }
 
-/// The facts of the pods that were seen last. Those of a workload are equal, and its pods are created and listed
-/// together, so they can share one copy.
+/// The facts of the most recently observed pods. The pods of a workload have equal facts and are created and
+/// listed together, so they can share one copy.
 #[derive(Debug, Default)]
 pub(super) struct RecentFacts(RefCell<VecDeque<Weak<PodFacts>>>);
 
@@ -61,9 +61,9 @@ impl RecentFacts {
 pub(super) struct Constraints {
     pub(super) selector: NodeSelector,
     pub(super) tolerations: Vec<Toleration>,
-    pub(super) together_with: Vec<PodTerm>,
+    pub(super) affinity_terms: Vec<PodTerm>,
     pub(super) spreading: Vec<SpreadConstraint>,
-    /// What the node must declare.
+    /// The features that the node must declare.
     pub(super) features: Vec<&'static str>,
 }
 
@@ -173,7 +173,7 @@ impl PodFacts {
         let anti_affinity = terms(&spec, "podAntiAffinity", &namespace, &labels);
 
         Self {
-            owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(),
+            owner: owner.map(|owner| owner.uid.clone()).filter(|uid| !uid.is_empty()),
             requests: requests.clone(),
             claims: spec.claims().map(str::to_string).collect(),
             host_ports: host_ports(&spec),
@@ -183,13 +183,17 @@ impl PodFacts {
         }
     }
 
+    /// Whether both pods have the same controller.
+    pub(super) fn is_sibling_of(&self, other: &Self) -> bool {
+        self.owner.is_some() && self.owner == other.owner
+    }
+
     /// Whether this pod can matter for the placement of another one, apart from the resources that it uses.
     pub(super) fn may_affect(&self, other: &Self, constraints: &Constraints) -> bool {
-        let is_sibling = !self.owner.is_empty() && self.owner == other.owner;
-        is_sibling
+        self.is_sibling_of(other)
             || !self.anti_affinity.is_empty()
             || !other.anti_affinity.is_empty()
-            || !constraints.together_with.is_empty()
+            || !constraints.affinity_terms.is_empty()
             || !constraints.spreading.is_empty()
     }
 }
@@ -214,7 +218,7 @@ impl Constraints {
                 spec.affinity.as_ref(),
             ),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
-            together_with: terms(&spec, "podAffinity", &facts.namespace, &facts.labels),
+            affinity_terms: terms(&spec, "podAffinity", &facts.namespace, &facts.labels),
             spreading: spreading(&spec, &facts.labels),
             features: watched.node_features.clone(),
         }

@@ -22,19 +22,19 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, SharedKey, Update, WholeObject};
 use tokio::time::Instant;
 
-use self::choice::{Cluster, UnschedulableReason, choose};
+use self::choice::{Cluster, NodeInfo, UnschedulableReason, choose};
 use self::constraints::{Constraints, Labels, PodFacts, RecentFacts, is_schedulable};
 use self::node::{Candidate, Usage};
 use self::volumes::{CLAIMS, CLASSES, ClaimProblem, PodVolumes, Reservation, Storage, VOLUMES};
 use crate::pods::{node_key, node_of};
 
 /// How long a pod may wait for a node before that is reported.
-const GRACE: Duration = Duration::from_secs(3);
+const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long a pod may wait for its volumes to be bound or provisioned before that is reported.
-const GRACE_BINDING: Duration = Duration::from_secs(30);
+const BINDING_REPORT_DELAY: Duration = Duration::from_secs(30);
 const KUBE_SCHEDULER: &str = "kube-scheduler";
 /// kube-scheduler renews its Lease every two seconds, and loses it after 15.
-const KUBE_SCHEDULER_ALIVE: Duration = Duration::from_secs(15);
+const KUBE_SCHEDULER_LEASE_DURATION: Duration = Duration::from_secs(15);
 
 pub(crate) enum Event {
     Node(Change<Node>),
@@ -55,13 +55,13 @@ pub(crate) enum Event {
 #[derive(Debug, Clone, PartialEq)]
 struct PodState {
     facts: Arc<PodFacts>,
-    place: Placement,
+    placement: Placement,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 enum Placement {
     On(SharedKey),
-    Waits {
+    Pending {
         uid: String,
         constraints: Box<Constraints>,
     },
@@ -69,7 +69,7 @@ enum Placement {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Plan {
-    /// Ties the unbound claims of a pod to a node. The pod is bound once they are.
+    /// Reserves volumes on a node for the unbound claims of a pod. The pod is bound after its claims are.
     Reserve {
         pod: ObjectKey,
         node: String,
@@ -83,7 +83,7 @@ pub(crate) enum Plan {
     Report {
         pod: ObjectKey,
         uid: String,
-        why: String,
+        reason: String,
     },
 }
 
@@ -92,7 +92,7 @@ impl fmt::Display for Plan {
         match self {
             Self::Reserve { pod, node, .. } => write!(f, "reserve the volumes of pod {pod} on {node}"),
             Self::Bind { pod, node, .. } => write!(f, "bind pod {pod} to {node}"),
-            Self::Report { pod, why, .. } => write!(f, "mark pod {pod} unschedulable: {why}"),
+            Self::Report { pod, reason, .. } => write!(f, "mark pod {pod} unschedulable: {reason}"),
         }
     }
 }
@@ -117,7 +117,7 @@ pub(crate) struct SchedulerController {
     usage: BTreeMap<ObjectKey, Usage>,
     storage: Storage,
     /// Whether the last plan released a pod's assumed node, which may make room for others.
-    has_freed_room: bool,
+    has_freed_capacity: bool,
     /// The labels of the namespaces.
     namespaces: Index<Labels>,
     /// The last renewal of kube-scheduler's Lease.
@@ -133,15 +133,15 @@ impl PodState {
         }
 
         let facts = Arc::new(PodFacts::of(watched));
-        let place = match node_of(pod) {
+        let placement = match node_of(pod) {
             Some(node) => Placement::On(node),
             None if !is_schedulable(pod) => return None,
-            None => Placement::Waits {
+            None => Placement::Pending {
                 uid: pod.metadata.uid.clone()?,
                 constraints: Box::new(Constraints::of(watched, &facts)),
             },
         };
-        Some(Self { facts, place })
+        Some(Self { facts, placement })
     }
 }
 
@@ -168,8 +168,16 @@ impl SchedulerController {
         true
     }
 
+    /// Gives up the node that was assumed for an unschedulable pod.
+    fn release_assumed_node(&mut self, pod: &ObjectKey, facts: &PodFacts) {
+        let had_node = self.unassign(pod, Some(facts));
+        if had_node {
+            self.has_freed_capacity = true;
+        }
+    }
+
     fn observe_pods(&mut self, change: Change<PodWithRequests>, mark: Mark<'_, ObjectKey>) {
-        let mut is_room = false;
+        let mut has_freed_capacity = false;
         let updates = self.pods.take_with(change, |pod, known| {
             let mut state = PodState::of(pod)?;
             state.facts = match known {
@@ -181,11 +189,11 @@ impl SchedulerController {
 
         for Update { key, old } in updates {
             self.storage.cancel(&key);
-            is_room |= self.unassign(&key, old.as_ref().map(|old| &*old.facts));
+            has_freed_capacity |= self.unassign(&key, old.as_ref().map(|old| &*old.facts));
             match self.pods.get(&key).cloned() {
                 Some(PodState {
                     facts,
-                    place: Placement::On(node),
+                    placement: Placement::On(node),
                 }) => self.assume(&key, node, &facts),
                 Some(_) => {
                     self.waiting.entry(key.clone()).or_insert_with(|| Waiting {
@@ -200,17 +208,18 @@ impl SchedulerController {
             self.waiting.remove(&key);
         }
 
-        if is_room {
+        if has_freed_capacity {
             self.mark_waiting(mark);
         }
     }
 
-    /// Counts a pod on its node. Another plan could choose a different one, and its binding would fail.
+    /// Records a successful binding before the watch reports it. Otherwise another plan could choose a
+    /// different node, and its binding would fail.
     fn observe_binding(&mut self, pod: &ObjectKey, bound_uid: &str, node: &str) {
         let Some(state) = self.pods.get(pod) else {
             return;
         };
-        if !matches!(&state.place, Placement::Waits { uid, .. } if uid == bound_uid) {
+        if !matches!(&state.placement, Placement::Pending { uid, .. } if uid == bound_uid) {
             return;
         }
 
@@ -245,7 +254,8 @@ impl SchedulerController {
     /// Assumes a node for a pod, and returns the next write for it.
     fn schedule(
         &mut self,
-        (pod, uid): (&ObjectKey, &str),
+        pod: &ObjectKey,
+        uid: &str,
         facts: &PodFacts,
         constraints: &Constraints,
     ) -> Result<Plan, UnschedulableReason> {
@@ -261,19 +271,22 @@ impl SchedulerController {
 
         // While its volumes are being bound, the pod keeps its assumed node: no other node fits afterwards.
         let (node, reservations) = match chosen {
-            Err(why @ UnschedulableReason::Claim(_, ClaimProblem::Binding(_))) => return Err(why),
-            Err(why) => {
+            Err(reason @ UnschedulableReason::Claim(_, ClaimProblem::Binding(_))) => return Err(reason),
+            Err(reason) => {
                 self.storage.cancel(pod);
-                self.has_freed_room |= self.unassign(pod, Some(facts));
-                return Err(why);
+                self.release_assumed_node(pod, facts);
+                return Err(reason);
             }
             Ok(chosen) => chosen,
         };
 
-        self.has_freed_room |= self
+        if self
             .assignments
             .get(pod)
-            .is_some_and(|before| before.name != node);
+            .is_some_and(|previous| previous.name != node)
+        {
+            self.has_freed_capacity = true;
+        }
         self.unassign(pod, Some(facts));
         self.assume(pod, SharedKey::of(&node_key(&node)), facts);
         self.storage.reserve(pod, &node, &reservations);
@@ -305,19 +318,23 @@ impl SchedulerController {
         // The pod may have an assumed node from an earlier plan. Its own usage must not count against it.
         let unused = Usage::default();
         let own_node = self.assignments.get(pod).map(|node| &**node);
-        let mut beside = own_node
+        let mut usage_without_pod = own_node
             .and_then(|node| self.usage.get(node))
             .cloned()
             .unwrap_or_default();
-        beside.remove(facts);
+        usage_without_pod.remove(facts);
 
         let nodes = self.nodes.iter().map(|(key, node)| {
             let usage = if own_node == Some(key) {
-                &beside
+                &usage_without_pod
             } else {
                 self.usage.get(key).unwrap_or(&unused)
             };
-            (key.name.as_str(), node, usage)
+            NodeInfo {
+                name: &key.name,
+                node,
+                usage,
+            }
         });
         let pods = self
             .pods
@@ -366,7 +383,8 @@ impl Controller for SchedulerController {
     fn observe(&mut self, event: Event, mark: Mark<'_, ObjectKey>) {
         match event {
             Event::Node(change) => {
-                if !self.nodes.take(change, Candidate::of).is_empty() {
+                let updates = self.nodes.take(change, Candidate::of);
+                if !updates.is_empty() {
                     self.mark_waiting(mark);
                 }
             }
@@ -414,30 +432,30 @@ impl Controller for SchedulerController {
             return None;
         }
 
-        let PodState { facts, place } = self.pods.get(pod)?.clone();
-        let Placement::Waits { uid, constraints } = place else {
+        let PodState { facts, placement } = self.pods.get(pod)?.clone();
+        let Placement::Pending { uid, constraints } = placement else {
             return None;
         };
 
         if self
             .kube_scheduler
-            .is_some_and(|renewed| renewed.elapsed() < KUBE_SCHEDULER_ALIVE)
+            .is_some_and(|renewed| renewed.elapsed() < KUBE_SCHEDULER_LEASE_DURATION)
         {
             return None;
         }
 
-        let why = match self.schedule((pod, &uid), &facts, &constraints) {
+        let reason = match self.schedule(pod, &uid, &facts, &constraints) {
             Ok(plan) => return Some(plan),
-            Err(why) => why,
+            Err(reason) => reason,
         };
 
-        let grace = match why {
-            UnschedulableReason::Claim(_, ClaimProblem::Binding(_)) => GRACE_BINDING,
-            _ => GRACE,
+        let grace = match reason {
+            UnschedulableReason::Claim(_, ClaimProblem::Binding(_)) => BINDING_REPORT_DELAY,
+            _ => REPORT_DELAY,
         };
 
         let waiting = self.waiting.get_mut(pod)?;
-        if waiting.reported.as_ref() == Some(&why) {
+        if waiting.reported.as_ref() == Some(&reason) {
             return None;
         }
 
@@ -446,16 +464,16 @@ impl Controller for SchedulerController {
             return None;
         }
 
-        let text = why.to_string();
-        waiting.reported = Some(why);
+        let text = reason.to_string();
+        waiting.reported = Some(reason);
 
         // A volume that is never provisioned must not keep resources reserved on a node.
         self.storage.cancel(pod);
-        self.has_freed_room |= self.unassign(pod, Some(&facts));
+        self.release_assumed_node(pod, &facts);
         Some(Plan::Report {
             pod: pod.clone(),
             uid,
-            why: text,
+            reason: text,
         })
     }
 
@@ -464,9 +482,10 @@ impl Controller for SchedulerController {
     }
 
     fn mark_dependents(&mut self, mark: Mark<'_, ObjectKey>) {
-        if !std::mem::take(&mut self.has_freed_room) {
+        if !self.has_freed_capacity {
             return;
         }
+        self.has_freed_capacity = false;
 
         for pod in self.waiting.keys() {
             if !self.assignments.contains_key(pod) {
@@ -475,7 +494,8 @@ impl Controller for SchedulerController {
         }
     }
 
-    /// Pods with an Event are scheduled again when the cluster changes.
+    /// Retries the pods that are not reported as unschedulable yet. The others wait for a change in the
+    /// cluster.
     fn tick(&mut self, _: Instant, mark: Mark<'_, ObjectKey>) {
         for (pod, waiting) in &self.waiting {
             if waiting.reported.is_none() {

@@ -9,7 +9,7 @@ use svcnet_api::types::ResourceAmounts;
 use super::constraints::{HostPort, PodFacts};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
-/// Every node has these, so they are not limited where a node does not report them. Lab nodes report no
+/// Every node has these resources, so they are unlimited if a node does not report them. Lab nodes report no
 /// ephemeral storage.
 const STANDARD_RESOURCES: [&str; 4] = ["cpu", "ephemeral-storage", "memory", "pods"];
 

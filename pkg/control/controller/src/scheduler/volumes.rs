@@ -68,8 +68,13 @@ pub(super) struct Storage {
     claims: Index<(Version, Claim)>,
     volumes: Index<(Version, Volume)>,
     classes: Index<Class>,
-    /// The node and the reservations of each waiting pod, which the watches may not have reported yet.
-    reserving: BTreeMap<ObjectKey, (String, Vec<Reservation>)>,
+    /// The reservations of each waiting pod, which the watches may not have reported yet.
+    reserving: BTreeMap<ObjectKey, PendingReservations>,
+}
+
+struct PendingReservations {
+    node: String,
+    writes: Vec<Reservation>,
 }
 
 /// The claims of one pod.
@@ -126,8 +131,11 @@ impl Storage {
         if reservations.is_empty() {
             self.cancel(pod);
         } else {
-            self.reserving
-                .insert(pod.clone(), (node.to_string(), reservations.to_vec()));
+            let pending = PendingReservations {
+                node: node.to_string(),
+                writes: reservations.to_vec(),
+            };
+            self.reserving.insert(pod.clone(), pending);
         }
     }
 
@@ -145,9 +153,9 @@ impl Storage {
         let own = self
             .reserving
             .get(pod)
-            .filter(|(_, writes)| writes.iter().any(|write| self.is_in_flight(write)));
+            .filter(|pending| pending.writes.iter().any(|write| self.is_in_flight(write)));
         let mut volumes = PodVolumes {
-            reserved_on: own.map(|(node, _)| node.as_str()),
+            reserved_on: own.map(|pending| pending.node.as_str()),
             ..PodVolumes::default()
         };
 
@@ -168,7 +176,7 @@ impl Storage {
                 let is_shared = is_used(name, others.clone());
                 volumes
                     .unbound
-                    .push(self.unbound(pod, (version, claim), is_shared)?);
+                    .push(self.unbound(pod, version, claim, is_shared)?);
             }
         }
         Ok(volumes)
@@ -197,7 +205,8 @@ impl Storage {
     fn unbound<'a>(
         &'a self,
         pod: &ObjectKey,
-        (version, claim): (&'a Version, &'a Claim),
+        version: &'a Version,
+        claim: &'a Claim,
         is_shared: bool,
     ) -> Result<UnboundClaim<'a>, ClaimProblem> {
         let classes: Vec<&Class> = self.classes.iter().map(|(_, class)| class).collect();
@@ -210,7 +219,7 @@ impl Storage {
             .reserving
             .iter()
             .filter(|(other, _)| *other != pod)
-            .flat_map(|(_, (_, reservations))| reservations)
+            .flat_map(|(_, pending)| &pending.writes)
             .filter(|write| self.is_in_flight(write))
             .collect();
 

@@ -11,7 +11,7 @@ use svcnet_api::selector::tolerates;
 use svcnet_api::types::Pod;
 use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
 
-use super::limiter::NodeHealth;
+use super::limiter::{NodeHealth, ZoneKey};
 use crate::versioned_index::Version;
 
 const LABEL_REGION: &str = "topology.kubernetes.io/region";
@@ -30,7 +30,7 @@ const MANAGED: [(&str, &str); 5] = [
     (UNSCHEDULABLE, NO_SCHEDULE),
 ];
 /// The default of the admission plugin DefaultTolerationSeconds, for pods without a matching toleration.
-const TOLERATED_FOR: Duration = Duration::from_secs(300);
+const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
 
 #[derive(Debug, PartialEq)]
 pub(super) struct NodeState {
@@ -58,10 +58,10 @@ impl NodeState {
         let labels = node.labels();
         let taints = node::taints(node);
         let health = NodeHealth {
-            zone: (
-                labels.get(LABEL_REGION).cloned().unwrap_or_default(),
-                node::zone(node).unwrap_or_default().to_string(),
-            ),
+            zone: ZoneKey {
+                region: labels.get(LABEL_REGION).cloned().unwrap_or_default(),
+                zone: node::zone(node).unwrap_or_default().to_string(),
+            },
             is_ready: node::is_ready(node),
             has_failed: failure.is_some(),
             is_tainted: taints
@@ -83,9 +83,9 @@ impl NodeState {
     /// The taints that the node should have, if they differ from the current ones. `may_evict` is the rate
     /// limiter's decision.
     pub(super) fn desired_taints(&self, may_evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
-        let present = &self.taints;
+        let observed = &self.taints;
 
-        let mut desired: Vec<Taint> = present.iter().filter(|t| !is_managed(t)).cloned().collect();
+        let mut desired: Vec<Taint> = observed.iter().filter(|t| !is_managed(t)).cloned().collect();
         for (key, effect) in &MANAGED {
             let is_desired = (Some(*key) == self.failure && (may_evict || *effect != NO_EXECUTE))
                 || (self.is_cordoned && *key == UNSCHEDULABLE);
@@ -93,7 +93,7 @@ impl NodeState {
                 continue;
             }
 
-            let kept = present.iter().find(|t| t.key == *key && t.effect == *effect);
+            let kept = observed.iter().find(|t| t.key == *key && t.effect == *effect);
             desired.push(kept.cloned().unwrap_or_else(|| Taint {
                 key: (*key).to_string(),
                 effect: (*effect).to_string(),
@@ -102,7 +102,7 @@ impl NodeState {
             }));
         }
 
-        let is_same = desired.len() == present.len() && desired.iter().all(|taint| present.contains(taint));
+        let is_same = desired.len() == observed.len() && desired.iter().all(|taint| observed.contains(taint));
         if is_same { None } else { Some(desired) }
     }
 
@@ -147,7 +147,7 @@ fn time_limit(tolerations: &[Toleration], taint: &Taint) -> Option<Duration> {
             let seconds = toleration.toleration_seconds?;
             Some(Duration::from_secs(seconds.try_into().unwrap_or_default()))
         }
-        None if is_managed(taint) => Some(TOLERATED_FOR),
+        None if is_managed(taint) => Some(DEFAULT_TOLERATION),
         None => Some(Duration::ZERO),
     }
 }

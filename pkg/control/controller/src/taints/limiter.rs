@@ -19,13 +19,19 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_DISRUPTED: Duration = Duration::from_secs(100);
 /// Leases expire and recover seconds apart. This delay (`--node-monitor-period`) prevents the first node of a
 /// mass failure, or the last one to recover, from being mistaken for a single failure.
-const SETTLE: Duration = Duration::from_secs(5);
+const TAINT_DELAY: Duration = Duration::from_secs(5);
+
+/// The region and zone labels of a node. A missing label is empty.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ZoneKey {
+    pub(super) region: String,
+    pub(super) zone: String,
+}
 
 /// The node state that eviction rate limiting depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NodeHealth {
-    /// Region and zone; empty without those labels.
-    pub(super) zone: (String, String),
+    pub(super) zone: ZoneKey,
     pub(super) is_ready: bool,
     /// Whether its condition `Ready` is `False` or `Unknown`, rather than missing.
     pub(super) has_failed: bool,
@@ -42,8 +48,8 @@ pub(super) struct EvictionLimiter {
     /// The failed nodes that are queued for tainting, and since when.
     queued: BTreeMap<ObjectKey, Instant>,
     /// When the last node of each zone was tainted.
-    last_tainted: BTreeMap<(String, String), Instant>,
-    is_engaged: bool,
+    last_tainted: BTreeMap<ZoneKey, Instant>,
+    is_eviction_stopped: bool,
     is_total_outage: bool,
     has_run: bool,
 }
@@ -63,8 +69,8 @@ impl EvictionLimiter {
     }
 
     /// Whether evictions are stopped in some zone.
-    pub(super) fn is_engaged(&self) -> bool {
-        self.is_engaged
+    pub(super) fn is_eviction_stopped(&self) -> bool {
+        self.is_eviction_stopped
     }
 
     /// Whether no node is ready. An evicted pod could not run anywhere then.
@@ -77,11 +83,15 @@ impl EvictionLimiter {
         nodes: impl Iterator<Item = (&'a ObjectKey, &'a NodeHealth)>,
         now: Instant,
     ) {
-        let mut zones: BTreeMap<&(String, String), Zone<'_>> = BTreeMap::new();
+        let mut zones: BTreeMap<&ZoneKey, Zone<'_>> = BTreeMap::new();
         for (key, health) in nodes {
             let zone = zones.entry(&health.zone).or_default();
-            zone.counted += usize::from(health.is_counted);
-            zone.not_ready += usize::from(health.is_counted && !health.is_ready);
+            if health.is_counted {
+                zone.counted += 1;
+                if !health.is_ready {
+                    zone.not_ready += 1;
+                }
+            }
             if health.has_failed {
                 zone.failed.push((key, health));
             }
@@ -90,7 +100,7 @@ impl EvictionLimiter {
         let counted: usize = zones.values().map(|zone| zone.counted).sum();
         let not_ready: usize = zones.values().map(|zone| zone.not_ready).sum();
         self.is_total_outage = counted > 0 && not_ready == counted;
-        self.is_engaged = false;
+        self.is_eviction_stopped = false;
         self.last_tainted.retain(|zone, _| zones.contains_key(zone));
 
         let is_mass_failure = self.is_total_outage && not_ready >= FAILED_MIN;
@@ -99,7 +109,7 @@ impl EvictionLimiter {
         for (name, zone) in zones {
             let interval = if is_mass_failure { None } else { zone.interval() };
             let Some(interval) = interval else {
-                self.is_engaged = true;
+                self.is_eviction_stopped = true;
                 continue;
             };
 
@@ -112,13 +122,13 @@ impl EvictionLimiter {
                 }
             }
 
-            let is_turn = self
+            let is_interval_over = self
                 .last_tainted
                 .get(name)
                 .is_none_or(|last| now >= *last + interval);
             if let Some((since, key)) = waiting.iter().min()
-                && is_turn
-                && now >= *since + SETTLE
+                && is_interval_over
+                && now >= *since + TAINT_DELAY
             {
                 evicting.insert((*key).clone());
                 self.last_tainted.insert(name.clone(), now);
@@ -135,7 +145,7 @@ impl EvictionLimiter {
 impl Zone<'_> {
     /// The time between two evicted nodes; `None` to evict none.
     fn interval(&self) -> Option<Duration> {
-        // A whole zone that fails beside working ones is a real outage.
+        // If a whole zone fails while others work, the outage is real, and evictions run at the normal rate.
         let is_partly_disrupted = (FAILED_MIN..self.counted).contains(&self.not_ready)
             && self.not_ready * 100 >= self.counted * FAILED_PERCENT;
 
@@ -165,7 +175,10 @@ mod tests {
         for (zone, (ready, failed)) in zones.iter().enumerate() {
             for index in 0..ready + failed {
                 let health = NodeHealth {
-                    zone: (String::new(), zone.to_string()),
+                    zone: ZoneKey {
+                        region: String::new(),
+                        zone: zone.to_string(),
+                    },
                     is_ready: index >= *failed,
                     has_failed: index < *failed,
                     is_tainted: false,

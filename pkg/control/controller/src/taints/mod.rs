@@ -116,7 +116,7 @@ impl TaintController {
     }
 
     fn update_limiter(&mut self, now: Instant, mark: Mark<'_, Key>) {
-        let was_engaged = self.limiter.is_engaged();
+        let was_stopped = self.limiter.is_eviction_stopped();
         let before: Vec<bool> = self
             .nodes
             .iter()
@@ -125,7 +125,7 @@ impl TaintController {
         let nodes = self.nodes.iter().map(|(key, node)| (key, &node.health));
         self.limiter.update(nodes, now);
 
-        match (was_engaged, self.limiter.is_engaged()) {
+        match (was_stopped, self.limiter.is_eviction_stopped()) {
             (false, true) => tracing::warn!(
                 "most nodes are not ready, so their pods are not evicted: check this server's network"
             ),
@@ -160,7 +160,7 @@ impl TaintController {
             let since = timer.map_or(now, |timer| timer.since);
             let is_due = now.saturating_duration_since(since) >= limit;
 
-            // Only once: the queue retries a failed eviction with back-off.
+            // Mark the pod only once, because the queue retries a failed eviction with back-off.
             if is_due && !timer.is_some_and(|timer| timer.is_due) {
                 mark(Key::Pod(key.clone()));
             }
@@ -188,7 +188,9 @@ impl Controller for TaintController {
                     mark(Key::Node(update.key));
                 }
             }
-            Event::Pod(change) => _ = self.pods.take(change, EvictablePod::of),
+            Event::Pod(change) => {
+                self.pods.take(change, EvictablePod::of);
+            }
         }
     }
 
@@ -263,9 +265,9 @@ impl Controller for TaintController {
                 ignore_not_found(patch_status(&pods, &pod.name, patch).await)?;
                 delete(&pods, &pod.name, &uid, DeleteParams::default()).await?;
 
-                let about = reference::<Pod>(&pod, uid.as_str());
+                let object_ref = reference::<Pod>(&pod, uid.as_str());
                 let text = format!("Marking for deletion Pod {pod}");
-                writer.recorder.normal(about, "TaintManagerEviction", text);
+                writer.recorder.normal(object_ref, "TaintManagerEviction", text);
                 Ok(())
             }
         }

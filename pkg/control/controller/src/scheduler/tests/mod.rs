@@ -78,7 +78,7 @@ fn pods_are_spread_while_their_bindings_are_on_the_way() {
 async fn without_a_kubelet_a_pod_gets_one_event() {
     let mut controller = controller(&[node("n1", "v1.33.0+svcnet")], &[pod("a", "", "Pending")]);
     assert_eq!(planned(&mut controller, "a"), None);
-    tokio::time::advance(GRACE).await;
+    tokio::time::advance(REPORT_DELAY).await;
     let event = planned(&mut controller, "a").unwrap();
     assert!(event.contains("no kubelet has registered a node"), "{event}");
     assert_eq!(planned(&mut controller, "a"), None);
@@ -98,7 +98,7 @@ async fn pods_are_left_to_a_kube_scheduler_that_runs() {
         &mut |_| {},
     );
     assert_eq!(planned(&mut controller, "a"), None);
-    tokio::time::advance(KUBE_SCHEDULER_ALIVE).await;
+    tokio::time::advance(KUBE_SCHEDULER_LEASE_DURATION).await;
     assert!(planned(&mut controller, "a").is_some());
     controller.observe(
         Event::Lease(Change::Apply(lease(json!({"holderIdentity": "s1"})))),
@@ -130,7 +130,7 @@ async fn a_pod_that_fits_nowhere_is_placed_once_there_is_room() {
     )];
     let mut controller = controller(&nodes, &[asking("a", "n1", "800m"), asking("b", "", "300m")]);
     assert_eq!(planned(&mut controller, "b"), None);
-    tokio::time::advance(GRACE).await;
+    tokio::time::advance(REPORT_DELAY).await;
     assert_eq!(
         planned(&mut controller, "b").unwrap(),
         "mark pod default/b unschedulable: 0/1 nodes are available: 1 Insufficient cpu."

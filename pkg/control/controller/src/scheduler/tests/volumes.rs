@@ -118,7 +118,7 @@ async fn a_static_volume_is_reserved_for_one_claim() {
         store(&mut controller, Event::Claim, claim);
     }
 
-    tokio::time::advance(GRACE).await;
+    tokio::time::advance(REPORT_DELAY).await;
     assert_eq!(
         planned(&mut controller, "a").unwrap(),
         "reserve the volumes of pod default/a on n2"
@@ -133,7 +133,7 @@ async fn a_static_volume_is_reserved_for_one_claim() {
 #[tokio::test(start_paused = true)]
 async fn a_pod_reports_why_its_claim_is_unusable() {
     let mut controller = two_nodes(&[consumer("a", "", &["data"])]);
-    tokio::time::advance(GRACE).await;
+    tokio::time::advance(REPORT_DELAY).await;
     let expect = |controller: &mut SchedulerController, text: &str| {
         let report = planned(controller, "a").unwrap();
         assert!(report.ends_with(text), "{report}");
