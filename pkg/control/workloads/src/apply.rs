@@ -14,14 +14,14 @@ use svcnet_runtime::{ResourceName, WholeObject, lenient};
 use crate::kind::{Key, Kind, POD, api_version};
 use crate::operation::{Operation, Plan};
 use crate::scale::{self, message};
-use crate::view::Event;
+use crate::view::{Event, WriteKind};
 
 /// Maximum concurrent requests for one object. Batches start at 1 and grow while they succeed (slow start),
 /// so that few requests hit a quota or an admission denial.
 const PARALLEL_MAX: usize = 32;
 
 pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
-    let about = about(&plan.key, &plan.uid);
+    let owner_ref = object_reference(&plan.key, &plan.uid);
     if plan.operations.iter().any(needs_live_owner)
         && let Some(newer) = owner_deletion(&plan, &writer.client).await?
     {
@@ -32,27 +32,27 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
     let mut parallel = 1;
     let mut rest = plan.operations.as_slice();
     while let Some(first) = rest.first() {
-        // Includes at least the first operation.
-        let alike = 1 + rest
+        // The length of the run of similar operations, including the first one.
+        let run_length = 1 + rest
             .iter()
             .skip(1)
             .take(PARALLEL_MAX)
             .take_while(|next| is_same_batch(first, next))
             .count();
-        let (batch, later) = rest.split_at(alike.min(parallel));
+        let (batch, later) = rest.split_at(run_length.min(parallel));
         rest = later;
 
         // Slow start begins again for each run of similar requests.
-        parallel = if batch.len() < alike {
+        parallel = if batch.len() < run_length {
             (parallel * 2).min(PARALLEL_MAX)
         } else {
             1
         };
 
-        apply_batch(batch, &plan.key, &about, writer).await?;
+        apply_batch(batch, &plan.key, &owner_ref, writer).await?;
     }
 
-    writer.stored.push(Event::Refused(plan.key, None));
+    writer.stored.push(Event::CreateFailure(plan.key, None));
     Ok(())
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 async fn apply_batch(
     batch: &[Operation],
     owner: &Key,
-    about: &ObjectReference,
+    owner_ref: &ObjectReference,
     writer: &mut Writer<Event>,
 ) -> Result<(), kube::Error> {
     let responses = join_all(batch.iter().map(|operation| execute(&writer.client, operation))).await;
@@ -69,7 +69,7 @@ async fn apply_batch(
     for (operation, response) in batch.iter().zip(responses) {
         match response {
             Ok(stored) => {
-                report(operation, stored.as_ref(), about, writer);
+                report(operation, stored.as_ref(), owner_ref, writer);
                 if let Some(stored) = stored {
                     writer.stored.push(stored);
                 }
@@ -78,9 +78,11 @@ async fn apply_batch(
                 if let Operation::Create { resource, .. } = operation {
                     let message = message(&error);
                     let text = format!("Error creating: {message}");
-                    writer.recorder.warning(about.clone(), "FailedCreate", text);
+                    writer.recorder.warning(owner_ref.clone(), "FailedCreate", text);
                     if *resource == POD {
-                        writer.stored.push(Event::Refused(owner.clone(), Some(message)));
+                        writer
+                            .stored
+                            .push(Event::CreateFailure(owner.clone(), Some(message)));
                     }
                 }
                 result = Err(error);
@@ -230,10 +232,10 @@ async fn send(
 fn decode(resource: ResourceName, json: &str) -> Result<Event, kube::Error> {
     let event = if let Some(kind) = Kind::named(resource.kind) {
         let object: WholeObject = lenient::from_str(json).map_err(kube::Error::SerdeError)?;
-        Event::Stored(kind, Box::new(object), false)
+        Event::Stored(kind, Box::new(object), WriteKind::Update)
     } else {
         let pod: Pod = lenient::from_str(json).map_err(kube::Error::SerdeError)?;
-        Event::StoredPod(Box::new(pod), false)
+        Event::StoredPod(Box::new(pod), WriteKind::Update)
     };
     Ok(event)
 }
@@ -254,30 +256,47 @@ fn collection(resource: ResourceName, namespace: &str) -> Request {
     Request::new(WholeObject::url_path(&ApiResource::from(resource), namespace))
 }
 
-fn report(operation: &Operation, stored: Option<&Event>, about: &ObjectReference, writer: &Writer<Event>) {
+fn report(
+    operation: &Operation,
+    stored: Option<&Event>,
+    owner_ref: &ObjectReference,
+    writer: &Writer<Event>,
+) {
     let recorder = &writer.recorder;
     match operation {
-        Operation::Create { event, .. } if !event.is_empty() => {
+        Operation::Create {
+            event: Some(event), ..
+        } => {
             if let Some(name) = stored.and_then(Event::name) {
-                recorder.normal(about.clone(), "SuccessfulCreate", format!("{event}{name}"));
+                recorder.normal(owner_ref.clone(), "SuccessfulCreate", format!("{event}{name}"));
             }
         }
-        Operation::Delete { event, key, .. } if !event.is_empty() => {
-            recorder.normal(about.clone(), "SuccessfulDelete", format!("{event}{}", key.name));
+        Operation::Delete {
+            event: Some(event),
+            key,
+            ..
+        } => {
+            recorder.normal(
+                owner_ref.clone(),
+                "SuccessfulDelete",
+                format!("{event}{}", key.name),
+            );
         }
         Operation::Event {
             is_warning: true,
             reason,
             message,
         } => {
-            recorder.warning(about.clone(), reason, message.clone());
+            recorder.warning(owner_ref.clone(), reason, message.clone());
         }
-        Operation::Event { reason, message, .. } => recorder.normal(about.clone(), reason, message.clone()),
+        Operation::Event { reason, message, .. } => {
+            recorder.normal(owner_ref.clone(), reason, message.clone())
+        }
         _ => {}
     }
 }
 
-fn about(key: &Key, uid: &str) -> ObjectReference {
+fn object_reference(key: &Key, uid: &str) -> ObjectReference {
     let resource = key.kind.resource();
     let ObjectKey { namespace, name } = key.object.clone();
     ObjectReference {

@@ -14,8 +14,8 @@ use crate::operation::{Operation, Outcome};
 use crate::scale::{self, Scale};
 use crate::view::View;
 
-/// The minimum time between rescales (`--horizontal-pod-autoscaler-sync-period`). Another controller may undo
-/// each one.
+/// The minimum time between rescales (`--horizontal-pod-autoscaler-sync-period`). It limits the rate of
+/// writes if another controller undoes each rescale.
 const RESCALE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 const NO_METRICS: &str =
     "svcnet does not scale by metrics: the number of pods stays between minReplicas and maxReplicas";
@@ -65,8 +65,9 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
             let workload = Workload::Custom(&target, scale);
             enforce_limits(autoscaler, scale.replicas, workload, now, &mut outcome);
         }
-        Some(Err(why)) => {
-            let message = format!("the HPA controller was unable to get the target's current scale: {why}");
+        Some(Err(reason)) => {
+            let message =
+                format!("the HPA controller was unable to get the target's current scale: {reason}");
             let mut status = autoscaler.status.clone();
             let condition = Condition::new("AbleToScale", false, "FailedGetScale", message, now);
             status::set(&mut status.conditions, condition);
@@ -104,16 +105,16 @@ fn enforce_limits(
 
     let last = status.last_scale_time.as_ref().filter(|last| last.0 <= now);
     let earliest = last.and_then(|last| last.0.checked_add(RESCALE_INTERVAL).ok());
-    if reason.is_some()
-        && let Some(earliest) = earliest
-        && earliest > now
-    {
-        outcome.again_at(earliest);
-    } else if let Some(reason) = reason {
-        outcome.add(workload.resize(wanted));
-        let message = format!("New size: {wanted}; reason: Current number of replicas {reason}");
-        outcome.add(Operation::normal("SuccessfulRescale", message));
-        status.last_scale_time = Some(Time(now));
+    if let Some(reason) = reason {
+        match earliest {
+            Some(earliest) if earliest > now => outcome.requeue_at(earliest),
+            _ => {
+                outcome.add(workload.resize(wanted));
+                let message = format!("New size: {wanted}; reason: Current number of replicas {reason}");
+                outcome.add(Operation::normal("SuccessfulRescale", message));
+                status.last_scale_time = Some(Time(now));
+            }
+        }
     }
 
     let condition = Condition::new("ScalingActive", false, "NoMetrics", NO_METRICS, now);

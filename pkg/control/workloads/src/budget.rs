@@ -21,7 +21,7 @@ use crate::view::View;
 /// How long an evicted pod counts as disrupted if it is not deleted (`DeletionTimeout`).
 const EVICTION_MAX: SignedDuration = SignedDuration::from_mins(2);
 
-/// Why the number of expected pods is unknown. A failure takes precedence.
+/// Why the number of expected pods is unknown. The order of the variants gives `Failed` precedence.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum UnknownScale {
     NotReadYet,
@@ -45,7 +45,7 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
     let (expected_pods, desired_healthy, failure) = match expected(view, budget, &pods, &mut outcome) {
         Ok((expected, desired)) => (expected, desired, None),
         Err(UnknownScale::NotReadYet) => return outcome,
-        Err(UnknownScale::Failed(why)) => (0, 0, Some(why)),
+        Err(UnknownScale::Failed(reason)) => (0, 0, Some(reason)),
     };
 
     let surplus = if expected_pods > 0 {
@@ -70,8 +70,8 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
             &budget.meta,
             patch,
         ));
-        if let Some(why) = failure {
-            let message = format!("Failed to calculate the number of expected pods: {why}");
+        if let Some(reason) = failure {
+            let message = format!("Failed to calculate the number of expected pods: {reason}");
             outcome.add(Operation::warning("CalculateExpectedPodCountFailed", message));
         }
     }
@@ -101,7 +101,7 @@ fn disrupted(
         .filter_map(|at| at.0.checked_add(EVICTION_MAX).ok())
         .min()
     {
-        outcome.again_at(end);
+        outcome.requeue_at(end);
     }
     disrupted
 }
@@ -114,16 +114,16 @@ fn expected(
     outcome: &mut Outcome,
 ) -> Result<(i32, i32), UnknownScale> {
     let spec = &budget.spec;
-    if let Some(most) = &spec.max_unavailable {
+    if let Some(max_unavailable) = &spec.max_unavailable {
         let scale = scale(view, pods, outcome)?;
-        return Ok((scale, (scale - most.of(scale, Rounding::Up)).max(0)));
+        return Ok((scale, (scale - max_unavailable.of(scale, Rounding::Up)).max(0)));
     }
 
     match &spec.min_available {
-        Some(IntOrPercent::Int(least)) => Ok((count::from_len(pods.len()), *least)),
-        Some(least) => {
+        Some(IntOrPercent::Int(min_available)) => Ok((count::from_len(pods.len()), *min_available)),
+        Some(min_available) => {
             let scale = scale(view, pods, outcome)?;
-            Ok((scale, least.of(scale, Rounding::Up)))
+            Ok((scale, min_available.of(scale, Rounding::Up)))
         }
         None => Ok((0, 0)),
     }
@@ -137,14 +137,16 @@ fn scale(view: &View, pods: &[&PodView], outcome: &mut Outcome) -> Result<i32, U
         // Pods without a controller do not count.
         let Some(owner) = &pod.meta.owner else { continue };
         match controller_scale(view, pod, owner, outcome) {
-            Ok((uid, size)) => _ = sizes.insert(uid, size),
+            Ok((uid, size)) => {
+                sizes.insert(uid, size);
+            }
             // The loop continues, so that all scales are requested at once.
-            Err(why) => unknown = unknown.max(Some(why)),
+            Err(reason) => unknown = unknown.max(Some(reason)),
         }
     }
 
     match unknown {
-        Some(why) => Err(why),
+        Some(reason) => Err(reason),
         None => Ok(count::sum(sizes.into_values())),
     }
 }
@@ -168,12 +170,12 @@ fn controller_scale<'a>(
                 kind: owner.kind.clone(),
                 name: key.name,
             };
-            let reading = view.scales.get(&target);
+            let result = view.scales.get(&target);
             outcome.scales.insert(target);
-            return match reading {
+            return match result {
                 Some(Ok(scale)) if scale.uid == owner.uid => Ok((&scale.uid, scale.replicas)),
                 Some(Ok(_)) => Err(no_controller(pod)),
-                Some(Err(why)) => Err(UnknownScale::Failed(why.to_string())),
+                Some(Err(reason)) => Err(UnknownScale::Failed(reason.to_string())),
                 None => Err(UnknownScale::NotReadYet),
             };
         }

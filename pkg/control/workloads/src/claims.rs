@@ -12,7 +12,7 @@ use crate::operation::Operation;
 use crate::view::objects::Objects;
 
 impl Controller<'_> {
-    /// The dependents after the operations that adopt and release some.
+    /// Returns the dependents that this controller owns afterwards, and the operations that adopt or release.
     pub(crate) fn claim<'v, V: Entry>(
         &self,
         resource: ResourceName,

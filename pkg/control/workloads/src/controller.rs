@@ -51,7 +51,7 @@ impl WorkloadController {
             (meta.uid.clone(), self.report_undecodable(key, error.to_string()))
         } else {
             if meta.is_none() {
-                self.view.refusals.remove(key);
+                self.view.create_failures.remove(key);
             }
             self.reported.remove(key);
             outcome(&self.view, key, now)?
@@ -59,7 +59,7 @@ impl WorkloadController {
 
         for target in std::mem::take(&mut outcome.scales) {
             let refresh = self.view.scales.refresh(&target, now);
-            outcome.again_at(refresh.again_at);
+            outcome.requeue_at(refresh.requeue_at);
             if refresh.reads_now {
                 // The reader stops only at shutdown.
                 _ = self.scale_reads.unbounded_send(target);
@@ -67,7 +67,7 @@ impl WorkloadController {
         }
 
         // A time that has passed would produce the same plan again, in a busy loop.
-        self.due.set(key, outcome.again_at.filter(|at| *at > now));
+        self.due.set(key, outcome.requeue_at.filter(|at| *at > now));
 
         if outcome.operations.is_empty() {
             return None;

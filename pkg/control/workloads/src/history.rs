@@ -112,7 +112,8 @@ impl<'a> History<'a> {
         &self,
         controller: &Controller<'_>,
         template: &Template,
-        (name, labels): (String, Labels),
+        name: String,
+        labels: Labels,
         objects: &Objects<Revision>,
         outcome: &mut Outcome,
     ) -> CurrentRevision<'a> {

@@ -70,11 +70,11 @@ impl Kind {
         }
     }
 
-    /// The kind that a reference names. `None` for a custom kind, which may have the name of a built-in one.
+    /// The kind of an object reference. `None` for a custom kind, which may have the name of a built-in one.
     pub(crate) fn referenced(api_version: &str, name: &str) -> Option<Self> {
         let kind = Self::named(name)?;
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
-        // Older charts name the workloads' former group.
+        // Older charts use the workloads' former group, `extensions`.
         if ["", "extensions", kind.resource().group].contains(&group) {
             Some(kind)
         } else {

@@ -54,10 +54,10 @@ pub fn start(context: &Context) -> BoxFuture<'static, ()> {
 pub fn start_with(context: &Context, storage_path: Option<String>) -> BoxFuture<'static, ()> {
     let mut events = WorkloadController::watch(&context.informers);
     let (scale_reads, targets) = futures::channel::mpsc::unbounded();
-    let readings = scale::readings(context.client.clone(), targets);
+    let read_scales = scale::read_scales(context.client.clone(), targets);
     events.push(
-        readings
-            .map(|(target, reading)| Event::Scale(target, reading))
+        read_scales
+            .map(|(target, result)| Event::Scale(target, result))
             .boxed(),
     );
 
@@ -68,10 +68,10 @@ pub fn start_with(context: &Context, storage_path: Option<String>) -> BoxFuture<
         let health = health.component("workloads");
         health.not_ready("waiting for the initial lists");
 
-        let (recorder, notices) = Recorder::new(COMPONENT);
+        let (recorder, event_writer) = Recorder::new(COMPONENT);
         let write = shutdown
             .clone()
-            .run_until_cancelled_owned(notices.write(client.clone(), None));
+            .run_until_cancelled_owned(event_writer.write(client.clone(), None));
 
         let (synced, mut is_synced) = mpsc::channel(1);
         let mut controller = WorkloadController::new(scale_reads);

@@ -1,4 +1,4 @@
-//! What a controller writes, as data.
+//! The operations that a controller plans, and that `apply` executes.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -15,13 +15,13 @@ use crate::scale::{Scale, Target};
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Operation {
-    /// An existing object is not a failure: the controller plans again once it has observed it.
+    /// Creates an object. If it already exists, the controller plans again once it has observed it.
     Create {
         resource: ResourceName,
         /// The object, without `apiVersion` and `kind`.
         object: Value,
-        /// Prefix of the Event's message, to which the object's name is appended. Empty for no Event.
-        event: &'static str,
+        /// The prefix of the Event's message, to which the object's name is appended. `None` for no Event.
+        event: Option<&'static str>,
     },
     /// A strategic merge patch, or a merge patch of the status, whose lists are replaced.
     Patch {
@@ -34,7 +34,7 @@ pub(crate) enum Operation {
         resource: ResourceName,
         key: ObjectKey,
         uid: String,
-        event: &'static str,
+        event: Option<&'static str>,
     },
     /// Writes the `scale` subresource of a kind that is not watched.
     Scale(Target, Scale),
@@ -54,7 +54,7 @@ impl Operation {
         Self::Create {
             resource: POD,
             object,
-            event: "Created pod: ",
+            event: Some("Created pod: "),
         }
     }
 
@@ -63,7 +63,7 @@ impl Operation {
             resource: POD,
             key: pod.key.to_value(),
             uid: pod.uid.clone(),
-            event: "Deleted pod: ",
+            event: Some("Deleted pod: "),
         }
     }
 
@@ -71,7 +71,7 @@ impl Operation {
         Self::Create {
             resource: kind.resource(),
             object,
-            event: "",
+            event: None,
         }
     }
 
@@ -80,7 +80,7 @@ impl Operation {
             resource: kind.resource(),
             key: meta.key.to_value(),
             uid: meta.uid.clone(),
-            event: "",
+            event: None,
         }
     }
 
@@ -198,7 +198,7 @@ impl fmt::Display for Operation {
 pub(crate) struct Outcome {
     pub(crate) operations: Vec<Operation>,
     /// When to requeue the object even if nothing changes.
-    pub(crate) again_at: Option<Timestamp>,
+    pub(crate) requeue_at: Option<Timestamp>,
     /// The scales that the plan depends on, which no watch reports.
     pub(crate) scales: HashSet<Target>,
 }
@@ -208,17 +208,22 @@ impl Outcome {
         self.operations.push(operation);
     }
 
-    pub(crate) fn again_at(&mut self, at: Timestamp) {
-        self.again_at = Some(self.again_at.map_or(at, |known| known.min(at)));
+    pub(crate) fn requeue_at(&mut self, at: Timestamp) {
+        self.requeue_at = Some(self.requeue_at.map_or(at, |known| known.min(at)));
     }
 
     /// Requeues the object for when the next of these pods has been ready for `minReadySeconds`.
-    pub(crate) fn again_when_available(&mut self, pods: &[&PodView], min_ready_seconds: i32, now: Timestamp) {
+    pub(crate) fn requeue_when_available(
+        &mut self,
+        pods: &[&PodView],
+        min_ready_seconds: i32,
+        now: Timestamp,
+    ) {
         for pod in pods {
             if let Some(at) = pod.available_at(min_ready_seconds)
                 && at > now
             {
-                self.again_at(at);
+                self.requeue_at(at);
             }
         }
     }

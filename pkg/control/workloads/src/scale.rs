@@ -1,6 +1,6 @@
 //! The `scale` subresource of kinds that the controllers do not watch, such as custom and aggregated ones.
 //!
-//! A plan names the scales that it depends on, and uses their last known values. They are read again outside
+//! A plan lists the scales that it depends on, and uses their last known values. They are read again outside
 //! the work queue, so that an extension that hangs delays no workload.
 
 use std::collections::BTreeMap;
@@ -20,12 +20,12 @@ use svcnet_runtime::reason;
 const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// The minimum time between two reads of one scale.
 const REFRESH_INTERVAL_MIN: SignedDuration = SignedDuration::from_secs(1);
-/// How long a scale is kept that no plan has used.
+/// How long an unused scale stays cached.
 const RETENTION: SignedDuration = SignedDuration::from_mins(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const PARALLEL_MAX: usize = 32;
 
-/// An object in a namespace, as an owner reference or a `scaleTargetRef` names it.
+/// The object that an owner reference or a `scaleTargetRef` refers to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Target {
     pub(crate) namespace: String,
@@ -42,7 +42,7 @@ pub(crate) struct Scale {
 }
 
 /// A scale, or why it is unknown.
-pub(crate) type Reading = Result<Scale, ReadError>;
+pub(crate) type ScaleResult = Result<Scale, ReadError>;
 
 /// Why a scale cannot be read, as a message for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,26 +61,27 @@ pub(crate) struct Scales {
 
 #[derive(Debug, Default)]
 struct Entry {
-    reading: Option<Reading>,
+    result: Option<ScaleResult>,
     requested: Timestamp,
     is_in_flight: bool,
 }
 
-/// What to do about a scale that a plan depends on.
+/// Whether and when to read a scale that a plan depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Refresh {
     pub(crate) reads_now: bool,
     /// When to plan again.
-    pub(crate) again_at: Timestamp,
+    pub(crate) requeue_at: Timestamp,
 }
 
 impl Scales {
     /// `None` until the first read has finished.
-    pub(crate) fn get(&self, target: &Target) -> Option<&Reading> {
-        self.entries.get(target)?.reading.as_ref()
+    pub(crate) fn get(&self, target: &Target) -> Option<&ScaleResult> {
+        self.entries.get(target)?.result.as_ref()
     }
 
-    /// Whatever caused a plan may also have changed the scale, so each plan triggers a read, now or soon.
+    /// Schedules a read. Each plan triggers one, because the cause of the plan may also have changed the
+    /// scale.
     pub(crate) fn refresh(&mut self, target: &Target, now: Timestamp) -> Refresh {
         let entry = self.entries.entry(target.clone()).or_default();
         let is_recent = now.duration_since(entry.requested).abs() < REFRESH_INTERVAL_MIN;
@@ -97,21 +98,21 @@ impl Scales {
         };
         Refresh {
             reads_now,
-            again_at: now.saturating_add(delay).unwrap_or(now),
+            requeue_at: now.saturating_add(delay).unwrap_or(now),
         }
     }
 
     /// Stores a reading, and returns whether plans would differ. The revision and the text of a failure may
     /// change with each read, and do not count.
-    pub(crate) fn store(&mut self, target: Target, reading: Reading) -> bool {
+    pub(crate) fn store(&mut self, target: Target, result: ScaleResult) -> bool {
         let entry = self.entries.entry(target).or_default();
-        let is_same = match (&entry.reading, &reading) {
+        let is_same = match (&entry.result, &result) {
             (Some(Ok(old)), Ok(new)) => old.uid == new.uid && old.replicas == new.replicas,
             (Some(Err(_)), Err(_)) => true,
             _ => false,
         };
 
-        entry.reading = Some(reading);
+        entry.result = Some(result);
         entry.is_in_flight = false;
         !is_same
     }
@@ -123,15 +124,15 @@ impl Scales {
 }
 
 /// Reads the scale of each target that arrives.
-pub(crate) fn readings(
+pub(crate) fn read_scales(
     client: kube::Client,
     targets: UnboundedReceiver<Target>,
-) -> impl Stream<Item = (Target, Reading)> {
+) -> impl Stream<Item = (Target, ScaleResult)> {
     let reads = targets.map(move |target| {
         let client = client.clone();
         async move {
-            let reading = exchange(&client, &target, None).await;
-            (target, reading.map_err(|error| ReadError(message(&error))))
+            let result = exchange(&client, &target, None).await;
+            (target, result.map_err(|error| ReadError(message(&error))))
         }
     });
     reads.buffer_unordered(PARALLEL_MAX)
@@ -178,13 +179,13 @@ async fn exchange(
     };
 
     let Ok(scale) = tokio::time::timeout(TIMEOUT, exchanging).await else {
-        let why = format!(
+        let reason = format!(
             "no response for the scale of {} {:?} within {} s",
             target.kind,
             target.name,
             TIMEOUT.as_secs()
         );
-        return Err(failure(504, &why));
+        return Err(failure(504, &reason));
     };
 
     let scale = scale?;
@@ -198,7 +199,7 @@ async fn exchange(
     })
 }
 
-/// The path of the target's collection. It always has the namespace, so that a tenant reaches no other object.
+/// The path of the target's collection. It is always namespaced, so that a tenant cannot reach other objects.
 async fn collection(client: &kube::Client, target: &Target) -> Result<String, kube::Error> {
     let (group, mut prefix) = match target.api_version.split_once('/') {
         Some((group, version)) if is_segment(group) && is_segment(version) => {
@@ -216,7 +217,7 @@ async fn collection(client: &kube::Client, target: &Target) -> Result<String, ku
     }
 
     let mut list = discover(client, &prefix).await?;
-    // A reference outlives the version that it was written with.
+    // The referenced version may no longer be served, so fall back to the preferred one.
     if list.is_null() && !group.is_empty() {
         let versions = discover(client, &format!("/apis/{group}")).await?;
         let preferred = versions
@@ -241,11 +242,11 @@ async fn collection(client: &kube::Client, target: &Target) -> Result<String, ku
         .any(|resource| resource.text("name") == subresource)
     {
         let resource = format!("{plural}.{group}");
-        let why = format!(
+        let reason = format!(
             "{} does not implement the scale subresource",
             resource.trim_end_matches('.')
         );
-        return Err(failure(404, &why));
+        return Err(failure(404, &reason));
     }
 
     Ok(format!("{prefix}/namespaces/{}/{plural}", target.namespace))
@@ -269,11 +270,11 @@ fn is_segment(text: &str) -> bool {
 }
 
 fn no_match(target: &Target) -> kube::Error {
-    let why = format!(
+    let reason = format!(
         "no matches for kind {:?} in version {:?}",
         target.kind, target.api_version
     );
-    failure(404, &why)
+    failure(404, &reason)
 }
 
 fn failure(code: u16, message: &str) -> kube::Error {
@@ -298,9 +299,9 @@ mod tests {
         assert!(scales.refresh(&target, at(0)).reads_now);
         assert!(!scales.refresh(&target, at(3)).reads_now);
         assert!(scales.store(target.clone(), Err(ReadError("down".to_string()))));
-        assert_eq!(scales.refresh(&target, at(4)).again_at, at(34));
+        assert_eq!(scales.refresh(&target, at(4)).requeue_at, at(34));
         assert!(!scales.store(target.clone(), Err(ReadError("still down".to_string()))));
-        assert_eq!(scales.refresh(&target, at(4)).again_at, at(5));
+        assert_eq!(scales.refresh(&target, at(4)).requeue_at, at(5));
 
         scales.expire(at(4) + RETENTION);
         assert_eq!(scales.get(&target), None);

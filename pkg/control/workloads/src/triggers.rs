@@ -12,13 +12,13 @@ use crate::volumes;
 
 pub(crate) fn affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(Key)) {
     match changed {
-        ObjectChange::Object(key, old_owner) => object(view, key, old_owner, mark),
+        ObjectChange::Object(key, old_owner) => mark_for_object(view, key, old_owner, mark),
         ObjectChange::Pod(key, old) => {
             if let Some(old) = &old {
-                changed_pod(view, old, mark);
+                mark_for_pod(view, old, mark);
             }
             if let Some(new) = view.pods.get(&key) {
-                changed_pod(view, new, mark);
+                mark_for_pod(view, new, mark);
             }
         }
         ObjectChange::Scale(target) => {
@@ -36,7 +36,7 @@ pub(crate) fn affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(
     }
 }
 
-fn object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(Key)) {
+fn mark_for_object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(Key)) {
     let namespace = &key.object.namespace;
     let new = match key.kind {
         Kind::ReplicaSet => view.replica_sets.get(&key.object).map(|set| &set.meta),
@@ -51,7 +51,7 @@ fn object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(
     if let Some(meta) = new {
         match &meta.owner {
             Some(owner) => mark_owner(namespace, owner, mark),
-            None => adopters(view, key.kind, meta, mark),
+            None => mark_adopters(view, key.kind, meta, mark),
         }
     }
 
@@ -96,7 +96,7 @@ fn mark_sets_of_claim(view: &View, claim: &ObjectKey, mark: &mut dyn FnMut(Key))
     }
 }
 
-fn changed_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
+fn mark_for_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
     let meta = &pod.meta;
     let namespace = &meta.key.namespace;
     match &meta.owner {
@@ -118,7 +118,7 @@ fn changed_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
                 Kind::ReplicationController,
                 Kind::StatefulSet,
             ] {
-                selecting(view, kind, namespace, &meta.labels, mark);
+                mark_selecting(view, kind, namespace, &meta.labels, mark);
             }
         }
     }
@@ -156,20 +156,20 @@ fn mark_owner(namespace: &str, owner: &Owner, mark: &mut dyn FnMut(Key)) {
     }
 }
 
-/// Controllers that may adopt an object.
-fn adopters(view: &View, kind: Kind, orphan: &Meta, mark: &mut dyn FnMut(Key)) {
+/// Marks the controllers that may adopt an orphan.
+fn mark_adopters(view: &View, kind: Kind, orphan: &Meta, mark: &mut dyn FnMut(Key)) {
     let kinds: &[Kind] = match kind {
         Kind::ReplicaSet => &[Kind::Deployment],
         Kind::ControllerRevision => &[Kind::DaemonSet, Kind::StatefulSet],
         _ => &[],
     };
     for kind in kinds {
-        selecting(view, *kind, &orphan.key.namespace, &orphan.labels, mark);
+        mark_selecting(view, *kind, &orphan.key.namespace, &orphan.labels, mark);
     }
 }
 
-/// The controllers of a kind whose selector matches.
-fn selecting(view: &View, kind: Kind, namespace: &str, labels: &Labels, mark: &mut dyn FnMut(Key)) {
+/// Marks the controllers of a kind whose selector matches the labels.
+fn mark_selecting(view: &View, kind: Kind, namespace: &str, labels: &Labels, mark: &mut dyn FnMut(Key)) {
     match kind {
         Kind::DaemonSet => {
             for set in view.daemon_sets.in_namespace(namespace) {

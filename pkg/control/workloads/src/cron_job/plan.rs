@@ -1,4 +1,4 @@
-//! One step of a CronJob, by the rules of kube-controller-manager (pkg/controller/cronjob).
+//! Reconciles a CronJob, by the rules of kube-controller-manager (pkg/controller/cronjob).
 
 use std::cmp::Reverse;
 
@@ -113,7 +113,7 @@ fn delete(job: &Job, outcome: &mut Outcome) {
         resource: Kind::Job.resource(),
         key: job.meta.key.to_value(),
         uid: job.meta.uid.clone(),
-        event: "Deleted job ",
+        event: Some("Deleted job "),
     });
 }
 
@@ -135,7 +135,7 @@ fn start(
         return;
     };
     if let Some(next) = schedule.next(now, &zone) {
-        outcome.again_at(next);
+        outcome.requeue_at(next);
     }
 
     let last = status
@@ -144,7 +144,8 @@ fn start(
         .map_or(cron.meta.created, |time| time.0);
     let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
     let earliest = deadline.and_then(|deadline| now.checked_sub(deadline).ok());
-    let Some(due) = schedule.last(earliest.map_or(last, |earliest| earliest.max(last)), now, &zone) else {
+    let since = earliest.map_or(last, |earliest| earliest.max(last));
+    let Some(due) = schedule.last(since, now, &zone) else {
         return;
     };
 
@@ -215,6 +216,6 @@ fn create(cron: &CronJob, name: String, due: Timestamp, zone: &TimeZone) -> Oper
     Operation::Create {
         resource: Kind::Job.resource(),
         object: job.into_value(),
-        event: "Created job ",
+        event: Some("Created job "),
     }
 }

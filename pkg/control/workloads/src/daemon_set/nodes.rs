@@ -34,8 +34,7 @@ pub(super) enum Placement {
 
 /// A template's requirements for a node.
 pub(super) struct NodeConstraints {
-    /// Empty for any node.
-    node_name: String,
+    node_name: Option<String>,
     selector: NodeSelector,
     tolerations: Vec<Toleration>,
 }
@@ -50,15 +49,20 @@ impl NodeConstraints {
             .get("tolerations")
             .and_then(|list| Vec::deserialize(list).ok());
 
+        let node_name = match spec.text("nodeName") {
+            "" => None,
+            name => Some(name.to_string()),
+        };
+
         Self {
-            node_name: spec.text("nodeName").to_string(),
+            node_name,
             selector: NodeSelector::new(&labels.unwrap_or_default(), spec.get("affinity")),
             tolerations: tolerations.unwrap_or_default(),
         }
     }
 
     pub(super) fn placement(&self, name: &str, node: &NodeView) -> Placement {
-        let is_other = !self.node_name.is_empty() && self.node_name != name;
+        let is_other = self.node_name.as_ref().is_some_and(|required| required != name);
         if is_other || !self.selector.matches(name, &node.labels) {
             return Placement::Remove;
         }

@@ -1,4 +1,4 @@
-//! One step of a DaemonSet, by the rules of kube-controller-manager (pkg/controller/daemon).
+//! Reconciles a DaemonSet, by the rules of kube-controller-manager (pkg/controller/daemon).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::hash::name_hash;
 use crate::history::{CurrentRevision, History};
 use crate::kind::{Kind, POD};
 use crate::object::UpdateStrategyType;
-use crate::object::count::{self, Rounding};
+use crate::object::count::{self, RolloutLimits, Rounding};
 use crate::object::daemon_set::{DaemonSet, Status};
 use crate::object::pod::{Phase, PodView};
 use crate::object::status::difference;
@@ -49,11 +49,12 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
     let hash = name_hash(set.spec.template.text(), set.status.collision_count);
     let mut labels = set.spec.template.labels();
     labels.insert(LABEL_HASH.to_string(), hash.clone());
-    let identity = (format!("{}-{hash}", set.meta.key.name), labels);
+    let name = format!("{}-{hash}", set.meta.key.name);
     let revision = match history.current(
         &controller,
         &set.spec.template,
-        identity,
+        name,
+        labels,
         &view.revisions,
         &mut outcome,
     ) {
@@ -83,7 +84,7 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
     }
 
     let before = outcome.operations.len();
-    rollout.complete(&by_node, &mut outcome);
+    rollout.manage_pods(&by_node, &mut outcome);
     if outcome.operations.len() == before && set.spec.update_strategy.type_ != UpdateStrategyType::OnDelete {
         rollout.update(&by_node, &mut outcome);
     }
@@ -96,7 +97,7 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
     used.insert(&revision.meta.key.name);
     history.truncate(set.spec.revision_history_limit, &used, LABEL_HASH, &mut outcome);
 
-    outcome.again_when_available(&claimed, set.spec.min_ready_seconds, now);
+    outcome.requeue_when_available(&claimed, set.spec.min_ready_seconds, now);
     outcome
 }
 
@@ -142,9 +143,9 @@ impl<'a> Rollout<'a> {
     }
 
     /// Creates missing pods, and deletes those that failed or should not run.
-    fn complete(&self, by_node: &BTreeMap<&str, NodePods<'_>>, outcome: &mut Outcome) {
+    fn manage_pods(&self, by_node: &BTreeMap<&str, NodePods<'_>>, outcome: &mut Outcome) {
         let mut missing = Vec::new();
-        let may_surge = self.limits(by_node).0 > 0;
+        let may_surge = self.limits(by_node).max_surge > 0;
         for (node, on_node) in by_node {
             match on_node.placement {
                 Placement::Run if on_node.pods.is_empty() => missing.push(*node),
@@ -186,9 +187,9 @@ impl<'a> Rollout<'a> {
 
     /// Deletes a failed pod, with back-off, because a kubelet may reject every replacement.
     fn replace_finished(&self, node: &str, pod: &PodView, outcome: &mut Outcome) {
-        let at = self.view.pod_failures.retry_at(&self.set.meta, node);
+        let at = self.view.pod_failures.retry_at(&self.set.meta, Some(node));
         if let Some(at) = at.filter(|at| *at > self.now) {
-            outcome.again_at(at);
+            outcome.requeue_at(at);
             return;
         }
 
@@ -230,7 +231,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// The maximum numbers of surging nodes and of unavailable nodes during an update.
-    fn limits(&self, by_node: &BTreeMap<&str, NodePods<'_>>) -> (i32, i32) {
+    fn limits(&self, by_node: &BTreeMap<&str, NodePods<'_>>) -> RolloutLimits {
         let nodes = by_node
             .values()
             .filter(|on_node| on_node.placement == Placement::Run)
@@ -240,17 +241,20 @@ impl<'a> Rollout<'a> {
         let update = &self.set.spec.update_strategy.rolling_update;
         let surge = update.max_surge.of(nodes, Rounding::Up);
         let unavailable = update.max_unavailable.of(nodes, Rounding::Up);
-        if surge == 0 {
-            (0, unavailable.max(1))
-        } else {
-            (surge, unavailable)
+        RolloutLimits {
+            max_surge: surge,
+            max_unavailable: if surge == 0 {
+                unavailable.max(1)
+            } else {
+                unavailable
+            },
         }
     }
 
     fn update(&self, by_node: &BTreeMap<&str, NodePods<'_>>, outcome: &mut Outcome) {
-        let (surge, unavailable) = self.limits(by_node);
-        if surge > 0 {
-            self.surge(by_node, surge, outcome);
+        let limits = self.limits(by_node);
+        if limits.max_surge > 0 {
+            self.surge(by_node, limits.max_surge, outcome);
             return;
         }
 
@@ -273,7 +277,7 @@ impl<'a> Rollout<'a> {
             }
         }
 
-        let count = usize::try_from(unavailable - missing).unwrap_or_default();
+        let count = usize::try_from(limits.max_unavailable - missing).unwrap_or_default();
         for pod in candidates.into_iter().take(count) {
             outcome.add(Operation::delete_pod(&pod.meta));
         }
@@ -282,7 +286,7 @@ impl<'a> Rollout<'a> {
     /// Starts new pods alongside old ones, and deletes an old one when its replacement is available.
     fn surge(&self, by_node: &BTreeMap<&str, NodePods<'_>>, surge: i32, outcome: &mut Outcome) {
         let mut starting = 0;
-        let mut broken = Vec::new();
+        let mut unavailable_nodes = Vec::new();
         let mut candidates = Vec::new();
 
         for (node, on_node) in by_node {
@@ -297,7 +301,7 @@ impl<'a> Rollout<'a> {
                     if self.is_available(old) {
                         candidates.push(*node)
                     } else {
-                        broken.push(*node)
+                        unavailable_nodes.push(*node)
                     }
                 }
                 _ => {}
@@ -305,7 +309,9 @@ impl<'a> Rollout<'a> {
         }
 
         let count = usize::try_from(surge - starting).unwrap_or_default();
-        let nodes = broken.into_iter().chain(candidates.into_iter().take(count));
+        let nodes = unavailable_nodes
+            .into_iter()
+            .chain(candidates.into_iter().take(count));
         for node in nodes.take(self.set.spec.template.burst(0)) {
             outcome.add(self.new_pod(node));
         }
@@ -322,15 +328,24 @@ impl<'a> Rollout<'a> {
         for on_node in by_node.values() {
             let pod = on_node.pods.first();
             if on_node.placement != Placement::Run {
-                status.number_misscheduled += i32::from(pod.is_some());
+                if pod.is_some() {
+                    status.number_misscheduled += 1;
+                }
                 continue;
             }
+
             status.desired_number_scheduled += 1;
             let Some(pod) = pod else { continue };
             status.current_number_scheduled += 1;
-            status.number_ready += i32::from(pod.is_ready());
-            status.number_available += i32::from(self.is_available(pod));
-            status.updated_number_scheduled += i32::from(self.is_updated(pod));
+            if pod.is_ready() {
+                status.number_ready += 1;
+            }
+            if self.is_available(pod) {
+                status.number_available += 1;
+            }
+            if self.is_updated(pod) {
+                status.updated_number_scheduled += 1;
+            }
         }
 
         status.number_unavailable = status.desired_number_scheduled - status.number_available;

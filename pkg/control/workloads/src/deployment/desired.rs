@@ -1,11 +1,11 @@
-//! How many pods each ReplicaSet should have. Numbers only, by the rules of kube-controller-manager
+//! Computes the desired size of each ReplicaSet of a Deployment, by the rules of kube-controller-manager
 //! (pkg/controller/deployment).
 //!
 //! Each number may be close to 2^31, so sums and differences have 64 bits.
 
 use svcnet_sort::CompactSort as _;
 
-use crate::object::count::{Rounding, saturated};
+use crate::object::count::{RolloutLimits, Rounding, saturated};
 use crate::object::deployment::Spec;
 
 /// The size of a ReplicaSet.
@@ -26,9 +26,12 @@ impl Size {
 }
 
 /// The resolved `maxSurge` and `maxUnavailable`. One of them is at least 1, or a rollout could not progress.
-pub(super) fn limits(spec: &Spec) -> (i32, i32) {
+pub(super) fn limits(spec: &Spec) -> RolloutLimits {
     if spec.recreates() {
-        return (0, 0);
+        return RolloutLimits {
+            max_surge: 0,
+            max_unavailable: 0,
+        };
     }
 
     let update = &spec.strategy.rolling_update;
@@ -39,12 +42,15 @@ pub(super) fn limits(spec: &Spec) -> (i32, i32) {
     } else {
         unavailable
     };
-    (surge, unavailable.min(spec.replicas))
+    RolloutLimits {
+        max_surge: surge,
+        max_unavailable: unavailable.min(spec.replicas),
+    }
 }
 
 /// The maximum number of pods during a rollout.
 pub(super) fn total_max(spec: &Spec) -> i32 {
-    spec.replicas.saturating_add(limits(spec).0)
+    spec.replicas.saturating_add(limits(spec).max_surge)
 }
 
 fn total(sizes: &[Size]) -> i64 {
@@ -61,22 +67,22 @@ pub(super) fn scaled_up(spec: &Spec, new: Size, old: &[Size]) -> i32 {
         return spec.replicas;
     }
 
-    let permitted = i64::from(spec.replicas) + i64::from(limits(spec).0) - total(old);
+    let permitted = i64::from(spec.replicas) + i64::from(limits(spec).max_surge) - total(old);
     saturated(permitted).clamp(new.replicas, spec.replicas)
 }
 
 /// The sizes of the old ReplicaSets, oldest first, so that enough pods stay available. Unavailable pods are
 /// removed first.
 pub(super) fn scaled_down(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
-    let available_min = i64::from(spec.replicas) - i64::from(limits(spec).1);
+    let available_min = i64::from(spec.replicas) - i64::from(limits(spec).max_unavailable);
     let mut sizes = replicas(old);
     let mut surplus = total(old) + new.available() - available_min;
 
     if surplus > 0 {
         for (size, known) in sizes.iter_mut().zip(old) {
-            let broken = (*size - known.available()).min(*size).clamp(0, surplus);
-            *size -= broken;
-            surplus -= broken;
+            let unavailable = (*size - known.available()).min(*size).clamp(0, surplus);
+            *size -= unavailable;
+            surplus -= unavailable;
         }
 
         let available = old.iter().map(Size::available).sum::<i64>() + new.available();
@@ -92,7 +98,7 @@ pub(super) fn scaled_down(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
 }
 
 /// Proportional scaling: the sizes of all ReplicaSets after the user scaled the Deployment during a rollout.
-/// `sizes` are those of ReplicaSets with pods, newest last; `pods` is how many the Deployment had.
+/// `sizes` lists the ReplicaSets with pods, newest last. `pods` is the Deployment's previous number of pods.
 pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
     let total_max = if spec.replicas > 0 {
         i64::from(total_max(spec))
@@ -109,20 +115,20 @@ pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
         (-scaled[*index], age)
     });
 
-    let mut left = change;
+    let mut remaining = change;
     for index in &order {
         let share = share(&sizes[*index], total_max, pods);
         let share = if change > 0 {
-            share.clamp(0, left)
+            share.clamp(0, remaining)
         } else {
-            share.clamp(left, 0)
+            share.clamp(remaining, 0)
         };
         scaled[*index] += share;
-        left -= share;
+        remaining -= share;
     }
 
     if let Some(first) = order.first() {
-        scaled[*first] = (scaled[*first] + left).max(0);
+        scaled[*first] = (scaled[*first] + remaining).max(0);
     }
     scaled.into_iter().map(saturated).collect()
 }

@@ -1,4 +1,4 @@
-//! The writes that bring a Deployment closer to its template and size.
+//! Reconciles a Deployment: plans the writes to its ReplicaSets and its status.
 
 use std::cmp::Reverse;
 
@@ -9,7 +9,7 @@ use svcnet_sort::CompactSort as _;
 
 use super::annotations::{self, REVISION, desired_replicas, max_replicas, revision};
 use super::desired::{self, Size};
-use super::status::{self, Progress};
+use super::status::{self, Progress, SyncMode};
 use crate::hash::name_hash;
 use crate::kind::Kind;
 use crate::object::deployment::{Deployment, LABEL_HASH};
@@ -87,11 +87,11 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
 
     let mut progress = Progress::new(deployment, now);
     if deployment.meta.is_terminating {
-        progress.write(&sets, false, &mut outcome);
+        progress.write(&sets, SyncMode::Scaling, &mut outcome);
         return outcome;
     }
 
-    if !revise(deployment, &sets, &mut progress, &mut outcome) {
+    if !sync_revision(deployment, &sets, &mut progress, &mut outcome) {
         return outcome;
     }
 
@@ -100,12 +100,12 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     let is_scaled = active
         .iter()
         .any(|set| desired_replicas(set).is_some_and(|desired| desired != spec.replicas));
-    if spec.paused || is_scaled && (active.len() == 1 || !spec.recreates()) {
+    if spec.paused || (is_scaled && (active.len() == 1 || !spec.recreates())) {
         scale(deployment, &sets, &active, &mut outcome);
         if spec.paused {
             clean_up(deployment, &sets, &mut outcome);
         }
-        progress.write(&sets, false, &mut outcome);
+        progress.write(&sets, SyncMode::Scaling, &mut outcome);
         return outcome;
     }
 
@@ -113,7 +113,7 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     if spec.recreates() {
         recreate(view, deployment, &sets, &mut progress, &mut outcome);
     } else if let Some(new) = sets.new {
-        roll(deployment, new, &sets.old, &mut outcome);
+        rolling_update(deployment, new, &sets.old, &mut outcome);
     } else {
         create(view, deployment, &sets, &mut progress, &mut outcome);
     }
@@ -121,13 +121,13 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     if outcome.operations.len() == before && status::is_complete(deployment, &deployment.status) {
         clean_up(deployment, &sets, &mut outcome);
     }
-    progress.write(&sets, true, &mut outcome);
+    progress.write(&sets, SyncMode::Rollout, &mut outcome);
     outcome
 }
 
-/// Copies annotations to the newest ReplicaSet and its revision to the Deployment. False if the ReplicaSet
-/// has to be written first.
-fn revise(
+/// Copies annotations to the newest ReplicaSet and its revision to the Deployment. Returns false if the
+/// ReplicaSet has to be written first.
+fn sync_revision(
     deployment: &Deployment,
     sets: &Sets<'_>,
     progress: &mut Progress<'_>,
@@ -182,7 +182,7 @@ fn create(
     }
 
     let template = spec.template.with_label(LABEL_HASH, &hash);
-    let mut selector = spec.given_selector();
+    let mut selector = spec.raw_selector();
     selector["matchLabels"][LABEL_HASH] = json!(hash);
     let replicas = desired::scaled_up(spec, Size::default(), &sizes(&sets.old));
     let revision = sets.next_revision();
@@ -209,7 +209,7 @@ fn create(
 }
 
 /// One step of a rolling update: first the new ReplicaSet grows, then the old ones shrink.
-fn roll(deployment: &Deployment, new: &ReplicaSet, old: &[&ReplicaSet], outcome: &mut Outcome) {
+fn rolling_update(deployment: &Deployment, new: &ReplicaSet, old: &[&ReplicaSet], outcome: &mut Outcome) {
     let spec = &deployment.spec;
     let old_sizes = sizes(old);
 

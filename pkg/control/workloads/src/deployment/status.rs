@@ -18,7 +18,8 @@ const REPLICA_FAILURE: &str = "ReplicaFailure";
 const NEW_SET_AVAILABLE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
-/// `None` while a ReplicaSet has a status without the count, which an earlier release wrote.
+/// The number of terminating pods. It is `None` while a ReplicaSet has a status from an earlier release,
+/// which lacks the count.
 fn terminating(sets: &Sets<'_>) -> Option<i32> {
     let counts: Option<Vec<i32>> = sets
         .all()
@@ -32,7 +33,14 @@ fn sum(sets: &Sets<'_>, field: fn(&ReplicaSet) -> i32) -> i32 {
     count::sum(sets.all().map(field))
 }
 
-/// The conditions that a plan changes before it counts the pods.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SyncMode {
+    Rollout,
+    /// The Deployment is only scaled, paused or terminating, so no progress deadline applies.
+    Scaling,
+}
+
+/// Collects the changes to a Deployment's conditions during one reconciliation.
 pub(super) struct Progress<'a> {
     deployment: &'a Deployment,
     conditions: Vec<Condition>,
@@ -110,19 +118,18 @@ impl<'a> Progress<'a> {
         self.collision_count = Some(self.collision_count.unwrap_or_default().saturating_add(1));
     }
 
-    /// Adds the status to the plan. `is_rollout` is false while a Deployment is only scaled, which has no
-    /// deadline.
-    pub(super) fn write(mut self, sets: &Sets<'_>, is_rollout: bool, outcome: &mut Outcome) {
+    /// Adds the status update to the plan.
+    pub(super) fn write(mut self, sets: &Sets<'_>, mode: SyncMode, outcome: &mut Outcome) {
         let deployment = self.deployment;
         let mut new = self.counted(sets);
 
-        if is_rollout {
+        if mode == SyncMode::Rollout {
             self.conditions = std::mem::take(&mut new.conditions);
             self.evaluate(&new, sets);
             self.report_failures(sets);
             new.conditions = std::mem::take(&mut self.conditions);
             if let Some(at) = deadline(deployment, &new) {
-                outcome.again_at(at);
+                outcome.requeue_at(at);
             }
         }
 
@@ -134,7 +141,7 @@ impl<'a> Progress<'a> {
     fn counted(&mut self, sets: &Sets<'_>) -> Status {
         let available = sum(sets, |set| set.status.available_replicas);
         let spec = &self.deployment.spec;
-        let has_minimum = available >= spec.replicas - desired::limits(spec).1;
+        let has_minimum = available >= spec.replicas - desired::limits(spec).max_unavailable;
 
         let (reason, message) = if has_minimum {
             ("MinimumReplicasAvailable", "Deployment has minimum availability.")

@@ -1,4 +1,4 @@
-//! One step of a Job, by the rules of kube-controller-manager (pkg/controller/job).
+//! Reconciles a Job, by the rules of kube-controller-manager (pkg/controller/job).
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use svcnet_api::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
 use super::pod_counts::PodCounts;
-use super::pods::{self, has_failed, has_finalizer, index_of, remove_finalizer};
+use super::pods::{self, IndexAttempt, has_failed, has_finalizer, index_of, remove_finalizer};
 use crate::kind::{Kind, POD};
 use crate::object::count;
 use crate::object::job::{COMPLETE, FAILED, FAILURE_TARGET, Job, SUCCESS_CRITERIA_MET, SUSPENDED, Status};
@@ -67,14 +67,14 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
     let (claimed, operations) = job.controller().claim(POD, &view.pods);
     outcome.operations = operations;
 
-    if let Some(end) = job.end() {
-        let held = claimed.into_iter().filter(|pod| has_finalizer(pod));
-        outcome.operations.extend(held.map(remove_finalizer));
+    if let Some(end) = job.terminal_condition() {
+        let tracked = claimed.into_iter().filter(|pod| has_finalizer(pod));
+        outcome.operations.extend(tracked.map(remove_finalizer));
         expire(job, end, now, &mut outcome);
         return outcome;
     }
 
-    let target = verdict(job, &claimed, now, &mut outcome);
+    let target = target_condition(job, &claimed, now, &mut outcome);
     let counts = PodCounts::of(job, &claimed, target.is_some() || job.meta.is_terminating);
     let mut status = job.status.clone();
     if !job.spec.suspend && status.start_time.is_none() {
@@ -110,8 +110,8 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
         outcome.add(remove_finalizer(pod));
     }
     outcome.operations.append(&mut work.operations);
-    if let Some(at) = work.again_at {
-        outcome.again_at(at);
+    if let Some(at) = work.requeue_at {
+        outcome.requeue_at(at);
     }
     outcome
 }
@@ -121,19 +121,19 @@ fn expire(job: &Job, end: &Condition, now: Timestamp, outcome: &mut Outcome) {
         return;
     };
 
-    let ended = end
+    let finished = end
         .last_transition_time
         .as_ref()
         .map(|time| time.0)
         .unwrap_or_default();
-    let Ok(at) = ended.saturating_add(SignedDuration::from_secs(ttl)) else {
+    let Ok(at) = finished.saturating_add(SignedDuration::from_secs(ttl)) else {
         return;
     };
 
     if at <= now && !job.meta.is_terminating {
         outcome.add(Operation::delete(Kind::Job, &job.meta));
     } else {
-        outcome.again_at(at);
+        outcome.requeue_at(at);
     }
 }
 
@@ -148,8 +148,13 @@ fn failure(reason: &str, message: &str, now: Timestamp) -> Condition {
     condition(FAILURE_TARGET, reason, message, now)
 }
 
-/// Whether the Job has to finish, and with which condition.
-fn verdict(job: &Job, pods: &[&PodView], now: Timestamp, outcome: &mut Outcome) -> Option<Condition> {
+/// Returns the `SuccessCriteriaMet` or `FailureTarget` condition if the Job has to finish.
+fn target_condition(
+    job: &Job,
+    pods: &[&PodView],
+    now: Timestamp,
+    outcome: &mut Outcome,
+) -> Option<Condition> {
     let spec = &job.spec;
     if let Some(known) = job.first_true_condition([SUCCESS_CRITERIA_MET, FAILURE_TARGET]) {
         return Some(known.clone());
@@ -173,14 +178,14 @@ fn verdict(job: &Job, pods: &[&PodView], now: Timestamp, outcome: &mut Outcome) 
                 let message = "Job was active longer than specified deadline";
                 return Some(failure(REASON_DEADLINE, message, now));
             }
-            outcome.again_at(end);
+            outcome.requeue_at(end);
         }
     }
 
     let completions = spec.completions.unwrap_or_default();
     if spec.is_indexed() && spec.backoff_limit_per_index.is_some() {
         let failed = counts.failed_indexes.len();
-        if spec.max_failed_indexes.is_some_and(|most| failed > most) {
+        if spec.max_failed_indexes.is_some_and(|max| failed > max) {
             let message = "Job has exceeded the specified maximal number of failed indexes";
             return Some(failure(REASON_MAX_FAILED_INDEXES, message, now));
         }
@@ -214,7 +219,7 @@ fn verdict(job: &Job, pods: &[&PodView], now: Timestamp, outcome: &mut Outcome) 
     ))
 }
 
-/// Containers that a kubelet restarts (`restartPolicy: OnFailure`) count too.
+/// Whether container restarts by the kubelet (`restartPolicy: OnFailure`) have reached the backoff limit.
 fn restarts_exceed_limit(job: &Job, pods: &[&PodView]) -> bool {
     if job.spec.template.spec().text("restartPolicy") != "OnFailure" {
         return false;
@@ -262,13 +267,27 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
     };
 
     let mut used = BTreeSet::new();
-    let (duplicates, mut active): (Vec<_>, Vec<_>) = active
-        .into_iter()
-        .partition(|pod| spec.is_indexed() && !index_of(job, pod).is_some_and(|index| used.insert(index)));
+    let mut duplicates = Vec::new();
+    let mut kept = Vec::new();
+    for pod in active {
+        if !spec.is_indexed() {
+            kept.push(pod);
+            continue;
+        }
+
+        // Of the pods with the same valid index, only the first is kept.
+        match index_of(job, pod) {
+            Some(index) if !used.contains(&index) => {
+                used.insert(index);
+                kept.push(pod);
+            }
+            _ => duplicates.push(pod),
+        }
+    }
 
     let surplus = usize::try_from((count - wanted).min(BURST)).unwrap_or_default();
     if surplus > 0 || !duplicates.is_empty() {
-        active.compact_sort_by_key(|pod| {
+        kept.compact_sort_by_key(|pod| {
             (
                 !pod.node.is_empty(),
                 pod.phase,
@@ -277,7 +296,7 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
             )
         });
         let more = surplus.saturating_sub(duplicates.len());
-        for pod in duplicates.into_iter().chain(active.into_iter().take(more)) {
+        for pod in duplicates.into_iter().chain(kept.into_iter().take(more)) {
             // Without the finalizer, the Job does not count it as failed.
             outcome.add(remove_finalizer(pod));
             outcome.add(Operation::delete_pod(&pod.meta));
@@ -295,7 +314,7 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
         return;
     }
     if let Some(at) = backoff(job, pods).filter(|at| *at > now) {
-        outcome.again_at(at);
+        outcome.requeue_at(at);
         return;
     }
 
@@ -313,7 +332,7 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
     let unfinished = finished.complement(spec.completions.unwrap_or_default());
     for index in unfinished.filter(|index| !used.contains(index)).take(missing) {
         let failures = counts.index_failures.get(&index).copied().unwrap_or_default();
-        outcome.add(pods::create(job, Some((index, failures))));
+        outcome.add(pods::create(job, Some(IndexAttempt { index, failures })));
     }
 }
 
@@ -328,7 +347,7 @@ fn backoff(job: &Job, pods: &[&PodView]) -> Option<Timestamp> {
     // Surplus pods lost their finalizer before they were deleted.
     let failed: Vec<Timestamp> = pods
         .iter()
-        .filter(|pod| pod.phase == Phase::Failed || has_finalizer(pod) && has_failed(job, pod))
+        .filter(|pod| pod.phase == Phase::Failed || (has_finalizer(pod) && has_failed(job, pod)))
         .map(|pod| finished_at(pod))
         .filter(|at| success.is_none_or(|success| *at > success))
         .collect();

@@ -29,12 +29,12 @@ pub(super) struct PodCounts<'a> {
 }
 
 impl<'a> PodCounts<'a> {
-    /// Counts a Job's pods. With `is_over`, running pods count as failed.
-    pub(super) fn of(job: &Job, pods: &[&'a PodView], is_over: bool) -> Self {
+    /// Counts a Job's pods. With `is_finishing`, running pods count as failed.
+    pub(super) fn of(job: &Job, pods: &[&'a PodView], is_finishing: bool) -> Self {
         let spec = &job.spec;
         let status = &job.status;
         let completions = spec.completions.unwrap_or_default();
-        let held: HashSet<&str> = pods
+        let tracked: HashSet<&str> = pods
             .iter()
             .filter(|pod| has_finalizer(pod))
             .map(|pod| pod.meta.uid.as_str())
@@ -43,8 +43,8 @@ impl<'a> PodCounts<'a> {
         let mut uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
         let listed_succeeded = uncounted.succeeded.len();
         let listed_failed = uncounted.failed.len();
-        uncounted.succeeded.retain(|uid| held.contains(uid.as_str()));
-        uncounted.failed.retain(|uid| held.contains(uid.as_str()));
+        uncounted.succeeded.retain(|uid| tracked.contains(uid.as_str()));
+        uncounted.failed.retain(|uid| tracked.contains(uid.as_str()));
 
         let mut counts = Self {
             succeeded: 0,
@@ -59,7 +59,7 @@ impl<'a> PodCounts<'a> {
             uncounted,
         };
         for pod in pods {
-            counts.add(job, pod, is_over);
+            counts.add(job, pod, is_finishing);
         }
 
         let uncounted_failed = count::from_len(counts.uncounted.failed.len());
@@ -73,7 +73,7 @@ impl<'a> PodCounts<'a> {
         counts
     }
 
-    fn add(&mut self, job: &Job, pod: &'a PodView, is_over: bool) {
+    fn add(&mut self, job: &Job, pod: &'a PodView, is_finishing: bool) {
         let index = index_of(job, pod);
         let is_valid = !job.spec.is_indexed() || index.is_some();
         let failure = if has_failed(job, pod) {
@@ -90,8 +90,8 @@ impl<'a> PodCounts<'a> {
         }
 
         let has_succeeded = pod.phase == Phase::Succeeded;
-        let has_ended = has_succeeded || failure.is_some() || is_over;
-        if !has_finalizer(pod) || !has_ended || self.counted.len() >= UNCOUNTED_MAX {
+        let has_terminated = has_succeeded || failure.is_some() || is_finishing;
+        if !has_finalizer(pod) || !has_terminated || self.counted.len() >= UNCOUNTED_MAX {
             return;
         }
         self.counted.push(pod);
@@ -122,11 +122,11 @@ impl<'a> PodCounts<'a> {
         } else {
             failures(job, pod)
         };
-        let most = self.index_failures.entry(index).or_default();
-        *most = (*most).max(count);
+        let highest = self.index_failures.entry(index).or_default();
+        *highest = (*highest).max(count);
 
         if let Some(limit) = job.spec.backoff_limit_per_index
-            && (*most > limit || failure == Some(&Failure::FailsIndex))
+            && (*highest > limit || failure == Some(&Failure::FailsIndex))
             && !self.succeeded_indexes.contains(index)
         {
             self.failed_indexes.insert(index);

@@ -26,7 +26,7 @@ pub(super) fn remove_finalizer(pod: &PodView) -> Operation {
 /// Whether a pod has failed. A terminating pod counts as failed, because it may never report its outcome.
 pub(super) fn has_failed(job: &Job, pod: &PodView) -> bool {
     let is_deleted = pod.meta.is_terminating && pod.phase != Phase::Succeeded;
-    pod.phase == Phase::Failed || is_deleted && !job.spec.replaces_failed_only()
+    pod.phase == Phase::Failed || (is_deleted && !job.spec.replaces_failed_only())
 }
 
 /// The completion index, if it is valid for the Job.
@@ -40,22 +40,31 @@ pub(super) fn index_of(job: &Job, pod: &PodView) -> Option<i32> {
 
 /// How often the index has failed, including this pod.
 pub(super) fn failures(job: &Job, pod: &PodView) -> i32 {
-    let before = pod.meta.number(ANNOTATION_FAILURES).unwrap_or_default();
-    i32::try_from(before)
-        .unwrap_or(i32::MAX)
-        .saturating_add(i32::from(has_failed(job, pod)))
+    let recorded = pod.meta.number(ANNOTATION_FAILURES).unwrap_or_default();
+    let recorded = i32::try_from(recorded).unwrap_or(i32::MAX);
+    if has_failed(job, pod) {
+        recorded.saturating_add(1)
+    } else {
+        recorded
+    }
 }
 
-/// Creates a pod. `index` is its completion index and that index's failure count.
-pub(super) fn create(job: &Job, index: Option<(i32, i32)>) -> Operation {
+/// The completion index of a new pod, and how often that index has failed so far.
+pub(super) struct IndexAttempt {
+    pub(super) index: i32,
+    pub(super) failures: i32,
+}
+
+/// Creates a pod. `attempt` is `None` unless the Job is indexed.
+pub(super) fn create(job: &Job, attempt: Option<IndexAttempt>) -> Operation {
     let mut pod = job
         .spec
         .template
         .pod(&job.meta.key.namespace, job.controller().reference());
     pod.add_finalizer(FINALIZER);
 
-    match index {
-        Some((index, failures)) => set_index(&mut pod, job, index, failures),
+    match attempt {
+        Some(IndexAttempt { index, failures }) => set_index(&mut pod, job, index, failures),
         None => pod.set_name_prefix(&job.meta.key.name),
     }
     Operation::create_pod(pod.into_value())

@@ -17,6 +17,13 @@ pub(crate) enum Rounding {
     Down,
 }
 
+/// `maxSurge` and `maxUnavailable` of a rolling update, resolved to numbers of pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RolloutLimits {
+    pub(crate) max_surge: i32,
+    pub(crate) max_unavailable: i32,
+}
+
 impl IntOrPercent {
     /// Resolves the count against `total`, to at least 0, like `GetScaledValueFromIntOrPercent` of
     /// apimachinery.
@@ -36,7 +43,7 @@ impl IntOrPercent {
     }
 }
 
-/// A length as a count of the API.
+/// Converts a length to the API's `int32`, saturating.
 pub(crate) fn from_len(len: usize) -> i32 {
     i32::try_from(len).unwrap_or(i32::MAX)
 }

@@ -22,7 +22,7 @@ pub(crate) struct Spec {
     pub(crate) replicas: i32,
     /// The selector as the user wrote it, in JSON: a `Value` takes 20 times the memory.
     #[serde(rename = "selector", deserialize_with = "json_text")]
-    given_selector: Box<str>,
+    raw_selector: Box<str>,
     #[serde(skip)]
     pub(crate) selector: Selector,
     pub(crate) template: Template,
@@ -76,7 +76,7 @@ impl Default for Spec {
     fn default() -> Self {
         Self {
             replicas: 1,
-            given_selector: "null".into(),
+            raw_selector: "null".into(),
             selector: Selector::default(),
             template: Template::default(),
             strategy: Strategy::default(),
@@ -98,8 +98,8 @@ impl Default for RollingUpdate {
 }
 
 impl Spec {
-    pub(crate) fn given_selector(&self) -> Value {
-        serde_json::from_str(&self.given_selector).unwrap_or_default()
+    pub(crate) fn raw_selector(&self) -> Value {
+        serde_json::from_str(&self.raw_selector).unwrap_or_default()
     }
 
     pub(crate) fn recreates(&self) -> bool {
@@ -126,7 +126,7 @@ impl ObjectSpec for Spec {
     type Status = Status;
 
     fn finish(deployment: &mut Deployment, _: &WholeObject) {
-        let selector = deployment.spec.given_selector();
+        let selector = deployment.spec.raw_selector();
         deployment.spec.selector = decode(&mut deployment.meta, "spec.selector", Some(&selector));
 
         // Decoding may leave room for more conditions than there are.

@@ -17,7 +17,7 @@ pub(crate) type Labels = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Meta {
-    /// Shared with the indexes, which hold it anyway.
+    /// The key, which shares its allocation with the indexes.
     pub(crate) key: SharedKey,
     pub(crate) uid: String,
     pub(crate) revision: ResourceVersion,

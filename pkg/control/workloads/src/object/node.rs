@@ -7,12 +7,12 @@ use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_VOLUMES};
 
 use super::meta::Labels;
 
-/// A node with a kubelet: others run no containers.
+/// A node with a kubelet. Other nodes run no containers, so the workload controllers ignore them.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NodeView {
     pub(crate) labels: Labels,
     pub(crate) taints: Vec<Taint>,
-    /// Whether its agent creates the directories of volumes. Older ones leave that to the kubelet.
+    /// Whether its agent creates the directories of volumes. Older agents leave that to the kubelet.
     pub(crate) creates_volumes: bool,
 }
 

@@ -10,12 +10,11 @@ use svcnet_api::{Fields as _, read};
 use super::meta::Meta;
 use super::{Entry, count};
 
-/// `controller.kubernetes.io/pod-deletion-cost`.
 pub(crate) const ANNOTATION_DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
+/// A pod's phase. The variants are ordered by deletion priority.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Variants are ordered by deletion priority.
     #[default]
     Pending,
     Unknown,
@@ -35,7 +34,7 @@ pub(crate) struct PodView {
     pub(crate) restarts: i32,
     /// The total restart count of all containers.
     pub(crate) restarts_total: i32,
-    /// Boxed, and `None` if it is empty, as for most pods.
+    /// `None` if all details are empty, as for most pods. The box keeps those pods small.
     details: Option<Box<Details>>,
 }
 
@@ -167,12 +166,12 @@ impl PodView {
         matches!(self.phase, Phase::Succeeded | Phase::Failed)
     }
 
-    /// Neither finished nor being deleted.
+    /// Whether the pod is neither finished nor being deleted.
     pub(crate) fn is_active(&self) -> bool {
         !self.is_finished() && !self.meta.is_terminating
     }
 
-    /// Being deleted, but not finished yet.
+    /// Whether the pod is being deleted, but has not finished yet.
     pub(crate) fn is_stopping(&self) -> bool {
         self.meta.is_terminating && !self.is_finished()
     }

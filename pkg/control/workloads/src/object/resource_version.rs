@@ -7,7 +7,7 @@ use svcnet_api::meta::canonical_revision;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ResourceVersion {
     Number(u64),
-    /// Anything that a number would not print as.
+    /// Any version that is not a number in canonical form.
     Text(Box<str>),
 }
 

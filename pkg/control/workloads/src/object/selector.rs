@@ -7,7 +7,7 @@ use svcnet_api::selector::LabelSelector;
 
 use super::meta::Labels;
 
-/// Selects nothing when it is missing.
+/// A label selector. A missing one selects nothing.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Selector(Option<LabelSelector>);
 
@@ -34,7 +34,7 @@ impl<'de> Deserialize<'de> for Selector {
         };
         let selector = LabelSelector::try_from(&given).map_err(D::Error::custom)?;
 
-        // A clone has no spare capacity, which is most of the original.
+        // Cloning drops the spare capacity, which is most of the original's memory.
         Ok(Self(Some(selector.clone())))
     }
 }

@@ -96,8 +96,12 @@ pub(crate) fn merge_patch(old: &Value, new: Value) -> Value {
     for (name, value) in new {
         match old.get(&name) {
             Some(before) if *before == value => {}
-            Some(before) => _ = patch.insert(name, merge_patch(before, value)),
-            None => _ = patch.insert(name, value),
+            Some(before) => {
+                patch.insert(name, merge_patch(before, value));
+            }
+            None => {
+                patch.insert(name, value);
+            }
         }
     }
     Value::Object(patch)

@@ -13,7 +13,7 @@ use super::{Entry, FromObject};
 pub(crate) struct Claim {
     pub(crate) meta: Meta,
     pub(crate) spec: read::Claim,
-    /// All owners, of which `meta` has only the controller.
+    /// All owner references. `meta` has only the controller.
     pub(crate) owners: Vec<OwnerReference>,
 }
 

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-use super::ranking::first_deleted;
+use super::ranking::pods_to_delete;
 use crate::kind::{Key, Kind, POD};
 use crate::object::count;
 use crate::object::pod::PodView;
@@ -22,8 +22,8 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
     let active: Vec<&PodView> = claimed.iter().copied().filter(|pod| pod.is_active()).collect();
 
     // A creation failure is irrelevant once enough pods exist, for example after a scale-down.
-    let refusal = if active.len() < desired_pods(set) {
-        view.refusals.get(&Key {
+    let create_failure = if active.len() < desired_pods(set) {
+        view.create_failures.get(&Key {
             kind: set.spec.kind,
             object: set.meta.key.to_value(),
         })
@@ -32,7 +32,7 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
     };
     let desired = Status {
         terminating_replicas: terminating(set, &claimed),
-        ..desired_status(set, &active, refusal.map(String::as_str), now)
+        ..desired_status(set, &active, create_failure.map(String::as_str), now)
     };
     if let Some(patch) = difference(&set.status, &desired) {
         outcome.add(Operation::status(set.spec.kind, &set.meta, patch));
@@ -43,7 +43,7 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
         scale(view, set, &active, now, &mut outcome);
     }
 
-    outcome.again_when_available(&active, set.spec.min_ready_seconds, now);
+    outcome.requeue_when_available(&active, set.spec.min_ready_seconds, now);
     outcome
 }
 
@@ -61,9 +61,9 @@ fn desired_pods(set: &ReplicaSet) -> usize {
 fn scale(view: &View, set: &ReplicaSet, active: &[&PodView], now: Timestamp, outcome: &mut Outcome) {
     let desired = desired_pods(set);
     if active.len() < desired {
-        let burst = match view.pod_failures.retry_at(&set.meta, "") {
-            Some(at) if at > now => return outcome.again_at(at),
-            // One at a time, so that the next failure stops the rest.
+        let burst = match view.pod_failures.retry_at(&set.meta, None) {
+            Some(at) if at > now => return outcome.requeue_at(at),
+            // After failures, create one pod at a time, so that another failure stops the rest.
             Some(_) => 1,
             None => set.spec.template.burst(0),
         };
@@ -76,7 +76,7 @@ fn scale(view: &View, set: &ReplicaSet, active: &[&PodView], now: Timestamp, out
     } else if active.len() > desired {
         let surplus = (active.len() - desired).min(BURST);
         let related = related(view, set);
-        for pod in first_deleted(active.to_vec(), &related, surplus, now) {
+        for pod in pods_to_delete(active.to_vec(), &related, surplus, now) {
             outcome.add(Operation::delete_pod(&pod.meta));
         }
     }
@@ -108,12 +108,17 @@ fn related<'a>(view: &'a View, set: &ReplicaSet) -> Vec<&'a PodView> {
         .collect()
 }
 
-fn desired_status(set: &ReplicaSet, active: &[&PodView], refusal: Option<&str>, now: Timestamp) -> Status {
+fn desired_status(
+    set: &ReplicaSet,
+    active: &[&PodView],
+    create_failure: Option<&str>,
+    now: Timestamp,
+) -> Status {
     let labels = set.spec.template.labels();
     let mut conditions = set.status.conditions.clone();
-    match refusal {
-        Some(refusal) => {
-            let failure = Condition::new(REPLICA_FAILURE, true, "FailedCreate", refusal, now);
+    match create_failure {
+        Some(create_failure) => {
+            let failure = Condition::new(REPLICA_FAILURE, true, "FailedCreate", create_failure, now);
             status::set(&mut conditions, failure);
         }
         None => status::remove(&mut conditions, REPLICA_FAILURE),

@@ -10,7 +10,7 @@ use svcnet_sort::CompactSort as _;
 use crate::object::pod::PodView;
 
 /// The pods to delete. `related` are the active pods of all ReplicaSets of the same Deployment.
-pub(super) fn first_deleted<'a>(
+pub(super) fn pods_to_delete<'a>(
     mut pods: Vec<&'a PodView>,
     related: &[&PodView],
     count: usize,

@@ -1,4 +1,4 @@
-//! One step of a StatefulSet, by the rules of kube-controller-manager (pkg/controller/statefulset): missing
+//! Reconciles a StatefulSet, by the rules of kube-controller-manager (pkg/controller/statefulset): missing
 //! pods come first, then surplus ones, then updates. Unless the set is parallel, each pod waits for the ones
 //! before it.
 
@@ -37,11 +37,12 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
     let hash = revision_hash(&history::hashed_data(&set.spec.template), collisions);
     let mut labels = set.spec.template.labels();
     labels.insert(LABEL_HASH.to_string(), hash.clone());
-    let identity = (format!("{}-{hash}", set.meta.key.name), labels);
+    let name = format!("{}-{hash}", set.meta.key.name);
     let update = match history.current(
         &controller,
         &set.spec.template,
-        identity,
+        name,
+        labels,
         &view.revisions,
         &mut outcome,
     ) {
@@ -70,7 +71,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
             update,
             now,
         };
-        rollout.take(&mut outcome);
+        rollout.reconcile(&mut outcome);
     }
 
     let mut used: BTreeSet<&str> = members.iter().filter_map(|pod| revision_of(pod)).collect();
@@ -78,7 +79,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
     used.insert(&update.meta.key.name);
     history.truncate(set.spec.revision_history_limit, &used, LABEL_HASH, &mut outcome);
 
-    outcome.again_when_available(&members, set.spec.min_ready_seconds, now);
+    outcome.requeue_when_available(&members, set.spec.min_ready_seconds, now);
     outcome
 }
 
@@ -100,8 +101,8 @@ struct Rollout<'a> {
 }
 
 impl Rollout<'_> {
-    fn take(&self, outcome: &mut Outcome) {
-        let is_done = self.complete(outcome) && self.shrink(outcome);
+    fn reconcile(&self, outcome: &mut Outcome) {
+        let is_done = self.create_missing(outcome) && self.scale_down(outcome);
         if is_done && !self.set.spec.updates_on_delete() {
             self.update(outcome);
         }
@@ -111,28 +112,28 @@ impl Rollout<'_> {
         is_running(pod) && pod.is_available(self.set.spec.min_ready_seconds, self.now)
     }
 
-    fn is_down(&self, pod: &PodView) -> bool {
+    fn is_unavailable(&self, pod: &PodView) -> bool {
         pod.meta.is_terminating || !self.is_available(pod)
     }
 
-    /// Creates missing pods, and replaces terminated ones. False while later steps have to wait.
-    fn complete(&self, outcome: &mut Outcome) -> bool {
+    /// Creates missing pods, and replaces terminated ones. Returns false while later steps have to wait.
+    fn create_missing(&self, outcome: &mut Outcome) -> bool {
         let is_parallel = self.set.spec.is_parallel();
         let mut is_complete = true;
         for ordinal in self.ordinals_to_check() {
-            let is_good = match self.pods.get(&ordinal) {
+            let is_healthy = match self.pods.get(&ordinal) {
                 None => {
                     pods::create(self.view, self.set, ordinal, self.revision(ordinal), outcome);
                     false
                 }
                 Some(pod) if pod.is_finished() => {
                     if !pod.meta.is_terminating {
-                        match self
+                        let retry_at = self
                             .view
                             .pod_failures
-                            .retry_at(&self.set.meta, &pod.meta.key.name)
-                        {
-                            Some(at) if at > self.now => outcome.again_at(at),
+                            .retry_at(&self.set.meta, Some(&pod.meta.key.name));
+                        match retry_at {
+                            Some(at) if at > self.now => outcome.requeue_at(at),
                             _ => pods::delete(self.set, &pod.meta, outcome),
                         }
                     }
@@ -142,13 +143,13 @@ impl Rollout<'_> {
                     if pod.phase == Phase::Pending {
                         pods::create_claims(self.view, self.set, ordinal, outcome);
                     }
-                    pods::own_claims(self.view, self.set, ordinal, &pod.meta, outcome);
-                    !self.is_down(pod)
+                    pods::update_claim_owners(self.view, self.set, ordinal, &pod.meta, outcome);
+                    !self.is_unavailable(pod)
                 }
             };
 
-            is_complete &= is_good;
-            if !is_good && !is_parallel {
+            is_complete &= is_healthy;
+            if !is_healthy && !is_parallel {
                 return false;
             }
         }
@@ -181,8 +182,8 @@ impl Rollout<'_> {
         if is_old { self.current } else { self.update }
     }
 
-    /// Deletes pods beyond `replicas`, highest ordinal first. False while an update has to wait.
-    fn shrink(&self, outcome: &mut Outcome) -> bool {
+    /// Deletes pods beyond `replicas`, highest ordinal first. Returns false while an update has to wait.
+    fn scale_down(&self, outcome: &mut Outcome) -> bool {
         let wanted = self.set.spec.ordinals();
         let surplus: Vec<_> = self
             .pods
@@ -190,10 +191,10 @@ impl Rollout<'_> {
             .filter(|(ordinal, _)| !wanted.contains(ordinal))
             .collect();
         for (ordinal, pod) in &surplus {
-            pods::own_claims(self.view, self.set, **ordinal, &pod.meta, outcome);
+            pods::update_claim_owners(self.view, self.set, **ordinal, &pod.meta, outcome);
         }
 
-        let first_broken = surplus
+        let first_unavailable = surplus
             .iter()
             .find(|(_, pod)| !self.is_available(pod))
             .map(|(ordinal, _)| **ordinal);
@@ -205,7 +206,7 @@ impl Rollout<'_> {
                 }
                 continue;
             }
-            if !is_parallel && !self.is_available(pod) && first_broken != Some(**ordinal) {
+            if !is_parallel && !self.is_available(pod) && first_unavailable != Some(**ordinal) {
                 return false;
             }
             pods::delete(self.set, &pod.meta, outcome);
@@ -227,7 +228,7 @@ impl Rollout<'_> {
         let pods = self.pods.range(spec.ordinals());
         let mut unavailable = spec.replicas - count::from_len(pods.clone().count());
         if max_unavailable > 1 {
-            unavailable += count::from_len(pods.clone().filter(|(_, pod)| self.is_down(pod)).count());
+            unavailable += count::from_len(pods.clone().filter(|(_, pod)| self.is_unavailable(pod)).count());
         }
 
         for (_, pod) in pods.rev().filter(|(ordinal, _)| **ordinal >= spec.partition()) {
@@ -239,7 +240,7 @@ impl Rollout<'_> {
             if is_old && !pod.meta.is_terminating {
                 pods::delete(self.set, &pod.meta, outcome);
                 unavailable += 1;
-            } else if max_unavailable == 1 && self.is_down(pod) {
+            } else if max_unavailable == 1 && self.is_unavailable(pod) {
                 return;
             }
         }

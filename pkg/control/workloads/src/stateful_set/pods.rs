@@ -56,7 +56,7 @@ pub(super) fn create(
     outcome.add(Operation::Create {
         resource: POD,
         object: manifest.into_value(),
-        event: "",
+        event: None,
     });
     outcome.add(Operation::normal(
         "SuccessfulCreate",
@@ -69,7 +69,7 @@ pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
         resource: POD,
         key: pod.key.to_value(),
         uid: pod.uid.clone(),
-        event: "",
+        event: None,
     });
     outcome.add(Operation::normal(
         "SuccessfulDelete",
@@ -80,11 +80,21 @@ pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
     ));
 }
 
-/// Names of the templates and of the claims.
-fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = (&Value, &str, String)> {
+/// The claim that one volume claim template yields for a pod.
+struct PodClaim<'a> {
+    template: &'a Value,
+    volume_name: &'a str,
+    claim_name: String,
+}
+
+fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = PodClaim<'_>> {
     set.spec.volume_claim_templates.iter().map(move |template| {
-        let name = meta::name(template);
-        (template, name, format!("{name}-{}-{ordinal}", set.meta.key.name))
+        let volume_name = meta::name(template);
+        PodClaim {
+            template,
+            volume_name,
+            claim_name: format!("{volume_name}-{}-{ordinal}", set.meta.key.name),
+        }
     })
 }
 
@@ -92,9 +102,11 @@ fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = (&Value, &str
 fn volumes(set: &StatefulSet, ordinal: i32, given: &[Value]) -> Value {
     let mut volumes = Vec::new();
     let mut names = HashSet::new();
-    for (_, name, claim) in claims(set, ordinal) {
-        volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": claim}}));
-        names.insert(name);
+    for claim in claims(set, ordinal) {
+        volumes.push(
+            json!({"name": claim.volume_name, "persistentVolumeClaim": {"claimName": claim.claim_name}}),
+        );
+        names.insert(claim.volume_name);
     }
 
     for volume in given {
@@ -107,17 +119,17 @@ fn volumes(set: &StatefulSet, ordinal: i32, given: &[Value]) -> Value {
 }
 
 pub(super) fn create_claims(view: &View, set: &StatefulSet, ordinal: i32, outcome: &mut Outcome) {
-    for (template, _, name) in claims(set, ordinal) {
-        if view
-            .claims
-            .get(&ObjectKey::new(&set.meta.key.namespace, &name))
-            .is_some()
-        {
+    for PodClaim {
+        template, claim_name, ..
+    } in claims(set, ordinal)
+    {
+        let key = ObjectKey::new(&set.meta.key.namespace, &claim_name);
+        if view.claims.get(&key).is_some() {
             continue;
         }
 
         let mut claim = Manifest::new(template.clone(), &set.meta.key.namespace);
-        claim.set_name(&name);
+        claim.set_name(&claim_name);
         for (label, value) in &set.spec.match_labels {
             claim.set_label(label, value);
         }
@@ -128,15 +140,24 @@ pub(super) fn create_claims(view: &View, set: &StatefulSet, ordinal: i32, outcom
     }
 }
 
-/// The claims of a pod that exist.
+/// Returns the claims of a pod that already exist.
 fn existing_claims<'a>(view: &'a View, set: &StatefulSet, ordinal: i32) -> Vec<&'a Claim> {
     claims(set, ordinal)
-        .filter_map(|(_, _, name)| view.claims.get(&ObjectKey::new(&set.meta.key.namespace, name)))
+        .filter_map(|claim| {
+            view.claims
+                .get(&ObjectKey::new(&set.meta.key.namespace, claim.claim_name))
+        })
         .collect()
 }
 
 /// Applies the retention policy to the claims of a pod.
-pub(super) fn own_claims(view: &View, set: &StatefulSet, ordinal: i32, pod: &Meta, outcome: &mut Outcome) {
+pub(super) fn update_claim_owners(
+    view: &View,
+    set: &StatefulSet,
+    ordinal: i32,
+    pod: &Meta,
+    outcome: &mut Outcome,
+) {
     let is_surplus = !set.spec.ordinals().contains(&ordinal);
     for claim in existing_claims(view, set, ordinal) {
         retention::plan(set, pod, is_surplus, claim, outcome);

@@ -119,7 +119,7 @@ fn has_other_controller(set: &StatefulSet, pod: &str, claim: &Claim) -> bool {
         .any(|owner| owner.controller == Some(true) && !is_own(owner, set, pod))
 }
 
-/// Whether a reference names the set or the pod, with any uid.
+/// Whether a reference has the name of the set or of the pod, regardless of its uid.
 fn is_own(owner: &OwnerReference, set: &StatefulSet, pod: &str) -> bool {
     let is_set =
         owner.api_version == "apps/v1" && owner.kind == "StatefulSet" && owner.name == set.meta.key.name;

@@ -28,28 +28,34 @@ use crate::object::revision::Revision;
 use crate::object::stateful_set::StatefulSet;
 use crate::object::volume::{Claim, Class, Volume};
 use crate::object::{Entry, FromObject};
-use crate::scale::{Reading, Scales, Target};
+use crate::scale::{ScaleResult, Scales, Target};
 
 #[derive(Debug)]
 pub(crate) enum Event {
     Watched(Kind, Change<WholeObject>),
     WatchedPod(Change<Pod>),
     WatchedNode(Change<Node>),
-    /// The response to a write. True if it created the object.
-    Stored(Kind, Box<WholeObject>, bool),
-    StoredPod(Box<Pod>, bool),
+    /// The response to a write.
+    Stored(Kind, Box<WholeObject>, WriteKind),
+    StoredPod(Box<Pod>, WriteKind),
     /// The server no longer has the object with this uid.
     Gone(ResourceName, ObjectKey, String),
     /// Why the last pod creation for an object failed, if it did.
-    Refused(Key, Option<String>),
-    Scale(Target, Reading),
+    CreateFailure(Key, Option<String>),
+    Scale(Target, ScaleResult),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum WriteKind {
+    Create,
+    Update,
 }
 
 impl Event {
     pub(crate) fn into_created(self) -> Self {
         match self {
-            Self::Stored(kind, object, _) => Self::Stored(kind, object, true),
-            Self::StoredPod(pod, _) => Self::StoredPod(pod, true),
+            Self::Stored(kind, object, _) => Self::Stored(kind, object, WriteKind::Create),
+            Self::StoredPod(pod, _) => Self::StoredPod(pod, WriteKind::Create),
             other => other,
         }
     }
@@ -94,7 +100,7 @@ pub(crate) struct View {
     pub(crate) scales: Scales,
     pub(crate) pod_failures: PodFailures,
     /// Why pods of these objects could not be created.
-    pub(crate) refusals: BTreeMap<Key, String>,
+    pub(crate) create_failures: BTreeMap<Key, String>,
     /// `--default-local-storage-path`, if it is set.
     pub(crate) storage_path: Option<String>,
 }
@@ -140,16 +146,16 @@ impl View {
                     vec![ObjectChange::Nodes]
                 }
             }
-            Event::Stored(kind, object, created) => with_objects!([&mut] self, kind, |objects| {
+            Event::Stored(kind, object, write) => with_objects!([&mut] self, kind, |objects| {
                 let key = ObjectKey::of(&object.metadata);
-                match store(objects, &key, of_object(&object), created, now) {
+                match store(objects, &key, of_object(&object), write, now) {
                     Some(old) => vec![changed(kind, key, old)],
                     None => Vec::new(),
                 }
             }),
-            Event::StoredPod(pod, created) => {
+            Event::StoredPod(pod, write) => {
                 let key = ObjectKey::of(&pod.metadata);
-                match store(&mut self.pods, &key, PodView::of(&pod), created, now) {
+                match store(&mut self.pods, &key, PodView::of(&pod), write, now) {
                     Some(old) => vec![ObjectChange::Pod(key, old.map(Box::new))],
                     None => Vec::new(),
                 }
@@ -166,13 +172,15 @@ impl View {
                     None => Vec::new(),
                 },
             },
-            Event::Scale(target, reading) => self.take_scale(target, reading),
-            Event::Refused(key, refusal) => {
+            Event::Scale(target, result) => self.take_scale(target, result),
+            Event::CreateFailure(key, message) => {
                 // Compare only the presence, because each message contains a different generated name.
-                let differs = match refusal {
-                    Some(refusal) => self.refusals.insert(key.clone(), refusal).is_none(),
-                    None => self.refusals.remove(&key).is_some(),
+                let differs = message.is_some() != self.create_failures.contains_key(&key);
+                match message {
+                    Some(message) => self.create_failures.insert(key.clone(), message),
+                    None => self.create_failures.remove(&key),
                 };
+
                 if differs {
                     vec![ObjectChange::Object(key, None)]
                 } else {
@@ -182,8 +190,8 @@ impl View {
         }
     }
 
-    fn take_scale(&mut self, target: Target, reading: Reading) -> Vec<ObjectChange> {
-        if self.scales.store(target.clone(), reading) {
+    fn take_scale(&mut self, target: Target, result: ScaleResult) -> Vec<ObjectChange> {
+        if self.scales.store(target.clone(), result) {
             vec![ObjectChange::Scale(target)]
         } else {
             Vec::new()
@@ -234,11 +242,17 @@ impl View {
 
         let name = ObjectKey::new(&key.namespace, &owner.name);
         let (controller, slot) = match owner.built_in_kind() {
-            Some(Kind::DaemonSet) => (self.daemon_sets.get(&name).map(Entry::meta), pod.node.as_str()),
-            Some(Kind::StatefulSet) => (self.stateful_sets.get(&name).map(Entry::meta), key.name.as_str()),
-            Some(Kind::ReplicaSet) => (self.replica_sets.get(&name).map(Entry::meta), ""),
+            Some(Kind::DaemonSet) => (
+                self.daemon_sets.get(&name).map(Entry::meta),
+                Some(pod.node.as_str()),
+            ),
+            Some(Kind::StatefulSet) => (
+                self.stateful_sets.get(&name).map(Entry::meta),
+                Some(key.name.as_str()),
+            ),
+            Some(Kind::ReplicaSet) => (self.replica_sets.get(&name).map(Entry::meta), None),
             Some(Kind::ReplicationController) => {
-                (self.replication_controllers.get(&name).map(Entry::meta), "")
+                (self.replication_controllers.get(&name).map(Entry::meta), None)
             }
             _ => return,
         };
@@ -295,13 +309,12 @@ fn store<V: Entry>(
     objects: &mut Objects<V>,
     key: &ObjectKey,
     object: V,
-    created: bool,
+    write: WriteKind,
     now: Timestamp,
 ) -> Option<Option<V>> {
-    if created {
-        objects.created(key, object, now)
-    } else {
-        objects.apply(key, object)
+    match write {
+        WriteKind::Create => objects.created(key, object, now),
+        WriteKind::Update => objects.apply(key, object),
     }
 }
 

@@ -18,7 +18,7 @@ const GRACE: SignedDuration = SignedDuration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Objects<V> {
-    /// Boxed, because nearly half of the slots of a B-tree are empty.
+    /// The values are boxed, because nearly half of the slots of a B-tree are empty.
     entries: BTreeMap<SharedKey, Box<V>>,
     /// Dependents by the uid of their owner.
     by_owner: BTreeMap<String, BTreeSet<SharedKey>>,
@@ -47,7 +47,8 @@ impl<V> Default for Objects<V> {
 }
 
 impl<V: Entry> Objects<V> {
-    /// Stores a state, and returns the previous object if it differs.
+    /// Stores an object. Returns `None` if nothing changes, and otherwise the previous object, if there was
+    /// one.
     pub(crate) fn apply(&mut self, key: &ObjectKey, object: V) -> Option<Option<V>> {
         let meta = object.meta();
         if self.deleted.contains(&meta.uid) {
@@ -74,7 +75,9 @@ impl<V: Entry> Objects<V> {
                 let owned = self.by_owner.entry(owner.uid.clone()).or_default();
                 owned.insert(shared.clone());
             }
-            None => _ = self.orphans.insert(shared.clone()),
+            None => {
+                self.orphans.insert(shared.clone());
+            }
         }
         self.entries.insert(shared, Box::new(object));
         Some(before)

@@ -14,10 +14,24 @@ const DELAY_MAX_SECONDS: i64 = 15 * 60;
 /// A series of failures is forgotten after this time without another one.
 const SERIES_TTL: SignedDuration = SignedDuration::from_secs(2 * DELAY_MAX_SECONDS);
 
-/// Failure series by the uid of the controller and a slot: the node for a DaemonSet, the pod's name for a
-/// StatefulSet, otherwise empty.
 #[derive(Debug, Default)]
-pub(crate) struct PodFailures(BTreeMap<(String, String), Series>);
+pub(crate) struct PodFailures(BTreeMap<SeriesKey, Series>);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SeriesKey {
+    controller_uid: String,
+    /// The node for a DaemonSet, or the pod's name for a StatefulSet. Other controllers have one series.
+    slot: Option<String>,
+}
+
+impl SeriesKey {
+    fn new(controller: &Meta, slot: Option<&str>) -> Self {
+        Self {
+            controller_uid: controller.uid.clone(),
+            slot: slot.map(str::to_string),
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy)]
 struct Series {
@@ -36,7 +50,7 @@ impl Series {
 }
 
 impl PodFailures {
-    pub(crate) fn failed(&mut self, controller: &Meta, slot: &str, now: Timestamp) {
+    pub(crate) fn failed(&mut self, controller: &Meta, slot: Option<&str>, now: Timestamp) {
         let series = self.series(controller, slot);
         // Pods that fail during the delay were created before it, so they belong to the same attempt.
         if series.and_then(Series::retry_at).is_some_and(|at| at > now) {
@@ -48,13 +62,13 @@ impl PodFailures {
             count: series.map_or(1, |series| series.count.saturating_add(1)),
             last: now,
         };
-        self.0.insert((controller.uid.clone(), slot.to_string()), series);
+        self.0.insert(SeriesKey::new(controller, slot), series);
     }
 
-    /// Call when a pod has become ready.
-    pub(crate) fn forget(&mut self, controller: &Meta, slot: &str) {
+    /// Resets the back-off, after a pod has become ready.
+    pub(crate) fn forget(&mut self, controller: &Meta, slot: Option<&str>) {
         if !self.0.is_empty() {
-            self.0.remove(&(controller.uid.clone(), slot.to_string()));
+            self.0.remove(&SeriesKey::new(controller, slot));
         }
     }
 
@@ -64,13 +78,13 @@ impl PodFailures {
     }
 
     /// When the next pod may be created. `None` unless pods have failed repeatedly.
-    pub(crate) fn retry_at(&self, controller: &Meta, slot: &str) -> Option<Timestamp> {
+    pub(crate) fn retry_at(&self, controller: &Meta, slot: Option<&str>) -> Option<Timestamp> {
         self.series(controller, slot)?.retry_at()
     }
 
-    fn series(&self, controller: &Meta, slot: &str) -> Option<&Series> {
+    fn series(&self, controller: &Meta, slot: Option<&str>) -> Option<&Series> {
         self.0
-            .get(&(controller.uid.clone(), slot.to_string()))
+            .get(&SeriesKey::new(controller, slot))
             .filter(|series| series.generation == controller.generation)
     }
 }

@@ -89,8 +89,9 @@ fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
 
     let classes: Vec<&Class> = view.classes.in_namespace("").map(|class| &class.spec).collect();
     let class = claim.spec.class_among(classes.iter().copied());
-    let waits = claim.spec.class.is_some() && class.as_ref().is_some_and(|class| class.waits_for_consumer);
-    if let Some(volume) = static_volume(view, claim, waits) {
+    let waits_for_consumer =
+        claim.spec.class.is_some() && class.as_ref().is_some_and(|class| class.waits_for_consumer);
+    if let Some(volume) = static_volume(view, claim, waits_for_consumer) {
         return bind(claim, volume, outcome);
     }
 
@@ -109,7 +110,7 @@ fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
         Some(class) if class.provisioner != NO_PROVISIONER => {
             provisioning::plan(view, claim, &class, outcome)
         }
-        Some(_) if waits && consumer_node(view, &claim.spec.key).is_none() => {
+        Some(_) if waits_for_consumer && consumer_node(view, &claim.spec.key).is_none() => {
             let message = provisioning::WAITING.to_string() + &rejected_volumes(view, claim);
             outcome.add(Operation::normal("WaitForFirstConsumer", message));
         }
@@ -135,11 +136,11 @@ fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
     }
 }
 
-/// If the claim waits for a consumer, the scheduler chooses its volume, except for a pod that was created
-/// with a node name.
-fn static_volume<'a>(view: &'a View, claim: &Claim, waits: bool) -> Option<&'a Volume> {
+/// Finds an existing volume for a claim. If the claim waits for a consumer, the scheduler chooses the volume
+/// instead, except for a pod that was created with a node name.
+fn static_volume<'a>(view: &'a View, claim: &Claim, waits_for_consumer: bool) -> Option<&'a Volume> {
     let volumes = view.volumes.in_namespace("").map(|volume| &volume.spec);
-    let best = if !waits {
+    let best = if !waits_for_consumer {
         claim.spec.best_match(volumes)?
     } else if claim.spec.selected_node.is_none() {
         let name = consumer_node(view, &claim.spec.key)?;
@@ -178,7 +179,12 @@ fn rejected_volumes(view: &View, claim: &Claim) -> String {
 }
 
 fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
-    if volume.spec.claim.as_ref().is_none_or(|to| to.uid.is_empty()) {
+    if volume
+        .spec
+        .claim
+        .as_ref()
+        .is_none_or(|claim_ref| claim_ref.uid.is_empty())
+    {
         let patch = claim.spec.reservation(&volume.spec);
         return outcome.add(Operation::patch(
             Kind::PersistentVolume.resource(),

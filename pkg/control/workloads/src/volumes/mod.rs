@@ -39,8 +39,12 @@ fn consumer_node<'a>(view: &'a View, claim: &ObjectKey) -> Option<&'a str> {
 /// Plans a volume according to the state of its claim.
 pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
-    let reference = volume.spec.claim.as_ref().filter(|to| !to.uid.is_empty());
-    let claim = reference.and_then(|to| view.claims.get(&to.key));
+    let reference = volume
+        .spec
+        .claim
+        .as_ref()
+        .filter(|claim_ref| !claim_ref.uid.is_empty());
+    let claim = reference.and_then(|claim_ref| view.claims.get(&claim_ref.key));
     let is_own = volume.spec.provisioned_on.is_some();
 
     let phase = match (reference, claim) {
@@ -56,11 +60,11 @@ pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outco
             }
         }
         // The directory of a prematurely deleted claim is kept until its pods have terminated.
-        (Some(to), None) if consumer_node(view, &to.key).is_some() => {
-            outcome.again_at(now.saturating_add(USAGE_CHECK_INTERVAL).unwrap_or(now));
+        (Some(claim_ref), None) if consumer_node(view, &claim_ref.key).is_some() => {
+            outcome.requeue_at(now.saturating_add(USAGE_CHECK_INTERVAL).unwrap_or(now));
             Phase::Bound
         }
-        // An external provisioner could not delete it.
+        // An external provisioner has failed to delete the volume.
         _ if volume.spec.phase == Phase::Failed => Phase::Failed,
         _ => Phase::Released,
     };
@@ -72,12 +76,9 @@ pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outco
     }
 
     if phase == Phase::Released && is_own && volume.spec.is_deleted_on_release {
-        match volume
-            .phase_since
-            .unwrap_or_default()
-            .checked_add(RELEASED_RETENTION)
-        {
-            Ok(at) if at > now => outcome.again_at(at),
+        let released_at = volume.phase_since.unwrap_or_default();
+        match released_at.checked_add(RELEASED_RETENTION) {
+            Ok(at) if at > now => outcome.requeue_at(at),
             _ if volume.meta.is_terminating => {}
             _ => outcome.add(Operation::delete(Kind::PersistentVolume, &volume.meta)),
         }
@@ -119,7 +120,7 @@ pub(crate) fn mark_affected(view: &View, changed: &Key, mark: &mut dyn FnMut(Key
                     .spec
                     .claim
                     .as_ref()
-                    .is_some_and(|to| to.key == changed.object)
+                    .is_some_and(|claim_ref| claim_ref.key == changed.object)
                 {
                     mark(Key {
                         kind: Kind::PersistentVolume,

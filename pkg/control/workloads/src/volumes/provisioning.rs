@@ -1,5 +1,5 @@
-//! Gets a new volume for a claim that no existing one serves: a directory on one node, or whatever an
-//! external provisioner creates.
+//! Provisions a volume for a claim that no existing volume matches: a directory on one node, or a volume of
+//! an external provisioner.
 
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
 pub(super) const WAITING: &str = "waiting for first consumer to be created before binding";
-/// External provisioners act on claims that have their name in one of these.
+/// An external provisioner acts on the claims that have its name in one of these annotations.
 const ANNOTATION_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const ANNOTATION_PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
 /// `NAME_MAX` of Linux. The name of a claim alone may have 253 bytes.
@@ -38,8 +38,8 @@ pub(crate) async fn create_class(client: &kube::Client) {
 
 pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outcome) {
     let is_built_in = class.provisioner == BUILT_IN_PROVISIONER;
-    if is_built_in && let Some(why) = unsupported(claim) {
-        let message = format!("the class {} provisions empty directories: {why}", class.name);
+    if is_built_in && let Some(reason) = unsupported(claim) {
+        let message = format!("the class {} provisions empty directories: {reason}", class.name);
         return outcome.add(Operation::warning("ProvisioningFailed", message));
     }
 

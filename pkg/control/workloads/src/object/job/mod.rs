@@ -146,8 +146,8 @@ impl Job {
         }
     }
 
-    /// The terminal condition of a finished Job.
-    pub(crate) fn end(&self) -> Option<&Condition> {
+    /// Returns `None` until the Job has finished.
+    pub(crate) fn terminal_condition(&self) -> Option<&Condition> {
         self.first_true_condition([COMPLETE, FAILED])
     }
 
@@ -160,7 +160,8 @@ impl Job {
 
     /// `Complete` or `Failed`, if the Job has finished.
     pub(crate) fn result(&self) -> Option<&str> {
-        self.end().map(|condition| condition.type_.as_str())
+        self.terminal_condition()
+            .map(|condition| condition.type_.as_str())
     }
 
     pub(crate) fn has_succeeded(&self) -> bool {
