@@ -20,19 +20,19 @@ pub(crate) enum Class {
 /// The classes that svcnet serves.
 #[derive(Debug, Default)]
 pub(crate) struct Classes {
-    /// Whether each is a default.
-    of_ingresses: Index<bool>,
-    of_gateways: Index<()>,
+    /// The value is whether the IngressClass is marked as a default.
+    ingress_classes: Index<bool>,
+    gateway_classes: Index<()>,
 }
 
 impl Classes {
     pub(crate) fn is_synced(&self) -> bool {
-        self.of_ingresses.is_synced() && self.of_gateways.is_synced()
+        self.ingress_classes.is_synced() && self.gateway_classes.is_synced()
     }
 
     /// Returns the number of changes.
     pub(crate) fn observe_ingress_classes(&mut self, change: Change<IngressClass>) -> usize {
-        let updates = self.of_ingresses.take(change, |class| {
+        let updates = self.ingress_classes.take(change, |class| {
             if ingress_class::owner(class) != Owner::BuiltIn {
                 return None;
             }
@@ -43,7 +43,7 @@ impl Classes {
 
     /// Returns the number of changes.
     pub(crate) fn observe_gateway_classes(&mut self, change: Change<DynamicObject>) -> usize {
-        let updates = self.of_gateways.take(change, |class| {
+        let updates = self.gateway_classes.take(change, |class| {
             if controller_name(&class.data) != CONTROLLER {
                 return None;
             }
@@ -55,12 +55,14 @@ impl Classes {
     pub(crate) fn is_served(&self, class: &Class) -> bool {
         match class {
             Class::Ingress(ClassName::Spec(name)) => {
-                self.of_ingresses.get(&ObjectKey::new("", name)).is_some()
+                self.ingress_classes.get(&ObjectKey::new("", name)).is_some()
             }
             // The legacy annotation needs no IngressClass.
             Class::Ingress(ClassName::Annotation(name)) => name == ingress_class::BUILT_IN,
-            Class::Ingress(ClassName::Default) => self.of_ingresses.iter().any(|(_, is_default)| *is_default),
-            Class::Gateway(name) => self.of_gateways.get(&ObjectKey::new("", name)).is_some(),
+            Class::Ingress(ClassName::Default) => {
+                self.ingress_classes.iter().any(|(_, is_default)| *is_default)
+            }
+            Class::Gateway(name) => self.gateway_classes.get(&ObjectKey::new("", name)).is_some(),
         }
     }
 }

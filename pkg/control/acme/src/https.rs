@@ -21,17 +21,22 @@ use tokio::time::timeout;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-type LastResponse = (StatusCode, Option<i64>);
+/// The parts of a response that the ACME library does not report.
+#[derive(Clone, Copy)]
+pub(crate) struct LastResponse {
+    pub(crate) status: StatusCode,
+    /// The `Retry-After` header, in seconds since the epoch.
+    pub(crate) retry_at: Option<i64>,
+}
 
 #[derive(Clone)]
 pub(crate) struct Https {
     tls: Arc<ClientConfig>,
-    /// The status and the `Retry-After` of the last response, which the ACME library does not report.
     last: Arc<Mutex<Option<LastResponse>>>,
 }
 
 impl Https {
-    /// Trusts the host's CAs and these.
+    /// Creates a client that trusts the host's CAs and the `additional` ones.
     pub(crate) fn new(additional: &[CertificateDer<'static>]) -> anyhow::Result<Self> {
         let mut roots = svcnet_tls::system_roots();
         roots.add_parsable_certificates(additional.iter().cloned());
@@ -46,8 +51,7 @@ impl Https {
         })
     }
 
-    /// The status of the last response, and when it asks to retry, in seconds since the epoch. `None` if the
-    /// last request got no response.
+    /// Returns `None` if the last request got no response.
     pub(crate) fn last_response(&self) -> Option<LastResponse> {
         *self.last.lock()
     }
@@ -83,10 +87,10 @@ impl HttpClient for Https {
                 .await
                 .unwrap_or_else(|_| Err(anyhow!("no response within {REQUEST_TIMEOUT:?}")));
 
-            let last = response
-                .as_ref()
-                .ok()
-                .map(|response| (response.status(), retry_at(response)));
+            let last = response.as_ref().ok().map(|response| LastResponse {
+                status: response.status(),
+                retry_at: retry_at(response),
+            });
             *this.last.lock() = last;
 
             response
@@ -96,7 +100,7 @@ impl HttpClient for Https {
     }
 }
 
-/// The header has seconds or a date (RFC 9110, section 10.2.3).
+/// Parses `Retry-After`, which is either a number of seconds or a date (RFC 9110, section 10.2.3).
 fn retry_at<B>(response: &Response<B>) -> Option<i64> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?.trim();
     if let Ok(seconds) = text.parse::<i64>() {

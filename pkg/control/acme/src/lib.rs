@@ -1,9 +1,9 @@
 //! Gets and renews the TLS Secrets of Ingresses and Gateways that are annotated `kubernetes.io/tls-acme: "true"`,
 //! from an ACME CA by HTTP-01. It runs with the other controllers, on the server that holds their Lease.
 //!
-//! `view` collects the requests for hosts that their namespace holds, `plan` decides when each is due, and
-//! `order` carries one out. Orders run one after the other, which is fast enough and keeps within the CA's
-//! limits.
+//! `view` collects the certificate requests for hosts that their namespace holds, `plan` decides when each is
+//! due, and `order` executes one. Orders run sequentially, which is fast enough and stays within the CA's
+//! rate limits.
 
 mod classes;
 mod config;
@@ -54,10 +54,26 @@ struct Controller {
     reported: Vec<Problem>,
 }
 
+/// A certificate request, and when its order is due.
+#[derive(Clone, Copy)]
+struct ScheduledOrder<'a> {
+    due_at: i64,
+    secret: &'a ObjectKey,
+    request: &'a Request,
+}
+
+/// A problem with the Ingress or Gateway that it concerns.
+struct ObjectProblem<'a> {
+    object: &'a ObjectReference,
+    problem: Problem,
+    /// The expiry and retry times, which the status appends to the problem's cause.
+    times: String,
+}
+
 /// Subscribes to the watches, and returns the controller. It runs until the context's shutdown.
 pub fn start(config: &Arc<Config>, context: &Context) -> BoxFuture<'static, ()> {
     let events = view::subscribe(&context.informers);
-    let (recorder, notices) = Recorder::new("svcnet-acme");
+    let (recorder, event_writer) = Recorder::new("svcnet-acme");
     let controller = Controller {
         config: config.clone(),
         context: context.clone(),
@@ -72,7 +88,7 @@ pub fn start(config: &Arc<Config>, context: &Context) -> BoxFuture<'static, ()> 
     Box::pin(async move {
         let both = futures::future::join(
             controller.run(events),
-            notices.write(context.client.clone(), None),
+            event_writer.write(context.client.clone(), None),
         );
         context.shutdown.run_until_cancelled(both).await;
         Feature::default().report(&context.health, COMPONENT);
@@ -103,7 +119,7 @@ async fn load_failures(objects: Objects) -> Failures {
 impl Controller {
     async fn run(mut self, mut events: Events<Event>) {
         let loading = load_failures(self.objects.clone());
-        self.failures = self.observing(&mut events, loading).await;
+        self.failures = self.observe_during(&mut events, loading).await;
 
         loop {
             let requests = self.view.requests();
@@ -115,19 +131,25 @@ impl Controller {
                 next = requests
                     .by_secret
                     .iter()
-                    .map(|(key, request)| (self.due_at(key, request), key, request))
-                    .min_by_key(|(at, ..)| *at);
+                    .map(|(secret, request)| ScheduledOrder {
+                        due_at: self.due_at(secret, request),
+                        secret,
+                        request,
+                    })
+                    .min_by_key(|order| order.due_at);
             }
 
-            if let Some((at, secret, request)) = next
-                && at <= now()
+            if let Some(order) = next
+                && order.due_at <= now()
             {
-                self.order(secret, request, &mut events).await;
+                self.order(order.secret, order.request, &mut events).await;
                 continue;
             }
 
-            let delay = next
-                .map(|(at, ..)| Duration::from_secs((at - now()).clamp(0, SLEEP_SECONDS_MAX).unsigned_abs()));
+            let delay = next.map(|order| {
+                let seconds = (order.due_at - now()).clamp(0, SLEEP_SECONDS_MAX);
+                Duration::from_secs(seconds.unsigned_abs())
+            });
 
             let changed = async {
                 while let Some(event) = events.next().await {
@@ -142,7 +164,7 @@ impl Controller {
                 () = if_any(delay.map(tokio::time::sleep)) => {}
             }
 
-            self.observing(&mut events, sleep_until(paused_until)).await;
+            self.observe_during(&mut events, sleep_until(paused_until)).await;
             while let Some(Some(event)) = events.next().now_or_never() {
                 self.view.observe(event);
             }
@@ -150,7 +172,7 @@ impl Controller {
     }
 
     /// Keeps reading the watches during `work`, because other controllers share them.
-    async fn observing<T>(&mut self, events: &mut Events<Event>, work: impl Future<Output = T>) -> T {
+    async fn observe_during<T>(&mut self, events: &mut Events<Event>, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
         loop {
             tokio::select! {
@@ -179,17 +201,20 @@ impl Controller {
         let delayed = self
             .failures
             .get(&secret.to_string())
-            .map_or(0, |failure| failure.delays_until(now()));
+            .map_or(0, |failure| failure.next_attempt_at(now()));
         renew_at(self.view.issued.get(secret), &request.hosts, &self.config.server).max(delayed)
     }
 
     async fn order(&mut self, secret: &ObjectKey, request: &Request, events: &mut Events<Event>) {
         let name = secret.to_string();
-        let before = self.failures.get(&name).cloned();
+        let previous = self.failures.get(&name).cloned();
 
         let mut failures = self.failures.clone();
         let interrupted = Error::new(Cause::Refused, "the server stopped during the order");
-        failures.insert(name.clone(), self.failure(&interrupted, request, before.as_ref()));
+        failures.insert(
+            name.clone(),
+            self.failure(&interrupted, request, previous.as_ref()),
+        );
         let order = Order {
             config: self.config.clone(),
             objects: self.objects.clone(),
@@ -198,7 +223,7 @@ impl Controller {
             failures,
         };
 
-        let result = self.observing(events, order.run(now()).boxed()).await;
+        let result = self.observe_during(events, order.run(now()).boxed()).await;
         match result {
             Ok(Outcome::Current(issued)) => {
                 self.view.issued.set(secret.clone(), Some(issued));
@@ -219,12 +244,12 @@ impl Controller {
                 metrics::counter!("svcnet_acme_orders_total", "result" => "issued").increment(1);
 
                 self.recorder
-                    .normal(request.about.clone(), "CertificateIssued", message);
+                    .normal(request.object_ref.clone(), "CertificateIssued", message);
                 self.failures.remove(&name);
                 self.view.issued.set(secret.clone(), Some(issued));
             }
             Err(error) => {
-                let failure = self.failure(&error, request, before.as_ref());
+                let failure = self.failure(&error, request, previous.as_ref());
                 self.failures.insert(name, failure);
                 if error.cause == Cause::Foreign {
                     return;
@@ -236,7 +261,7 @@ impl Controller {
         let objects = self.objects.clone();
         let failures = self.failures.clone();
         _ = self
-            .observing(events, objects.publish(&failures, &[]).boxed())
+            .observe_during(events, objects.publish(&failures, &[]).boxed())
             .await;
 
         if self.failures.contains_key(&secret.to_string()) {
@@ -244,17 +269,20 @@ impl Controller {
         }
     }
 
-    fn failure(&self, error: &Error, request: &Request, before: Option<&Failure>) -> Failure {
-        Failure::new(error, (&request.hosts, &self.config.server), before, now())
+    fn failure(&self, error: &Error, request: &Request, previous: Option<&Failure>) -> Failure {
+        Failure::new(error, &request.hosts, &self.config.server, previous, now())
     }
 
-    /// Each problem with its object, and the times to append to its cause.
-    fn problems<'a>(&'a self, requests: &'a Requests) -> Vec<(&'a ObjectReference, Problem, String)> {
+    fn problems<'a>(&'a self, requests: &'a Requests) -> Vec<ObjectProblem<'a>> {
         let mut found = Vec::new();
-        for (about, why) in &requests.skipped {
+        for (object_ref, reason) in &requests.skipped {
             let remedy = "correct it, or remove the annotation kubernetes.io/tls-acme";
-            let problem = problem(ProblemId::AcmeSkipped, about, why, remedy);
-            found.push((about, problem, String::new()));
+            let problem = problem(ProblemId::AcmeSkipped, object_ref, reason, remedy);
+            found.push(ObjectProblem {
+                object: object_ref,
+                problem,
+                times: String::new(),
+            });
         }
 
         for (secret, request) in &requests.by_secret {
@@ -274,7 +302,11 @@ impl Controller {
                 }
                 times += &format!("; next attempt at {}", time(failure.retry_at));
             }
-            found.push((&request.about, problem(id, &request.about, &cause, remedy), times));
+            found.push(ObjectProblem {
+                object: &request.object_ref,
+                problem: problem(id, &request.object_ref, &cause, remedy),
+                times,
+            });
         }
 
         found.truncate(PROBLEMS_MAX);
@@ -284,13 +316,18 @@ impl Controller {
     fn report(&mut self, requests: &Requests) {
         let mut reported = Vec::new();
         let mut problems = Vec::new();
-        for (about, mut problem, times) in self.problems(requests) {
+        for ObjectProblem {
+            object,
+            mut problem,
+            times,
+        } in self.problems(requests)
+        {
             // Logs and Events omit the times, so that a repeated failure appears once.
             if !self.reported.contains(&problem) {
                 tracing::warn!(reason = problem.cause, "cannot get a certificate");
                 let message = format!("{}; {}", problem.cause, problem.remedy);
                 self.recorder
-                    .warning(about.clone(), "CertificateNotIssued", message);
+                    .warning(object.clone(), "CertificateNotIssued", message);
             }
             reported.push(problem.clone());
 
@@ -314,10 +351,10 @@ impl Controller {
     }
 }
 
-fn problem(id: ProblemId, about: &ObjectReference, cause: &str, remedy: &str) -> Problem {
-    let kind = about.kind.as_deref().unwrap_or_default();
-    let namespace = about.namespace.as_deref().unwrap_or_default();
-    let name = about.name.as_deref().unwrap_or_default();
+fn problem(id: ProblemId, object_ref: &ObjectReference, cause: &str, remedy: &str) -> Problem {
+    let kind = object_ref.kind.as_deref().unwrap_or_default();
+    let namespace = object_ref.namespace.as_deref().unwrap_or_default();
+    let name = object_ref.name.as_deref().unwrap_or_default();
 
     let key = format!("{namespace}/{name}");
     Problem::new(id, (kind, &key), format!("{kind} {key}: {cause}"), remedy)

@@ -28,6 +28,18 @@ pub(crate) type Failures = BTreeMap<String, Failure>;
 #[derive(Clone)]
 pub(crate) struct Objects(pub(crate) kube::Client);
 
+/// An HTTP-01 challenge, which the ingresses serve.
+pub(crate) struct Challenge {
+    pub(crate) token: String,
+    pub(crate) response: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteMode {
+    DryRun,
+    Persist,
+}
+
 /// A failed request to the API server.
 enum RequestError {
     Failed(kube::Error),
@@ -44,11 +56,11 @@ impl Objects {
         &self,
         key: &ObjectKey,
         secret: &Secret,
-        is_dry_run: bool,
+        mode: WriteMode,
     ) -> Result<(), Error> {
         let secrets = collection("secrets", &key.namespace);
         let params = PostParams {
-            dry_run: is_dry_run,
+            dry_run: mode == WriteMode::DryRun,
             ..PostParams::default()
         };
         let body = secret.0.to_string().into_bytes();
@@ -64,7 +76,7 @@ impl Objects {
         Ok(())
     }
 
-    /// An unreadable entry only ends a back-off early.
+    /// Reads the stored back-offs. An unreadable entry counts as empty, which only causes early retries.
     pub(crate) async fn failures(&self) -> Result<Failures, Error> {
         let key = ObjectKey::new(NAMESPACE, CONFIG_MAP);
         let map = self.get("configmaps", &key).await?.unwrap_or_default();
@@ -72,12 +84,8 @@ impl Objects {
         Ok(serde_json::from_str(text).unwrap_or_default())
     }
 
-    /// Replaces the ConfigMap. `challenges` are tokens with their responses.
-    pub(crate) async fn publish(
-        &self,
-        failures: &Failures,
-        challenges: &[(String, String)],
-    ) -> Result<(), Error> {
+    /// Replaces the ConfigMap.
+    pub(crate) async fn publish(&self, failures: &Failures, challenges: &[Challenge]) -> Result<(), Error> {
         let failures = match serde_json::to_string(failures) {
             Ok(text) if text.len() <= FAILURES_BYTES_MAX => text,
             _ => String::new(),
@@ -85,7 +93,7 @@ impl Objects {
 
         let mut data = Map::new();
         data.insert(KEY_FAILURES.to_string(), failures.into());
-        for (token, response) in challenges {
+        for Challenge { token, response } in challenges {
             data.insert(format!("{CHALLENGE_KEY_PREFIX}{token}"), response.as_str().into());
         }
         let map = json!({

@@ -14,7 +14,7 @@ use svcnet_runtime::backoff::Backoff;
 
 use crate::config::Config;
 use crate::https::Https;
-use crate::objects::{Failures, Objects};
+use crate::objects::{Challenge, Failures, Objects, WriteMode};
 use crate::plan::{Cause, Error, renew_at};
 use crate::secret::Secret;
 use crate::view::{Hosts, Issued};
@@ -33,14 +33,30 @@ pub(crate) struct Order {
     pub(crate) objects: Objects,
     pub(crate) secret: ObjectKey,
     pub(crate) hosts: Hosts,
-    /// Stored with the challenges. They count this order as refused, in case the process exits meanwhile.
+    /// The back-offs to store with the challenges. They count this order as refused, in case the process
+    /// exits before the order completes.
     pub(crate) failures: Failures,
 }
 
 pub(crate) enum Outcome {
     Issued(Issued),
-    /// The Secret was up to date, and the watch late.
+    /// The Secret was already up to date, but the watch had not reported that yet.
     Current(Issued),
+}
+
+/// Whether an order may use the account that is stored in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AccountPolicy {
+    Reuse,
+    /// The CA no longer knows the stored account.
+    Replace,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ChallengeAction {
+    List,
+    /// Also notify the CA that each challenge is ready for validation.
+    SetReady,
 }
 
 impl Order {
@@ -58,9 +74,13 @@ impl Order {
             return Ok(Outcome::Current(issued));
         }
 
-        // A quota or a policy must not waste a certificate.
+        // Detect a rejection by a quota or an admission policy before it wastes a certificate.
         self.objects
-            .write_secret(&self.secret, &self.secret_with(existing, "", ""), true)
+            .write_secret(
+                &self.secret,
+                &self.secret_with(existing, "", ""),
+                WriteMode::DryRun,
+            )
             .await?;
 
         let https = Https::new(&self.config.roots)
@@ -81,7 +101,7 @@ impl Order {
             }
         };
 
-        // Otherwise the next order would follow at once.
+        // Treat a certificate that is already due as a failure, or the next order would follow immediately.
         if !self.is_current(&issued, now) {
             let reason = "the new certificate lacks a host, or is due for renewal: check this server's clock";
             return Err(Error::new(Cause::Refused, reason));
@@ -112,7 +132,9 @@ impl Order {
         let secret = self.secret_with(existing, chain, key);
         let issued = Issued::of(&secret)
             .ok_or_else(|| Error::new(Cause::Refused, "the CA returned an invalid certificate"))?;
-        self.objects.write_secret(&self.secret, &secret, false).await?;
+        self.objects
+            .write_secret(&self.secret, &secret, WriteMode::Persist)
+            .await?;
         Ok(issued)
     }
 
@@ -138,9 +160,17 @@ impl Order {
         let identifiers: Vec<Identifier> = self.hosts.iter().cloned().map(Identifier::Dns).collect();
         let new_order = NewOrder::new(&identifiers);
 
-        let created = match self.account(https, false).await?.new_order(&new_order).await {
+        let created = match self
+            .account(https, AccountPolicy::Reuse)
+            .await?
+            .new_order(&new_order)
+            .await
+        {
             Err(instant_acme::Error::Api(problem)) if has_type(&problem, "accountDoesNotExist") => {
-                self.account(https, true).await?.new_order(&new_order).await
+                self.account(https, AccountPolicy::Replace)
+                    .await?
+                    .new_order(&new_order)
+                    .await
             }
             other => other,
         };
@@ -149,13 +179,13 @@ impl Order {
 
     /// Publishes the challenges, and waits until the CA has validated them.
     async fn validate(&self, order: &mut instant_acme::Order, https: &Https) -> Result<(), Error> {
-        let pending = challenges(order, false)
+        let pending = challenges(order, ChallengeAction::List)
             .await
             .map_err(|error| classify(error, https))?;
         self.objects.publish(&self.failures, &pending).await?;
         if !pending.is_empty() {
             tokio::time::sleep(PROPAGATION_DELAY).await;
-            challenges(order, true)
+            challenges(order, ChallengeAction::SetReady)
                 .await
                 .map_err(|error| classify(error, https))?;
         }
@@ -169,7 +199,7 @@ impl Order {
     }
 
     /// The stored account, or a new one if there is none for this CA and e-mail address.
-    async fn account(&self, https: &Https, is_lost: bool) -> Result<Account, Error> {
+    async fn account(&self, https: &Https, policy: AccountPolicy) -> Result<Account, Error> {
         let Config { server, email, .. } = &*self.config;
         let builder = Account::builder_with_http(Box::new(https.clone()));
         let owner = format!("{email} {server}");
@@ -180,7 +210,7 @@ impl Order {
             .secret(&key)
             .await?
             .unwrap_or_else(|| Secret::opaque(ACCOUNT_SECRET));
-        if !is_lost
+        if policy == AccountPolicy::Reuse
             && secret.data("owner") == owner.as_bytes()
             && let Ok(credentials) = serde_json::from_slice(&secret.data("credentials"))
         {
@@ -204,16 +234,18 @@ impl Order {
 
         let credentials = serde_json::to_vec(&credentials).unwrap_or_default();
         secret.replace_data(&[("owner", owner.as_bytes()), ("credentials", &credentials)]);
-        self.objects.write_secret(&key, &secret, false).await?;
+        self.objects
+            .write_secret(&key, &secret, WriteMode::Persist)
+            .await?;
         Ok(account)
     }
 }
 
-/// The tokens and responses of the pending challenges. With `are_served`, asks the CA to validate them.
+/// Returns the pending challenges of an order.
 async fn challenges(
     order: &mut instant_acme::Order,
-    are_served: bool,
-) -> Result<Vec<(String, String)>, instant_acme::Error> {
+    action: ChallengeAction,
+) -> Result<Vec<Challenge>, instant_acme::Error> {
     let mut all = Vec::new();
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
@@ -225,11 +257,11 @@ async fn challenges(
         let mut challenge = authorization
             .challenge(ChallengeType::Http01)
             .ok_or(instant_acme::Error::Unsupported("HTTP-01"))?;
-        all.push((
-            challenge.token.clone(),
-            challenge.key_authorization().as_str().to_string(),
-        ));
-        if are_served {
+        all.push(Challenge {
+            token: challenge.token.clone(),
+            response: challenge.key_authorization().as_str().to_string(),
+        });
+        if action == ChallengeAction::SetReady {
             challenge.set_ready().await?;
         }
     }
@@ -237,7 +269,7 @@ async fn challenges(
     Ok(all)
 }
 
-/// The order itself often lacks the reason for a failed validation.
+/// Finds the reason for a failed validation in the authorizations, because the order itself often lacks it.
 async fn validation_error(order: &mut instant_acme::Order) -> Option<Error> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
@@ -289,20 +321,21 @@ fn classify(error: instant_acme::Error, https: &Https) -> Error {
     let is_rate_limited = problem.is_some_and(|problem| has_type(problem, "rateLimited"));
     let is_bad_nonce = problem.is_some_and(|problem| has_type(problem, "badNonce"));
 
-    let (cause, reason) = match https.last_response() {
+    let response = https.last_response();
+    let (cause, reason) = match response.map(|response| response.status) {
         None => (Cause::Unavailable, format!("cannot reach the CA: {text}")),
-        Some((status, _)) if status == StatusCode::TOO_MANY_REQUESTS || is_rate_limited => {
+        Some(status) if status == StatusCode::TOO_MANY_REQUESTS || is_rate_limited => {
             let text = problem.map_or_else(|| status.to_string(), detail);
             (Cause::RateLimited, format!("the CA limits the rate: {text}"))
         }
-        Some((status, _)) if status.is_server_error() || is_bad_nonce => {
+        Some(status) if status.is_server_error() || is_bad_nonce => {
             (Cause::Unavailable, format!("the CA responds with {status}"))
         }
         Some(_) => (Cause::Refused, format!("the CA did not issue it: {text}")),
     };
 
     Error {
-        retry_at: https.last_response().and_then(|(_, retry_at)| retry_at),
+        retry_at: response.and_then(|response| response.retry_at),
         ..Error::new(cause, reason)
     }
 }

@@ -1,4 +1,4 @@
-//! When to order a certificate. Pure. Times are seconds since the epoch.
+//! Decides when to order a certificate, without I/O. Times are seconds since the epoch.
 
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +49,9 @@ pub(crate) struct Failure {
     server: String,
     pub(crate) cause: Cause,
     pub(crate) reason: String,
-    /// The consecutive attempts, and those of them that the CA refused.
+    /// The number of consecutive failed attempts.
     attempts: usize,
+    /// How many of these attempts the CA refused.
     refusals: usize,
     at: i64,
     pub(crate) retry_at: i64,
@@ -67,15 +68,10 @@ impl Error {
 }
 
 impl Failure {
-    pub(crate) fn new(
-        error: &Error,
-        (hosts, server): (&Hosts, &str),
-        before: Option<&Self>,
-        now: i64,
-    ) -> Self {
-        let before = before.filter(|before| before.applies(hosts, server));
-        let attempts = before.map_or(0, |before| before.attempts);
-        let refusals = before.map_or(0, |before| before.refusals);
+    pub(crate) fn new(error: &Error, hosts: &Hosts, server: &str, previous: Option<&Self>, now: i64) -> Self {
+        let previous = previous.filter(|previous| previous.applies(hosts, server));
+        let attempts = previous.map_or(0, |previous| previous.attempts);
+        let mut refusals = previous.map_or(0, |previous| previous.refusals);
 
         let delay = match (error.cause, error.retry_at) {
             (Cause::Foreign, _) => MINUTE,
@@ -87,13 +83,17 @@ impl Failure {
             }
         };
 
+        if error.cause == Cause::Refused {
+            refusals = refusals.saturating_add(1);
+        }
+
         Self {
             hosts: hosts.clone(),
             server: server.to_string(),
             cause: error.cause,
             reason: error.reason.chars().take(REASON_CHARS_MAX).collect(),
             attempts: attempts.saturating_add(1),
-            refusals: refusals.saturating_add((error.cause == Cause::Refused).into()),
+            refusals,
             at: now,
             retry_at: now + delay,
         }
@@ -103,8 +103,9 @@ impl Failure {
         self.hosts == *hosts && self.server == server
     }
 
-    /// A failure from the future means that the clock was set back.
-    pub(crate) fn delays_until(&self, now: i64) -> i64 {
+    /// Returns the time of the next attempt. A failure in the future means that the clock was set back, and
+    /// causes no delay.
+    pub(crate) fn next_attempt_at(&self, now: i64) -> i64 {
         if self.at > now { now } else { self.retry_at }
     }
 }
@@ -151,7 +152,8 @@ mod tests {
             refused.extend((cause == Cause::Refused).then_some(now));
             let next = Failure::new(
                 &Error::new(cause, ""),
-                (&hosts(&["a"]), "ca"),
+                &hosts(&["a"]),
+                "ca",
                 failure.as_ref(),
                 now,
             );
@@ -175,9 +177,9 @@ mod tests {
                 retry_at,
                 ..Error::new(Cause::RateLimited, "")
             };
-            let failure = Failure::new(&error, (&hosts(&["a"]), "ca"), None, 100);
+            let failure = Failure::new(&error, &hosts(&["a"]), "ca", None, 100);
             assert_eq!(
-                (failure.delays_until(100), failure.delays_until(99)),
+                (failure.next_attempt_at(100), failure.next_attempt_at(99)),
                 (expected, 99)
             );
         }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 pub(crate) const LABEL_MANAGED: &str = "svcnet.io/acme";
 /// The directory URL of the CA that issued a Secret's certificate.
 const ANNOTATION_SERVER: &str = "svcnet.io/acme-server";
-/// With these, cert-manager handles an Ingress, a Gateway or a Secret.
+/// The annotations that assign an Ingress, a Gateway or a Secret to cert-manager.
 pub(crate) const CERT_MANAGER: [&str; 3] = [
     "cert-manager.io/issuer",
     "cert-manager.io/cluster-issuer",

@@ -45,29 +45,29 @@ pub(crate) struct View {
     pub(crate) issued: Index<Issued>,
 }
 
-/// What the objects request, as far as they are entitled to it.
+/// The certificate requests of all objects, limited to the hosts that each object is entitled to.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     pub(crate) by_secret: BTreeMap<ObjectKey, Request>,
-    /// What gets no certificate, and why.
+    /// The objects with a request that gets no certificate, each with the reason.
     pub(crate) skipped: Vec<(ObjectReference, String)>,
 }
 
 /// Why the hosts of one Secret get no certificate.
-enum Obstacle {
+enum HostError {
     /// A claim is not recorded yet.
     Pending,
     Refused(String),
 }
 
-/// An annotated object.
+/// An Ingress or a Gateway with the `kubernetes.io/tls-acme` annotation.
 #[derive(Debug, PartialEq)]
 struct Requester {
-    about: ObjectReference,
+    object_ref: ObjectReference,
     class: Class,
     /// By name of the Secret.
     secrets: BTreeMap<String, Hosts>,
-    /// What gets no certificate, and why.
+    /// The reasons why some of its TLS entries get no certificate.
     skipped: Vec<String>,
 }
 
@@ -75,8 +75,8 @@ struct Requester {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Request {
     pub(crate) hosts: Hosts,
-    /// The first of the objects.
-    pub(crate) about: ObjectReference,
+    /// The first object that requests it, which Events and problems refer to.
+    pub(crate) object_ref: ObjectReference,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -142,7 +142,7 @@ impl View {
                 .len(),
             Event::IngressClass(change) => self.classes.observe_ingress_classes(change),
             Event::GatewayClass(change) => self.classes.observe_gateway_classes(change),
-            Event::Names(event) => usize::from(self.names.observe(event)),
+            Event::Names(event) => return self.names.observe(event) || !was_synced,
         };
         changes > 0 || !was_synced
     }
@@ -157,10 +157,10 @@ impl View {
         if !holders.is_recorded() {
             return None;
         }
-        Some(self.entitled(|host, claimant| check_host(&holders, host, claimant)))
+        Some(self.entitled_requests(|host, claimant| check_host(&holders, host, claimant)))
     }
 
-    fn entitled(&self, check: impl Fn(&str, &Claimant) -> Result<(), Obstacle>) -> Requests {
+    fn entitled_requests(&self, check: impl Fn(&str, &Claimant) -> Result<(), HostError>) -> Requests {
         let ingresses = self.ingresses.iter().map(|entry| (Kind::Ingress, entry));
         let gateways = self.gateways.iter().map(|entry| (Kind::Gateway, entry));
 
@@ -168,57 +168,64 @@ impl View {
         let mut pending = BTreeSet::new();
 
         for (kind, (key, requester)) in ingresses.chain(gateways) {
-            let about = &requester.about;
+            let object_ref = &requester.object_ref;
             if !self.classes.is_served(&requester.class) {
-                requests.skip(about, "svcnet does not serve its class".to_string());
+                requests.skip(object_ref, "svcnet does not serve its class".to_string());
                 continue;
             }
-            for why in &requester.skipped {
-                requests.skip(about, why.clone());
+            for reason in &requester.skipped {
+                requests.skip(object_ref, reason.clone());
             }
 
             let claimant = Claimant::new(kind, key.clone());
             for (name, hosts) in &requester.secrets {
                 let secret = ObjectKey::new(key.namespace.as_str(), name);
                 match hosts.iter().try_for_each(|host| check(host, &claimant)) {
-                    Ok(()) => requests.add(secret, hosts, about),
-                    Err(Obstacle::Pending) => _ = pending.insert(secret),
-                    Err(Obstacle::Refused(why)) => {
-                        requests.skip(about, format!("no certificate for the Secret {name}: {why}"));
+                    Ok(()) => requests.add(secret, hosts, object_ref),
+                    Err(HostError::Pending) => {
+                        pending.insert(secret);
+                    }
+                    Err(HostError::Refused(reason)) => {
+                        requests.skip(
+                            object_ref,
+                            format!("no certificate for the Secret {name}: {reason}"),
+                        );
                     }
                 }
             }
         }
 
-        // Otherwise a Secret that several objects share would be ordered twice.
+        // Wait for all objects that share a Secret, or its certificate would be ordered twice.
         requests.by_secret.retain(|secret, _| !pending.contains(secret));
         requests
     }
 }
 
-fn check_host(holders: &Holders, host: &str, claimant: &Claimant) -> Result<(), Obstacle> {
+fn check_host(holders: &Holders, host: &str, claimant: &Claimant) -> Result<(), HostError> {
     holders
         .check_certificate(host, claimant)
         .map_err(|refusal| match refusal {
-            Refusal::HeldBy(holder) => Obstacle::Refused(format!(
+            Refusal::HeldBy(holder) => HostError::Refused(format!(
                 "the host {host} is held by {holder}, which claimed it first"
             )),
-            Refusal::Limit(limit) => Obstacle::Refused(format!("the host {host} cannot be claimed: {limit}")),
-            _ => Obstacle::Pending,
+            Refusal::Limit(limit) => {
+                HostError::Refused(format!("the host {host} cannot be claimed: {limit}"))
+            }
+            _ => HostError::Pending,
         })
 }
 
 impl Requests {
-    fn add(&mut self, secret: ObjectKey, hosts: &Hosts, about: &ObjectReference) {
+    fn add(&mut self, secret: ObjectKey, hosts: &Hosts, object_ref: &ObjectReference) {
         let request = self.by_secret.entry(secret).or_insert_with(|| Request {
             hosts: Hosts::new(),
-            about: about.clone(),
+            object_ref: object_ref.clone(),
         });
         request.hosts.extend(hosts.iter().cloned());
     }
 
-    fn skip(&mut self, about: &ObjectReference, why: String) {
-        self.skipped.push((about.clone(), why));
+    fn skip(&mut self, object_ref: &ObjectReference, reason: String) {
+        self.skipped.push((object_ref.clone(), reason));
     }
 }
 
@@ -231,7 +238,7 @@ impl Requester {
         }
 
         Some(Self {
-            about: ObjectReference {
+            object_ref: ObjectReference {
                 api_version: Some(api_version),
                 kind: Some(kind.to_string()),
                 namespace: meta.namespace.clone(),
@@ -306,7 +313,7 @@ impl Requester {
         let hosts: Hosts = hosts.map(str::to_ascii_lowercase).collect();
 
         // A certificate for only some of the hosts would be served for all of them.
-        let obstacle = match hosts.iter().find(|host| host.contains('*')) {
+        let reason = match hosts.iter().find(|host| host.contains('*')) {
             Some(wildcard) => format!("HTTP-01 cannot validate the wildcard {wildcard}: list each host"),
             None if hosts.is_empty() || secret.is_empty() => {
                 "it needs both a host and the name of a Secret".to_string()
@@ -323,12 +330,12 @@ impl Requester {
             }
         };
 
-        self.skipped.push(format!("{path}: {obstacle}"));
+        self.skipped.push(format!("{path}: {reason}"));
     }
 
-    fn or_skipped(mut self, why: &str) -> Self {
+    fn or_skipped(mut self, reason: &str) -> Self {
         if self.secrets.is_empty() && self.skipped.is_empty() {
-            self.skipped.push(why.to_string());
+            self.skipped.push(reason.to_string());
         }
         self
     }
@@ -409,9 +416,9 @@ mod tests {
             ))));
         }
 
-        let requests = view.entitled(|host, _| match host {
-            "held" => Err(Obstacle::Refused(String::new())),
-            "pending" => Err(Obstacle::Pending),
+        let requests = view.entitled_requests(|host, _| match host {
+            "held" => Err(HostError::Refused(String::new())),
+            "pending" => Err(HostError::Pending),
             _ => Ok(()),
         });
         assert_eq!(
@@ -421,7 +428,7 @@ mod tests {
         let skipped = requests
             .skipped
             .iter()
-            .filter_map(|(about, _)| about.name.as_deref());
+            .filter_map(|(object_ref, _)| object_ref.name.as_deref());
         assert_eq!(Vec::from_iter(skipped), ["held", "missing", "private", "traefik"]);
     }
 
@@ -455,13 +462,15 @@ mod tests {
         let Requests {
             by_secret: requests,
             skipped,
-        } = view.entitled(|_, _| Ok(()));
+        } = view.entitled_requests(|_, _| Ok(()));
         assert_eq!(Vec::from_iter(requests.keys()), [&ObjectKey::new("a", "shared")]);
         assert_eq!(
             Vec::from_iter(requests.values().flat_map(|request| &request.hosts)),
             ["a.test", "b.test"]
         );
-        let paths = skipped.iter().map(|(_, why)| why.split(':').next().unwrap());
+        let paths = skipped
+            .iter()
+            .map(|(_, reason)| reason.split(':').next().unwrap());
         assert_eq!(Vec::from_iter(paths), ["spec.tls[1]", "spec.listeners[1]"]);
     }
 }
