@@ -22,7 +22,7 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 /// More frames than a socket's default buffer holds. The limit keeps a flood from delaying the heartbeats.
 const QUEUED_FRAMES_MAX: usize = 1024;
 
-/// What the process's main runtime has last found out.
+/// The latest input from the process's main runtime.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Observation {
     pub(crate) check: Check,
@@ -81,7 +81,7 @@ impl Elector {
     }
 
     async fn run(mut self) {
-        // If this fails, so does opening the link, which reports the cause.
+        // The error is ignored: opening the link then fails too, and reports the cause.
         _ = link::remove_leftover(self.address);
 
         let mut backoff = Backoff::new(INTERVAL, RENEW_INTERVAL);
@@ -100,7 +100,7 @@ impl Elector {
         let identity = Identity {
             address: self.address,
             name: self.name.clone(),
-            mac: link.place.mac,
+            mac: link.interface.mac,
             session: rand::random(),
         };
         let mut election = Election::new(identity, Instant::now());
@@ -135,7 +135,7 @@ impl Elector {
             }
             if now >= renew_at || lifetime != leased {
                 renew_at = now + RENEW_INTERVAL;
-                link.check_place()?;
+                link.check_interface()?;
                 link.set_address(lifetime)?;
                 leased = lifetime;
                 self.report(election, link);
@@ -170,7 +170,7 @@ impl Elector {
         self.stages.prepared.cancel();
     }
 
-    /// Gives the address up, and tells the other servers.
+    /// Releases the address, and notifies the other servers.
     async fn resign(&mut self, link: &mut Link, election: &mut Election) {
         if election.is_holder() {
             self.server.disconnect_clients();
@@ -196,7 +196,7 @@ impl Elector {
         let now = Instant::now();
         let state = election.state(now);
         self.reporter
-            .election(&state, election.foreign(now), &link.place.name);
+            .election(&state, election.foreign(now), &link.interface.name);
     }
 }
 

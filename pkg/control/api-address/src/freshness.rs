@@ -1,15 +1,15 @@
-//! Tells current heartbeats from replayed ones, without relying on clocks. Pure.
+//! Distinguishes current heartbeats from replayed ones, without relying on clocks.
 //!
 //! Each heartbeat has a stamp, and echoes the stamps that its sender has received. A session is accepted once
-//! it echoes a recent stamp of this server, which no recording can. From then on, its numbers must increase.
+//! it echoes a recent stamp of this server, which a replayed frame cannot do. Its numbers must then increase.
 //! After a silence it must prove itself again, or else the heartbeats that this server has missed could be
 //! replayed later.
 
 use crate::heartbeat::{Stamp, Status};
 
-/// For how many of this server's heartbeats a stamp is recent. Time is not the measure, because a suspended
-/// server must accept the heartbeats that were queued for it.
-const RECENT: u64 = 32;
+/// The number of this server's heartbeats for which a stamp stays recent. It is not a duration, because a
+/// suspended server must accept the heartbeats that were queued for it.
+const RECENT_HEARTBEATS: u64 = 32;
 /// Bounds the memory, and the echoes in a frame.
 const SESSIONS_MAX: usize = 24;
 
@@ -17,7 +17,7 @@ const SESSIONS_MAX: usize = 24;
 pub(crate) struct Freshness {
     /// The stamp of this server's last heartbeat.
     own: Stamp,
-    /// The least recently accepted comes first.
+    /// Ordered from the least to the most recently accepted session.
     accepted: Vec<Session>,
     /// The stamps of unproven sessions, for the next heartbeat to echo.
     unproven: Vec<Stamp>,
@@ -26,7 +26,7 @@ pub(crate) struct Freshness {
 #[derive(Debug)]
 struct Session {
     latest: Stamp,
-    /// The number of this server's last heartbeat at that time.
+    /// The number of this server's last heartbeat when `latest` was accepted.
     accepted_at: u64,
 }
 
@@ -38,7 +38,7 @@ pub(crate) enum Verdict {
     Proven,
     /// The sender must first receive a heartbeat of this server.
     Unproven,
-    /// A replay, or a frame that another one has overtaken.
+    /// A replayed or reordered frame.
     Outdated,
 }
 
@@ -64,7 +64,7 @@ impl Freshness {
         (self.own, echoes)
     }
 
-    pub(crate) fn judge(&mut self, status: &Status) -> Verdict {
+    pub(crate) fn verify(&mut self, status: &Status) -> Verdict {
         let stamp = status.stamp;
         let known = self
             .accepted
@@ -109,6 +109,6 @@ impl Freshness {
     }
 
     fn is_recent(&self, number: u64) -> bool {
-        self.own.number.saturating_sub(number) < RECENT
+        self.own.number.saturating_sub(number) < RECENT_HEARTBEATS
     }
 }

@@ -1,10 +1,10 @@
-//! Judges this server's API by its recent checks. Pure.
+//! Derives the health of this server's API from its recent checks.
 
 use std::time::{Duration, Instant};
 
 /// The timeout of one check.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_millis(1700);
-/// How long a holder's API may go without a successful check: two of them can time out.
+/// How long a holder's API may go without a successful check. This tolerates two checks that time out.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a successful check counts for a standby: until the next one has timed out.
 const PASS_LIFETIME: Duration = Duration::from_millis(2100);
@@ -15,17 +15,17 @@ const STEADY_AFTER: Duration = Duration::from_millis(2500);
 /// The result of a request for `/readyz`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Check {
-    pub(crate) begun: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) has_passed: bool,
 }
 
-/// How well a server is suited to hold the address. The values are those in heartbeats.
+/// How well a server is suited to hold the address. The discriminants are the wire values in heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fitness {
     Unfit = 0,
-    /// It may take an address that nobody holds.
+    /// The server may take a vacant address.
     Passing = 1,
-    /// It may also replace a holder whose API has failed.
+    /// The server may also replace a holder whose API has failed.
     Steady = 2,
 }
 
@@ -49,13 +49,13 @@ impl Health {
         self.last_pass = Some(now);
     }
 
-    /// The verdict for a holder. It needs no failed check: the task that checks may be stuck too.
+    /// Whether a holder's API has failed. This needs no failed check, because the checking task may be stuck.
     pub(crate) fn has_failed(&self, now: Instant) -> bool {
         self.last_pass
             .is_none_or(|passed| now >= passed + FAILURE_TIMEOUT)
     }
 
-    /// The verdict for a standby.
+    /// The fitness of this server as a standby.
     pub(crate) fn fitness(&self, now: Instant) -> Fitness {
         let Some(since) = self.passing_since else {
             return Fitness::Unfit;

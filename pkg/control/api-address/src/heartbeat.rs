@@ -26,7 +26,7 @@ const VERSION_SIGNED_ONLY: u8 = 2;
 const NAME_BYTES_MAX: usize = 63;
 const TAG_LENGTH: usize = 32;
 /// The offset of the source address in a frame.
-const SOURCE_AT: usize = 6;
+const SOURCE_OFFSET: usize = 6;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Heartbeat {
@@ -34,7 +34,7 @@ pub(crate) struct Heartbeat {
     pub(crate) address: IpAddr,
     /// The term for earlier releases.
     pub(crate) term: u32,
-    /// False asks servers of earlier releases to take over.
+    /// If false, servers of earlier releases take over.
     pub(crate) is_healthy: bool,
     pub(crate) name: String,
     /// Present if the heartbeat has a valid signature.
@@ -101,14 +101,14 @@ impl Heartbeat {
 
         if let Some(status) = &self.status {
             status.encode(&mut frame);
-            let tag = hmac::sign(&key.0, &frame[SOURCE_AT..]);
+            let tag = hmac::sign(&key.0, &frame[SOURCE_OFFSET..]);
             frame.extend(tag.as_ref());
         }
         frame
     }
 
     pub(crate) fn parse(frame: &[u8], key: &Key) -> Option<Self> {
-        let signed = frame.get(SOURCE_AT..)?;
+        let signed = frame.get(SOURCE_OFFSET..)?;
         let (mac, rest) = signed.split_first_chunk()?;
         let rest = rest
             .strip_prefix(&ETHERTYPE.to_be_bytes())?
@@ -142,7 +142,7 @@ impl Heartbeat {
     }
 }
 
-/// `rest` is the end of `signed`, from the status on.
+/// Parses the status and verifies its HMAC. `rest` is the suffix of `signed` that starts at the status.
 fn verified_status(signed: &[u8], rest: &[u8], key: &Key) -> Option<Status> {
     let (status, rest) = Status::parse(rest)?;
     let covered = &signed[..signed.len() - rest.len()];
@@ -262,7 +262,7 @@ mod tests {
 
             let foreign = Heartbeat::parse(&frame, &Key::new(&[2; 32]));
             assert_eq!(foreign.and_then(|heartbeat| heartbeat.status), None);
-            for index in SOURCE_AT..frame.len() {
+            for index in SOURCE_OFFSET..frame.len() {
                 let mut changed = frame.clone();
                 changed[index] ^= 1;
                 let parsed = Heartbeat::parse(&changed, &key);

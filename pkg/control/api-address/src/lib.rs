@@ -82,7 +82,7 @@ impl ApiAddress {
     /// Runs until the [`Departure`] or shutdown, and then gives the address up.
     pub async fn run(self) -> Result<(), Infallible> {
         let unchecked = Check {
-            begun: Instant::now(),
+            started_at: Instant::now(),
             has_passed: false,
         };
         let observations = watch::Sender::new(self.observation(unchecked));
@@ -112,11 +112,14 @@ impl ApiAddress {
             let mut request = http::Request::new(Vec::new());
             *request.uri_mut() = http::Uri::from_static("/readyz");
 
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let response = timeout(CHECK_TIMEOUT, self.context.client.request_text(request)).await;
             let has_passed = matches!(response, Ok(Ok(_)));
-            observations.send_replace(self.observation(Check { begun, has_passed }));
-            tokio::time::sleep_until((begun + INTERVAL).into()).await;
+            observations.send_replace(self.observation(Check {
+                started_at,
+                has_passed,
+            }));
+            tokio::time::sleep_until((started_at + INTERVAL).into()).await;
         }
     }
 

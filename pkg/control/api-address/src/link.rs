@@ -1,4 +1,4 @@
-//! The link in whose network the address is: its frames, and the address itself.
+//! The network link of the API address: sends and receives its frames, and adds and removes the address.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::heartbeat::{ETHERTYPE, Heartbeat, Key};
 const FRAME_LENGTH_MAX: usize = 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Interface {
     index: u32,
     pub(crate) name: String,
     pub(crate) mac: Mac,
@@ -28,7 +28,7 @@ pub(crate) struct Place {
 }
 
 pub(crate) struct Link {
-    pub(crate) place: Place,
+    pub(crate) interface: Interface,
     address: IpAddr,
     /// The address as this process has added it to the link.
     leased: Option<IpNet>,
@@ -49,16 +49,16 @@ pub(crate) enum Frame {
 /// Removes the address if a killed process has left it behind. An administrator's address does not expire.
 pub(crate) fn remove_leftover(address: IpAddr) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::open()?;
-    let lasting = rtnl.lasting_addresses()?;
+    let permanent = rtnl.lasting_addresses()?;
     for found in rtnl.addresses(None)? {
-        if found.net == address.into() && !lasting.contains(&found) {
+        if found.net == address.into() && !permanent.contains(&found) {
             rtnl.delete_address(found)?;
         }
     }
     Ok(())
 }
 
-impl Place {
+impl Interface {
     /// Finds the link. Fails if the host has the address, unless this process has leased it.
     fn find(rtnl: &mut Rtnl, address: IpAddr, leased: Option<IpNet>) -> anyhow::Result<Self> {
         let (own, others): (Vec<Address>, Vec<Address>) = rtnl
@@ -97,7 +97,7 @@ impl Place {
 impl Link {
     pub(crate) fn open(address: IpAddr, key: Key) -> anyhow::Result<Self> {
         let mut rtnl = Rtnl::open()?;
-        let place = Place::find(&mut rtnl, address, None)?;
+        let interface = Interface::find(&mut rtnl, address, None)?;
         let protocol = if address.is_ipv4() {
             Protocol::Arp
         } else {
@@ -105,9 +105,9 @@ impl Link {
         };
 
         Ok(Self {
-            heartbeats: LinkSocket::open_ethertype(place.index, ETHERTYPE)?,
-            neighbours: LinkSocket::open(place.index, protocol)?,
-            place,
+            heartbeats: LinkSocket::open_ethertype(interface.index, ETHERTYPE)?,
+            neighbours: LinkSocket::open(interface.index, protocol)?,
+            interface,
             address,
             leased: None,
             key,
@@ -115,15 +115,15 @@ impl Link {
         })
     }
 
-    /// Fails if the address belongs elsewhere by now.
-    pub(crate) fn check_place(&mut self) -> anyhow::Result<()> {
-        let place = Place::find(&mut self.rtnl, self.address, self.leased)?;
-        ensure!(place == self.place, "its interface has changed");
+    /// Fails if the address now belongs to another interface, or if the interface has changed.
+    pub(crate) fn check_interface(&mut self) -> anyhow::Result<()> {
+        let interface = Interface::find(&mut self.rtnl, self.address, self.leased)?;
+        ensure!(interface == self.interface, "its interface has changed");
         Ok(())
     }
 
     pub(crate) fn has_carrier(&mut self) -> anyhow::Result<bool> {
-        let link = self.rtnl.link_at(self.place.index)?;
+        let link = self.rtnl.link_at(self.interface.index)?;
         Ok(link.context("its interface was removed")?.lower_up)
     }
 
@@ -168,7 +168,7 @@ impl Link {
     }
 
     fn announce(&self) {
-        let mac = self.place.mac;
+        let mac = self.interface.mac;
         match self.address {
             IpAddr::V4(address) => {
                 for operation in [Operation::Request, Operation::Reply] {
@@ -177,12 +177,14 @@ impl Link {
                         .send(&Arp::gratuitous(operation, address, mac).encode());
                 }
             }
-            IpAddr::V6(address) => _ = self.neighbours.send(&Ndp::unsolicited(address, mac).encode()),
+            IpAddr::V6(address) => {
+                _ = self.neighbours.send(&Ndp::unsolicited(address, mac).encode());
+            }
         }
     }
 
     fn probe(&self) {
-        let mac = self.place.mac;
+        let mac = self.interface.mac;
         _ = match self.address {
             IpAddr::V4(address) => self.neighbours.send(&Arp::probe(address, mac).encode()),
             IpAddr::V6(address) => self.neighbours.send(&Ndp::probe(address, mac).encode()),
@@ -210,12 +212,12 @@ impl Link {
             return Ok(());
         }
 
-        self.lease(IpNet::new(self.address, self.place.prefix_len)?, lifetime)?;
+        self.lease(IpNet::new(self.address, self.interface.prefix_len)?, lifetime)?;
         self.delete(self.address.into())
     }
 
     fn lease(&mut self, net: IpNet, lifetime: Duration) -> anyhow::Result<()> {
-        let link = self.place.index;
+        let link = self.interface.index;
         let seconds = u32::try_from(lifetime.as_secs())?;
         self.rtnl.lease_address(Address { link, net }, seconds)?;
         self.leased = Some(net);
@@ -223,7 +225,7 @@ impl Link {
     }
 
     fn delete(&mut self, net: IpNet) -> anyhow::Result<()> {
-        let link = self.place.index;
+        let link = self.interface.index;
         Ok(self.rtnl.delete_address(Address { link, net })?)
     }
 }

@@ -91,5 +91,5 @@ impl Reporter {
 }
 
 fn set_held(is_held: bool) {
-    metrics::gauge!("svcnet_api_address_held").set(f64::from(u8::from(is_held)));
+    metrics::gauge!("svcnet_api_address_held").set(if is_held { 1.0 } else { 0.0 });
 }

@@ -1,4 +1,4 @@
-//! Decides whether this server holds the address. Pure: the caller passes the time and the frames.
+//! Decides whether this server holds the address. It does no I/O: the caller passes the time and the frames.
 //!
 //! All servers send heartbeats. Each move resets the clients' connections, so there are only two causes:
 //!
@@ -10,9 +10,9 @@
 //!
 //! If two servers hold the address, as after a partition, the better one keeps it ([`Election::is_outranked`]).
 //!
-//! Earlier releases do not sign their heartbeats. Those count only while the cluster has such a server.
-//! Otherwise the holder presents itself as healthy and superior to them, so that a server that it does not know
-//! about yields.
+//! Earlier releases do not sign their heartbeats. Unsigned heartbeats are accepted only while the cluster has
+//! such a server. Otherwise the holder advertises itself as healthy and with a higher term, so that an
+//! unknown server of an earlier release yields.
 
 mod peers;
 #[cfg(test)]
@@ -33,7 +33,7 @@ use crate::heartbeat::{Heartbeat, Role, Status};
 pub(crate) const INTERVAL: Duration = Duration::from_millis(400);
 /// The interval of heartbeats during a move, and the minimum for replies.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// Three heartbeats may be lost.
+/// How long a server may be silent before it counts as gone. This tolerates three lost heartbeats.
 const TIMEOUT: Duration = Duration::from_millis(1700);
 /// How long a candidate waits for the holder or a better candidate. It is part of [`TIMEOUT`].
 const CANDIDACY: Duration = Duration::from_millis(100);
@@ -48,13 +48,14 @@ const LINK_DOWN_TIMEOUT: Duration = INTERVAL.saturating_mul(3);
 /// How long a former holder's kernel may still answer for the address. The new holder repeats its
 /// announcements for that long, and the replies do not count as those of another device.
 const LINGER: Duration = Duration::from_secs(6);
-/// The interval of later announcements. They correct what a rival that this server never heard has announced.
+/// The interval of later announcements. They repair neighbour caches that an undetected rival has
+/// overwritten.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The kernel removes the address this long after its last renewal, also if this process hangs or was killed.
 const LIFETIME: Duration = Duration::from_secs(3);
 /// The lifetime while no other server could take over. It outlasts a lack of CPU time or memory.
 const LIFETIME_ALONE: Duration = Duration::from_secs(30);
-/// How long a silent server is expected back.
+/// How long all other servers must be silent before this server counts as alone.
 const ALONE_AFTER: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
@@ -77,12 +78,12 @@ pub(crate) struct Election {
     is_last_holder: bool,
     is_leaving: bool,
     has_earlier_release: bool,
-    /// The term in the last unsigned heartbeat that did not count.
+    /// The term in the last unsigned heartbeat that was ignored.
     ignored_term: Option<u32>,
 
     health: Health,
     /// The first successful check since the holder fell silent, or else the latest one.
-    pass: Option<Pass>,
+    passed_check: Option<PassedCheck>,
     link_down_since: Option<Instant>,
     /// When this holder began to close its connections.
     yielding_since: Option<Instant>,
@@ -93,7 +94,7 @@ pub(crate) struct Election {
     foreign: Option<(Mac, Instant)>,
     /// When the address was last known to be in use.
     last_claim: Instant,
-    /// Until then, what this server knows about the others may be outdated.
+    /// Until this time the server only listens, because its view of the other servers may be outdated.
     listens_until: Instant,
 
     last_step: Instant,
@@ -103,13 +104,14 @@ pub(crate) struct Election {
     next_refresh: Instant,
 }
 
+/// A successful health check.
 #[derive(Debug, Clone, Copy)]
-struct Pass {
-    begun: Instant,
-    ended: Instant,
+struct PassedCheck {
+    started_at: Instant,
+    finished_at: Instant,
 }
 
-/// What to do, after the address has been added or removed.
+/// The actions that the caller must take after it has added or removed the address.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) heartbeat: Option<Heartbeat>,
@@ -145,7 +147,7 @@ impl Election {
             has_earlier_release: false,
             ignored_term: None,
             health: Health::default(),
-            pass: None,
+            passed_check: None,
             link_down_since: None,
             yielding_since: None,
             peers: Peers::default(),
@@ -163,11 +165,11 @@ impl Election {
     pub(crate) fn record_check(&mut self, check: Check, now: Instant) {
         self.health.record(check, now);
         if !check.has_passed {
-            self.pass = None;
-        } else if self.pass_during_silence().is_none() {
-            self.pass = Some(Pass {
-                begun: check.begun,
-                ended: now,
+            self.passed_check = None;
+        } else if self.passed_check_during_silence().is_none() {
+            self.passed_check = Some(PassedCheck {
+                started_at: check.started_at,
+                finished_at: now,
             });
         }
     }
@@ -180,18 +182,19 @@ impl Election {
     pub(crate) fn set_carrier(&mut self, has_carrier: bool, now: Instant) {
         if !has_carrier {
             self.link_down_since.get_or_insert(now);
-        } else if self.link_down_since.take().is_some() {
-            // The silence so far says nothing about the others.
+        } else if self.link_down_since.is_some() {
+            self.link_down_since = None;
+            // Heartbeats could not arrive while the link was down, so the timeout starts again.
             self.last_claim = now;
             self.announces_until = now + LINGER;
-            self.hurry();
+            self.expedite_heartbeat();
         }
     }
 
     /// Stops this server from taking the address. A holder keeps it until [`resign`](Self::resign).
     pub(crate) fn leave(&mut self) {
         self.is_leaving = true;
-        self.hurry();
+        self.expedite_heartbeat();
     }
 
     pub(crate) fn resign(&mut self, now: Instant) {
@@ -210,7 +213,7 @@ impl Election {
         }
 
         let peer = Peer::new(heartbeat, now);
-        // Beyond a partition, or as a rival, it may have taught the neighbours its link-layer address.
+        // A rival, or a server that was behind a partition, may have announced its own link-layer address.
         if peer.has_address() || self.peers.get(peer.mac, TIMEOUT, now).is_none() {
             self.announces_until = now + LINGER;
         }
@@ -227,7 +230,7 @@ impl Election {
         if !self.is_holder() {
             self.follow(&peer, now);
         } else if peer.role != Role::Standby {
-            self.hurry();
+            self.expedite_heartbeat();
         }
         self.foreign = self.foreign.filter(|(mac, _)| *mac != peer.mac);
         self.peers.record(peer);
@@ -241,18 +244,19 @@ impl Election {
         }
     }
 
-    /// Whether a heartbeat counts.
+    /// Returns whether to accept a heartbeat.
     fn admit(&mut self, heartbeat: &Heartbeat, now: Instant) -> bool {
         if let Some(status) = &heartbeat.status {
-            let verdict = self.freshness.judge(status);
+            let verdict = self.freshness.verify(status);
             if matches!(verdict, Verdict::Proven | Verdict::Unproven) {
-                self.hurry();
+                self.expedite_heartbeat();
             }
             return matches!(verdict, Verdict::Proven | Verdict::Continued);
         }
 
-        // A holder that stops or loses etcd leaves the list of servers while it asks for a successor. A
-        // server that has started since then knows it only as the device that answers for the address.
+        // A holder that stops or loses etcd leaves the list of servers while it requests a successor. A
+        // server that has started since then knows that holder only as the device that answers for the
+        // address.
         let sender = self.peers.get(heartbeat.mac, TIMEOUT, now);
         let is_known = sender.is_some_and(|peer| !peer.is_signed) || self.foreign(now) == Some(heartbeat.mac);
         let is_departing = is_known && !heartbeat.is_healthy;
@@ -265,7 +269,8 @@ impl Election {
         false
     }
 
-    /// Both holders must come to the same result, so each compares what the other one sees.
+    /// Returns whether this holder must yield to `rival`. Both must reach the same result, so this server
+    /// compares the term that the rival sees in its heartbeats.
     fn is_outranked(&self, rival: &Peer, now: Instant) -> bool {
         let term = if rival.is_signed {
             self.term
@@ -276,7 +281,7 @@ impl Election {
         (rival.fitness != Fitness::Unfit, rival.term, rival.mac) > own
     }
 
-    /// Notes what a server without the address learns from a heartbeat.
+    /// Updates the state of a server that is not the holder from a peer's heartbeat.
     fn follow(&mut self, peer: &Peer, now: Instant) {
         if matches!(peer.role, Role::Holder | Role::Released(_)) {
             self.term = self.term.max(peer.term);
@@ -289,11 +294,11 @@ impl Election {
         if peer.role == Role::Holder {
             self.last_claim = now;
         }
-        let is_settled = match self.role {
+        let becomes_standby = match self.role {
             Role::Released(_) => peer.is_signed || now >= self.role_since + INTERVAL,
             _ => peer.role == Role::Holder,
         };
-        if is_settled {
+        if becomes_standby {
             self.set_role(Role::Standby, now);
         }
     }
@@ -304,7 +309,7 @@ impl Election {
     pub(crate) fn step(&mut self, now: Instant) -> Step {
         if now > self.last_step + STEP_GAP_MAX {
             self.listens_until = now + LISTEN_TIME;
-            self.pass = None;
+            self.passed_check = None;
         }
         self.last_step = now;
 
@@ -337,8 +342,9 @@ impl Election {
         let must_yield = self.health.has_failed(now) && now >= self.listens_until;
         match self.peers.successor(Fitness::Steady, now) {
             Some(successor) if must_yield => {
-                self.hurry();
-                if now >= *self.yielding_since.get_or_insert(now) + DISCONNECT_TIME {
+                self.expedite_heartbeat();
+                let yielding_since = *self.yielding_since.get_or_insert(now);
+                if now >= yielding_since + DISCONNECT_TIME {
                     self.release(Some(successor), now);
                 }
             }
@@ -383,15 +389,18 @@ impl Election {
             },
             // Nobody has taken over, and a failed API is better than none: it still serves watches.
             _ if self.is_last_holder => silent_at,
-            _ if is_fit => silent_at.max(self.pass_during_silence()?.ended + (LISTEN_TIME - CANDIDACY)),
+            _ if is_fit => {
+                silent_at.max(self.passed_check_during_silence()?.finished_at + (LISTEN_TIME - CANDIDACY))
+            }
             _ => return None,
         };
         Some(at.max(self.listens_until))
     }
 
-    fn pass_during_silence(&self) -> Option<Pass> {
+    fn passed_check_during_silence(&self) -> Option<PassedCheck> {
         let heartbeat_due = self.last_claim + INTERVAL;
-        self.pass.filter(|pass| pass.begun >= heartbeat_due)
+        self.passed_check
+            .filter(|passed_check| passed_check.started_at >= heartbeat_due)
     }
 
     fn claim(&mut self, now: Instant) {
@@ -419,7 +428,7 @@ impl Election {
     }
 
     /// Sends the next heartbeat early.
-    fn hurry(&mut self) {
+    fn expedite_heartbeat(&mut self) {
         self.next_frames = self.next_frames.min(self.last_frames + INTERVAL_MIN);
     }
 }
@@ -466,7 +475,7 @@ impl Election {
     /// Another device that has recently answered for the address.
     pub(crate) fn foreign(&self, now: Instant) -> Option<Mac> {
         self.foreign
-            .filter(|(_, heard)| now < *heard + TIMEOUT)
+            .filter(|(_, last_seen)| now < *last_seen + TIMEOUT)
             .map(|(mac, _)| mac)
     }
 

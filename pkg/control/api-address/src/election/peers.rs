@@ -1,4 +1,4 @@
-//! What the other servers have last said.
+//! The state of the other servers, according to their latest heartbeats.
 
 use std::time::{Duration, Instant};
 
@@ -19,12 +19,12 @@ pub(super) struct Peer {
     pub(super) fitness: Fitness,
     pub(super) term: u64,
     pub(super) is_signed: bool,
-    pub(super) heard: Instant,
-    /// When it was first heard in this role.
+    pub(super) last_seen: Instant,
+    /// When the server first advertised this role.
     pub(super) since: Instant,
 }
 
-/// The least recently heard comes first.
+/// The known servers, ordered from the least to the most recently heard.
 #[derive(Debug, Default)]
 pub(super) struct Peers(Vec<Peer>);
 
@@ -33,7 +33,8 @@ impl Peer {
         let (role, fitness, term) = match &heartbeat.status {
             Some(status) => (status.role, status.fitness, status.term),
             None if heartbeat.is_healthy => (Role::Holder, Fitness::Passing, heartbeat.term.into()),
-            // This is how an earlier release asks for a successor. It keeps the address until it hears one.
+            // An earlier release requests a successor by reporting itself as unhealthy. It keeps the address
+            // until it receives a successor's heartbeat.
             None => (Role::Released(None), Fitness::Unfit, heartbeat.term.into()),
         };
         Self {
@@ -43,7 +44,7 @@ impl Peer {
             fitness,
             term,
             is_signed: heartbeat.status.is_some(),
-            heard: now,
+            last_seen: now,
             since: now,
         }
     }
@@ -55,7 +56,7 @@ impl Peer {
 
 impl Peers {
     pub(super) fn record(&mut self, mut peer: Peer) {
-        if let Some(before) = self.get(peer.mac, TIMEOUT, peer.heard)
+        if let Some(before) = self.get(peer.mac, TIMEOUT, peer.last_seen)
             && before.role == peer.role
         {
             peer.since = before.since;
@@ -70,7 +71,10 @@ impl Peers {
 
     /// The servers that were heard within a period, the latest first.
     pub(super) fn within(&self, period: Duration, now: Instant) -> impl Iterator<Item = &Peer> {
-        self.0.iter().rev().filter(move |peer| now < peer.heard + period)
+        self.0
+            .iter()
+            .rev()
+            .filter(move |peer| now < peer.last_seen + period)
     }
 
     pub(super) fn get(&self, mac: Mac, period: Duration, now: Instant) -> Option<&Peer> {

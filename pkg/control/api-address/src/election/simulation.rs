@@ -99,17 +99,20 @@ impl Host {
 
     /// The result of a check that ends now.
     fn check(&mut self, now: Instant) -> Option<Check> {
-        let begun = self.check_begins;
+        let started_at = self.check_begins;
         let has_passed = match self.condition {
             Condition::Starved => return None,
-            _ if now < begun => return None,
-            _ if now >= begun + CHECK_TIMEOUT => false,
+            _ if now < started_at => return None,
+            _ if now >= started_at + CHECK_TIMEOUT => false,
             Condition::Fine | Condition::Partitioned => true,
             Condition::ApiFails => false,
             _ => return None,
         };
-        self.check_begins = now.max(begun + INTERVAL);
-        Some(Check { begun, has_passed })
+        self.check_begins = now.max(started_at + INTERVAL);
+        Some(Check {
+            started_at,
+            has_passed,
+        })
     }
 
     fn step(&mut self, key: &Key, has_earlier_release: bool, now: Instant) -> Step {
@@ -371,7 +374,7 @@ impl EarlierElection {
             .others
             .iter()
             .filter(|(other, _)| other.is_healthy)
-            .map(|(_, heard)| *heard)
+            .map(|(_, last_seen)| *last_seen)
             .fold(self.started, Instant::max);
         let claim_at = last_claim + TIMEOUT + Duration::from_millis(self.own.mac[5].into());
         if !self.is_holder && is_healthy && now >= claim_at {
