@@ -1,6 +1,7 @@
 //! Retires the records of deleted files, so that a later file of the same name does not delete their objects.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use tokio::time::Instant;
 
@@ -12,7 +13,8 @@ use crate::folder::Scan;
 pub(crate) struct Absences {
     /// The files that may have a record, with the time at which to retire it if they are absent.
     deadlines: BTreeMap<String, Option<Instant>>,
-    /// Whether the records have been listed, which finds the files that were deleted before the start.
+    /// Whether the records have been listed. The list reveals files that were deleted before the server
+    /// started.
     has_listed: bool,
     /// Whether that listing has added files since the last scan.
     needs_scan: bool,
@@ -27,7 +29,7 @@ impl Absences {
 
         for (name, deadline) in &mut self.deadlines {
             let is_present = scan.files.contains_key(name);
-            if !is_present && scan.lacks(name) {
+            if !is_present && scan.is_absent(name) {
                 deadline.get_or_insert(now + DELETION_DELAY);
             } else if !is_present || deadline.is_some_and(|time| now < time) {
                 // A file that returns after its deadline is a new one, so that deadline stays.
@@ -58,8 +60,10 @@ impl Absences {
     ) -> Result<(), Error> {
         if !self.has_listed {
             for name in cluster.files_of(server).await? {
-                self.needs_scan |= !self.deadlines.contains_key(&name);
-                self.deadlines.entry(name).or_default();
+                if let Entry::Vacant(entry) = self.deadlines.entry(name) {
+                    entry.insert(None);
+                    self.needs_scan = true;
+                }
             }
             self.has_listed = true;
         }

@@ -87,7 +87,7 @@ impl Cluster {
     }
 
     /// The UID of an object, if it exists and was last applied from `file`.
-    pub(crate) async fn uid_if_from(
+    pub(crate) async fn uid_if_applied_from(
         &mut self,
         object: &ObjectRef,
         file: &str,

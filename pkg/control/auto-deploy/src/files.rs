@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::cluster::{Cluster, Error, StoredRecord};
 use crate::folder::Content;
-use crate::manifest::{Checksum, Document, Doubt, Identity, Manifest, ObjectRef, Stage};
+use crate::manifest::{Checksum, Document, Identity, Manifest, ObjectRef, Stage, Truncation};
 use crate::problem::Problem;
 use crate::record::SupersededBy;
 
@@ -41,9 +41,9 @@ struct Work {
     checksum: Checksum,
     /// The documents that are not applied yet.
     pending: Vec<Document>,
-    /// The UIDs of those that are.
+    /// The UIDs of the objects that are already applied.
     applied: BTreeSet<String>,
-    doubt: Option<Doubt>,
+    truncation: Option<Truncation>,
     deletions_after: Instant,
 }
 
@@ -55,7 +55,7 @@ impl Files {
             .collect()
     }
 
-    /// Takes in a scan of the folder. Returns whether any file has new objects to apply.
+    /// Updates the files from a scan of the folder. Returns whether any file has new objects to apply.
     pub(crate) fn update(&mut self, scanned: BTreeMap<String, Content>, now: Instant) -> bool {
         self.0.retain(|name, _| scanned.contains_key(name));
 
@@ -75,10 +75,14 @@ impl Files {
             match content {
                 Content::Unchanged | Content::BeingWritten => {}
                 Content::Unreadable(error) => file.problems.push(Problem::Unreadable(error.to_string())),
-                Content::Invalid { checksum, text, why } => {
+                Content::Invalid {
+                    checksum,
+                    text,
+                    reason,
+                } => {
                     file.invalid_text = Some(text);
                     file.checksum = Some(checksum);
-                    file.problems.push(Problem::Invalid(why));
+                    file.problems.push(Problem::Invalid(reason));
                 }
                 Content::Changed(checksum, manifest) => {
                     file.start(checksum, manifest, now);
@@ -105,10 +109,13 @@ impl Files {
             .any(|file| file.work.is_some() || file.checksum.is_none())
     }
 
-    /// The number of files, and of those that are applied completely.
-    pub(crate) fn counts(&self) -> (usize, usize) {
-        let applied = self.0.values().filter(|file| file.is_applied()).count();
-        (self.0.len(), applied)
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The number of files that are applied completely.
+    pub(crate) fn applied_count(&self) -> usize {
+        self.0.values().filter(|file| file.is_applied()).count()
     }
 
     pub(crate) fn problems(&self) -> BTreeMap<&str, Vec<Problem>> {
@@ -184,7 +191,7 @@ impl File {
             checksum,
             pending: manifest.documents,
             applied: BTreeSet::new(),
-            doubt: manifest.doubt,
+            truncation: manifest.truncation,
             deletions_after: now + DELETION_DELAY,
         });
     }
@@ -193,8 +200,8 @@ impl File {
         self.checksum.is_some() && self.work.is_none() && self.invalid_text.is_none()
     }
 
-    /// Whether an object may have been moved to this file, although that cannot be parsed.
-    fn may_hide(&self, object: &ObjectRef) -> bool {
+    /// Whether an object may have been moved to this file, which cannot be read or parsed.
+    fn may_contain(&self, object: &ObjectRef) -> bool {
         match &self.invalid_text {
             Some(text) => text.contains(&object.name),
             None => self.checksum.is_none(),
@@ -274,8 +281,9 @@ impl File {
             if scanned < work.deletions_after {
                 return;
             }
-            if let Some(doubt) = work.doubt {
-                self.problems.push(Problem::DeletionsHeld(doubt, removed.len()));
+            if let Some(truncation) = work.truncation {
+                self.problems
+                    .push(Problem::DeletionsHeld(truncation, removed.len()));
                 self.work = None;
                 return;
             }
@@ -285,7 +293,7 @@ impl File {
         for object in removed {
             if others.contains(&object) {
                 record.forget(&object);
-            } else if let Some((other, _)) = others.0.iter().find(|(_, file)| file.may_hide(&object)) {
+            } else if let Some((other, _)) = others.0.iter().find(|(_, file)| file.may_contain(&object)) {
                 self.problems.push(Problem::MayHaveMoved(object, other.clone()));
             } else if let Err(error) = delete(cluster, &object, name, &work.applied).await {
                 self.problems.push(Problem::NotDeleted(object, error));
@@ -339,7 +347,7 @@ async fn delete(
     file: &str,
     applied: &BTreeSet<String>,
 ) -> Result<(), Error> {
-    if let Some(uid) = cluster.uid_if_from(object, file).await?
+    if let Some(uid) = cluster.uid_if_applied_from(object, file).await?
         && !applied.contains(&uid)
     {
         cluster.delete(object, &uid).await?;

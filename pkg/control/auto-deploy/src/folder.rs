@@ -26,7 +26,7 @@ pub(crate) enum Content {
     Invalid {
         checksum: Checksum,
         text: String,
-        why: String,
+        reason: String,
     },
     Changed(Checksum, Manifest),
 }
@@ -35,7 +35,7 @@ pub(crate) enum Content {
 pub(crate) struct Scan {
     /// By path relative to the folder. Includes subfolders that cannot be read.
     pub(crate) files: BTreeMap<String, Content>,
-    /// Whether some changes would not be notified, such as those behind a symbolic link.
+    /// Whether inotify would miss some changes, such as changes to the target of a symbolic link.
     pub(crate) needs_polling: bool,
     /// Whether the folder itself is missing, as it is while its disk is not mounted.
     pub(crate) is_missing: bool,
@@ -43,7 +43,7 @@ pub(crate) struct Scan {
 
 impl Scan {
     /// Whether a file is certainly absent: neither it nor an unreadable folder above it is listed.
-    pub(crate) fn lacks(&self, name: &str) -> bool {
+    pub(crate) fn is_absent(&self, name: &str) -> bool {
         !self.is_missing
             && !self
                 .files
@@ -70,14 +70,16 @@ pub(crate) fn scan(root: &Path, known: &BTreeMap<String, Checksum>, watcher: &Wa
             Ok(checksum) if known.get(&name) == Some(&checksum) => {
                 scan.files.insert(name, Content::Unchanged);
             }
-            Ok(checksum) => changed.push((name, path, checksum)),
-            Err(error) => _ = scan.files.insert(name, Content::Unreadable(error)),
+            Ok(checksum) => changed.push(ChangedFile { name, path, checksum }),
+            Err(error) => {
+                scan.files.insert(name, Content::Unreadable(error));
+            }
         }
     }
 
     // A file is complete if it has the same content before and after a moment without writers.
-    let open = open_for_writing(changed.iter().map(|(_, path, _)| path.as_path()));
-    for (name, path, checksum) in changed {
+    let open = open_for_writing(changed.iter().map(|file| file.path.as_path()));
+    for ChangedFile { name, path, checksum } in changed {
         let content = match read(&path) {
             Ok(bytes) if open.contains(&path) || Checksum::of(&bytes) != checksum => Content::BeingWritten,
             Ok(bytes) => match Manifest::parse(&name, &bytes) {
@@ -85,7 +87,7 @@ pub(crate) fn scan(root: &Path, known: &BTreeMap<String, Checksum>, watcher: &Wa
                 Err(error) => Content::Invalid {
                     checksum,
                     text: svcnet_text::read_lossy(&path).unwrap_or_default(),
-                    why: error.to_string(),
+                    reason: error.to_string(),
                 },
             },
             Err(error) => Content::Unreadable(error),
@@ -94,6 +96,13 @@ pub(crate) fn scan(root: &Path, known: &BTreeMap<String, Checksum>, watcher: &Wa
     }
 
     scan
+}
+
+/// A file whose checksum differs from the known one.
+struct ChangedFile {
+    name: String,
+    path: PathBuf,
+    checksum: Checksum,
 }
 
 struct Listing<'a> {
@@ -192,8 +201,8 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Those of `paths` that a process has open for writing. inotify would not show a writer that started before
-/// the server.
+/// Returns the paths that some process has open for writing. inotify would not report a writer that started
+/// before the server.
 fn open_for_writing<'a>(paths: impl Iterator<Item = &'a Path>) -> BTreeSet<PathBuf> {
     let mut by_target: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
     for path in paths {

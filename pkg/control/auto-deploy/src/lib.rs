@@ -70,12 +70,12 @@ impl AutoDeploy {
     pub async fn run(mut self) -> anyhow::Result<()> {
         let shutdown = self.context.shutdown.clone();
         shutdown
-            .run_until_cancelled(self.follow())
+            .run_until_cancelled(self.watch_folder())
             .await
             .unwrap_or(Ok(()))
     }
 
-    async fn follow(&mut self) -> anyhow::Result<()> {
+    async fn watch_folder(&mut self) -> anyhow::Result<()> {
         // A user who can write here controls the cluster. A missing folder counts as empty.
         _ = DirBuilder::new().mode(0o700).create(&self.folder);
         let watcher = Arc::new(Watcher::new());
@@ -130,8 +130,8 @@ impl AutoDeploy {
     fn report(&mut self) {
         let node = &self.context.node_name;
         let mut problems = Vec::new();
-        for (file, of_file) in self.files.problems() {
-            for problem in of_file.iter().take(PROBLEMS_MAX) {
+        for (file, file_problems) in self.files.problems() {
+            for problem in file_problems.iter().take(PROBLEMS_MAX) {
                 problems.push(problem.report(node, &self.folder, file));
             }
         }
@@ -144,7 +144,8 @@ impl AutoDeploy {
         self.logged.clone_from(&problems);
 
         let mut states = Vec::new();
-        let (all, applied) = self.files.counts();
+        let all = self.files.count();
+        let applied = self.files.applied_count();
         if all > 0 {
             let folder = self.folder.display();
             states.push(format!(

@@ -1,4 +1,4 @@
-//! The objects of one file. No I/O.
+//! Parses a manifest file into its objects, without I/O.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ const NO_NAME: &str = "metadata.name is missing or not a string";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Checksum(String);
 
-/// An object as its file names it.
+/// A reference to an object, as written in its manifest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ObjectRef {
@@ -28,8 +28,14 @@ pub(crate) struct ObjectRef {
     pub(crate) name: String,
 }
 
-/// What distinguishes objects: their group, kind, namespace and name, but not their version.
-pub(crate) type Identity<'a> = (&'a str, &'a str, &'a str, &'a str);
+/// The identity of an object. It omits the version, because all versions of a kind are the same object.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Identity<'a> {
+    group: &'a str,
+    kind: &'a str,
+    namespace: &'a str,
+    name: &'a str,
+}
 
 /// The order in which objects are applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +43,8 @@ pub(crate) enum Stage {
     /// Namespaces and CustomResourceDefinitions, which other objects need.
     Prerequisite,
     Ordinary,
-    /// Webhooks, which would reject the objects that their own server consists of.
+    /// Webhook configurations. If applied earlier, they would reject the objects that run the webhook's
+    /// server.
     Webhook,
 }
 
@@ -49,9 +56,9 @@ pub(crate) struct Document {
     pub(crate) value: Value,
 }
 
-/// A sign that a file which parses has been cut off.
+/// A sign that a file is truncated although it parses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Doubt {
+pub(crate) enum Truncation {
     NoObjects,
     NoFinalNewline,
 }
@@ -59,7 +66,7 @@ pub(crate) enum Doubt {
 #[derive(Debug, Clone)]
 pub(crate) struct Manifest {
     pub(crate) documents: Vec<Document>,
-    pub(crate) doubt: Option<Doubt>,
+    pub(crate) truncation: Option<Truncation>,
 }
 
 impl Checksum {
@@ -82,7 +89,12 @@ impl ObjectRef {
     }
 
     pub(crate) fn identity(&self) -> Identity<'_> {
-        (self.group(), &self.kind, self.namespace_or_default(), &self.name)
+        Identity {
+            group: self.group(),
+            kind: &self.kind,
+            namespace: self.namespace_or_default(),
+            name: &self.name,
+        }
     }
 
     pub(crate) fn stage(&self) -> Stage {
@@ -125,17 +137,20 @@ impl Manifest {
             documents.push(document);
         }
 
-        // JSON does not parse if it is cut off.
+        // Truncated JSON does not parse, so JSON needs no final newline.
         let is_json = text.trim_start().starts_with('{') && text.trim_end().ends_with('}');
-        let doubt = if documents.is_empty() {
-            Some(Doubt::NoObjects)
+        let truncation = if documents.is_empty() {
+            Some(Truncation::NoObjects)
         } else if !is_json && !text.ends_with('\n') {
-            Some(Doubt::NoFinalNewline)
+            Some(Truncation::NoFinalNewline)
         } else {
             None
         };
 
-        Ok(Self { documents, doubt })
+        Ok(Self {
+            documents,
+            truncation,
+        })
     }
 }
 
@@ -158,7 +173,9 @@ impl Document {
         };
 
         match metadata.entry("annotations").or_insert(Value::Null) {
-            Value::Object(annotations) => _ = annotations.insert(ANNOTATION_FILE.into(), file.into()),
+            Value::Object(annotations) => {
+                annotations.insert(ANNOTATION_FILE.into(), file.into());
+            }
             missing @ Value::Null => *missing = json!({ANNOTATION_FILE: file}),
             _ => bail!("metadata.annotations is not a map"),
         }
@@ -182,7 +199,7 @@ impl Document {
     }
 }
 
-/// The YAML parser quotes the lines around an error, which may belong to a Secret.
+/// Removes the source lines that the YAML parser quotes in an error, because they may belong to a Secret.
 fn without_excerpt(error: &str) -> String {
     let message: Vec<&str> = error
         .lines()
@@ -210,7 +227,7 @@ mod tests {
         let metadata = serde_json::json!({"name": "a", "annotations": {ANNOTATION_FILE: "app/a.yaml"}});
         assert_eq!(value["metadata"], metadata);
         assert_eq!(value["mode"], 0o644);
-        assert_eq!(manifest.doubt, None);
+        assert_eq!(manifest.truncation, None);
     }
 
     #[test]
@@ -227,12 +244,12 @@ mod tests {
 
     #[test]
     fn files_that_may_be_cut_off_are_recognized() {
-        let doubt = |text: &str| parse(text).unwrap().doubt;
-        assert_eq!(doubt(""), Some(Doubt::NoObjects));
-        assert_eq!(doubt("# Copyright\n"), Some(Doubt::NoObjects));
-        assert_eq!(doubt(SECRET.trim_end()), Some(Doubt::NoFinalNewline));
+        let truncation = |text: &str| parse(text).unwrap().truncation;
+        assert_eq!(truncation(""), Some(Truncation::NoObjects));
+        assert_eq!(truncation("# Copyright\n"), Some(Truncation::NoObjects));
+        assert_eq!(truncation(SECRET.trim_end()), Some(Truncation::NoFinalNewline));
         assert_eq!(
-            doubt(r#"{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}}"#),
+            truncation(r#"{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}}"#),
             None
         );
     }

@@ -1,11 +1,11 @@
-//! What can be wrong with a file, and how `svcnet status` reports it.
+//! The problems of a manifest file, and their messages in `svcnet status`.
 
 use std::path::Path;
 
 use svcnet_runtime::feature::{self, ProblemId};
 
 use crate::cluster::Error;
-use crate::manifest::{Doubt, ObjectRef};
+use crate::manifest::{ObjectRef, Truncation};
 
 /// Limits the size of the node's report: a rejected object can have hundreds of errors.
 const CAUSE_CHARS_MAX: usize = 600;
@@ -23,10 +23,11 @@ pub(crate) enum Problem {
         error: Error,
     },
     NotDeleted(ObjectRef, Error),
-    DeletionsHeld(Doubt, usize),
+    DeletionsHeld(Truncation, usize),
     /// A removed object may now be in this other file, which is unusable.
     MayHaveMoved(ObjectRef, String),
-    SupersededBy(String),
+    /// The other server, or `None` if it no longer has the file.
+    SupersededBy(Option<String>),
     /// A warning of the API server about a document.
     Warning(String),
     AlsoIn(ObjectRef, String),
@@ -60,8 +61,8 @@ impl Problem {
 
     fn cause(&self) -> String {
         match self {
-            Self::Unreadable(why) => format!("cannot be read: {why}"),
-            Self::Invalid(why) | Self::Warning(why) => why.clone(),
+            Self::Unreadable(reason) => format!("cannot be read: {reason}"),
+            Self::Invalid(reason) | Self::Warning(reason) => reason.clone(),
             Self::NoRecord(error) => format!("cannot record its objects: {error}"),
             // The server's message may quote a value.
             Self::NotApplied {
@@ -74,21 +75,21 @@ impl Problem {
             ),
             Self::NotApplied { document, error, .. } => format!("{document}: {error}"),
             Self::NotDeleted(object, error) => format!("cannot delete {object}: {error}"),
-            Self::DeletionsHeld(doubt, count) => {
-                let sign = match doubt {
-                    Doubt::NoObjects => "has no objects",
-                    Doubt::NoFinalNewline => "does not end with a newline",
+            Self::DeletionsHeld(truncation, count) => {
+                let sign = match truncation {
+                    Truncation::NoObjects => "has no objects",
+                    Truncation::NoFinalNewline => "does not end with a newline",
                 };
                 format!("the file {sign} and may be incomplete, so its former objects ({count}) are kept")
             }
             Self::MayHaveMoved(object, other) => {
                 format!("{object} is kept, because it may have moved to {other}, which is unusable")
             }
-            Self::SupersededBy(server) if server.is_empty() => {
+            Self::SupersededBy(None) => {
                 "not applied, because a server that no longer has the file has applied another version"
                     .to_string()
             }
-            Self::SupersededBy(server) => {
+            Self::SupersededBy(Some(server)) => {
                 format!("not applied, because the server {server} has applied another version")
             }
             Self::AlsoIn(object, other) => format!("{object} is also in {other}"),
@@ -104,8 +105,8 @@ impl Problem {
                 "correct or remove the file; its objects stay as they are"
             }
             Self::Warning(_) => "correct the file",
-            Self::DeletionsHeld(Doubt::NoFinalNewline, _) => "if it is complete, add the newline",
-            Self::DeletionsHeld(Doubt::NoObjects, _) => {
+            Self::DeletionsHeld(Truncation::NoFinalNewline, _) => "if it is complete, add the newline",
+            Self::DeletionsHeld(Truncation::NoObjects, _) => {
                 "restore its content, or remove the file and delete the objects with kubectl"
             }
             Self::MayHaveMoved(..) => "correct or remove that file",

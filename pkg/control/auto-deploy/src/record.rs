@@ -1,4 +1,4 @@
-//! What the cluster remembers about a file: its objects, and the versions that the servers have seen. No I/O.
+//! The record that the cluster stores for a file: its objects, and the version that each server has seen.
 //!
 //! Each server has a folder of its own. A server makes its version of a file the current one only when that
 //! file has changed on its own disk, so the latest edit wins, and restarts do not alternate between versions.
@@ -20,14 +20,14 @@ pub(crate) struct Record {
     objects: BTreeSet<ObjectRef>,
 }
 
-/// This other server has applied a different version, and the file has not changed here since. The name is
-/// empty if that server no longer has the file.
+/// Another server has applied a different version, and the file has not changed on this server since. It
+/// holds that server's name, or `None` if that server no longer has the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SupersededBy(pub(crate) String);
+pub(crate) struct SupersededBy(pub(crate) Option<String>);
 
 impl Record {
-    /// The record to store when `server` finds the file. A first version on a further server is no edit, and
-    /// may be older than the current one, so it is only noted.
+    /// The record to store when `server` finds the file. The first version on an additional server is not an
+    /// edit and may be older than the current one, so it is recorded but does not become current.
     pub(crate) fn joined(&self, server: &str, version: &Checksum) -> Self {
         let mut joined = self.clone();
         if !self.servers.is_empty() && !self.has_server(server) && self.current != *version {
@@ -60,9 +60,7 @@ impl Record {
     ) -> Result<Self, SupersededBy> {
         if self.current != *version && self.servers.get(server) == Some(version) {
             let other = self.servers.iter().find(|(_, seen)| **seen == self.current);
-            return Err(SupersededBy(
-                other.map(|(name, _)| name.clone()).unwrap_or_default(),
-            ));
+            return Err(SupersededBy(other.map(|(name, _)| name.clone())));
         }
 
         let mut claimed = self.clone();
@@ -106,7 +104,10 @@ mod tests {
         let record = record.claimed("s2", &new, &[]).unwrap();
 
         // Restarts change nothing.
-        assert_eq!(record.claimed("s1", &old, &[]), Err(SupersededBy("s2".into())));
+        assert_eq!(
+            record.claimed("s1", &old, &[]),
+            Err(SupersededBy(Some("s2".into())))
+        );
         assert_eq!(record.claimed("s2", &new, &[]).as_ref(), Ok(&record));
 
         assert_eq!(record.claimed("s2", &old, &[]).unwrap().current, old);
@@ -138,7 +139,10 @@ mod tests {
         assert!(record.joined("s2", &new).claimed("s2", &new, &[]).is_ok());
 
         let record = record.joined("s2", &old);
-        assert_eq!(record.claimed("s2", &old, &[]), Err(SupersededBy("s1".into())));
+        assert_eq!(
+            record.claimed("s2", &old, &[]),
+            Err(SupersededBy(Some("s1".into())))
+        );
         let edited = record.joined("s2", &newest).claimed("s2", &newest, &[]);
         assert_eq!(edited.unwrap().current, newest);
     }

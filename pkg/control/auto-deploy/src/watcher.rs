@@ -8,10 +8,11 @@ use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use svcnet_netlink::descriptors::register_for_reading;
 use tokio::io::unix::AsyncFd;
 
-/// Files that are copied together are applied together, and so in the order of their kinds.
+/// The delay that batches files which are copied together, so that they are applied in the order of their
+/// kinds.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 
-/// `None` if the user's limit of inotify instances is reached.
+/// An inotify instance, or `None` if the user's limit of instances is reached.
 #[derive(Debug)]
 pub(crate) struct Watcher(Option<AsyncFd<OwnedFd>>);
 
