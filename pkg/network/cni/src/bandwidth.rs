@@ -25,8 +25,8 @@ pub fn is_ifb_name(name: &str) -> bool {
     name.strip_prefix(IFB_PREFIX).is_some_and(crate::link::is_hash)
 }
 
-/// The burst is at least one packet, which otherwise would never pass, and at most one second: runtimes
-/// without a setting (containerd) request 512 MB.
+/// The token bucket for a rate. The burst holds at least one packet, or no packet would ever pass. It holds
+/// at most one second of traffic, because runtimes without a setting (containerd) request 512 MB.
 fn bucket(rate: Rate, mtu: u32) -> TokenBucket {
     let rate_bytes = (rate.rate_bits / 8).max(1);
     let burst = (rate.burst_bits / 8)
@@ -58,7 +58,7 @@ pub fn apply(
 
     if let Some(rate) = bandwidth.egress {
         let name = ifb_name(attachment);
-        // An unfinished ADD may have left both.
+        // An interrupted ADD may have left the redirect and the `ifb` link behind.
         rt.stop_redirecting(link.index)?;
         rt.delete_link_named(&name)?;
         rt.add_ifb(&name, mtu)?;
@@ -110,29 +110,37 @@ pub fn check(
     bandwidth: &Bandwidth,
     mtu: u32,
 ) -> Result<Vec<String>, rt::Error> {
-    let ends = [
-        (bandwidth.ingress, host_name(attachment), "to"),
-        (bandwidth.egress, ifb_name(attachment), "from"),
-    ];
+    let to_container = mismatch(rt, bandwidth.ingress, &host_name(attachment), "to", mtu)?;
+    let from_container = mismatch(rt, bandwidth.egress, &ifb_name(attachment), "from", mtu)?;
+    Ok(to_container.into_iter().chain(from_container).collect())
+}
 
-    let mut wrong = Vec::new();
-    for (rate, name, direction) in ends {
-        let Some(rate) = rate else { continue };
+/// Describes the problem if a link lacks its limit. `preposition` is the direction in the message.
+fn mismatch(
+    rt: &mut Rtnl,
+    rate: Option<Rate>,
+    name: &str,
+    preposition: &str,
+    mtu: u32,
+) -> Result<Option<String>, rt::Error> {
+    let Some(rate) = rate else { return Ok(None) };
 
-        let wanted = bucket(rate, mtu).rate_bytes;
-        let qdiscs = match rt.link(&name)? {
-            Some(link) => rt.qdiscs(link.index)?,
-            None => Vec::new(),
-        };
-        if !qdiscs.iter().any(|q| q.root && q.rate_bytes == Some(wanted)) {
-            let bits = wanted.saturating_mul(8);
-            wrong.push(format!(
-                "traffic {direction} the container is not limited to {bits} bits per second on link {name}"
-            ));
-        }
+    let desired = bucket(rate, mtu).rate_bytes;
+    let qdiscs = match rt.link(name)? {
+        Some(link) => rt.qdiscs(link.index)?,
+        None => Vec::new(),
+    };
+    if qdiscs
+        .iter()
+        .any(|qdisc| qdisc.root && qdisc.rate_bytes == Some(desired))
+    {
+        return Ok(None);
     }
 
-    Ok(wrong)
+    let bits = desired.saturating_mul(8);
+    Ok(Some(format!(
+        "traffic {preposition} the container is not limited to {bits} bits per second on link {name}"
+    )))
 }
 
 #[cfg(test)]

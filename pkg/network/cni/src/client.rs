@@ -37,7 +37,9 @@ impl Error {
     pub fn into_cni(self) -> CniError {
         match self {
             Self::Refused(error) => error,
-            away => CniError::new(code::RETRY, "the svcnet agent is not available").because(away),
+            unavailable => {
+                CniError::new(code::RETRY, "the svcnet agent is not available").because(unavailable)
+            }
         }
     }
 }

@@ -21,12 +21,12 @@ pub const PLUGIN: &str = "svcnet-cni";
 /// The configuration's file name. Runtimes read the directory in lexical order, and this name sorts early.
 pub const FILE_NAME: &str = "10-svcnet.conflist";
 /// The name of the temporary file in older agents. libcni reads every file with this extension.
-const OLD_DRAFT: &str = ".10-svcnet.conflist";
+const LEGACY_TEMP_FILE: &str = ".10-svcnet.conflist";
 
 pub const NETWORK: &str = "svcnet";
 
 /// The suffix added to another network's configuration to disable it. Runtimes ignore this extension.
-const SET_ASIDE: &str = ".svcnet-off";
+const DISABLED_SUFFIX: &str = ".svcnet-off";
 
 /// The configuration for runtimes. Runtimes that support version 1.1.0 choose from `cniVersions`; older ones
 /// read `cniVersion`.
@@ -64,7 +64,7 @@ fn precedes_ours(path: &Path) -> bool {
     let extension = path.extension().and_then(OsStr::to_str);
     let name = path.file_name().and_then(OsStr::to_str);
     matches!(extension, Some("conf" | "conflist" | "json"))
-        && name.is_some_and(|name| name < FILE_NAME && name != OLD_DRAFT)
+        && name.is_some_and(|name| name < FILE_NAME && name != LEGACY_TEMP_FILE)
 }
 
 /// Whether the configuration calls Multus or svcnet's plugin.
@@ -94,7 +94,7 @@ fn files_in(dir: &Path) -> impl Iterator<Item = PathBuf> {
 pub fn set_aside(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
     let mut pairs: Vec<_> = files_in(dir)
         .filter_map(|path| {
-            let original = path.to_str()?.strip_suffix(SET_ASIDE)?.into();
+            let original = path.to_str()?.strip_suffix(DISABLED_SUFFIX)?.into();
             Some((path, original))
         })
         .collect();
@@ -105,19 +105,19 @@ pub fn set_aside(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
 /// Writes the configuration, if it changes, and renames those of other networks that runtimes would prefer.
 pub fn install_config(dir: &Path, socket: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let config = dir.join(FILE_NAME);
-    write_config(dir, &config, &text(socket, data_dir)).with_context(|| install(&config))?;
+    write_config(dir, &config, &text(socket, data_dir)).with_context(|| install_context(&config))?;
 
     for path in competing_configs(dir) {
         let mut renamed = path.clone().into_os_string();
-        renamed.push(SET_ASIDE);
+        renamed.push(DISABLED_SUFFIX);
         match fs::rename(&path, &renamed) {
             Ok(()) => tracing::info!(
                 file = %path.display(),
-                "renamed the configuration of another pod network to *{SET_ASIDE}, because container \
+                "renamed the configuration of another pod network to *{DISABLED_SUFFIX}, because container \
                     runtimes would use it instead; `svcnet cleanup` restores it"
             ),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error).with_context(|| install(&path)),
+            Err(error) => return Err(error).with_context(|| install_context(&path)),
         }
     }
 
@@ -125,13 +125,13 @@ pub fn install_config(dir: &Path, socket: &Path, data_dir: &Path) -> anyhow::Res
 }
 
 fn write_config(dir: &Path, path: &Path, text: &str) -> io::Result<()> {
-    remove(&dir.join(OLD_DRAFT))?;
+    remove(&dir.join(LEGACY_TEMP_FILE))?;
     if fs::read_to_string(path).is_ok_and(|current| current == text) {
         return Ok(());
     }
 
-    // Runtimes notice only renames within the directory, so write it that way. libcni ignores the
-    // temporary file's extension.
+    // Runtimes only notice renames within the directory, so the file is replaced by a rename. libcni ignores
+    // the temporary file's extension.
     svcnet_files::replace(path, text.as_bytes(), READABLE)
 }
 
@@ -144,14 +144,16 @@ pub fn install_plugin(dir: &Path) -> anyhow::Result<()> {
     // If `loopback` is ours, it is updated with the program, as in an upgrade.
     let loopback_is_ours = has_same_target(&plugin, &loopback);
 
-    link_program(dir, &plugin, true).with_context(|| install(&plugin))?;
-    link_program(dir, &loopback, loopback_is_ours).with_context(|| install(&loopback))
+    link_program(dir, &plugin).with_context(|| install_context(&plugin))?;
+    if loopback_is_ours || fs::symlink_metadata(&loopback).is_err() {
+        link_program(dir, &loopback).with_context(|| install_context(&loopback))?;
+    }
+    Ok(())
 }
 
-fn link_program(dir: &Path, path: &Path, replace: bool) -> io::Result<()> {
+fn link_program(dir: &Path, path: &Path) -> io::Result<()> {
     let program = std::env::current_exe()?;
-    let exists = fs::symlink_metadata(path).is_ok();
-    if (exists && !replace) || fs::read_link(path).is_ok_and(|to| to == program) {
+    if fs::read_link(path).is_ok_and(|target| target == program) {
         return Ok(());
     }
 
@@ -169,9 +171,9 @@ pub fn copy_plugin(dir: &Path) -> anyhow::Result<()> {
     let loopback = dir.join(loopback::NAME);
     let loopback_is_ours = fs::symlink_metadata(&loopback).is_err() || is_same(&loopback, &plugin);
 
-    copy_program(dir, &plugin).with_context(|| install(&plugin))?;
+    copy_program(dir, &plugin).with_context(|| install_context(&plugin))?;
     if loopback_is_ours {
-        replace_with_hard_link(&plugin, &loopback).with_context(|| install(&loopback))?;
+        replace_with_hard_link(&plugin, &loopback).with_context(|| install_context(&loopback))?;
     }
     Ok(())
 }
@@ -194,7 +196,7 @@ fn replace_with_hard_link(original: &Path, link: &Path) -> io::Result<()> {
     rename(&draft, link)
 }
 
-fn install(path: &Path) -> String {
+fn install_context(path: &Path) -> String {
     format!("install {}", path.display())
 }
 
@@ -231,7 +233,7 @@ pub fn installed(conf_dir: &Path, bin_dir: &Path) -> Vec<PathBuf> {
     let program = bin_dir.join(PLUGIN);
     let loopback = bin_dir.join(loopback::NAME);
     let drafts = [
-        conf_dir.join(OLD_DRAFT),
+        conf_dir.join(LEGACY_TEMP_FILE),
         draft(&conf_dir.join(FILE_NAME)),
         draft(&program),
         draft(&loopback),
@@ -279,8 +281,8 @@ mod tests {
         for (name, text) in files {
             fs::write(dir.path().join(name), text).unwrap();
         }
-        let install = || install_config(dir.path(), Path::new("/s"), Path::new("/d")).unwrap();
-        install();
+        let install_context = || install_config(dir.path(), Path::new("/s"), Path::new("/d")).unwrap();
+        install_context();
         let off = ["10-broken.conf", "10-flannel.conflist"].map(|name| {
             let path = dir.path().join(name);
             (dir.path().join(format!("{name}.svcnet-off")), path)
@@ -296,7 +298,7 @@ mod tests {
         // flannel writes its file again at each start.
         fs::write(&off[1].1, files[3].1).unwrap();
         assert_eq!(competing_configs(dir.path()), [off[1].1.clone()]);
-        install();
+        install_context();
         assert_eq!(set_aside(dir.path()), off);
         assert!(competing_configs(dir.path()).is_empty());
     }
@@ -316,8 +318,11 @@ mod tests {
         assert_eq!(value["disableGC"], true);
         assert_eq!(fs::read_dir(&conf).unwrap().count(), 1);
         // A draft of an older agent would be a second network.
-        fs::write(conf.join(OLD_DRAFT), "{").unwrap();
-        assert_eq!(installed(&conf, dir.path()).last(), Some(&conf.join(OLD_DRAFT)));
+        fs::write(conf.join(LEGACY_TEMP_FILE), "{").unwrap();
+        assert_eq!(
+            installed(&conf, dir.path()).last(),
+            Some(&conf.join(LEGACY_TEMP_FILE))
+        );
         install_config(&conf, socket, data).unwrap();
         assert_eq!(fs::read_dir(&conf).unwrap().count(), 1);
         let read_by_libcni = [".conf", ".conflist", ".json"];

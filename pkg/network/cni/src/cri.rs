@@ -50,7 +50,7 @@ pub enum Error {
     Http { method: String, source: hyper::Error },
     #[error("the container runtime does not respond to {0}")]
     TimedOut(String),
-    /// It refused the call, or its response is not valid gRPC.
+    /// The runtime rejected the call, or its response is not valid gRPC.
     #[error("{method} of the container runtime: {message} (status {status})")]
     Refused {
         method: String,
@@ -80,8 +80,8 @@ impl Runtime {
             .map(Self::new)
     }
 
-    /// The labels of a pod's sandbox, without those that the kubelet adds for itself. None while the runtime
-    /// does not know the sandbox: it registers it only after ADD.
+    /// The labels of a pod's sandbox, without the kubelet's own. Returns `None` while the runtime does not
+    /// know the sandbox, which it registers only after ADD.
     pub async fn pod_labels(&self, sandbox: &str) -> Result<Option<BTreeMap<String, String>>, Error> {
         let request = PodSandboxStatusRequest {
             pod_sandbox_id: sandbox.to_string(),

@@ -253,19 +253,19 @@ fn drop_queued_packets(rt: &mut Rtnl, link: &PodLink, bridge: &Link) -> Result<(
 
 /// Creates the veth pair, with both ends named, in their namespaces, and down.
 fn add_pair(rt: &mut Rtnl, netns: &NetNs, link: &PodLink, bridge: &Link) -> Result<(), rt::Error> {
-    let near = VethEnd {
+    let host_end = VethEnd {
         name: &link.host_name,
         mac: Some(host_mac(&link.host_name).octets()),
         master: Some(bridge.index),
         netns: None,
     };
-    let far = VethEnd {
+    let pod_end = VethEnd {
         name: &link.ifname,
         mac: Some(link.mac.octets()),
         master: None,
         netns: Some(netns),
     };
-    rt.add_closed_veth(near, far, Some(link.mtu))
+    rt.add_closed_veth(host_end, pod_end, Some(link.mtu))
 }
 
 fn open(rt: &mut Rtnl, pod: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<(), Error> {
@@ -349,37 +349,37 @@ impl fmt::Display for LinkMismatch {
 
 /// Compares the kernel's state with the desired one.
 pub fn check(rt: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<Vec<LinkMismatch>, Error> {
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     let bridge = rt.link(BRIDGE_NAME)?.map(|b| b.index);
     match rt.link(&link.host_name)? {
-        None => wrong.push(LinkMismatch::NoHostLink(link.host_name.clone())),
+        None => mismatches.push(LinkMismatch::NoHostLink(link.host_name.clone())),
         Some(host) => {
             if bridge.is_none() || host.master != bridge {
-                wrong.push(LinkMismatch::NotPluggedIn(host.name.clone()));
+                mismatches.push(LinkMismatch::NotPluggedIn(host.name.clone()));
             }
             if !host.up {
-                wrong.push(LinkMismatch::Down(host.name));
+                mismatches.push(LinkMismatch::Down(host.name));
             }
         }
     }
 
     let mut pod = Rtnl::open_in(netns)?;
     let Some(end) = pod.link(&link.ifname)? else {
-        wrong.push(LinkMismatch::NoPodLink(link.ifname.clone()));
-        return Ok(wrong);
+        mismatches.push(LinkMismatch::NoPodLink(link.ifname.clone()));
+        return Ok(mismatches);
     };
 
     if !end.up {
-        wrong.push(LinkMismatch::Down(end.name));
+        mismatches.push(LinkMismatch::Down(end.name));
     }
     if end.mac != Some(link.mac.octets()) {
-        wrong.push(LinkMismatch::Mac(link.mac));
+        mismatches.push(LinkMismatch::Mac(link.mac));
     }
 
     let addresses = pod.addresses(Some(end.index))?;
     for (address, _) in &link.addresses {
         if !addresses.iter().any(|observed| observed.net.addr() == *address) {
-            wrong.push(LinkMismatch::NoAddress(*address));
+            mismatches.push(LinkMismatch::NoAddress(*address));
         }
     }
 
@@ -393,11 +393,11 @@ pub fn check(rt: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<Vec<LinkMis
             .iter()
             .any(|route| route.destination == desired.destination && route.gateway == desired.gateway);
         if !exists {
-            wrong.push(LinkMismatch::NoRoute(desired.destination));
+            mismatches.push(LinkMismatch::NoRoute(desired.destination));
         }
     }
 
-    Ok(wrong)
+    Ok(mismatches)
 }
 
 #[cfg(test)]

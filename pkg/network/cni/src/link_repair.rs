@@ -1,4 +1,4 @@
-//! Restores what another program has removed from a pod's link, without recreating what is intact.
+//! Restores the parts of a pod's link that another program has removed, and leaves the intact parts alone.
 //!
 //! Some pods take over their network deliberately: gVisor moves the addresses into its own stack, KubeVirt
 //! passes them to a virtual machine, a VPN client replaces the default route. The inside of such a namespace
@@ -119,7 +119,7 @@ fn is_customized(netns: &NetNs, end: &Link, links: &[Link], routes: &[AnyRoute])
         .any(|link| link.up && !link.loopback && link.index != end.index);
     let has_plain_routes = routes
         .iter()
-        .all(|route| route.table == LOCAL || route.table == MAIN && route.is_unicast());
+        .all(|route| route.table == LOCAL || (route.table == MAIN && route.is_unicast()));
     if end.master.is_some() || has_other_links || !has_plain_routes {
         return Ok(true);
     }

@@ -20,7 +20,7 @@ use crate::{leases_dir, loopback, socket_path};
 
 /// How long STATUS waits for an agent that is restarting. Otherwise, a kubelet would report the node as not
 /// ready.
-const RESTART_MAX: Duration = Duration::from_secs(5);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 const RESTART_POLL: Duration = Duration::from_millis(50);
 /// How long DEL waits for the leases. A kubelet gives the runtime two minutes, and `svcnet cleanup` one.
 const LEASES_TIMEOUT: Duration = Duration::from_secs(45);
@@ -85,15 +85,15 @@ pub fn run(env: impl Fn(&str) -> Option<String>, stdin: &[u8]) -> Result<Value, 
     match call(&Client::new(&paths.socket), &invocation) {
         Ok(value) => Ok(value),
         Err(Error::Refused(error)) => Err(error),
-        Err(away) if request.command == Command::Status => {
-            Err(CniError::new(code::UNAVAILABLE, "the svcnet agent is not available").because(away))
+        Err(unavailable) if request.command == Command::Status => {
+            Err(CniError::new(code::UNAVAILABLE, "the svcnet agent is not available").because(unavailable))
         }
-        Err(away) => Err(away.into_cni()),
+        Err(unavailable) => Err(unavailable.into_cni()),
     }
 }
 
 fn call(client: &Client, invocation: &Invocation) -> Result<Value, Error> {
-    let deadline = Instant::now() + RESTART_MAX;
+    let deadline = Instant::now() + RESTART_TIMEOUT;
     loop {
         match client.call(invocation) {
             Err(Error::Away { .. } | Error::Broken { .. })
@@ -149,13 +149,14 @@ fn delete(invocation: &Invocation, attachment: &Attachment, paths: &Paths) -> Re
     let mut backoff = Backoff::new(LEASES_POLL_FIRST, LEASES_POLL_MAX);
 
     loop {
-        let away = match client.call(invocation) {
+        let unavailable = match client.call(invocation) {
             Ok(value) => return Ok(value),
             Err(Error::Refused(error)) => return Err(error),
-            Err(away) => away,
+            Err(unavailable) => unavailable,
         };
 
-        // Deleting a link takes tens of milliseconds, which concurrent calls must not spend in turn.
+        // Delete the links before taking the lock: it takes tens of milliseconds, and would serialise
+        // concurrent calls.
         let mut rt = Rtnl::open().context(code::KERNEL, "failed to delete the link")?;
         delete_links(&mut rt, attachment)?;
 
@@ -167,7 +168,7 @@ fn delete(invocation: &Invocation, attachment: &Attachment, paths: &Paths) -> Re
             Err(ipam::Error::Locked(_)) if Instant::now() < deadline => {
                 thread::sleep(backoff.next_jittered_delay());
             }
-            Err(ipam::Error::Locked(_)) => return Err(away.into_cni()),
+            Err(ipam::Error::Locked(_)) => return Err(unavailable.into_cni()),
             Err(error) => return Err(CniError::new(code::IO, "failed to release the address").because(error)),
         }
     }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use serde_json::{Map, Value, json};
-use svcnet_model::types::Pod;
+use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_model::wellknown::{
     ANNOTATION_ALIASES, ANNOTATION_NOT_FOR_KUBELETS, ANNOTATION_RUNTIME_UID, LABEL_CREATED_BY,
 };
@@ -33,8 +33,8 @@ use crate::cri;
 use crate::ipam::Lease;
 use crate::protocol::PodRef;
 
-/// Whether the API has the pod with this uid, or may get it from another client that has created the object
-/// with its name. Assumes so if the API server does not respond.
+/// Whether the API knows the pod: another client has created its object, or the daemon has for this uid.
+/// Returns true if the API server does not respond.
 pub(crate) async fn is_known(client: &kube::Client, pod: &PodRef, uid: &str) -> bool {
     let api: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     match api.get_opt(&pod.name).await {
@@ -48,9 +48,6 @@ pub(crate) async fn is_known(client: &kube::Client, pod: &PodRef, uid: &str) -> 
 const LABEL_TIMEOUT: Duration = Duration::from_secs(20);
 const LABEL_DELAY: Duration = Duration::from_millis(20);
 const LABEL_DELAY_MAX: Duration = Duration::from_millis(500);
-
-/// Namespace and name of a pod.
-type Key = (String, String);
 
 /// The state to report for a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,7 +76,7 @@ pub(crate) struct Registrar {
 #[derive(Default)]
 struct Inner {
     /// A new report replaces the pending one of the same pod.
-    pending: Mutex<BTreeMap<Key, Pending>>,
+    pending: Mutex<BTreeMap<ObjectKey, Pending>>,
     changed: Notify,
 }
 
@@ -118,17 +115,17 @@ impl Registrar {
             due: Instant::now(),
         };
         self.pending()
-            .insert((pod.namespace.clone(), pod.name.clone()), pending);
+            .insert(ObjectKey::new(&pod.namespace, &pod.name), pending);
         self.inner.changed.notify_one();
     }
 
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<Key, Pending>> {
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, Pending>> {
         self.inner.pending.lock()
     }
 
     /// Sends reports until shutdown. First deletes the objects of pods that terminated while the daemon was
     /// down, which are those that the daemon created and that are not in `running`.
-    pub(crate) async fn run(self, reporter: Reporter, running: Vec<Key>, shutdown: CancellationToken) {
+    pub(crate) async fn run(self, reporter: Reporter, running: Vec<ObjectKey>, shutdown: CancellationToken) {
         let work = async {
             let mut backoff = Backoff::default();
             while let Err(error) = reporter.remove_terminated(&running).await {
@@ -152,7 +149,7 @@ impl Registrar {
     /// Sends the reports that are due, and returns the time of the next one.
     async fn report_due(&self, reporter: &Reporter, backoff: &mut Backoff) -> Option<Instant> {
         let now = Instant::now();
-        let due: Vec<(Key, DesiredPod)> = self
+        let due: Vec<(ObjectKey, DesiredPod)> = self
             .pending()
             .iter()
             .filter(|(_, entry)| entry.due <= now)
@@ -162,7 +159,7 @@ impl Registrar {
         for (key, desired) in due {
             match reporter.report(&key, &desired).await {
                 Ok(()) => self.done(&key, &desired),
-                Err(error) if is_pod_rejection(&error) => self.refused(&key, &desired, &error),
+                Err(error) if is_pod_rejection(&error) => self.postpone(&key, &desired, &error),
                 // The other reports would fail too.
                 Err(error) => {
                     self.wait(backoff, &error).await;
@@ -177,14 +174,14 @@ impl Registrar {
         self.pending().values().map(|entry| entry.due).min()
     }
 
-    fn done(&self, key: &Key, desired: &DesiredPod) {
+    fn done(&self, key: &ObjectKey, desired: &DesiredPod) {
         let mut pending = self.pending();
         if pending.get(key).is_some_and(|entry| entry.desired == *desired) {
             pending.remove(key);
         }
     }
 
-    fn refused(&self, key: &Key, desired: &DesiredPod, error: &kube::Error) {
+    fn postpone(&self, key: &ObjectKey, desired: &DesiredPod, error: &kube::Error) {
         let mut pending = self.pending();
         let Some(entry) = pending.get_mut(key) else { return };
         if entry.desired != *desired {
@@ -193,7 +190,7 @@ impl Registrar {
 
         entry.due = Instant::now() + entry.backoff.next_jittered_delay();
         if entry.backoff.should_log(&error.to_string()) {
-            let (namespace, name) = key;
+            let ObjectKey { namespace, name } = key;
             tracing::warn!(object.kind = "Pod", object.ns = %namespace, object.name = %name, reason = reason(error),
                 "cannot register a pod's address, retrying");
         }
@@ -231,8 +228,8 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    async fn report(&self, key: &Key, desired: &DesiredPod) -> Result<(), kube::Error> {
-        let (namespace, name) = key;
+    async fn report(&self, key: &ObjectKey, desired: &DesiredPod) -> Result<(), kube::Error> {
+        let ObjectKey { namespace, name } = key;
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let pod = api.get_opt(name).await?;
 
@@ -289,7 +286,7 @@ impl Reporter {
     }
 
     /// Deletes the objects of terminated pods.
-    async fn remove_terminated(&self, running: &[Key]) -> Result<(), kube::Error> {
+    async fn remove_terminated(&self, running: &[ObjectKey]) -> Result<(), kube::Error> {
         let all: Api<Pod> = Api::all(self.client.clone());
         let ours = ListParams::default()
             .labels(&format!("{LABEL_CREATED_BY}=cni"))
@@ -297,7 +294,7 @@ impl Reporter {
 
         for pod in all.list_leniently(&ours).await? {
             let meta = pod.metadata;
-            let key = (meta.namespace.unwrap_or_default(), meta.name.unwrap_or_default());
+            let key = ObjectKey::of(&meta);
             if !running.contains(&key) {
                 self.report(&key, &DesiredPod::Terminated { uid: meta.uid })
                     .await?;
@@ -307,7 +304,7 @@ impl Reporter {
         Ok(())
     }
 
-    fn object(&self, (namespace, name): &Key, desired: &DesiredPod) -> Value {
+    fn object(&self, ObjectKey { namespace, name }: &ObjectKey, desired: &DesiredPod) -> Value {
         let DesiredPod::Running { labels, aliases, .. } = desired else {
             return Value::Null;
         };

@@ -144,10 +144,10 @@ impl Server {
                 .pod
                 .as_ref()
                 .map(|p| format!(" (pod {}/{})", p.namespace, p.name));
-            let why = format!("it is mapped to {}{}", other.attachment, pod.unwrap_or_default());
+            let reason = format!("it is mapped to {}{}", other.attachment, pod.unwrap_or_default());
             return Err(
                 CniError::new(code::PORT_TAKEN, format!("host port {mapping} is already in use"))
-                    .because(why),
+                    .because(reason),
             );
         }
 

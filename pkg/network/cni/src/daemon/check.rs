@@ -49,9 +49,9 @@ impl Server {
 
         let path = request.netns.as_deref().unwrap_or(Path::new(""));
         let netns = NetNs::open_path(path).context(code::CONTAINER_GONE, "failed to open netns")?;
-        let mut wrong = wrong_links(&lease, &netns, &desired)
+        let mut wrong = link_mismatches(&lease, &netns, &desired)
             .context(code::KERNEL, "failed to read the container's network")?;
-        wrong.extend(self.wrong_ports(&lease)?);
+        wrong.extend(self.port_mismatches(&lease)?);
 
         if wrong.is_empty() {
             Ok(())
@@ -61,7 +61,7 @@ impl Server {
     }
 
     /// Describes the host ports that are not mapped to the container.
-    fn wrong_ports(&self, lease: &Lease) -> Result<Vec<String>, CniError> {
+    fn port_mismatches(&self, lease: &Lease) -> Result<Vec<String>, CniError> {
         if lease.runtime.port_mappings.is_empty() {
             return Ok(Vec::new());
         }
@@ -76,7 +76,7 @@ impl Server {
 }
 
 /// Describes how the container's link and its rate limits differ from the desired ones.
-fn wrong_links(lease: &Lease, netns: &NetNs, desired: &PodLink) -> Result<Vec<String>, link::Error> {
+fn link_mismatches(lease: &Lease, netns: &NetNs, desired: &PodLink) -> Result<Vec<String>, link::Error> {
     let mut rt = Rtnl::open()?;
     let mismatches = link::check(&mut rt, netns, desired)?;
     let limits = bandwidth::check(&mut rt, &lease.attachment, &lease.runtime.bandwidth, desired.mtu)?;

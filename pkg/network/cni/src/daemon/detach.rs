@@ -55,8 +55,9 @@ impl Server {
         Ok(lease)
     }
 
-    /// Cleans up after containers that no longer exist. It ignores the caller's list: several runtimes may
-    /// share the network, and a container that is not in the list may belong to another one.
+    /// Cleans up after containers that no longer exist. It ignores the caller's list of valid attachments:
+    /// several runtimes may share the network, so a container that is not listed may belong to another
+    /// runtime.
     pub(super) fn gc(&self) -> Result<(), CniError> {
         self.clean_up().context(
             code::KERNEL,
@@ -84,7 +85,7 @@ impl Server {
                 continue;
             }
             let written = self.ipam().written_at(attachment);
-            if !is_gone(&lease) && !written.is_some_and(|written| is_of_earlier_boot(&lease, written)) {
+            if !is_gone(&lease) && !written.is_some_and(|written| is_from_earlier_boot(&lease, written)) {
                 continue;
             }
 
@@ -137,7 +138,12 @@ impl Server {
             .collect();
         for link in live.iter().map(|l| &l.name) {
             let has_lease = self.ipam().leases().any(|l| has_link(l, link));
-            if !has_lease && self.unleased.lock().insert(link.clone()) {
+            if has_lease {
+                continue;
+            }
+
+            let is_new = self.unleased.lock().insert(link.clone());
+            if is_new {
                 tracing::warn!(%link, "the link of a running container has neither a lease nor an address");
             }
         }
@@ -187,9 +193,9 @@ fn is_gone(lease: &Lease) -> bool {
     }
 }
 
-/// Whether the lease is older than this boot, and a new namespace has the name of its own. Both are checked,
-/// because the clock of a host without a battery jumps after the boot.
-fn is_of_earlier_boot(lease: &Lease, written: SystemTime) -> bool {
+/// Whether the lease predates this boot, and its namespace path now belongs to a newer namespace. Both are
+/// checked, because the clock of a host without a battery jumps after the boot.
+fn is_from_earlier_boot(lease: &Lease, written: SystemTime) -> bool {
     let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
     let uptime_s: Option<f64> = uptime.split(' ').next().and_then(|seconds| seconds.parse().ok());
     let age = written.elapsed().unwrap_or_default();

@@ -53,13 +53,13 @@ const CALL_BYTES_MAX: u64 = 1 << 20;
 /// The timeout for a plugin to send its request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Debounce delay: changes by other programs come in bursts.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The delay before empty tables are removed, because the next container may need them.
 const EMPTY_TABLE_DELAY: Duration = Duration::from_secs(2);
 /// The polling interval for changes without an event: files of plugins and runtimes, and a host sysctl.
-const POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between reconciliations.
-const RESYNC: Duration = Duration::from_secs(60);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait for plugins that use the leases without the daemon. There may be one for each pod.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -97,7 +97,7 @@ impl CniDaemon {
             bridge: None,
             has_wireguard: false,
             sysctls: Sysctls::new(&ctx.run_dir, "cni"),
-            in_place: false,
+            is_converged: false,
             socket_error: None,
             server: Arc::clone(&server),
         };
@@ -122,7 +122,7 @@ impl CniDaemon {
     pub fn with_arbiter(self, arbiter: Arbiter) -> Self {
         if self.server.arbiter.set(arbiter).is_ok() {
             self.server.claim_host_ports(None);
-            self.spawn(port_claims::follow_arbiter(Arc::clone(&self.server)));
+            self.spawn(port_claims::watch_arbiter(Arc::clone(&self.server)));
         }
         self
     }
@@ -144,12 +144,12 @@ impl CniDaemon {
             LocalSocket::open(&socket).with_context(|| format!("listen on {}", socket.display()))?;
 
         self.start_reporting();
-        self.spawn(repair::keep_host_ports(Arc::clone(&self.server)));
+        self.spawn(repair::maintain_host_ports(Arc::clone(&self.server)));
         self.maintainer.reconcile();
 
-        let mut next_pass = Instant::now() + RESYNC;
-        let mut next_reconciliation = Instant::now() + RESYNC;
-        let mut poll = svcnet_runtime::ticks::every(POLL);
+        let mut next_pass = Instant::now() + RESYNC_INTERVAL;
+        let mut next_reconciliation = Instant::now() + RESYNC_INTERVAL;
+        let mut poll = svcnet_runtime::ticks::every(POLL_INTERVAL);
         loop {
             tokio::select! {
                 () = self.shutdown.cancelled() => break,
@@ -164,14 +164,14 @@ impl CniDaemon {
                     for event in &events {
                         repairs.take(event);
                     }
-                    if events.iter().any(|e| self.maintainer.concerns(e)) {
-                        next_pass = next_pass.min(Instant::now() + SETTLE);
+                    if events.iter().any(|e| self.maintainer.is_affected_by(e)) {
+                        next_pass = next_pass.min(Instant::now() + DEBOUNCE);
                     }
                 }
                 () = repairs.step() => {}
                 () = sleep_until(next_pass) => {
                     if Instant::now() >= next_reconciliation {
-                        next_reconciliation = Instant::now() + RESYNC;
+                        next_reconciliation = Instant::now() + RESYNC_INTERVAL;
                         self.resync(&mut repairs);
                     }
                     let previous = self.server.network();
@@ -190,17 +190,19 @@ impl CniDaemon {
                     }
                 }
                 accepted = listener.accept() => match accepted {
-                    Ok(stream) => _ = svcnet_runtime::task::spawn(serve(stream, Arc::clone(&self.server))),
+                    Ok(stream) => {
+                        svcnet_runtime::task::spawn(serve(stream, Arc::clone(&self.server)));
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a connection of the CNI plugin");
-                        tokio::time::sleep(SETTLE).await; // Probably out of file descriptors.
+                        tokio::time::sleep(DEBOUNCE).await; // Probably out of file descriptors.
                     }
                 },
             }
         }
 
         listener.close();
-        // Otherwise the namespace would be deleted shortly afterwards, when the process exits.
+        // Delete the namespace now, because the kernel would only do so some time after the process exits.
         let _ = self.server.delete_probe_namespace();
         Ok(())
     }
@@ -216,7 +218,7 @@ impl CniDaemon {
     /// Reports the attached containers to the policy role and to the API.
     fn start_reporting(&self) {
         let server = Arc::clone(&self.server);
-        // It may have to wait for a role that is still starting.
+        // This may block while the policy role is still starting.
         svcnet_runtime::task::spawn_blocking(move || server.restore_isolation());
 
         let config = &self.maintainer.config;
@@ -249,12 +251,12 @@ impl CniDaemon {
     }
 }
 
-/// A plugin may briefly use the leases while the daemon is down.
+/// Opens the leases, waiting for their lock: a plugin may briefly hold it while the daemon is down.
 fn open_leases(dir: &Path) -> Result<Ipam, ipam::Error> {
     let deadline = std::time::Instant::now() + LOCK_TIMEOUT;
     loop {
         match Ipam::open(dir) {
-            Err(ipam::Error::Locked(_)) if std::time::Instant::now() < deadline => thread::sleep(SETTLE),
+            Err(ipam::Error::Locked(_)) if std::time::Instant::now() < deadline => thread::sleep(DEBOUNCE),
             other => return other,
         }
     }
@@ -288,26 +290,26 @@ struct BridgeMaintainer {
     rt: Rtnl<Shared>,
     component: Component,
     backoff: Backoff,
-    own: Option<OwnNode>,
+    own: Option<LocalNode>,
     underlay: Option<String>,
     /// The index of the bridge.
     bridge: Option<u32>,
     has_wireguard: bool,
     sysctls: Sysctls,
     /// Whether the last pass succeeded.
-    in_place: bool,
+    is_converged: bool,
     socket_error: Option<String>,
     server: Arc<Server>,
 }
 
 /// The fields of this node's Node that concern pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct OwnNode {
+struct LocalNode {
     cidrs: Vec<PodCidr>,
     host: Option<IpAddr>,
 }
 
-impl OwnNode {
+impl LocalNode {
     fn of(node: &Node) -> Self {
         Self {
             cidrs: node::pod_cidrs(node),
@@ -323,8 +325,8 @@ impl BridgeMaintainer {
             Change::Reset(nodes) => nodes
                 .iter()
                 .find(|node| self.is_own(node))
-                .map(|node| OwnNode::of(node)),
-            Change::Apply(node) if self.is_own(node) => Some(OwnNode::of(node)),
+                .map(|node| LocalNode::of(node)),
+            Change::Apply(node) if self.is_own(node) => Some(LocalNode::of(node)),
             // Pods keep their networks when the Node is deleted, because it may be created again.
             Change::Apply(_) | Change::Delete(_) => return false,
         };
@@ -341,7 +343,7 @@ impl BridgeMaintainer {
         node.metadata.name.as_deref() == Some(&self.node_name)
     }
 
-    fn concerns(&self, notification: &Notification) -> bool {
+    fn is_affected_by(&self, notification: &Notification) -> bool {
         let event = match notification {
             Notification::Event(event) => event,
             Notification::Route(ChangeKind::Deleted, route) => {
@@ -375,13 +377,13 @@ impl BridgeMaintainer {
     /// Reconciles the pod network, and returns the delay until the next run.
     async fn pass(&mut self) -> Duration {
         let passed = self.try_pass().await;
-        self.in_place = passed.is_ok();
+        self.is_converged = passed.is_ok();
         let Err(error) = passed else {
             if self.backoff.reset() {
                 tracing::info!("this node's pod network is ready");
             }
             self.component.ready();
-            return RESYNC;
+            return RESYNC_INTERVAL;
         };
 
         let text = reason(&*error);
@@ -412,11 +414,11 @@ impl BridgeMaintainer {
         };
 
         let (mtu, lacks_ipv6) = self.mtu().await?;
-        if let Some(why) = lacks_ipv6 {
+        if let Some(reason) = lacks_ipv6 {
             // The overlay reports this problem. Pods still work with IPv4 alone.
             own.cidrs.retain(|cidr| cidr.gateway().is_ipv4());
             if own.cidrs.is_empty() {
-                return Err(why.into());
+                return Err(reason.into());
             }
         }
 
@@ -455,15 +457,16 @@ impl BridgeMaintainer {
         }
 
         match &self.socket_error {
-            Some(why) => bail!(
-                "the CNI plugin cannot reach the agent: listen on {}: {why}",
+            Some(reason) => bail!(
+                "the CNI plugin cannot reach the agent: listen on {}: {reason}",
                 self.socket.display()
             ),
             None => Ok(()),
         }
     }
 
-    /// Restores what the kernel has created for the bridge and its addresses.
+    /// Restores the routes and the FDB entry that the kernel creates implicitly for the bridge and its
+    /// addresses.
     async fn restore_implicit(&mut self, desired: &bridge::Desired) -> anyhow::Result<()> {
         let link = self.rt.link(BRIDGE_NAME).await?.ok_or(link::Error::NoBridge)?;
         self.bridge = Some(link.index);
@@ -497,7 +500,7 @@ impl BridgeMaintainer {
             }
             return true;
         }
-        if !self.in_place {
+        if !self.is_converged {
             return false;
         }
 
@@ -533,7 +536,7 @@ impl BridgeMaintainer {
         }
     }
 
-    /// Runtimes start pods as soon as the configuration exists, so it is installed last.
+    /// Installs the plugin, and then the configuration, because runtimes start pods as soon as that exists.
     fn install(&self) -> anyhow::Result<()> {
         if let Some(dir) = &self.config.cni_bin_dir {
             conflist::install_plugin(dir)?;

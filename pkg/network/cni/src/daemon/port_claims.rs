@@ -61,7 +61,7 @@ impl Server {
 }
 
 /// Unmaps a port when a program takes it, and maps it again when it is released.
-pub(super) async fn follow_arbiter(server: Arc<Server>) {
+pub(super) async fn watch_arbiter(server: Arc<Server>) {
     let Some(mut decisions) = server.arbiter.get().map(svcnet_ports::Arbiter::subscribe) else {
         return;
     };
@@ -99,12 +99,14 @@ fn claims(lease: &Lease, has_kubelet: bool) -> impl Iterator<Item = Claim> {
         .map(move |mapping| claim(&holder, mapping))
 }
 
-/// The lease of a kubelet's pod lacks the UID if the Pod was missing from the API. Podman passes neither
-/// a UID nor a namespace, which is then `default`.
+/// The holder of a lease's ports. The lease of a kubelet's pod lacks the UID if the Pod was missing from the
+/// API. Podman passes neither a UID nor a namespace, which is then `default`.
 fn holder(lease: &Lease, has_kubelet: bool) -> Holder {
     match &lease.pod {
         Some(pod)
-            if pod.uid.is_some() || lease.runtime.by_kubelet || has_kubelet && pod.namespace != "default" =>
+            if pod.uid.is_some()
+                || lease.runtime.by_kubelet
+                || (has_kubelet && pod.namespace != "default") =>
         {
             Holder::Pod(format!("{}/{}", pod.namespace, pod.name))
         }

@@ -93,15 +93,12 @@ impl Server {
         let (end, observed) = match rt.peer_of(host) {
             Ok(Some(peer)) => peer,
             Ok(None) => return Ok(None),
-            // The namespace was deleted in the meantime, and the link with it.
-            Err(_)
-                if rt
-                    .link(&host.name)?
-                    .is_none_or(|link| link.peer_netns.is_none_or(|id| id < 0)) =>
-            {
-                return Ok(None);
+            Err(error) => {
+                let link = rt.link(&host.name)?;
+                let has_peer = link.and_then(|link| link.peer_netns).is_some_and(|id| id >= 0);
+                // Without a peer, the namespace was deleted in the meantime, and the link with it.
+                return if has_peer { Err(error.into()) } else { Ok(None) };
             }
-            Err(error) => return Err(error.into()),
         };
 
         let mac = end.mac.map(MacAddr::new);
@@ -175,11 +172,13 @@ impl Server {
 
             let _lock = self.container_locks.lock(lease.attachment.container());
             let mut ipam = self.ipam();
-            if ipam
+            let is_recovered = ipam
                 .get(&lease.attachment)
-                .is_some_and(|current| current.serial == RECOVERED)
-                && let Err(error) = ipam.adopt(lease)
-            {
+                .is_some_and(|current| current.serial == RECOVERED);
+            if !is_recovered {
+                continue;
+            }
+            if let Err(error) = ipam.adopt(lease) {
                 tracing::warn!(%error, "cannot write a rebuilt lease: the next start rebuilds it again");
             }
         }
@@ -230,7 +229,7 @@ fn pod_addresses(observed: &[IpNet], mac: Option<MacAddr>, networks: &[IpNet]) -
         .filter(|net| net.prefix_len() == net.max_prefix_len())
         .map(IpNet::addr)
         .collect();
-    // Sandboxes such as gVisor remove the addresses from the link.
+    // Sandboxes such as gVisor remove the addresses from the link, but the MAC address encodes the IPv4 one.
     if let Some([0x0a, 0x58, a, b, c, d]) = mac.map(MacAddr::octets)
         && !addresses.contains(&IpAddr::from([a, b, c, d]))
     {

@@ -26,11 +26,11 @@ use crate::link::{self, PodLink};
 use crate::{bandwidth, hostport, link_repair};
 
 /// Debounce delay, long enough for a runtime or chained plugin to finish a multi-step change.
-const SETTLE: Duration = Duration::from_millis(300);
+const DEBOUNCE: Duration = Duration::from_millis(300);
 
 /// The containers whose links may be damaged.
 #[derive(Debug, Default)]
-struct Suspects {
+struct DirtyLinks {
     all: bool,
     /// Containers identified by the suffix of their link names.
     hashes: BTreeSet<String>,
@@ -38,15 +38,15 @@ struct Suspects {
     namespaces: BTreeSet<i32>,
 }
 
-/// Why each repair failed, by the suffix of the link's name. `None` if a request for the container was in
-/// progress.
+/// The repairs to retry, by the suffix of the link's name, with the error. It is `None` if the repair was
+/// skipped because a request for the container was in progress.
 type Failures = BTreeMap<String, Option<String>>;
 
-/// Collects suspects, and repairs them on a blocking thread.
+/// Collects the links that may be damaged, and repairs them on a blocking thread.
 pub(super) struct Repairs {
     server: Arc<Server>,
     peers: Option<PeerMonitor>,
-    suspects: Suspects,
+    dirty: DirtyLinks,
     due: Option<Instant>,
     running: Option<JoinHandle<anyhow::Result<Failures>>>,
     backoff: Backoff,
@@ -60,7 +60,7 @@ impl Repairs {
         Self {
             server,
             peers: peers.ok(),
-            suspects: Suspects::default(),
+            dirty: DirtyLinks::default(),
             due: None,
             running: None,
             backoff: Backoff::default(),
@@ -73,8 +73,8 @@ impl Repairs {
     }
 
     pub(super) fn check_all(&mut self) {
-        self.suspects.all = true;
-        self.schedule(SETTLE);
+        self.dirty.all = true;
+        self.schedule(DEBOUNCE);
     }
 
     /// Handles an event from the host's namespace.
@@ -92,8 +92,8 @@ impl Repairs {
         };
 
         if change == ChangeKind::Deleted || !is_intact {
-            self.suspects.hashes.insert(link::hash_in(&link.name).to_string());
-            self.schedule(SETTLE);
+            self.dirty.hashes.insert(link::hash_in(&link.name).to_string());
+            self.schedule(DEBOUNCE);
         }
     }
 
@@ -108,8 +108,8 @@ impl Repairs {
         tokio::select! {
             deletion = if_any(self.peers.as_mut().map(PeerMonitor::next)) => match deletion {
                 Ok(PeerDeletion::In(netns)) => {
-                    self.suspects.namespaces.insert(netns);
-                    self.schedule(SETTLE);
+                    self.dirty.namespaces.insert(netns);
+                    self.schedule(DEBOUNCE);
                 }
                 Ok(PeerDeletion::Anywhere) => self.check_all(),
                 Err(error) => {
@@ -119,9 +119,9 @@ impl Repairs {
             },
             () = if_any(due.map(sleep_until)) => {
                 let server = Arc::clone(&self.server);
-                let suspects = std::mem::take(&mut self.suspects);
+                let dirty = std::mem::take(&mut self.dirty);
                 self.due = None;
-                self.running = Some(spawn_blocking(move || server.repair_links(&suspects)));
+                self.running = Some(spawn_blocking(move || server.repair_links(&dirty)));
             }
             result = if_any(self.running.as_mut()) => {
                 self.running = None;
@@ -137,11 +137,11 @@ impl Repairs {
                 return;
             }
             Ok(failures) => {
-                self.suspects.hashes.extend(failures.keys().cloned());
+                self.dirty.hashes.extend(failures.keys().cloned());
                 failures.into_values().flatten().next()
             }
             Err(error) => {
-                self.suspects.all = true;
+                self.dirty.all = true;
                 Some(format!("{error:#}"))
             }
         };
@@ -150,14 +150,14 @@ impl Repairs {
             Some(reason) => self
                 .backoff
                 .failed("cannot repair the link of a container, retrying", &reason),
-            None => SETTLE,
+            None => DEBOUNCE,
         };
-        self.schedule(delay.max(SETTLE));
+        self.schedule(delay.max(DEBOUNCE));
     }
 }
 
 impl Server {
-    fn repair_links(&self, suspects: &Suspects) -> anyhow::Result<Failures> {
+    fn repair_links(&self, dirty: &DirtyLinks) -> anyhow::Result<Failures> {
         let mut failures = Failures::new();
         // All links are checked when the network becomes known.
         let Some(network) = self.network() else {
@@ -165,13 +165,10 @@ impl Server {
         };
 
         let mut rt = Rtnl::open()?;
-        let mut hashes = suspects.hashes.clone();
-        if !suspects.namespaces.is_empty() {
+        let mut hashes = dirty.hashes.clone();
+        if !dirty.namespaces.is_empty() {
             for link in rt.links()? {
-                if link
-                    .peer_netns
-                    .is_some_and(|id| suspects.namespaces.contains(&id))
-                {
+                if link.peer_netns.is_some_and(|id| dirty.namespaces.contains(&id)) {
                     hashes.insert(link::hash_in(&link.name).to_string());
                 }
             }
@@ -179,7 +176,7 @@ impl Server {
 
         for attachment in self.attachments() {
             let hash = link::hash_of(&attachment);
-            if !suspects.all && !hashes.contains(&hash) {
+            if !dirty.all && !hashes.contains(&hash) {
                 continue;
             }
 
@@ -197,14 +194,16 @@ impl Server {
                     tracing::info!(%attachment, address = ?lease.addresses, "repaired the link of a container");
                     self.repaired.lock().insert(attachment);
                 }
-                Err(error) => _ = failures.insert(hash, Some(format!("{attachment}: {error:#}"))),
+                Err(error) => {
+                    failures.insert(hash, Some(format!("{attachment}: {error:#}")));
+                }
             }
         }
 
         Ok(failures)
     }
 
-    /// Returns whether anything was missing.
+    /// Repairs a container's link and rate limits, and returns whether anything had to be restored.
     fn repair_link(&self, rt: &mut Rtnl, lease: &Lease, network: &Network) -> anyhow::Result<bool> {
         let desired = pod_link(lease, network);
         let netns = NetNs::open_path(&lease.netns).ok();
@@ -238,8 +237,8 @@ impl Server {
         Ok(is_repaired)
     }
 
-    /// Whether the lease's path still refers to its container, when no link proves it. A process ID or a name
-    /// may have been reused, in which case the namespace is newer than the lease.
+    /// Whether the lease's path still refers to its container, for a container that has lost its link. A
+    /// process ID or a name may have been reused, in which case the namespace is newer than the lease.
     fn is_namespace_of(&self, lease: &Lease, netns: &NetNs) -> anyhow::Result<bool> {
         if lease.netns.starts_with("/proc") || netns.id()? == NetNs::current()?.id()? {
             return Ok(false);
@@ -278,7 +277,7 @@ impl Server {
 
 /// Restores the tables of host ports after changes by other programs. Subscribes only once a container has
 /// such a port.
-pub(super) async fn keep_host_ports(server: Arc<Server>) {
+pub(super) async fn maintain_host_ports(server: Arc<Server>) {
     server.ports_mapped.notified().await;
     let mut monitor = match TableMonitor::open(hostport::TABLE) {
         Ok(monitor) => monitor,

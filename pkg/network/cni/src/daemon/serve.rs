@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use svcnet_model::types::PodCidr;
+use svcnet_model::types::{ObjectKey, PodCidr};
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_ports::Arbiter;
 use svcnet_runtime::Component;
@@ -27,8 +27,8 @@ use crate::{Config, Facts};
 
 /// How long STATUS waits for the pod network at startup. Otherwise, a kubelet would report the node as not
 /// ready each time the agent restarts, and Services would drop its pods.
-const START_MAX: Duration = Duration::from_secs(5);
-const START_POLL: Duration = Duration::from_millis(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The node's pod network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub(super) struct Server {
     not_ready_reason: Mutex<Option<String>>,
     /// Locked before `ipam`, so that an older state never overwrites a newer one.
     host_ports: Mutex<HostPorts>,
-    /// Decides between host ports and the other users of the node's ports.
+    /// Resolves conflicts between host ports and the other users of the node's ports.
     pub(super) arbiter: OnceLock<Arbiter>,
     /// Notified when a table of host ports becomes empty.
     pub(super) table_emptied: Notify,
@@ -137,14 +137,14 @@ impl Server {
             self.registrar.register(lease, network.host);
         }
 
-        let cut_off: Vec<String> = ipam
+        let unreachable: Vec<String> = ipam
             .leases()
             .filter(|lease| !lease.addresses.iter().all(|address| network.contains(*address)))
             .map(|lease| lease.attachment.to_string())
             .collect();
-        if !cut_off.is_empty() {
+        if !unreachable.is_empty() {
             tracing::warn!(
-                containers = cut_off.join(", "),
+                containers = unreachable.join(", "),
                 "this node has a new pod CIDR: containers with addresses of the old one are unreachable from \
                     other nodes until they are restarted"
             );
@@ -152,8 +152,8 @@ impl Server {
     }
 
     /// Called when the pod network stops working.
-    pub(super) fn set_not_ready(&self, why: &str) {
-        *self.not_ready_reason.lock() = Some(why.to_string());
+    pub(super) fn set_not_ready(&self, reason: &str) {
+        *self.not_ready_reason.lock() = Some(reason.to_string());
     }
 
     pub(super) fn network(&self) -> Option<Network> {
@@ -165,12 +165,12 @@ impl Server {
         self.ipam().leases().map(|l| l.attachment.clone()).collect()
     }
 
-    /// Namespace and name of all pods with a lease.
-    pub(super) fn pods(&self) -> Vec<(String, String)> {
+    /// The pods with a lease.
+    pub(super) fn pods(&self) -> Vec<ObjectKey> {
         self.ipam()
             .leases()
             .filter_map(|lease| lease.pod.as_ref())
-            .map(|pod| (pod.namespace.clone(), pod.name.clone()))
+            .map(|pod| ObjectKey::new(&pod.namespace, &pod.name))
             .collect()
     }
 
@@ -286,13 +286,13 @@ impl Server {
     }
 
     /// Reports in `/status` whether the node has addresses for more pods.
-    fn report_exhausted(&self, why: Option<String>) {
+    fn report_exhausted(&self, reason: Option<String>) {
         let mut exhausted = self.exhausted.lock();
-        if *exhausted != why {
+        if *exhausted != reason {
             self.component.tell(Facts {
-                exhausted: why.clone(),
+                exhausted: reason.clone(),
             });
-            *exhausted = why;
+            *exhausted = reason;
         }
     }
 
@@ -303,19 +303,19 @@ impl Server {
     /// Whether the pod network is ready. A lack of free addresses is not an error here: it would make the
     /// whole node unready, including its running pods. ADD reports it.
     fn status(&self, config: &NetConf) -> Result<(), CniError> {
-        while !self.is_ready() && self.started.elapsed() < START_MAX {
-            thread::sleep(START_POLL);
+        while !self.is_ready() && self.started.elapsed() < STARTUP_TIMEOUT {
+            thread::sleep(STARTUP_POLL_INTERVAL);
         }
 
         let network = self.network().ok_or_else(|| not_ready_error(code::UNAVAILABLE))?;
-        if let Some(why) = self.not_ready_reason.lock().clone() {
+        if let Some(reason) = self.not_ready_reason.lock().clone() {
             let has_containers = self.ipam().leases().next().is_some();
             let code = if has_containers {
                 code::CUT_OFF
             } else {
                 code::UNAVAILABLE
             };
-            return Err(CniError::new(code, "this node's pod network is not ready").because(why));
+            return Err(CniError::new(code, "this node's pod network is not ready").because(reason));
         }
 
         network.range_sets(config).map(drop)

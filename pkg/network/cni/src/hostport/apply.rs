@@ -179,8 +179,8 @@ pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
 
     let mut desired = BTreeMap::new();
     for (family, held) in &observed {
-        let mut left = held.clone().unwrap_or_default();
-        left.0.retain(|(set, key), value| {
+        let mut remaining = held.clone().unwrap_or_default();
+        remaining.0.retain(|(set, key), value| {
             let container = match &**set {
                 HAIRPIN => Fields(key).ip(*family == Family::Ip6),
                 _ => Target::read(*family, value).map(|to| to.address),
@@ -188,16 +188,18 @@ pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
             container.is_none_or(|address| !addresses.contains(&address))
         });
 
-        let ports = left.clone();
-        left.0
+        // A loopback element is only kept with the port that it belongs to.
+        let ports = remaining.clone();
+        remaining
+            .0
             .retain(|(set, key), _| set != LOOPBACK || ports.0.contains_key(&(PORTS.into(), key.clone())));
 
-        if left
+        let has_ports = remaining
             .0
             .values()
-            .any(|value| Target::read(*family, value).is_some())
-        {
-            desired.insert(*family, left);
+            .any(|value| Target::read(*family, value).is_some());
+        if has_ports {
+            desired.insert(*family, remaining);
         }
     }
 
@@ -302,7 +304,9 @@ fn observe(
             Ok(Some(_)) if is_intact(socket, family)? => {
                 observed.insert(family, Some(socket.contents(&table, &SETS)?));
             }
-            Ok(Some(_)) => _ = observed.insert(family, None),
+            Ok(Some(_)) => {
+                observed.insert(family, None);
+            }
             // A kernel without nf_tables has none of our tables.
             Err(error) if error.is_unsupported() => {}
             Err(error) => return Err(error.into()),

@@ -67,7 +67,11 @@ pub fn plan(
             && !desired.contains_key(&family)
         {
             match empty {
-                EmptyTables::Keep => _ = after.insert(family, held.as_ref().map(|_| nothing)),
+                EmptyTables::Keep => {
+                    // A table that differs from its declaration still has unknown contents.
+                    let contents = if held.is_some() { Some(nothing) } else { None };
+                    after.insert(family, contents);
+                }
                 EmptyTables::Remove => ops.push((family, Operation::RemoveTable)),
             }
         }

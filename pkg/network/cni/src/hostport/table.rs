@@ -108,13 +108,42 @@ pub(super) fn ruleset(family: Family, reserved: &[IpAddr]) -> Ruleset {
     loopback(ruleset, family)
 }
 
+/// The types of the keys and values that contain an address.
+struct AddressTypes {
+    address: &'static [DataType],
+    address_key: &'static [DataType],
+    target: &'static [DataType],
+    pair: &'static [DataType],
+}
+
+impl AddressTypes {
+    fn of(family: Family) -> Self {
+        use DataType::{Ipv4, Ipv6, Port, Proto};
+        match family {
+            Family::Ip => Self {
+                address: &[Ipv4],
+                address_key: &[Ipv4, Proto, Port],
+                target: &[Ipv4, Port],
+                pair: &[Ipv4, Ipv4],
+            },
+            Family::Ip6 => Self {
+                address: &[Ipv6],
+                address_key: &[Ipv6, Proto, Port],
+                target: &[Ipv6, Port],
+                pair: &[Ipv6, Ipv6],
+            },
+        }
+    }
+}
+
 fn sets(ruleset: Ruleset, family: Family) -> Ruleset {
-    use DataType::{Ipv4, Ipv6, Port, Proto};
-    type Types = &'static [DataType];
-    let (address, address_key, target, pair): (Types, Types, Types, Types) = match family {
-        Family::Ip => (&[Ipv4], &[Ipv4, Proto, Port], &[Ipv4, Port], &[Ipv4, Ipv4]),
-        Family::Ip6 => (&[Ipv6], &[Ipv6, Proto, Port], &[Ipv6, Port], &[Ipv6, Ipv6]),
-    };
+    use DataType::{Port, Proto};
+    let AddressTypes {
+        address,
+        address_key,
+        target,
+        pair,
+    } = AddressTypes::of(family);
 
     let ports = Set::map(PORTS, &[Proto, Port], MapOf::Data(target));
     let address_ports = Set::map(ADDRESS_PORTS, address_key, MapOf::Data(target));

@@ -165,7 +165,7 @@ impl Unsynced {
     /// Waits until the lease is on disk. It needs no lock: concurrent syncs share one commit of the file
     /// system.
     pub fn sync(self) -> Result<(), Error> {
-        self.file.sync_data().map_err(at("sync", &self.path))
+        self.file.sync_data().map_err(file_error("sync", &self.path))
     }
 }
 
@@ -193,7 +193,7 @@ impl Ipam {
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self, Error> {
         let dir = dir.into();
         let leases_dir = dir.join("leases");
-        fs::create_dir_all(&leases_dir).map_err(at("create", &leases_dir))?;
+        fs::create_dir_all(&leases_dir).map_err(file_error("create", &leases_dir))?;
 
         let lock_path = dir.join("lock");
         let file = OpenOptions::new()
@@ -201,7 +201,7 @@ impl Ipam {
             .create(true)
             .truncate(false)
             .open(&lock_path)
-            .map_err(at("open", &lock_path))?;
+            .map_err(file_error("open", &lock_path))?;
         let lock =
             Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|_| Error::Locked(dir.clone()))?;
 
@@ -222,11 +222,11 @@ impl Ipam {
     }
 
     fn read(&mut self) -> Result<(), Error> {
-        for entry in fs::read_dir(&self.dir).map_err(at("list", &self.dir))? {
-            let path = entry.map_err(at("list", &self.dir))?.path();
+        for entry in fs::read_dir(&self.dir).map_err(file_error("list", &self.dir))? {
+            let path = entry.map_err(file_error("list", &self.dir))?.path();
             let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
             if name.starts_with('.') {
-                fs::remove_file(&path).map_err(at("remove", &path))?;
+                fs::remove_file(&path).map_err(file_error("remove", &path))?;
                 continue;
             }
 
@@ -273,7 +273,7 @@ impl Ipam {
         let written = self.write(&lease);
         self.taken.extend(&lease.addresses);
         self.leases.insert(lease.attachment.clone(), lease);
-        // After a power failure there is no container left to protect.
+        // The lease needs no sync, because no container survives a power failure.
         written.map(drop)
     }
 
@@ -343,8 +343,9 @@ impl Ipam {
         let mut requested = requested.to_vec();
         let mut addresses = Vec::with_capacity(sets.len());
         for (index, set) in sets.iter().enumerate() {
-            let wanted = requested.iter().position(|a| set.contains(*a));
-            let address = match wanted.map(|at| requested.remove(at)) {
+            let wanted = requested.iter().position(|address| set.contains(*address));
+            let wanted = wanted.map(|position| requested.remove(position));
+            let address = match wanted {
                 Some(address) if self.is_taken(address) => {
                     return Err(Error::Taken {
                         index,
@@ -387,7 +388,7 @@ impl Ipam {
         self.released
             .iter()
             .filter(|(address, _)| set.contains(**address) && !self.is_taken(**address))
-            .min_by_key(|(_, when)| **when)
+            .min_by_key(|(_, sequence)| **sequence)
             .map(|(address, _)| *address)
     }
 
@@ -436,13 +437,15 @@ impl Ipam {
     /// Returns a sync handle for a lease that a killed process may not have synced.
     fn unsynced(&self, attachment: &Attachment) -> Result<Unsynced, Error> {
         let path = self.path(attachment);
-        let file = File::open(&path).map_err(at("open", &path))?;
+        let file = File::open(&path).map_err(file_error("open", &path))?;
         Ok(Unsynced { file, path })
     }
 
     fn write(&self, lease: &Lease) -> Result<Unsynced, Error> {
         let path = self.path(&lease.attachment);
-        let file = self.write_file(lease, &path).map_err(at("write", &path))?;
+        let file = self
+            .write_file(lease, &path)
+            .map_err(file_error("write", &path))?;
         Ok(Unsynced { file, path })
     }
 
@@ -464,10 +467,10 @@ impl Ipam {
 
         let path = self.path(attachment);
         if lease.serial > self.last_in_file {
-            unless_missing(fs::rename(&path, self.dir.join(LAST))).map_err(at("rename", &path))?;
+            ignore_missing(fs::rename(&path, self.dir.join(LAST))).map_err(file_error("rename", &path))?;
             self.last_in_file = lease.serial;
         } else {
-            unless_missing(fs::remove_file(&path)).map_err(at("remove", &path))?;
+            ignore_missing(fs::remove_file(&path)).map_err(file_error("remove", &path))?;
         }
 
         let lease = self.leases.remove(attachment);
@@ -479,7 +482,7 @@ impl Ipam {
 
         if self.released.len() > RELEASED_MAX {
             let oldest = self.releases.saturating_sub(RELEASED_MAX as u64);
-            self.released.retain(|_, when| *when > oldest);
+            self.released.retain(|_, sequence| *sequence > oldest);
         }
 
         Ok(lease)
@@ -490,8 +493,8 @@ impl Ipam {
     }
 }
 
-/// Another program may have deleted the file.
-fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+/// Ignores a missing file, which another program may have deleted.
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -499,7 +502,7 @@ fn unless_missing(result: io::Result<()>) -> io::Result<()> {
 }
 
 fn read_lease(path: &Path, name: &str) -> Result<Lease, Error> {
-    let bytes = fs::read(path).map_err(at("read", path))?;
+    let bytes = fs::read(path).map_err(file_error("read", path))?;
     let lease = serde_json::from_slice::<Lease>(&bytes).and_then(|lease| {
         if name == LAST || name == file_name(&lease.attachment) {
             Ok(lease)
@@ -517,7 +520,7 @@ fn file_name(attachment: &Attachment) -> String {
     format!("{}@{}", attachment.container(), attachment.ifname())
 }
 
-fn at<'a>(step: &'static str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
+fn file_error<'a>(step: &'static str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
     move |source| Error::File {
         step,
         path: path.to_path_buf(),

@@ -17,7 +17,7 @@ struct Range {
     first: u128,
     last: u128,
     /// The first address in error messages. As in host-local, a whole network begins with its gateway.
-    shown_first: IpAddr,
+    display_first: IpAddr,
 }
 
 impl Range {
@@ -42,7 +42,7 @@ impl RangeSet {
             cidr,
             first,
             last,
-            shown_first: cidr.gateway(),
+            display_first: cidr.gateway(),
         }])
     }
 
@@ -72,9 +72,9 @@ impl RangeSet {
         self.0.iter().any(|range| range.contains(address))
     }
 
-    /// The first free address after `after`, wrapping around. It is never the network address (the VXLAN
-    /// link's), the gateway, or the last address (the relays', and the IPv4 broadcast address). Checks at
-    /// most one address more than are taken.
+    /// The first free address after `after`, wrapping around. It is never the network address (used by the
+    /// VXLAN link), the gateway, or the last address (used by the relays, and the IPv4 broadcast address).
+    /// The search is linear in the number of taken addresses.
     pub(super) fn next_free(&self, after: Option<IpAddr>, taken: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
         let position = after.and_then(|after| self.0.iter().position(|range| range.contains(after)));
         let (index, start) = match position {
@@ -83,12 +83,20 @@ impl RangeSet {
         };
         let current = self.0.get(index)?;
 
-        let rest = start.map_or(current.first, |n| n.saturating_add(1));
-        let others = self.0[index + 1..].iter().chain(&self.0[..index]);
-        std::iter::once((current.cidr, rest..=current.last))
-            .chain(others.map(|range| (range.cidr, range.first..=range.last)))
-            .chain([(current.cidr, current.first..=start.unwrap_or(0))])
-            .flat_map(|(cidr, numbers)| numbers.map(move |n| address(cidr, n)))
+        // Search the rest of the current range, then the other ranges, and then the start of the current
+        // range.
+        let next = start.map_or(current.first, |start| start.saturating_add(1));
+        let tail = (current.cidr, next..=current.last);
+        let head = (current.cidr, current.first..=start.unwrap_or(0));
+        let others = self.0[index + 1..]
+            .iter()
+            .chain(&self.0[..index])
+            .map(|range| (range.cidr, range.first..=range.last));
+
+        std::iter::once(tail)
+            .chain(others)
+            .chain([head])
+            .flat_map(|(cidr, numbers)| numbers.map(move |number| address(cidr, number)))
             .find(|address| !taken(*address))
     }
 }
@@ -99,7 +107,7 @@ impl fmt::Display for RangeSet {
         let ranges: Vec<String> = self
             .0
             .iter()
-            .map(|range| format!("{}-{}", range.shown_first, address(range.cidr, range.last)))
+            .map(|range| format!("{}-{}", range.display_first, address(range.cidr, range.last)))
             .collect();
         f.write_str(&ranges.join(","))
     }
@@ -116,11 +124,11 @@ fn range(conf: &RangeConf, cidrs: &[PodCidr]) -> anyhow::Result<Range> {
         );
     };
 
-    let right = cidr.gateway();
-    if let Some(wrong) = conf.gateway
-        && wrong != right
+    let expected = cidr.gateway();
+    if let Some(configured) = conf.gateway
+        && configured != expected
     {
-        bail!("ipam.ranges: the gateway of {subnet} is {right} on this node, not {wrong}");
+        bail!("ipam.ranges: the gateway of {subnet} is {expected} on this node, not {configured}");
     }
 
     let start = conf.range_start.unwrap_or(subnet.network());
@@ -139,7 +147,7 @@ fn range(conf: &RangeConf, cidrs: &[PodCidr]) -> anyhow::Result<Range> {
         cidr,
         first,
         last,
-        shown_first: if is_whole {
+        display_first: if is_whole {
             cidr.gateway()
         } else {
             address(cidr, first)

@@ -144,6 +144,11 @@ impl Invocation {
         } else {
             None
         };
+        let netns = if self.netns.is_empty() {
+            None
+        } else {
+            Some(PathBuf::from(&self.netns))
+        };
         let args = Args::parse(&self.args)?;
         // DEL must not fail because of invalid settings.
         let runtime = match self.command {
@@ -154,7 +159,7 @@ impl Invocation {
         Ok(Request {
             command: self.command,
             attachment,
-            netns: (!self.netns.is_empty()).then(|| PathBuf::from(&self.netns)),
+            netns,
             pod: args.pod,
             config,
             runtime,

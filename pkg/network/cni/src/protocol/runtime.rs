@@ -136,7 +136,7 @@ pub struct Rate {
     pub burst_bits: u64,
 }
 
-/// What a runtime may pass, with names in lower case.
+/// `runtimeConfig` as a runtime passes it, with field names in lower case.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct RawRuntimeConfig {
@@ -190,44 +190,44 @@ struct RawLabel {
 impl RuntimeConfig {
     /// Reads the settings from a configuration and `CNI_ARGS`; `runtimeConfig` takes precedence.
     pub(super) fn parse(config: &Value, args: &Args) -> Result<Self, CniError> {
-        let mut given: RawRuntimeConfig = read(config, "runtimeConfig")?;
-        let older: RawRuntimeConfig = read(config, "args/cni")?;
+        let mut raw: RawRuntimeConfig = read(config, "runtimeConfig")?;
+        let legacy: RawRuntimeConfig = read(config, "args/cni")?;
 
-        let ips = [given.ips, older.ips, args.ips()]
+        let ips = [raw.ips, legacy.ips, args.ips()]
             .into_iter()
             .find(|ips| !ips.is_empty())
             .unwrap_or_default();
-        let mac = given.mac.or(older.mac).or_else(|| args.mac.clone());
-        let mut labels = annotated_labels(&given.annotations);
-        labels.extend(older.labels.into_iter().map(|label| (label.key, label.value)));
-        let ports = given.portmappings.iter().filter(|port| port.hostport != 0);
+        let mac = raw.mac.or(legacy.mac).or_else(|| args.mac.clone());
+        let mut labels = annotated_labels(&raw.annotations);
+        labels.extend(legacy.labels.into_iter().map(|label| (label.key, label.value)));
+        let ports = raw.portmappings.iter().filter(|port| port.hostport != 0);
         let dns = Dns {
-            nameservers: given.dns.servers,
+            nameservers: raw.dns.servers,
             domain: None,
-            search: given.dns.searches,
-            options: given.dns.options,
+            search: raw.dns.searches,
+            options: raw.dns.options,
         };
         let network = config.get("name").and_then(Value::as_str).unwrap_or_default();
 
         Ok(Self {
             ips: ips.iter().map(|ip| address(ip)).collect::<Result<_, _>>()?,
-            mac: mac.as_deref().map(host_mac).transpose()?,
+            mac: mac.as_deref().map(unicast_mac).transpose()?,
             port_mappings: ports.map(port_mapping).collect::<Result<_, _>>()?,
             bandwidth: Bandwidth {
-                ingress: rate(given.bandwidth.ingressrate, given.bandwidth.ingressburst)?,
-                egress: rate(given.bandwidth.egressrate, given.bandwidth.egressburst)?,
+                ingress: rate(raw.bandwidth.ingressrate, raw.bandwidth.ingressburst)?,
+                egress: rate(raw.bandwidth.egressrate, raw.bandwidth.egressburst)?,
             },
-            dns: (dns != Dns::default()).then_some(dns),
-            aliases: given.aliases.remove(&network.to_lowercase()).unwrap_or_default(),
+            dns: if dns == Dns::default() { None } else { Some(dns) },
+            aliases: raw.aliases.remove(&network.to_lowercase()).unwrap_or_default(),
             labels,
-            by_kubelet: given.annotations.contains_key(ANNOTATION_KUBELET),
+            by_kubelet: raw.annotations.contains_key(ANNOTATION_KUBELET),
         })
     }
 }
 
-/// Reads a part of the configuration in its [`normal`] form.
+/// Reads a part of the configuration in its [`normalize`] form.
 pub(super) fn read<T: Default + DeserializeOwned>(config: &Value, path: &str) -> Result<T, CniError> {
-    match config.pointer(&format!("/{path}")).map(normal) {
+    match config.pointer(&format!("/{path}")).map(normalize) {
         None | Some(Value::Null) => Ok(T::default()),
         Some(value) => serde_path_to_error::deserialize(value).map_err(|e| invalid(path, e)),
     }
@@ -235,14 +235,14 @@ pub(super) fn read<T: Default + DeserializeOwned>(config: &Value, path: &str) ->
 
 /// Converts names to lower case, and removes fields that are null or empty, which is how runtimes write
 /// absent ones.
-fn normal(value: &Value) -> Value {
+fn normalize(value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields
             .iter()
             .filter(|(_, value)| !value.is_null() && *value != "")
-            .map(|(name, value)| (name.to_lowercase(), normal(value)))
+            .map(|(name, value)| (name.to_lowercase(), normalize(value)))
             .collect(),
-        Value::Array(items) => items.iter().map(normal).collect(),
+        Value::Array(items) => items.iter().map(normalize).collect(),
         other => other.clone(),
     }
 }
@@ -261,7 +261,7 @@ fn address(text: &str) -> Result<IpAddr, CniError> {
         .map_err(|_| invalid("IP address", format_args!("{text:?}")))
 }
 
-fn host_mac(text: &str) -> Result<MacAddr, CniError> {
+fn unicast_mac(text: &str) -> Result<MacAddr, CniError> {
     match text.parse::<MacAddr>() {
         Ok(mac) if mac.octets()[0] & 1 == 0 && mac.octets() != [0; 6] => Ok(mac),
         _ => Err(invalid(
@@ -275,17 +275,17 @@ fn port(number: u16) -> Result<NonZeroU16, CniError> {
     NonZeroU16::new(number).ok_or_else(|| CniError::new(code::CONFIG, "Invalid container port number: 0"))
 }
 
-fn port_mapping(given: &RawPort) -> Result<PortMapping, CniError> {
-    let protocol = Protocol::parse(Some(&given.protocol.to_uppercase())).ok_or_else(|| {
-        let wanted = format_args!("{:?} is not tcp, udp or sctp", given.protocol);
+fn port_mapping(raw: &RawPort) -> Result<PortMapping, CniError> {
+    let protocol = Protocol::parse(Some(&raw.protocol.to_uppercase())).ok_or_else(|| {
+        let wanted = format_args!("{:?} is not tcp, udp or sctp", raw.protocol);
         invalid("protocol of a port mapping", wanted)
     })?;
 
     Ok(PortMapping {
-        host_port: port(given.hostport)?,
-        container_port: port(given.containerport)?,
+        host_port: port(raw.hostport)?,
+        container_port: port(raw.containerport)?,
         protocol,
-        host_ip: given.hostip.map(HostIp::from),
+        host_ip: raw.hostip.map(HostIp::from),
     })
 }
 

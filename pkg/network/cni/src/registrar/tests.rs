@@ -68,7 +68,7 @@ async fn a_refused_pod_does_not_delay_others() {
         registrar
             .pending()
             .keys()
-            .map(|(namespace, _)| namespace.clone())
+            .map(|key| key.namespace.clone())
             .collect()
     };
     registrar.register(&lease("nowhere"), None);
