@@ -118,13 +118,19 @@ pub(crate) fn status(desired: &DesiredNode, now: Timestamp) -> NodeStatus {
         Some(fault) => ("False", "PodNetworkNotReady", fault.as_str()),
     };
 
+    let daemon_endpoints = if machine.runs_pods {
+        Some(NodeDaemonEndpoints {
+            kubelet_endpoint: Some(DaemonEndpoint { port: KUBELET_PORT }),
+        })
+    } else {
+        None
+    };
+
     NodeStatus {
         capacity: Some(capacity.clone()),
         allocatable: Some(capacity),
         addresses: Some(addresses.collect()),
-        daemon_endpoints: machine.runs_pods.then_some(NodeDaemonEndpoints {
-            kubelet_endpoint: Some(DaemonEndpoint { port: KUBELET_PORT }),
-        }),
+        daemon_endpoints,
         conditions: Some(vec![NodeCondition {
             type_: "Ready".to_string(),
             status: ready.to_string(),

@@ -28,12 +28,12 @@ pub async fn wait_for_other_host(client: kube::Client, node: &str, host: HostId,
     let mut taken = None;
 
     loop {
-        let answer = match timeout(FIRST_TIMEOUT, leases.get_opt(node)).await {
-            Ok(Ok(Some(lease))) => Answer::Lease(Renewal::of(&lease)),
-            Ok(Ok(None)) => Answer::NoLease,
-            Ok(Err(_)) | Err(_) => Answer::None,
+        let state = match timeout(FIRST_TIMEOUT, leases.get_opt(node)).await {
+            Ok(Ok(Some(lease))) => LeaseState::Lease(Renewal::of(&lease)),
+            Ok(Ok(None)) => LeaseState::Missing,
+            Ok(Err(_)) | Err(_) => LeaseState::Unavailable,
         };
-        match guard.owner(answer, Instant::now()) {
+        match guard.owner(state, Instant::now()) {
             Owner::ThisHost => return,
             Owner::Unknown => start.not_ready(format!(
                 "waiting for the Lease of node {node:?} to expire: another host used this name"
@@ -54,16 +54,16 @@ pub async fn wait_for_other_host(client: kube::Client, node: &str, host: HostId,
 
 /// The state of the node's Lease in the API.
 #[derive(Debug, Clone)]
-enum Answer {
+enum LeaseState {
     Lease(Renewal),
-    NoLease,
-    None,
+    Missing,
+    Unavailable,
 }
 
 #[derive(Debug)]
 struct CloneGuard {
     ownership: NodeOwnership,
-    has_rival: bool,
+    has_competitor: bool,
     /// The time since which the Lease has been missing.
     missing_since: Option<Instant>,
 }
@@ -72,18 +72,19 @@ impl CloneGuard {
     fn new(host: HostId) -> Self {
         Self {
             ownership: NodeOwnership::new(host),
-            has_rival: false,
+            has_competitor: false,
             missing_since: None,
         }
     }
 
-    fn owner(&mut self, answer: Answer, now: Instant) -> Owner {
+    fn owner(&mut self, state: LeaseState, now: Instant) -> Owner {
         let missing_since = self.missing_since.take();
-        let owner = match answer {
-            Answer::Lease(renewal) => self.ownership.owner(renewal, now, LEASE_DURATION),
-            Answer::NoLease | Answer::None if !self.has_rival => Owner::ThisHost,
-            Answer::NoLease => {
-                let since = *self.missing_since.insert(missing_since.unwrap_or(now));
+        let owner = match state {
+            LeaseState::Lease(renewal) => self.ownership.owner(renewal, now, LEASE_DURATION),
+            LeaseState::Missing | LeaseState::Unavailable if !self.has_competitor => Owner::ThisHost,
+            LeaseState::Missing => {
+                let since = missing_since.unwrap_or(now);
+                self.missing_since = Some(since);
                 if now.duration_since(since) > RECREATE_TIMEOUT {
                     Owner::ThisHost
                 } else {
@@ -91,13 +92,13 @@ impl CloneGuard {
                 }
             }
             // The other host cannot renew its Lease either, so earlier observations do not count.
-            Answer::None => {
+            LeaseState::Unavailable => {
                 self.ownership = NodeOwnership::new(self.ownership.host.clone());
                 Owner::Unknown
             }
         };
 
-        self.has_rival = owner != Owner::ThisHost;
+        self.has_competitor = owner != Owner::ThisHost;
         owner
     }
 }
@@ -112,18 +113,18 @@ mod tests {
     const OTHER: &str = "b m2 192.0.2.12";
 
     /// The results for answers at these seconds.
-    fn owners(answers: &[(u64, Answer)]) -> Vec<Owner> {
+    fn owners(answers: &[(u64, LeaseState)]) -> Vec<Owner> {
         let mut guard = CloneGuard::new("a m1 192.0.2.11".parse().unwrap());
         let start = Instant::now();
         let at = |second: &u64| start + Duration::from_secs(*second);
         answers
             .iter()
-            .map(|(second, answer)| guard.owner(answer.clone(), at(second)))
+            .map(|(second, state)| guard.owner(state.clone(), at(second)))
             .collect()
     }
 
-    fn renewed(second: i64) -> Answer {
-        Answer::Lease(Renewal {
+    fn renewed(second: i64) -> LeaseState {
+        LeaseState::Lease(Renewal {
             host: Some(OTHER.parse().unwrap()),
             time: Some(MicroTime(Timestamp::from_second(second).unwrap())),
         })
@@ -135,8 +136,8 @@ mod tests {
 
     #[test]
     fn a_node_starts_without_a_lease_or_an_api() {
-        assert_eq!(owners(&[(0, Answer::NoLease)]), [Owner::ThisHost]);
-        assert_eq!(owners(&[(0, Answer::None)]), [Owner::ThisHost]);
+        assert_eq!(owners(&[(0, LeaseState::Missing)]), [Owner::ThisHost]);
+        assert_eq!(owners(&[(0, LeaseState::Unavailable)]), [Owner::ThisHost]);
     }
 
     #[test]
@@ -145,12 +146,12 @@ mod tests {
         let lost = owners(&[
             (0, renewed(1)),
             (2, renewed(3)),
-            (3, Answer::NoLease),
+            (3, LeaseState::Missing),
             (5, renewed(6)),
             // The next restart.
-            (60, Answer::NoLease),
-            (79, Answer::NoLease),
-            (81, Answer::NoLease),
+            (60, LeaseState::Missing),
+            (79, LeaseState::Missing),
+            (81, LeaseState::Missing),
         ]);
         assert_eq!(
             lost,
@@ -160,8 +161,8 @@ mod tests {
         let away = owners(&[
             (0, renewed(1)),
             (2, renewed(3)),
-            (3, Answer::None),
-            (33, Answer::None),
+            (3, LeaseState::Unavailable),
+            (33, LeaseState::Unavailable),
             (34, renewed(3)),
             (35, renewed(35)),
         ]);

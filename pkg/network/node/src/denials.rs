@@ -10,7 +10,7 @@ const REMEDY: &str = "make the policy admit the update, or delete its binding";
 
 pub(crate) struct Denied {
     pub(crate) operation: Operation,
-    /// The server's response, which names the policy and its binding.
+    /// The server's message, which identifies the policy and its binding.
     pub(crate) message: String,
 }
 

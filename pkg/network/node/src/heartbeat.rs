@@ -7,7 +7,8 @@
 //! Each renewal requires the resource version of the last one. If the Lease has changed in between,
 //! [`NodeOwnership`] decides whether another host runs under this node's name.
 //!
-//! During a restart the keeper renews the Lease too, until the new process has shown that it can.
+//! During a restart, the keeper (the process that serves in between, see `svcnet_handover`) renews the Lease
+//! too, until the new process has renewed it reliably.
 //!
 //! Where a kubelet has registered the node, the kubelet renews the Lease, and the agent does not.
 
@@ -91,14 +92,14 @@ pub(crate) async fn run(
         } else if has_succeeded {
             renewals.renewed();
         }
-        heartbeat.overlap.note_renewal(has_succeeded);
+        heartbeat.overlap.record_renewal(has_succeeded);
         if has_kubelet {
             heartbeat.overlap.end();
         }
 
         let (found, failure) = match beat {
             Ok(Ok(found)) => (Some(found), None),
-            // A server without Leases: other hosts cannot be detected, and the Node is registered anyway.
+            // If the server has no Leases, other hosts cannot be detected, and the Node is registered anyway.
             Ok(Err(error @ kube::Error::Api(_))) if *owner.borrow() == Owner::Unknown => {
                 (Some(Owner::ThisHost), Some(reason(&error)))
             }
@@ -108,10 +109,13 @@ pub(crate) async fn run(
 
         let result = if failure.is_none() { "ok" } else { "failed" };
         metrics::counter!("svcnet_node_lease_renewals_total", "result" => result).increment(1);
-        match failure {
-            None if failures.reset() => tracing::info!(node, "renewed the node's Lease again"),
-            None => {}
-            Some(reason) => _ = failures.failed("cannot renew the node's Lease, retrying", &reason),
+        if let Some(reason) = failure {
+            failures.failed("cannot renew the node's Lease, retrying", &reason);
+        } else {
+            let has_recovered = failures.reset();
+            if has_recovered {
+                tracing::info!(node, "renewed the node's Lease again");
+            }
         }
 
         if let Some(found) = found

@@ -1,7 +1,7 @@
 //! Annotates the Node with the host's addresses that are not in its status, so that no pool assigns them.
 //!
-//! Addresses of the cluster do not count. IPVS has those of Services on a link of its own, the API's virtual
-//! address is leased, and announced addresses are on no link.
+//! The cluster's own addresses are excluded: IPVS keeps Service addresses on a separate link, the API's
+//! virtual address has a limited lifetime, and announced LoadBalancer addresses are on no link.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -64,11 +64,11 @@ impl HostAddresses {
     /// Runs until shutdown. The annotation stays, because the host keeps its addresses.
     pub async fn run(mut self) -> Result<(), Infallible> {
         let shutdown = self.context.shutdown.clone();
-        shutdown.run_until_cancelled(self.keep()).await;
+        shutdown.run_until_cancelled(self.maintain()).await;
         Ok(())
     }
 
-    async fn keep(&mut self) {
+    async fn maintain(&mut self) {
         let desired = watch::Sender::new(None);
         let observed = watch::Sender::new(None);
         let part = NodePart {
@@ -78,7 +78,7 @@ impl HostAddresses {
         };
         let name = &self.context.node_name;
 
-        let follow_node = async {
+        let watch_node = async {
             while let Some(change) = self.changes.recv().await {
                 if let Some(node) = one_node(&change, name) {
                     let listed = node.map(Listed::of);
@@ -88,21 +88,21 @@ impl HostAddresses {
                 }
             }
         };
-        let follow_host = async {
+        let watch_host = async {
             let mut backoff = Backoff::default();
             loop {
-                let Err(error) = follow_kernel(&self.cluster_dns, &desired).await;
+                let Err(error) = watch_kernel(&self.cluster_dns, &desired).await;
                 let what = "cannot read the host's addresses, retrying";
                 tokio::time::sleep(backoff.failed_quietly(what, &format!("{error:#}"))).await;
             }
         };
         let write = part.keep(self.context.client.clone(), name, patch);
-        tokio::join!(write, follow_node, follow_host);
+        tokio::join!(write, watch_node, watch_host);
     }
 }
 
 /// Sends the host's addresses whenever they change.
-async fn follow_kernel(
+async fn watch_kernel(
     cluster_dns: &[IpAddr],
     desired: &watch::Sender<Option<BTreeSet<IpAddr>>>,
 ) -> anyhow::Result<Infallible> {
@@ -127,9 +127,9 @@ impl Scan {
     async fn read(cluster_dns: &[IpAddr]) -> anyhow::Result<Self> {
         let mut rtnl = Rtnl::shared()?;
         let all = rtnl.addresses(None).await?;
-        let lasting = rtnl.lasting_addresses().await?;
+        let permanent = rtnl.lasting_addresses().await?;
 
-        // Read last, so that the links of all those addresses are known.
+        // Read the links after the addresses, so that the link of every address is known.
         let mut cluster_links = Vec::new();
         for name in OWN_LINKS.into_iter().chain([IPVS_LINK]) {
             if let Some(link) = rtnl.link(name).await? {
@@ -140,7 +140,7 @@ impl Scan {
         let present = all
             .into_iter()
             .filter(|address| is_relevant(address, &cluster_links));
-        let own = lasting
+        let own = permanent
             .iter()
             .filter(|address| is_relevant(address, &cluster_links))
             .map(|address| address.net.addr())
@@ -266,7 +266,7 @@ mod tests {
         };
         let both = async {
             tokio::select! {
-                failed = follow_kernel(&cluster_dns, &desired) => panic!("{failed:?}"),
+                failed = watch_kernel(&cluster_dns, &desired) => panic!("{failed:?}"),
                 () = steps => {}
             }
         };

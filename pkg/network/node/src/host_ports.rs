@@ -31,7 +31,11 @@ pub(crate) fn read(ledger: &Ledger) -> Result<String, listeners::Error> {
 
 /// The ports that are reserved for a program, or held by an object other than as a node port.
 fn recorded(ledger: &Ledger) -> BTreeSet<u16> {
-    let mut ports: BTreeSet<u16> = ledger.reservations().iter().map(|one| one.port.0).collect();
+    let mut ports: BTreeSet<u16> = ledger
+        .reservations()
+        .iter()
+        .map(|reservation| reservation.port.0)
+        .collect();
     for entry in ledger.entries() {
         if !matches!(entry.claim.holder, Holder::NodePort(_) | Holder::Svcnet(_)) {
             ports.extend(entry.held.iter().map(|port| port.0));

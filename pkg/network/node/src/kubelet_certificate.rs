@@ -12,35 +12,35 @@ use tokio::time::timeout;
 
 use crate::desired::is_managed_by_kubelet;
 
-const READ_MAX: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval for checking whether the certificate was replaced.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct KubeletCertificate {
-    read: Option<(Instant, String)>,
+    cached: Option<(Instant, String)>,
 }
 
 impl KubeletCertificate {
     /// The hash of the certificate; `None` if there is no kubelet, or it does not respond.
     pub(crate) async fn hash(&mut self, node: Option<&Node>, address: Option<IpAddr>) -> Option<String> {
         let node = node.filter(|node| is_managed_by_kubelet(node))?;
-        if let Some((at, hash)) = &self.read
+        if let Some((at, hash)) = &self.cached
             && at.elapsed() < READ_INTERVAL
         {
             return Some(hash.clone());
         }
 
         let kubelet = SocketAddr::new(address?, kubelet_port(node));
-        let hash = timeout(READ_MAX, any_certificate::hash_of_server(kubelet)).await;
+        let hash = timeout(READ_TIMEOUT, any_certificate::hash_of_server(kubelet)).await;
         match hash {
-            Ok(Ok(hash)) => self.read = Some((Instant::now(), hash)),
+            Ok(Ok(hash)) => self.cached = Some((Instant::now(), hash)),
             Ok(Err(error)) => {
                 tracing::debug!(dst.addr = %kubelet, reason = %error, "cannot read the kubelet's certificate")
             }
             Err(_) => tracing::debug!(dst.addr = %kubelet, "the kubelet does not respond"),
         }
 
-        self.read.as_ref().map(|(_, hash)| hash.clone())
+        self.cached.as_ref().map(|(_, hash)| hash.clone())
     }
 }

@@ -1,8 +1,8 @@
 //! Decides which host owns a Node when several use its name.
 //!
-//! The Lease identifies the host that renews it. A host acquires a Lease that is its own, that no host has
-//! signed, or that has expired. While another host renews the Lease, this one does not run as the node. Host
-//! clocks differ, so only changes to the Lease count, not its timestamps.
+//! An annotation of the Lease identifies the host that renews it. A host acquires a Lease that is its own,
+//! that has no such annotation, or that has expired. While another host renews the Lease, this one does not
+//! run as the node. Host clocks differ, so only changes to the Lease count, not its timestamps.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use svcnet_model::wellknown::ANNOTATION_HOST;
 use svcnet_runtime::HostId;
 use tokio::time::Instant;
 
-/// One foreign write between our renewals may come from kubectl. Two consecutive ones come from an agent of a
-/// version that does not sign.
+/// One foreign write between our renewals may come from kubectl. Two consecutive ones come from an older
+/// agent, which does not set the host annotation.
 const FOREIGN_WRITES_MAX: u32 = 2;
 
 /// A Lease as stored on the server.
@@ -32,7 +32,7 @@ impl Renewal {
         }
     }
 
-    /// The host that has signed the Lease, unless that is `own`.
+    /// The host in the Lease's annotation, unless that is `own`.
     fn other_host(&self, own: &HostId) -> Option<HostId> {
         self.host.clone().filter(|host| !host.is_same_host(own))
     }
@@ -44,7 +44,7 @@ pub(crate) enum Owner {
     /// Another host has renewed the Lease, and may have stopped since.
     Unknown,
     ThisHost,
-    /// The other host, unless it does not sign the Lease.
+    /// Another host, with its identity if the Lease has the host annotation.
     Other(Option<HostId>),
 }
 

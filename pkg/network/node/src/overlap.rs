@@ -1,10 +1,11 @@
-//! The time during a restart in which both the keeper and the new process renew the Lease.
+//! Tracks the overlap during a restart, in which both the keeper (the process that serves in between, see
+//! `svcnet_handover`) and the new process renew the Lease.
 
 use svcnet_handover::Handover;
 
 /// Consecutive renewals after which a new process releases the keeper. They span 4 s, during which the other
 /// roles start and the process is busiest.
-const PROVING_RENEWALS: u8 = 3;
+const RENEWALS_BEFORE_RELEASE: u8 = 3;
 
 /// Whether another process of this host may be renewing the Lease too.
 pub(crate) enum Overlap {
@@ -30,10 +31,10 @@ impl Overlap {
         !matches!(self, Self::None)
     }
 
-    pub(crate) fn note_renewal(&mut self, has_succeeded: bool) {
+    pub(crate) fn record_renewal(&mut self, has_succeeded: bool) {
         if let Self::WithPredecessor { renewals, .. } = self {
             *renewals = if has_succeeded { *renewals + 1 } else { 0 };
-            if *renewals == PROVING_RENEWALS {
+            if *renewals == RENEWALS_BEFORE_RELEASE {
                 self.end();
             }
         }
@@ -68,10 +69,10 @@ mod tests {
 
         let mut overlap = Overlap::at_start(Some(&new));
         for has_succeeded in [true, true, false, true, true] {
-            overlap.note_renewal(has_succeeded);
+            overlap.record_renewal(has_succeeded);
             assert!(overlap.is_possible() && new.has_predecessor());
         }
-        overlap.note_renewal(true);
+        overlap.record_renewal(true);
         assert!(!overlap.is_possible());
         assert_eq!(old.released().await, Release::Taken);
     }

@@ -32,7 +32,7 @@ pub(crate) enum StatusPart {
 pub(crate) struct Plan(pub(crate) Vec<Operation>);
 
 impl Operation {
-    /// Whether other nodes cannot reach this one's pods without it.
+    /// Whether other nodes need this operation to reach this node's pods.
     pub(crate) fn is_essential(&self) -> bool {
         match self {
             Self::Register => true,
@@ -53,7 +53,7 @@ impl StatusPart {
 }
 
 impl Plan {
-    /// Whether the operation only concerns ports in use, which change frequently.
+    /// Whether the plan only updates the ports in use, which change frequently.
     pub(crate) fn is_routine(&self) -> bool {
         self.0.iter().all(|op| matches!(op, Operation::HostPorts(_)))
     }

@@ -162,7 +162,7 @@ impl NodeRole {
                 reconcile(&mut self.registration, &component, &shutdown),
             );
         };
-        // A host that does not sign the Lease may also be a user who edits it.
+        // Only an identified host counts, because a write without the host annotation may come from a user.
         let replaced = owner.wait_for(|owner| matches!(owner, Owner::Other(Some(_))));
         tokio::select! {
             () = work => {}
@@ -287,7 +287,7 @@ impl Reconciler for Registration {
 
 impl Registration {
     /// Applies a plan, and returns the updates that admission policies have denied. They do not affect
-    /// readiness, and the next sync tries again. The denial of an essential one is an error.
+    /// readiness, and the next sync retries them. The denial of an essential operation is an error.
     async fn write(&mut self, plan: Plan) -> Result<Vec<Denied>, kube::Error> {
         let mut applied = Plan::default();
         let mut denied = Vec::new();
@@ -372,10 +372,10 @@ impl Registration {
         self.publish_facts();
 
         let kubelet = self.node.as_deref().is_some_and(is_managed_by_kubelet);
-        if self
-            .kubelet
-            .send_if_modified(|known| std::mem::replace(known, kubelet) != kubelet)
-        {
+        let has_changed = *self.kubelet.borrow() != kubelet;
+        if has_changed {
+            self.kubelet.send_replace(kubelet);
+
             let node = &self.desired.name;
             if kubelet {
                 tracing::info!(

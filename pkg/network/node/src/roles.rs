@@ -17,7 +17,7 @@ pub struct RolesNote {
     changes: mpsc::Receiver<Change<Node>>,
     roles: String,
     /// Whether to leave a different annotation to the agent that wrote it.
-    yields: bool,
+    keeps_existing: bool,
 }
 
 impl RolesNote {
@@ -27,7 +27,7 @@ impl RolesNote {
             context: context.clone(),
             changes: context.informers.subscribe(Scope::default()),
             roles: roles.join(","),
-            yields: false,
+            keeps_existing: false,
         }
     }
 
@@ -35,20 +35,20 @@ impl RolesNote {
     /// agent.
     #[must_use]
     pub fn unless_noted(mut self) -> Self {
-        self.yields = true;
+        self.keeps_existing = true;
         self
     }
 
     /// Runs until shutdown. The annotation stays, as the rules in the kernel do.
     pub async fn run(mut self) -> Result<(), Infallible> {
         let shutdown = self.context.shutdown.clone();
-        shutdown.run_until_cancelled(self.keep()).await;
+        shutdown.run_until_cancelled(self.maintain()).await;
         Ok(())
     }
 
-    async fn keep(&mut self) {
+    async fn maintain(&mut self) {
         let (_sender, desired) = watch::channel(Some(self.roles.clone()));
-        let (noted, observed) = watch::channel(None);
+        let (annotated, observed) = watch::channel(None);
         let part = NodePart {
             name: "annotation svcnet.io/roles",
             desired,
@@ -56,12 +56,15 @@ impl RolesNote {
         };
 
         let node = &self.context.node_name;
-        let yields = self.yields;
+        let keeps_existing = self.keeps_existing;
         let keep = part.keep(
             self.context.client.clone(),
             node,
-            |roles: &String, noted: &Option<String>| {
-                if noted.as_ref().is_some_and(|noted| noted == roles || yields) {
+            |roles: &String, annotated: &Option<String>| {
+                if annotated
+                    .as_ref()
+                    .is_some_and(|annotated| annotated == roles || keeps_existing)
+                {
                     return None;
                 }
                 Some(json!({ "metadata": { "annotations": { ANNOTATION_ROLES: roles } } }))
@@ -71,7 +74,7 @@ impl RolesNote {
         let follow = async {
             while let Some(change) = self.changes.recv().await {
                 if let Some(node) = one_node(&change, node) {
-                    noted.send_replace(node.map(noted_roles));
+                    annotated.send_replace(node.map(annotated_roles));
                 }
             }
         };
@@ -81,6 +84,6 @@ impl RolesNote {
     }
 }
 
-fn noted_roles(node: &Node) -> Option<String> {
+fn annotated_roles(node: &Node) -> Option<String> {
     annotation(node, ANNOTATION_ROLES).map(str::to_string)
 }

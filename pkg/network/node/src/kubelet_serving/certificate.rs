@@ -10,8 +10,8 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::pem::Pem;
 
-/// The server backdates certificates by this many seconds, because clocks differ.
-const BACKDATED: i64 = 24 * 60 * 60;
+/// The server backdates certificates by this many seconds, to tolerate clock skew.
+const BACKDATE_SECONDS: i64 = 24 * 60 * 60;
 
 #[derive(Debug, Clone)]
 pub(super) struct Certificate {
@@ -44,7 +44,9 @@ impl Certificate {
             .next()
             .and_then(|name| name.as_str().ok());
         let extension = parsed.subject_alternative_name().ok()?;
-        let names = extension.iter().flat_map(|it| &it.value.general_names);
+        let names = extension
+            .iter()
+            .flat_map(|extension| &extension.value.general_names);
         Some(Self {
             der: block.contents.clone(),
             subject: subject.unwrap_or_default().to_string(),
@@ -62,16 +64,17 @@ impl Certificate {
             .collect()
     }
 
-    /// A kubelet names its own certificates `HOST@TIME` (client-go, util/cert).
+    /// Whether a kubelet has generated the certificate, whose subject is then `HOST@TIME` (client-go,
+    /// util/cert).
     pub(super) fn is_generated_by_kubelet(&self) -> bool {
         self.subject
             .rsplit_once('@')
             .is_some_and(|(_, time)| time.parse::<i64>().is_ok())
     }
 
-    /// Whether the CA with this certificate in DER has issued it to the node.
+    /// Whether the CA has issued the certificate to the node. `authority` is the CA's certificate in DER.
     pub(super) fn is_issued_by(&self, authority: &[u8], node: &str) -> bool {
-        let Ok((_, own)) = parse_x509_certificate(&self.der) else {
+        let Ok((_, certificate)) = parse_x509_certificate(&self.der) else {
             return false;
         };
         let Ok((_, authority)) = parse_x509_certificate(authority) else {
@@ -79,7 +82,7 @@ impl Certificate {
         };
 
         self.subject.strip_prefix("system:node:") == Some(node)
-            && own.verify_signature(Some(authority.public_key())).is_ok()
+            && certificate.verify_signature(Some(authority.public_key())).is_ok()
     }
 
     /// The time until half of its lifetime has passed. The other half leaves time to restart the kubelet.
@@ -89,7 +92,7 @@ impl Certificate {
             return Duration::ZERO;
         }
 
-        let due = i64::midpoint(self.start + BACKDATED, self.end);
+        let due = i64::midpoint(self.start + BACKDATE_SECONDS, self.end);
         Duration::from_secs(u64::try_from(due - now).unwrap_or_default())
     }
 }

@@ -35,16 +35,16 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("kubelet/serving.pem")
 }
 
-/// Adds the certificate to `own`, the user's fields of the KubeletConfiguration, unless the user provides one.
-/// `kubeconfig` has the node's certificate.
+/// Adds the certificate to `config`, the user's fields of the KubeletConfiguration, unless the user provides
+/// one. `kubeconfig` has the node's certificate.
 pub async fn configure(
-    own: Value,
+    config: Value,
     data_dir: &Path,
     kubeconfig: &Path,
     node: &str,
     addresses: &[IpAddr],
 ) -> anyhow::Result<Value> {
-    let own = configure_with(own, data_dir, node, Path::new(DEFAULT_DIRECTORY))?;
+    let config = configure_with(config, data_dir, node, Path::new(DEFAULT_DIRECTORY))?;
 
     // The kubelet must start while the API is down. The agent retries, and logs the failure.
     let mut renewer = Renewer::new(node, data_dir, kubeconfig);
@@ -53,22 +53,23 @@ pub async fn configure(
         renewer.check(&Desired::new(addresses.iter().copied())),
     )
     .await;
-    Ok(own)
+    Ok(config)
 }
 
-fn configure_with(mut own: Value, data_dir: &Path, node: &str, defaults: &Path) -> anyhow::Result<Value> {
+fn configure_with(mut config: Value, data_dir: &Path, node: &str, defaults: &Path) -> anyhow::Result<Value> {
     let path = std::path::absolute(path(data_dir))?;
     let previous = default_pair(defaults);
-    let is_placed = previous
+    let is_user_provided = previous
         .as_ref()
-        .is_some_and(|(_, it)| !it.is_generated_by_kubelet());
-    if is_placed || is_configured(&own) {
+        .is_some_and(|(_, certificate)| !certificate.is_generated_by_kubelet());
+    if is_user_provided || is_configured(&config) {
         svcnet_files::remove(&path).with_context(|| format!("remove {}", path.display()))?;
-        return Ok(own);
+        return Ok(config);
     }
 
     if Certificate::read(&path).is_none() {
-        // Servers of earlier releases issue none, and have the fingerprint of the previous one.
+        // Reuse the previous certificate: servers of earlier releases issue none, and have pinned its
+        // fingerprint.
         let pair = match previous {
             Some((pair, _)) => pair,
             None => self_signed(node)?,
@@ -78,17 +79,17 @@ fn configure_with(mut own: Value, data_dir: &Path, node: &str, defaults: &Path) 
     }
 
     for field in FILE_FIELDS {
-        own[field] = path.to_string_lossy().into();
+        config[field] = path.to_string_lossy().into();
     }
-    Ok(own)
+    Ok(config)
 }
 
-fn is_configured(own: &Value) -> bool {
+fn is_configured(config: &Value) -> bool {
     let has_file = FILE_FIELDS
         .iter()
-        .filter_map(|field| own.get(field)?.as_str())
+        .filter_map(|field| config.get(field)?.as_str())
         .any(|file| !file.is_empty());
-    has_file || own.get("serverTLSBootstrap") == Some(&Value::Bool(true))
+    has_file || config.get("serverTLSBootstrap") == Some(&Value::Bool(true))
 }
 
 /// The certificate that the kubelet would use by default, and its PEM with the key.
@@ -101,8 +102,8 @@ fn default_pair(directory: &Path) -> Option<(String, Certificate)> {
 }
 
 fn self_signed(node: &str) -> anyhow::Result<String> {
-    let made = rcgen::generate_simple_self_signed([node.to_string()]).context("create a certificate")?;
-    Ok(made.cert.pem() + &made.signing_key.serialize_pem())
+    let generated = rcgen::generate_simple_self_signed([node.to_string()]).context("create a certificate")?;
+    Ok(generated.cert.pem() + &generated.signing_key.serialize_pem())
 }
 
 #[cfg(test)]
@@ -127,9 +128,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = path(dir.path());
         let configured = || {
-            let own = configure_with(json!({"maxPods": 1}), dir.path(), "n1", dir.path()).unwrap();
+            let config = configure_with(json!({"maxPods": 1}), dir.path(), "n1", dir.path()).unwrap();
             assert_eq!(
-                own,
+                config,
                 json!({"maxPods": 1, "tlsCertFile": file, "tlsPrivateKeyFile": file})
             );
             fs::read_to_string(&file).unwrap()
@@ -149,10 +150,11 @@ mod tests {
     #[test]
     fn a_certificate_of_the_user_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let configured = |own: &Value| configure_with(own.clone(), dir.path(), "n1", dir.path()).unwrap();
-        for own in [json!({"tlsCertFile": "/a"}), json!({"serverTLSBootstrap": true})] {
+        let configured =
+            |config: &Value| configure_with(config.clone(), dir.path(), "n1", dir.path()).unwrap();
+        for config in [json!({"tlsCertFile": "/a"}), json!({"serverTLSBootstrap": true})] {
             configured(&json!({}));
-            assert_eq!(configured(&own), own);
+            assert_eq!(configured(&config), config);
             assert!(!path(dir.path()).exists());
         }
 

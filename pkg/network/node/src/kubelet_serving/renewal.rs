@@ -45,7 +45,7 @@ pub struct Renewal {
     renewer: Renewer,
 }
 
-/// What the kubelet's certificate must cover, besides the node's name.
+/// The addresses that the kubelet's certificate must cover, besides the node's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Desired {
     addresses: BTreeSet<IpAddr>,
@@ -69,7 +69,7 @@ pub(super) struct Renewer {
 }
 
 #[derive(Debug, Deserialize)]
-struct Answer {
+struct CertificateResponse {
     certificate: String,
     /// Why the certificate lacks some names.
     #[serde(default)]
@@ -101,7 +101,7 @@ impl Renewal {
             }
         };
 
-        let work = async { tokio::join!(follow_node, self.renewer.keep(changed)) };
+        let work = async { tokio::join!(follow_node, self.renewer.run(changed)) };
         self.context.shutdown.run_until_cancelled(work).await;
         Ok(())
     }
@@ -144,7 +144,7 @@ impl Renewer {
         }
     }
 
-    async fn keep(&mut self, mut desired: watch::Receiver<Option<Desired>>) {
+    async fn run(&mut self, mut desired: watch::Receiver<Option<Desired>>) {
         loop {
             let latest = desired.borrow_and_update().clone();
             let delay = match latest {
@@ -197,15 +197,15 @@ impl Renewer {
         }
 
         let key = KeyPair::generate().context("create a key")?;
-        let answer = timeout(REQUEST_TIMEOUT, self.request(&key, desired)).await;
-        let Some(answer) = answer.context("the server does not respond")?? else {
+        let response = timeout(REQUEST_TIMEOUT, self.request(&key, desired)).await;
+        let Some(response) = response.context("the server does not respond")?? else {
             if self.backoff.should_log(ENDPOINT) {
                 tracing::info!("the kubelet's certificate stays self-signed until the server is upgraded");
             }
             return Ok(RETRY_MAX);
         };
 
-        let omitted = answer.omitted.join("; ");
+        let omitted = response.omitted.join("; ");
         if !omitted.is_empty() && self.backoff.should_log(&omitted) {
             tracing::warn!(
                 reason = omitted,
@@ -213,10 +213,10 @@ impl Renewer {
             );
         }
 
-        let pair = answer.certificate + &key.serialize_pem();
+        let pair = response.certificate + &key.serialize_pem();
         let issued = Certificate::parse(pair.as_bytes()).context("the server sent an invalid certificate")?;
         let kept = match current {
-            Some(current) if is_as_good(&current.names, &issued.names, &names) => current,
+            Some(current) if covers(&current.names, &issued.names, &names) => current,
             _ => {
                 svcnet_files::replace(&self.path, pair.as_bytes(), PRIVATE)
                     .with_context(|| format!("write {}", self.path.display()))?;
@@ -241,7 +241,7 @@ impl Renewer {
     }
 
     /// Returns `None` if the server is of an earlier release.
-    async fn request(&self, key: &KeyPair, desired: &Desired) -> anyhow::Result<Option<Answer>> {
+    async fn request(&self, key: &KeyPair, desired: &Desired) -> anyhow::Result<Option<CertificateResponse>> {
         let csr = CertificateParams::default().serialize_request(key)?.pem()?;
         let request = http::Request::post(ENDPOINT)
             .header(http::header::CONTENT_TYPE, "application/json")
@@ -254,7 +254,7 @@ impl Renewer {
         // A server recognizes the agent on its host by the current certificate, which an older connection lacks.
         let client = connect::client(&self.kubeconfig).await?;
         match client.request(request).await {
-            Ok(answer) => Ok(Some(answer)),
+            Ok(response) => Ok(Some(response)),
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -268,7 +268,12 @@ impl RestartHint {
             return false;
         }
         let since = *self.outdated_since.get_or_insert(now);
-        now >= since + RELOAD_TIMEOUT && !std::mem::replace(&mut self.is_logged, true)
+        if self.is_logged || now < since + RELOAD_TIMEOUT {
+            return false;
+        }
+
+        self.is_logged = true;
+        true
     }
 }
 
@@ -277,7 +282,7 @@ fn due_in(certificate: &Certificate) -> Duration {
 }
 
 /// Whether the current certificate has all names of the new one, and no outdated ones.
-fn is_as_good(current: &Names, issued: &Names, desired: &Names) -> bool {
+fn covers(current: &Names, issued: &Names, desired: &Names) -> bool {
     issued.is_subset(current) && current.is_subset(desired)
 }
 

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 pub(crate) use self::view::NODE_PORTS;
-use self::view::{OwnNode, View};
+use self::view::{LocalNode, View};
 
 /// Combines a burst of changes into one decision.
 const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -39,7 +39,7 @@ pub struct LoadBalancerPorts {
 }
 
 impl LoadBalancerPorts {
-    /// Without `with_pods`, for an agent that may not watch Pods, their host ports are not protected.
+    /// `with_pods` is false for an agent that may not watch Pods. Their host ports are then not protected.
     pub fn new(context: &Context, with_pods: bool) -> Self {
         let informers = &context.informers;
         // The proxy has the same watch.
@@ -48,14 +48,23 @@ impl LoadBalancerPorts {
             ..Scope::default()
         };
 
+        let services = informers.subscribe(Scope::default());
+        let slices = informers.subscribe(Scope::default());
+        let nodes = informers.subscribe(this_node);
+        let pods = if with_pods {
+            Some(informers.subscribe(Scope::default()))
+        } else {
+            None
+        };
+
         Self {
             context: context.clone(),
             arbiter: None,
             has_load_balancers: true,
-            services: informers.subscribe(Scope::default()),
-            slices: informers.subscribe(Scope::default()),
-            nodes: informers.subscribe(this_node),
-            pods: with_pods.then(|| informers.subscribe(Scope::default())),
+            services,
+            slices,
+            nodes,
+            pods,
             view: View::default(),
             observed: watch::Sender::new(None),
         }
@@ -124,20 +133,20 @@ impl LoadBalancerPorts {
     /// Submits the claims, and reports the grants once these claims are decided.
     fn sync(&self, arbiter: &Arbiter, desired: &watch::Sender<Option<Grants>>) {
         let view = &self.view;
-        let former = self.observed.borrow().clone().unwrap_or_default();
+        let published_grants = self.observed.borrow().clone().unwrap_or_default();
         if view.pods.is_synced() {
-            arbiter.submit(Role::Pods, view.pod_claims(), &former);
+            arbiter.submit(Role::Pods, view.pod_claims(), &published_grants);
         }
 
         let ledger = arbiter.ledger();
-        let Some(claims) = view.service_claims(&ledger, &former) else {
+        let Some(claims) = view.service_claims(&ledger, &published_grants) else {
             return;
         };
         if self.has_load_balancers && ledger.has_claims(Role::Services, &claims) {
             let grants = view.grants(&ledger);
-            desired.send_if_modified(|known| known.replace(grants.clone()) != Some(grants));
+            send_if_changed(desired, Some(grants));
         }
-        arbiter.submit(Role::Services, claims, &former);
+        arbiter.submit(Role::Services, claims, &published_grants);
     }
 
     /// Applies the next change, and returns whether it may change the claims or the grants.
@@ -153,13 +162,22 @@ impl LoadBalancerPorts {
                 let Some(node) = one_node(&change, name) else {
                     return false;
                 };
-                let grants = node.map(node_addresses::grants);
-                self.observed.send_if_modified(|known| std::mem::replace(known, grants) != *known);
-                let node = node.map(OwnNode::of);
-                std::mem::replace(&mut self.view.node, node) != self.view.node
+                send_if_changed(&self.observed, node.map(node_addresses::grants));
+
+                let node = node.map(LocalNode::of);
+                let is_changed = node != self.view.node;
+                self.view.node = node;
+                is_changed
             }
             else => std::future::pending().await,
         }
+    }
+}
+
+fn send_if_changed(sender: &watch::Sender<Option<Grants>>, grants: Option<Grants>) {
+    let is_changed = *sender.borrow() != grants;
+    if is_changed {
+        sender.send_replace(grants);
     }
 }
 

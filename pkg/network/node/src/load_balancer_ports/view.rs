@@ -1,4 +1,4 @@
-//! Turns Services and pods into claims, and the arbiter's decision into reports. Pure.
+//! Converts Services and pods into port claims, and the arbiter's decisions into reports, without I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ const PORTS_MAX: usize = 4096;
 /// The default range of node ports. LoadBalancers get only a few of them, such as Plex's 32400.
 pub(crate) const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 const NODE_PORTS_MAX: usize = 100;
-/// The TCP ports that the first 400 listeners of Gateways get, which cannot choose others.
+/// The TCP ports that are reserved for the first 400 Gateway listeners, which cannot use other ports.
 const GATEWAY_PORTS: RangeInclusive<u16> = 11_000..=11_399;
 /// Makes a Service from before the upgrade answer on all addresses of the nodes.
 const ANNOTATION_ALL_ADDRESSES: &str = "svcnet.io/all-node-addresses";
@@ -36,7 +36,7 @@ pub(super) struct View {
     pub(super) pods: Index<ObjectPorts>,
     /// The Service of each slice that has a usable endpoint on this node.
     local_slices: Index<Box<str>>,
-    pub(super) node: Option<OwnNode>,
+    pub(super) node: Option<LocalNode>,
 }
 
 /// A Service that uses the nodes' addresses.
@@ -50,7 +50,7 @@ struct Request {
     is_unconfined: bool,
 }
 
-/// Ports that an object gets one by one.
+/// The ports of an object, each of which is claimed separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ObjectPorts {
     uid: String,
@@ -58,15 +58,22 @@ pub(super) struct ObjectPorts {
 }
 
 #[derive(PartialEq)]
-pub(super) struct OwnNode {
+pub(super) struct LocalNode {
     addresses: Vec<IpAddr>,
     is_excluded: bool,
-    /// What the annotation of the ingress lists.
-    of_ingress: Vec<Claim>,
+    /// The claims for the ports that the ingress has listed in the Node's annotations.
+    ingress_claims: Vec<Claim>,
+}
+
+/// A LoadBalancer Service with the ports that it already holds.
+struct Candidate<'a> {
+    name: String,
+    request: &'a Request,
+    held: BTreeSet<Port>,
 }
 
 impl View {
-    /// Like the other methods that take a change, returns whether it is relevant.
+    /// Applies a change. Like the other `take_` methods, it returns whether the claims or grants may change.
     pub(super) fn take_services(&mut self, change: Change<Service>, has_load_balancers: bool) -> bool {
         let is_list = matches!(change, Change::Reset(_));
         let ports = self.node_ports.take(change.clone(), node_ports);
@@ -77,7 +84,7 @@ impl View {
     pub(super) fn take_slices(&mut self, change: Change<EndpointSlice>, node: &str) -> bool {
         let is_list = matches!(change, Change::Reset(_));
         let updates = self.local_slices.take(change, |slice| local_service(slice, node));
-        is_list || !updates.is_empty() && !self.requests.is_empty()
+        is_list || (!updates.is_empty() && !self.requests.is_empty())
     }
 
     pub(super) fn take_pods(&mut self, change: Change<Pod>, node: &str) -> bool {
@@ -93,8 +100,8 @@ impl View {
         claims
     }
 
-    /// `None` until all objects are known. `former` are the grants in the Node's annotation.
-    pub(super) fn service_claims(&self, ledger: &Ledger, former: &Grants) -> Option<Vec<Claim>> {
+    /// `None` until all objects are known. `published_grants` are the grants in the Node's annotation.
+    pub(super) fn service_claims(&self, ledger: &Ledger, published_grants: &Grants) -> Option<Vec<Claim>> {
         let node = self.node.as_ref()?;
         if !self.node_ports.is_synced() || !self.local_slices.is_synced() {
             return None;
@@ -102,16 +109,21 @@ impl View {
 
         let mut claims = claims_of(&self.node_ports, Holder::NodePort);
         if !ledger.knows(Role::Ingress) {
-            claims.extend(node.of_ingress.iter().cloned());
+            claims.extend(node.ingress_claims.iter().cloned());
         }
         if !node.is_excluded {
-            claims.extend(self.load_balancer_claims(node, ledger, former));
+            claims.extend(self.load_balancer_claims(node, ledger, published_grants));
         }
         Some(claims)
     }
 
     /// A Service whose ports exceed a limit claims only those that it holds.
-    fn load_balancer_claims(&self, node: &OwnNode, ledger: &Ledger, former: &Grants) -> Vec<Claim> {
+    fn load_balancer_claims(
+        &self,
+        node: &LocalNode,
+        ledger: &Ledger,
+        published_grants: &Grants,
+    ) -> Vec<Claim> {
         let entries = load_balancer_entries(ledger);
         let mut requests = Vec::new();
         for (key, request) in self.requests.iter() {
@@ -119,19 +131,29 @@ impl View {
             let before = if ledger.knows(Role::Services) {
                 entries.get(name.as_str()).map(|entry| &entry.held)
             } else {
-                former.get(&name).map(|grant| &grant.ports)
+                published_grants.get(&name).map(|grant| &grant.ports)
             };
             let held = before.map(|before| before & &request.ports).unwrap_or_default();
-            requests.push((name, request, held));
+            requests.push(Candidate { name, request, held });
         }
-        requests.compact_sort_by_key(|(_, request, held)| (held.is_empty(), request.created));
-        requests.truncate(SERVICES_MAX);
-        requests.compact_sort_by_key(|(name, request, _)| (request.created, name.clone()));
 
-        let mut count: usize = requests.iter().map(|(_, _, held)| held.len()).sum();
-        let mut node_ports: usize = requests.iter().map(|(_, _, held)| count_node_ports(held)).sum();
+        // Services that already hold ports have priority within the limit. Then the oldest claims first.
+        requests.compact_sort_by_key(|candidate| (candidate.held.is_empty(), candidate.request.created));
+        requests.truncate(SERVICES_MAX);
+        requests.compact_sort_by_key(|candidate| (candidate.request.created, candidate.name.clone()));
+
+        let mut count: usize = requests.iter().map(|candidate| candidate.held.len()).sum();
+        let mut node_ports: usize = requests
+            .iter()
+            .map(|candidate| count_node_ports(&candidate.held))
+            .sum();
         let mut claims = Vec::new();
-        for (name, request, mut ports) in requests {
+        for Candidate {
+            name,
+            request,
+            held: mut ports,
+        } in requests
+        {
             let missing = &request.ports - &ports;
             let more_node_ports = count_node_ports(&missing);
             let has_room = more_node_ports == 0 || node_ports + more_node_ports <= NODE_PORTS_MAX;
@@ -163,7 +185,7 @@ impl View {
                 continue;
             };
             let refusal = match &entry.refusal {
-                // The controller says that it waits for the node.
+                // Without a refusal, the controller reports that it is waiting for the node.
                 Some(Refusal::Starting) => None,
                 Some(refusal) => Some(refusal.to_string()),
                 None if entry.held != request.ports => Some(exceeded_limit(&(&request.ports - &entry.held))),
@@ -202,12 +224,12 @@ impl View {
     }
 }
 
-impl OwnNode {
+impl LocalNode {
     pub(super) fn of(node: &Node) -> Self {
-        let mut of_ingress = Vec::new();
+        let mut ingress_claims = Vec::new();
         for forwarded in ForwardedPort::of(node) {
             let port = Port(forwarded.port, forwarded.protocol);
-            of_ingress.push(Claim::forwarded(
+            ingress_claims.push(Claim::forwarded(
                 Holder::UnlistedIngress,
                 port,
                 forwarded.service.to_string(),
@@ -220,7 +242,7 @@ impl OwnNode {
         {
             if let Ok(number) = entry.parse() {
                 let port = Port(number, Protocol::Tcp);
-                of_ingress.push(Claim::new(Holder::UnlistedIngress, Reach::Nothing, [port]));
+                ingress_claims.push(Claim::new(Holder::UnlistedIngress, Reach::Nothing, [port]));
             }
         }
 
@@ -228,19 +250,22 @@ impl OwnNode {
         Self {
             addresses: node::internal_ips(node).collect(),
             is_excluded: labels.is_some_and(|labels| labels.contains_key(LABEL_EXCLUDE_LB)),
-            of_ingress,
+            ingress_claims,
         }
     }
 }
 
 fn count_node_ports(ports: &BTreeSet<Port>) -> usize {
-    ports.iter().filter(|port| NODE_PORTS.contains(&port.0)).count()
+    ports
+        .iter()
+        .filter(|Port(number, _)| NODE_PORTS.contains(number))
+        .count()
 }
 
 fn gateway_port(ports: &BTreeSet<Port>) -> Option<&Port> {
     ports
         .iter()
-        .find(|port| port.1 == Protocol::Tcp && GATEWAY_PORTS.contains(&port.0))
+        .find(|Port(number, protocol)| *protocol == Protocol::Tcp && GATEWAY_PORTS.contains(number))
 }
 
 /// Why a Service may not claim these ports.
@@ -312,7 +337,7 @@ fn node_ports(service: &Service) -> Option<ObjectPorts> {
     object_ports(service.metadata.uid.as_deref(), ports)
 }
 
-/// A pod on the host's network is a program like any other.
+/// The host ports of a pod on this node. A `hostNetwork` pod has none, because it binds its ports itself.
 fn host_ports(pod: &Pod, node: &str) -> Option<ObjectPorts> {
     if pod::node_name(pod) != Some(node) || pod::has_finished(pod) || pod::is_on_host_network(pod) {
         return None;
@@ -372,8 +397,12 @@ mod tests {
             view.requests.set(ObjectKey::new("a", name), Some(request));
         }
 
-        let former = Grants::from([("a/many".to_string(), Grant::new([tcp(22)].into(), None))]);
-        let claims = view.load_balancer_claims(&OwnNode::of(&Node::default()), &Ledger::default(), &former);
+        let published_grants = Grants::from([("a/many".to_string(), Grant::new([tcp(22)].into(), None))]);
+        let claims = view.load_balancer_claims(
+            &LocalNode::of(&Node::default()),
+            &Ledger::default(),
+            &published_grants,
+        );
         let ports: Vec<Vec<Port>> = claims
             .into_iter()
             .map(|claim| Vec::from_iter(claim.ports))

@@ -42,7 +42,7 @@ pub(super) async fn backing(
         Err(error) => return Err(error),
     };
 
-    // Anyone can name a volume in a claim, so the volume must refer to the claim too.
+    // Any claim can reference any volume, so the volume must refer back to the claim.
     if !volume.is_for(&claim) {
         return Ok(Backing::Pending);
     }

@@ -49,7 +49,7 @@ pub fn prepare(data_dir: &Path, path: &Path) -> anyhow::Result<Prepared> {
     let parent = parent_of(path)?;
     let known = Record::read(data_dir)?.volumes;
 
-    // A new volume must not create the parent either: the others would follow it to the wrong disk.
+    // Do not recreate a missing parent, even for a new volume: all volumes would end up on the wrong disk.
     let had_volumes = known.iter().any(|volume| volume.parent() == Some(parent.path()));
     if had_volumes && parent != StoragePath::default() && !parent.path().try_exists()? {
         bail!(
@@ -68,11 +68,14 @@ pub fn prepare(data_dir: &Path, path: &Path) -> anyhow::Result<Prepared> {
 }
 
 pub(super) fn record(data_dir: &Path, path: &Path) -> anyhow::Result<()> {
-    Record::update(data_dir, |record| _ = record.volumes.insert(path.into()))
-        .with_context(|| format!("record the directory in {}", data_dir.display()))
+    Record::update(data_dir, |record| {
+        record.volumes.insert(path.into());
+    })
+    .with_context(|| format!("record the directory in {}", data_dir.display()))
 }
 
-/// Corrects the modes of all existing parents, which a restore may have found open. Continues after an error.
+/// Corrects the modes of all existing parents, which may be too permissive after a restore. It continues
+/// after an error, and returns the first one.
 pub(super) fn correct_existing(data_dir: &Path) -> anyhow::Result<()> {
     let record = Record::read(data_dir)?;
     let mut result = Ok(());
@@ -95,7 +98,7 @@ fn correct_parent(data_dir: &Path, parent: &Path) -> anyhow::Result<()> {
         let entry = entry?;
         let path = entry.path();
         if volume_name(&path).is_some() && entry.file_type()?.is_dir() {
-            open_if_unused(&path).with_context(|| format!("prepare {}", path.display()))?;
+            make_writable_if_unused(&path).with_context(|| format!("prepare {}", path.display()))?;
         }
     }
     Ok(())
@@ -171,7 +174,7 @@ fn prepare_volume(path: &Path) -> io::Result<bool> {
     if is_new {
         open(path)?.set_permissions(Permissions::from_mode(MODE_VOLUME))?;
     } else {
-        open_if_unused(path)?;
+        make_writable_if_unused(path)?;
     }
     Ok(is_new)
 }
@@ -195,7 +198,7 @@ fn open(directory: &Path) -> io::Result<File> {
 
 /// Makes a volume writable if it has only the empty directories that a kubelet creates. The modes of a volume
 /// with data are the application's choice.
-fn open_if_unused(path: &Path) -> io::Result<()> {
+fn make_writable_if_unused(path: &Path) -> io::Result<()> {
     let mut pending = vec![open(path)?];
     let mut unused = Vec::new();
     while let Some(directory) = pending.pop() {

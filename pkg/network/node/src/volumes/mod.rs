@@ -35,7 +35,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A claim of a pod on this node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Use {
+struct PodClaim {
     pod: ObjectKey,
     pod_uid: String,
     claim: String,
@@ -75,23 +75,23 @@ impl VolumeDirectories {
     /// Runs until shutdown.
     pub async fn run(mut self) -> Result<(), Infallible> {
         let pods = self.pods.take();
-        let (sender, uses) = watch::channel(BTreeSet::new());
-        let (events, notices) = Recorder::new("svcnet-volumes");
+        let (sender, pod_claims) = watch::channel(BTreeSet::new());
+        let (events, event_writer) = Recorder::new("svcnet-volumes");
         let context = &self.context;
 
         let work = async {
             tokio::join!(
-                follow_pods(pods, &context.node_name, &sender),
-                self.keep_prepared(uses, &events),
-                self.keep_deleting(),
-                notices.write(context.client.clone(), Some(context.node_name.clone())),
+                watch_pods(pods, &context.node_name, &sender),
+                self.run_preparation(pod_claims, &events),
+                self.run_deletion(),
+                event_writer.write(context.client.clone(), Some(context.node_name.clone())),
             )
         };
         context.shutdown.run_until_cancelled(work).await;
         Ok(())
     }
 
-    async fn keep_prepared(&self, mut uses: watch::Receiver<BTreeSet<Use>>, events: &Recorder) {
+    async fn run_preparation(&self, mut pod_claims: watch::Receiver<BTreeSet<PodClaim>>, events: &Recorder) {
         if !self.is_in_lab {
             let data_dir = self.context.data_dir.clone();
             if let Ok(Err(error)) = spawn_blocking(move || directory::correct_existing(&data_dir)).await {
@@ -103,7 +103,7 @@ impl VolumeDirectories {
         }
 
         // Another Kubernetes has no built-in provisioner, and does not let the agent read claims.
-        _ = uses.wait_for(|uses| !uses.is_empty()).await;
+        _ = pod_claims.wait_for(|pod_claims| !pod_claims.is_empty()).await;
         let mut backoff = Backoff::default();
         loop {
             match foreign::is_foreign(&self.context.client).await {
@@ -113,24 +113,28 @@ impl VolumeDirectories {
             }
         }
 
-        self.prepare_all(uses, events).await;
+        self.prepare_all(pod_claims, events).await;
     }
 
-    async fn prepare_all(&self, mut uses: watch::Receiver<BTreeSet<Use>>, events: &Recorder) {
+    async fn prepare_all(&self, mut pod_claims: watch::Receiver<BTreeSet<PodClaim>>, events: &Recorder) {
         let mut queue = Queue::default();
         let mut failures = Backoff::default();
-        queue.update(&uses.borrow_and_update());
+        queue.update(&pod_claims.borrow_and_update());
         loop {
-            for used in queue.pass(Instant::now()) {
-                match self.prepare_claim(&used, events).await {
-                    Ok(true) => queue.finish(used),
-                    Ok(false) => queue.postpone(&used, Instant::now()),
+            for pod_claim in queue.due_batch(Instant::now()) {
+                match self.prepare_claim(&pod_claim, events).await {
+                    Ok(true) => queue.finish(pod_claim),
+                    Ok(false) => queue.postpone(&pod_claim, Instant::now()),
                     Err(error) => {
-                        queue.postpone(&used, Instant::now());
+                        queue.postpone(&pod_claim, Instant::now());
                         let reason = reason(&*error);
                         if failures.should_log(&reason) {
-                            tracing::warn!(object.ns = %used.pod.namespace, object.name = %used.claim, reason,
-                                "cannot prepare the directory of a claim, retrying");
+                            tracing::warn!(
+                                object.ns = %pod_claim.pod.namespace,
+                                object.name = %pod_claim.claim,
+                                reason,
+                                "cannot prepare the directory of a claim, retrying"
+                            );
                         }
                     }
                 }
@@ -144,7 +148,7 @@ impl VolumeDirectories {
 
             tokio::select! {
                 biased;
-                Ok(()) = uses.changed() => queue.update(&uses.borrow_and_update()),
+                Ok(()) = pod_claims.changed() => queue.update(&pod_claims.borrow_and_update()),
                 () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
                 else => return,
             }
@@ -152,8 +156,8 @@ impl VolumeDirectories {
     }
 
     /// Returns false while the claim has no volume.
-    async fn prepare_claim(&self, used: &Use, events: &Recorder) -> anyhow::Result<bool> {
-        let claim = ObjectKey::new(used.pod.namespace.as_str(), used.claim.as_str());
+    async fn prepare_claim(&self, pod_claim: &PodClaim, events: &Recorder) -> anyhow::Result<bool> {
+        let claim = ObjectKey::new(pod_claim.pod.namespace.as_str(), pod_claim.claim.as_str());
         let path = match api::backing(&self.context.client, &self.context.node_name, &claim).await? {
             Backing::Pending => return Ok(false),
             Backing::Other => return Ok(true),
@@ -168,7 +172,7 @@ impl VolumeDirectories {
             return Ok(true);
         }
 
-        let pod = reference::<Pod>(&used.pod, used.pod_uid.as_str());
+        let pod = reference::<Pod>(&pod_claim.pod, pod_claim.pod_uid.as_str());
         let prepared = match spawn_blocking(move || prepare(&data_dir, &path)).await? {
             Ok(prepared) => prepared,
             Err(error) => {
@@ -197,7 +201,7 @@ impl VolumeDirectories {
         Ok(true)
     }
 
-    async fn keep_deleting(&self) {
+    async fn run_deletion(&self) {
         let context = &self.context;
         let mut interval = ticks::every(RELEASE_INTERVAL);
         loop {
@@ -214,35 +218,41 @@ impl VolumeDirectories {
     }
 }
 
-async fn follow_pods(
+async fn watch_pods(
     pods: Option<mpsc::Receiver<Change<Pod>>>,
     node: &str,
-    uses: &watch::Sender<BTreeSet<Use>>,
+    pod_claims: &watch::Sender<BTreeSet<PodClaim>>,
 ) {
     let Some(mut pods) = pods else { return };
     let mut index = Index::default();
     while let Some(change) = pods.recv().await {
-        if !index.take(change, |pod| uses_of(pod, node)).is_empty() {
-            let all = index.iter().flat_map(|(_, uses)| uses.iter().cloned());
-            uses.send_replace(all.collect());
+        if !index.take(change, |pod| claims_of(pod, node)).is_empty() {
+            let all = index
+                .iter()
+                .flat_map(|(_, pod_claims)| pod_claims.iter().cloned());
+            pod_claims.send_replace(all.collect());
         }
     }
 }
 
 /// The claims of an unfinished pod on this node; `None` if there are none.
-fn uses_of(pod: &Pod, node: &str) -> Option<Vec<Use>> {
+fn claims_of(pod: &Pod, node: &str) -> Option<Vec<PodClaim>> {
     if pod::node_name(pod) != Some(node) || pod::has_finished(pod) {
         return None;
     }
 
-    let mut uses = Vec::new();
+    let mut pod_claims = Vec::new();
     for claim in pod::claims(pod) {
-        uses.push(Use {
+        pod_claims.push(PodClaim {
             pod: ObjectKey::of(&pod.metadata),
             pod_uid: pod.metadata.uid.clone().unwrap_or_default(),
             claim: claim.to_string(),
         });
     }
 
-    if uses.is_empty() { None } else { Some(uses) }
+    if pod_claims.is_empty() {
+        None
+    } else {
+        Some(pod_claims)
+    }
 }

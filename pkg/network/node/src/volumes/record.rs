@@ -42,7 +42,7 @@ pub enum Origin {
 }
 
 impl Record {
-    /// A missing file counts as empty. An error names the file and the remedy.
+    /// Reads the record. A missing file counts as empty. An error includes the file's path and the remedy.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(RECORD_FILE);
         let parsed = match fs::read(&path) {

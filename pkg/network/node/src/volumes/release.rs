@@ -69,7 +69,9 @@ fn can_delete(volume: &WholeObject, node: &str, path: &Path) -> bool {
 
 fn delete_directory(data_dir: &Path, path: &Path, must_stop: impl Fn() -> bool) -> io::Result<()> {
     remove_tree(&record::location(data_dir, path), must_stop)?;
-    Record::update(data_dir, |record| _ = record.volumes.remove(path))
+    Record::update(data_dir, |record| {
+        record.volumes.remove(path);
+    })
 }
 
 async fn delete_volume(client: &kube::Client, volume: WholeObject) -> Result<(), kube::Error> {

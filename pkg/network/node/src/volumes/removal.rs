@@ -22,7 +22,7 @@ struct Level {
 /// Fails with `Interrupted` once `must_stop` returns true. Another call removes the rest.
 pub(super) fn remove_tree(path: &Path, must_stop: impl Fn() -> bool) -> io::Result<()> {
     let root = CString::new(path.as_os_str().as_bytes())?;
-    // Not recursive, because a deep tree would overflow the stack.
+    // Use an explicit stack, because recursion would overflow on a deep tree.
     let mut levels = Vec::new();
     if let Some(level) = unlink_or_open(CWD, &root)? {
         levels.push(level);

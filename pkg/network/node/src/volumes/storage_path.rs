@@ -102,7 +102,11 @@ impl fmt::Display for StoragePath {
 /// The name of the volume that a directory is named after, as `VOLUME_NAMESPACE_CLAIM`.
 pub(super) fn volume_name(directory: &Path) -> Option<&str> {
     let (name, _) = directory.file_name()?.to_str()?.split_once('_')?;
-    name.starts_with("pvc-").then_some(name)
+    if name.starts_with("pvc-") {
+        Some(name)
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
