@@ -21,7 +21,7 @@ impl crate::gateway_view::Gateway {
 }
 
 impl crate::table::Route {
-    /// Whether the path of the route is that of ACME challenges, or below it.
+    /// Whether the route's path is the ACME challenge path or below it.
     #[deprecated = "read the fields `needs_no_auth` and `stays_http`, which follow the ConfigMap"]
     pub fn is_acme(&self) -> bool {
         let rest = self.path.strip_prefix("/.well-known/acme-challenge");

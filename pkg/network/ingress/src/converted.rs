@@ -10,7 +10,7 @@ use svcnet_runtime::{Change, Index, Update};
 use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinHandle;
 
-/// Changes that are converted together, and so are applied by one sync.
+/// Maximum number of changes that are converted together and then applied by one sync.
 const BATCH_MAX: usize = 256;
 
 type Convert<K, V> = Arc<dyn Fn(&K) -> Option<V> + Send + Sync>;
@@ -29,7 +29,7 @@ pub(crate) struct Converted<K, V> {
 }
 
 impl<K: Resource + Send + Sync + 'static, V: Send + 'static> ConvertedWatch<K, V> {
-    /// `convert` is as for [`Index::take`].
+    /// `convert` returns `None` to skip an object, as in [`Index::take`].
     pub(crate) fn new(
         changes: Receiver<Change<K>>,
         convert: impl Fn(&K) -> Option<V> + Send + Sync + 'static,
@@ -42,7 +42,7 @@ impl<K: Resource + Send + Sync + 'static, V: Send + 'static> ConvertedWatch<K, V
         }
     }
 
-    /// `None` once the watch or the runtime has stopped. Dropping the future loses no change.
+    /// Returns `None` once the watch or the runtime has stopped. This method is cancel safe.
     pub(crate) async fn recv(&mut self) -> Option<Converted<K, V>> {
         loop {
             if let Some(converted) = self.ready.pop_front() {

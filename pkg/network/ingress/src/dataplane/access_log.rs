@@ -35,8 +35,10 @@ pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: File, drained: 
         };
 
         let line = entry.formatted.clone().unwrap_or_else(|| entry.to_string()) + "\n";
-        let written = file.write_all(line.as_bytes());
-        let written = written.and_then(|()| if lines.is_empty() { file.flush() } else { Ok(()) });
+        let mut written = file.write_all(line.as_bytes());
+        if written.is_ok() && lines.is_empty() {
+            written = file.flush();
+        }
         if let Err(error) = written {
             tracing::warn!(%error, "cannot write the access log; access logging to the file is disabled");
             return;

@@ -60,11 +60,12 @@ impl AuthCache {
         service: &Arc<AuthService>,
         request_headers: &HeaderMap,
     ) -> Option<Arc<Parts>> {
-        let cached = self.0.lock();
-        let cached = cached.get(ingress)?.get(key)?;
+        let by_ingress = self.0.lock();
+        let cached = by_ingress.get(ingress)?.get(key)?;
 
-        let is_same = Arc::ptr_eq(&cached.service, service) || cached.service.settings == service.settings;
-        if !is_same || cached.expires <= Instant::now() {
+        let is_same_service =
+            Arc::ptr_eq(&cached.service, service) || cached.service.settings == service.settings;
+        if !is_same_service || cached.expires <= Instant::now() {
             return None;
         }
 
@@ -85,18 +86,18 @@ impl AuthCache {
         request_headers: &HeaderMap,
         response: Parts,
     ) {
-        let Some(duration) = duration(&response, &service.settings) else {
+        let Some(ttl) = cache_ttl(&response, &service.settings) else {
             return;
         };
 
-        let varying = list(&response.headers, header::VARY)
+        let varying = split_list(&response.headers, header::VARY)
             .filter_map(|name| name.parse().ok())
             .map(|name: HeaderName| {
                 let values = request_headers.get_all(&name).iter().cloned().collect();
                 (name, values)
             })
             .collect();
-        let expires = Instant::now() + duration;
+        let expires = Instant::now() + ttl;
         let cached = CachedResponse {
             service: service.clone(),
             varying,
@@ -104,43 +105,43 @@ impl AuthCache {
             expires,
         };
 
-        let mut all = self.0.lock();
-        let all = all.entry(ingress.clone()).or_default();
+        let mut by_ingress = self.0.lock();
+        let responses = by_ingress.entry(ingress.clone()).or_default();
 
-        if all.len() >= RESPONSES_MAX && !all.contains_key(&key) {
-            let first = all
+        if responses.len() >= RESPONSES_MAX && !responses.contains_key(&key) {
+            let evicted = responses
                 .iter()
                 .min_by_key(|(_, cached)| cached.expires)
                 .map(|(key, _)| key.clone());
-            if let Some(first) = first {
-                all.remove(&first);
+            if let Some(evicted) = evicted {
+                responses.remove(&evicted);
             }
         }
 
-        all.insert(key, cached);
+        responses.insert(key, cached);
     }
 
     /// Removes expired responses.
     pub(super) fn clean(&self) {
         let now = Instant::now();
-        self.0.lock().retain(|_, all| {
-            all.retain(|_, cached| cached.expires > now);
-            !all.is_empty()
+        self.0.lock().retain(|_, responses| {
+            responses.retain(|_, cached| cached.expires > now);
+            !responses.is_empty()
         });
     }
 
-    /// Forgets the responses for deleted Ingresses, which may have been cached for days.
+    /// Evicts the responses for deleted Ingresses, which could otherwise stay cached for days.
     pub(super) fn retain(&self, live: &LiveRoutes<'_>) {
-        let mut all = self.0.lock();
-        all.retain(|ingress, _| live.has_object(ingress));
-        all.shrink_if_sparse();
+        let mut by_ingress = self.0.lock();
+        by_ingress.retain(|ingress, _| live.has_object(ingress));
+        by_ingress.shrink_if_sparse();
     }
 }
 
 /// How long a response may be cached.
-fn duration(response: &Parts, auth: &ExternalAuth) -> Option<Duration> {
+fn cache_ttl(response: &Parts, auth: &ExternalAuth) -> Option<Duration> {
     let headers = &response.headers;
-    let given = match &auth.cache_durations {
+    let configured = match &auth.cache_durations {
         Some(durations) => {
             let (_, duration) = durations
                 .iter()
@@ -156,13 +157,13 @@ fn duration(response: &Parts, auth: &ExternalAuth) -> Option<Duration> {
         .map(|(name, value)| name.as_str().len() + value.len())
         .sum();
     let is_private =
-        headers.contains_key(header::SET_COOKIE) || list(headers, header::VARY).any(|name| name == "*");
+        headers.contains_key(header::SET_COOKIE) || split_list(headers, header::VARY).any(|name| name == "*");
     if is_private || size > BYTES_MAX {
         return None;
     }
 
     let mut max_age = None;
-    for directive in list(headers, header::CACHE_CONTROL) {
+    for directive in split_list(headers, header::CACHE_CONTROL) {
         let (name, value) = directive.split_once('=').unwrap_or((&directive, ""));
         match name {
             "private" | "no-cache" | "no-store" => return None,
@@ -173,16 +174,16 @@ fn duration(response: &Parts, auth: &ExternalAuth) -> Option<Duration> {
     }
 
     let duration = match max_age.map(Duration::from_secs) {
-        Some(max_age) => max_age.min(given),
+        Some(max_age) => max_age.min(configured),
         // Most services that send `Expires` do not want their responses cached.
         None if headers.contains_key(header::EXPIRES) => return None,
-        None => given,
+        None => configured,
     };
     if duration.is_zero() { None } else { Some(duration) }
 }
 
 /// Splits a list-valued header into its lowercase elements.
-fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = String> {
+fn split_list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = String> {
     headers
         .get_all(name)
         .into_iter()
@@ -205,7 +206,7 @@ mod tests {
             for (name, value) in headers {
                 response.headers_mut().append(*name, value.parse().unwrap());
             }
-            duration(&response.into_parts().0, &ExternalAuth::default()).map(|time| time.as_secs())
+            cache_ttl(&response.into_parts().0, &ExternalAuth::default()).map(|time| time.as_secs())
         };
         assert_eq!([200, 202, 401].map(|status| cached(status, &[])), [Some(300); 3]);
         assert_eq!([204, 403, 500].map(|status| cached(status, &[])), [None; 3]);

@@ -22,23 +22,23 @@ impl Worker {
     ) -> Result<AuthGrant, Answer> {
         let route = found.route;
         let settings = &route.settings;
-        let mut refusals = AuthResponse::default();
+        let mut denials = Denials::default();
 
         if !route.access.is_empty() {
             match found.refuse_source(request.client) {
-                Some(answer) => refusals.add(answer, settings)?,
+                Some(answer) => denials.add(answer, settings)?,
                 None if settings.satisfy_any => return Ok(AuthGrant::default()),
                 None => {}
             }
         }
 
         if route.needs_no_auth {
-            return refusals.outcome();
+            return denials.outcome();
         }
 
         if let Some(users) = &route.users {
             if !self.shared.passwords.verify(request.headers, users).await {
-                refusals.add(no_password(settings), settings)?;
+                denials.add(password_challenge(settings), settings)?;
             } else if settings.satisfy_any {
                 return Ok(AuthGrant::default());
             }
@@ -48,15 +48,15 @@ impl Worker {
             // Boxed, because few requests need it: keeps the future small.
             match Box::pin(self.check_external_auth(service, found, request, peer, &table.defaults)).await {
                 Ok(granted) => return Ok(granted),
-                Err(answer) => refusals.add(answer, settings)?,
+                Err(answer) => denials.add(answer, settings)?,
             }
         }
 
-        refusals.outcome()
+        denials.outcome()
     }
 }
 
-fn no_password(settings: &Settings) -> Answer {
+fn password_challenge(settings: &Settings) -> Answer {
     let mut answer = Answer::new(StatusCode::UNAUTHORIZED, Reason::Password);
     let challenge = format!("Basic realm=\"{}\"", settings.basic_auth.realm);
     if let Ok(challenge) = challenge.parse::<HeaderValue>() {
@@ -67,9 +67,9 @@ fn no_password(settings: &Settings) -> Answer {
 
 /// The response to send if no check passes. As in nginx, an authentication challenge takes precedence.
 #[derive(Default)]
-struct AuthResponse(Option<Answer>);
+struct Denials(Option<Answer>);
 
-impl AuthResponse {
+impl Denials {
     /// Records a failed check. Returns an error if the check is mandatory.
     fn add(&mut self, answer: Answer, settings: &Settings) -> Result<(), Answer> {
         // The service made no decision, so the other checks cannot decide either.

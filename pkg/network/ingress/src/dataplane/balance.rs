@@ -10,7 +10,7 @@ use crate::routing::request::Scheme;
 use crate::routing::settings::Affinity;
 
 /// The default cookie name; `session-cookie-name` overrides it.
-const COOKIE: &str = "INGRESSCOOKIE";
+const DEFAULT_COOKIE_NAME: &str = "INGRESSCOOKIE";
 
 /// The order in which endpoints are tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,10 +25,10 @@ pub(super) enum Order {
 
 /// The next endpoint to try.
 pub(super) fn next(endpoints: &[SocketAddr], tried: &[SocketAddr], order: Order) -> Option<SocketAddr> {
-    let mut left = endpoints.iter().filter(|endpoint| !tried.contains(endpoint));
+    let mut untried = endpoints.iter().filter(|endpoint| !tried.contains(endpoint));
     match order {
-        Order::RoundRobin(turn) => {
-            let start = turn % endpoints.len().max(1);
+        Order::RoundRobin(counter) => {
+            let start = counter % endpoints.len().max(1);
             let (before, after) = endpoints.split_at(start);
             after
                 .iter()
@@ -37,11 +37,11 @@ pub(super) fn next(endpoints: &[SocketAddr], tried: &[SocketAddr], order: Order)
                 .copied()
         }
         // Rendezvous hashing: if an endpoint is removed, only its requests move.
-        Order::Hash(hash) => left
+        Order::Hash(hash) => untried
             .max_by_key(|endpoint| mix(hash ^ endpoint_hash(**endpoint)))
             .copied(),
         Order::Pinned(pinned) if !tried.contains(&pinned) => Some(pinned),
-        Order::Pinned(_) => left.next().copied(),
+        Order::Pinned(_) => untried.next().copied(),
     }
 }
 
@@ -63,7 +63,7 @@ fn endpoint_hash(endpoint: SocketAddr) -> u64 {
 
 impl Affinity {
     pub(super) fn cookie_name(&self) -> &str {
-        self.cookie.as_deref().unwrap_or(COOKIE)
+        self.cookie.as_deref().unwrap_or(DEFAULT_COOKIE_NAME)
     }
 
     /// The endpoint that a cookie refers to.
@@ -83,10 +83,8 @@ impl Affinity {
         scheme: Scheme,
         now: Timestamp,
     ) -> Option<HeaderValue> {
-        let path = self
-            .path
-            .as_deref()
-            .unwrap_or(if path.is_empty() { "/" } else { path });
+        let default_path = if path.is_empty() { "/" } else { path };
+        let path = self.path.as_deref().unwrap_or(default_path);
         let mut cookie = format!(
             "{}={:016x}; Path={path}",
             self.cookie_name(),

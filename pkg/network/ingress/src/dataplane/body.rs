@@ -35,7 +35,7 @@ pub(super) enum Source {
 pub(super) struct Upload {
     incoming: Option<TimeoutBody>,
     /// The maximum number of bytes that may still arrive.
-    left: u64,
+    remaining: u64,
     progress: Arc<Progress>,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Upload {
 pub(super) struct Progress {
     started: Instant,
     /// Milliseconds from `started` to the last read.
-    last: AtomicU64,
+    last_read_ms: AtomicU64,
     bytes: AtomicU64,
     finished: AtomicBool,
     too_large: AtomicBool,
@@ -73,8 +73,8 @@ struct TimeoutBody {
     incoming: Source,
     read_timeout: Duration,
     /// The timer, allocated when a read first blocks.
-    pause: Option<Pin<Box<Sleep>>>,
-    is_paused: bool,
+    timer: Option<Pin<Box<Sleep>>>,
+    is_timer_armed: bool,
 }
 
 impl Default for Source {
@@ -135,25 +135,26 @@ impl TimeoutBody {
         Self {
             incoming,
             read_timeout,
-            pause: None,
-            is_paused: false,
+            timer: None,
+            is_timer_armed: false,
         }
     }
 
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(context) {
-            self.is_paused = false;
+            self.is_timer_armed = false;
             return Poll::Ready(frame);
         }
 
-        let pause = self
-            .pause
+        let timer = self
+            .timer
             .get_or_insert_with(|| Box::pin(sleep(self.read_timeout)));
-        if !std::mem::replace(&mut self.is_paused, true) {
-            pause.as_mut().reset(Instant::now() + self.read_timeout);
+        if !self.is_timer_armed {
+            self.is_timer_armed = true;
+            timer.as_mut().reset(Instant::now() + self.read_timeout);
         }
 
-        ready!(pause.as_mut().poll(context));
+        ready!(timer.as_mut().poll(context));
         Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())))
     }
 }
@@ -168,7 +169,7 @@ impl Upload {
             } else {
                 Some(TimeoutBody::new(incoming, read_timeout))
             },
-            left: if max == 0 { u64::MAX } else { max },
+            remaining: if max == 0 { u64::MAX } else { max },
             progress: Arc::new(Progress::new(finished)),
         }
     }
@@ -181,15 +182,15 @@ impl Upload {
     pub(super) fn empty(progress: &Arc<Progress>) -> Self {
         Self {
             incoming: None,
-            left: 0,
+            remaining: 0,
             progress: progress.clone(),
         }
     }
 
     /// Replaces the source of the body, if there is one.
     pub(super) fn map(mut self, change: impl FnOnce(Source) -> Source) -> Self {
-        if let Some(timed) = &mut self.incoming {
-            timed.incoming = change(std::mem::take(&mut timed.incoming));
+        if let Some(body_with_timeout) = &mut self.incoming {
+            body_with_timeout.incoming = change(std::mem::take(&mut body_with_timeout.incoming));
         }
         self
     }
@@ -200,7 +201,7 @@ impl Upload {
 
     /// Whether the declared length exceeds the limit.
     pub(super) fn is_too_large(&self) -> bool {
-        self.size_hint().lower() > self.left
+        self.size_hint().lower() > self.remaining
     }
 }
 
@@ -208,7 +209,7 @@ impl Progress {
     fn new(finished: bool) -> Self {
         Self {
             started: Instant::now(),
-            last: AtomicU64::new(0),
+            last_read_ms: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             finished: finished.into(),
             too_large: false.into(),
@@ -227,13 +228,14 @@ impl Progress {
     pub(super) async fn timeout(&self, send: Duration, read: Duration) {
         let started = Instant::now();
         loop {
-            let last = self.started + Duration::from_millis(self.last.load(Ordering::Relaxed));
-            let read_timeout = if self.finished.load(Ordering::Relaxed) {
+            let last_read_ms =
+                self.started + Duration::from_millis(self.last_read_ms.load(Ordering::Relaxed));
+            let timeout = if self.finished.load(Ordering::Relaxed) {
                 read
             } else {
                 send
             };
-            let deadline = last.max(started) + read_timeout;
+            let deadline = last_read_ms.max(started) + timeout;
             if deadline <= Instant::now() {
                 return;
             }
@@ -264,18 +266,16 @@ impl HttpBody for Upload {
         let progress = &self.progress;
         let elapsed = progress.started.elapsed().as_millis();
         progress
-            .last
+            .last_read_ms
             .store(u64::try_from(elapsed).unwrap_or(u64::MAX), Ordering::Relaxed);
         progress.bytes.fetch_add(bytes, Ordering::Relaxed);
         progress.finished.store(finished, Ordering::Relaxed);
 
-        match self.left.checked_sub(bytes) {
-            Some(left) => self.left = left,
-            None => {
-                self.progress.too_large.store(true, Ordering::Relaxed);
-                return Poll::Ready(Some(Err(io::ErrorKind::FileTooLarge.into())));
-            }
-        }
+        let Some(remaining) = self.remaining.checked_sub(bytes) else {
+            self.progress.too_large.store(true, Ordering::Relaxed);
+            return Poll::Ready(Some(Err(io::ErrorKind::FileTooLarge.into())));
+        };
+        self.remaining = remaining;
 
         Poll::Ready(frame)
     }
@@ -283,13 +283,14 @@ impl HttpBody for Upload {
     fn is_end_stream(&self) -> bool {
         self.incoming
             .as_ref()
-            .is_none_or(|timed| timed.incoming.is_end_stream())
+            .is_none_or(|body_with_timeout| body_with_timeout.incoming.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.incoming
-            .as_ref()
-            .map_or_else(|| SizeHint::with_exact(0), |timed| timed.incoming.size_hint())
+        self.incoming.as_ref().map_or_else(
+            || SizeHint::with_exact(0),
+            |body_with_timeout| body_with_timeout.incoming.size_hint(),
+        )
     }
 }
 
@@ -363,9 +364,11 @@ impl HttpBody for Body {
         let body = &mut *self;
         let frame = match &mut body.content {
             Content::Text(text) => text.take().map(|text| Ok(Frame::data(text))),
-            Content::Relayed(timed) => match &mut body.limiter {
-                Some(limiter) => ready!(limiter.poll_frame(context, |context| timed.poll_frame(context))),
-                None => ready!(timed.poll_frame(context)),
+            Content::Relayed(body_with_timeout) => match &mut body.limiter {
+                Some(limiter) => {
+                    ready!(limiter.poll_frame(context, |context| body_with_timeout.poll_frame(context)))
+                }
+                None => ready!(body_with_timeout.poll_frame(context)),
             },
             Content::Switched(_) => None,
         };
@@ -382,9 +385,9 @@ impl HttpBody for Body {
     fn is_end_stream(&self) -> bool {
         match &self.content {
             Content::Text(text) => text.is_none(),
-            Content::Relayed(timed) => {
+            Content::Relayed(body_with_timeout) => {
                 let is_sent = self.limiter.as_ref().is_none_or(|limiter| limiter.is_empty());
-                is_sent && timed.incoming.is_end_stream()
+                is_sent && body_with_timeout.incoming.is_end_stream()
             }
             Content::Switched(_) => true,
         }
@@ -393,7 +396,7 @@ impl HttpBody for Body {
     fn size_hint(&self) -> SizeHint {
         match &self.content {
             Content::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64)),
-            Content::Relayed(timed) => timed.incoming.size_hint(),
+            Content::Relayed(body_with_timeout) => body_with_timeout.incoming.size_hint(),
             Content::Switched(_) => SizeHint::with_exact(0),
         }
     }

@@ -30,8 +30,8 @@ pub(super) fn compress(
     parts: &mut Parts,
     body: Source,
 ) -> Source {
-    let brotli = defaults.brotli.include(parts, &body);
-    let gzip = defaults.gzip.include(parts, &body);
+    let brotli = defaults.brotli.applies_to(parts, &body);
+    let gzip = defaults.gzip.applies_to(parts, &body);
     if !brotli && !gzip {
         return body;
     }
@@ -73,13 +73,13 @@ pub(super) fn compress(
     Source::Other(compressed.boxed_unsync())
 }
 
-fn accepts(request: &Request<'_>, wanted: &str) -> bool {
+fn accepts(request: &Request<'_>, encoding: &str) -> bool {
     request
         .header("accept-encoding")
         .unwrap_or_default()
         .split(',')
         .map(|coding| coding.split_once(';').unwrap_or((coding, "")))
-        .any(|(coding, quality)| coding.trim().eq_ignore_ascii_case(wanted) && !is_zero_quality(quality))
+        .any(|(coding, quality)| coding.trim().eq_ignore_ascii_case(encoding) && !is_zero_quality(quality))
 }
 
 fn is_zero_quality(parameter: &str) -> bool {
@@ -91,12 +91,12 @@ fn is_zero_quality(parameter: &str) -> bool {
 }
 
 impl Compression {
-    fn include(&self, parts: &Parts, body: &Source) -> bool {
+    fn applies_to(&self, parts: &Parts, body: &Source) -> bool {
         let headers = &parts.headers;
-        let type_ = headers
+        let media_type = headers
             .get(header::CONTENT_TYPE)
             .and_then(|value| value.to_str().ok())
-            .and_then(|type_| type_.split(';').next())
+            .and_then(|media_type| media_type.split(';').next())
             .unwrap_or_default()
             .trim();
 
@@ -108,15 +108,15 @@ impl Compression {
                 .size_hint()
                 .exact()
                 .is_none_or(|length| length >= self.min_length)
-            && self.includes_type(type_)
+            && self.includes_type(media_type)
     }
 
-    fn includes_type(&self, type_: &str) -> bool {
-        type_.eq_ignore_ascii_case("text/html")
+    fn includes_type(&self, media_type: &str) -> bool {
+        media_type.eq_ignore_ascii_case("text/html")
             || self
                 .types
                 .iter()
-                .any(|listed| listed == "*" || listed.eq_ignore_ascii_case(type_))
+                .any(|listed| listed == "*" || listed.eq_ignore_ascii_case(media_type))
     }
 }
 
@@ -210,7 +210,7 @@ mod tests {
     use crate::routing::request::Scheme;
 
     /// The headers and the body of a response to a client that accepts these codings.
-    async fn compressed(accepted: &str, type_: &str, body: &str) -> (HeaderMap, Bytes) {
+    async fn compressed(accepted: &str, media_type: &str, body: &str) -> (HeaderMap, Bytes) {
         let mut headers = HeaderMap::new();
         headers.insert("accept-encoding", accepted.parse().unwrap());
         let request = Request {
@@ -226,7 +226,7 @@ mod tests {
             entrance: crate::routing::entry_point::EntryPoint::Ingress,
         };
         let response = Response::builder()
-            .header("content-type", type_)
+            .header("content-type", media_type)
             .header("etag", "\"a\"");
         let (mut parts, ()) = response.body(()).unwrap().into_parts();
         let body = compress(
@@ -249,16 +249,16 @@ mod tests {
         let mut read = String::new();
         GzDecoder::new(&body[..]).read_to_string(&mut read).unwrap();
         assert!(read == text && body.len() < 1000);
-        for (accepted, type_, body) in [
+        for (accepted, media_type, body) in [
             ("br", "text/html", text.as_str()),
             ("gzip;q=0", "text/html", &text),
             ("gzip", "image/png", &text),
             ("gzip", "text/html", "short"),
         ] {
-            let (headers, sent) = compressed(accepted, type_, body).await;
+            let (headers, sent) = compressed(accepted, media_type, body).await;
             assert!(
                 !headers.contains_key("content-encoding") && sent == body,
-                "{accepted} {type_}"
+                "{accepted} {media_type}"
             );
         }
     }

@@ -60,28 +60,31 @@ impl Worker {
         let progress = upload.progress().clone();
         let mut trace = Trace::new(started, connection.client);
 
-        let (handled, page) = match &found {
+        let handled = match &found {
             Ok(found) => {
-                let handled = self
-                    .handle(&table, found, &request, upload, upgrade, &mut trace)
-                    .await;
-                let status = handled.as_ref().map_or_else(|own| own.status, Response::status);
-                match found.error_backend(&table, status, handled.is_err()) {
-                    // Boxed, because few requests need it: keeps the future small.
-                    Some(backend) => {
-                        let page =
-                            Box::pin(self.error_page(&table, found, &request, trace.peer, backend, status));
-                        (handled, page.await)
-                    }
-                    None => (handled, None),
-                }
+                self.handle(&table, found, &request, upload, upgrade, &mut trace)
+                    .await
             }
-            Err(answer) => (Err(answer.clone()), None),
+            Err(answer) => Err(answer.clone()),
         };
+
+        let mut page = None;
+        if let Ok(found) = &found {
+            let status = handled
+                .as_ref()
+                .map_or_else(|answer| answer.status, Response::status);
+            if let Some(backend) = found.error_backend(&table, status, handled.is_err()) {
+                // Boxed, because few requests need it: keeps the future small.
+                page = Box::pin(self.error_page(&table, found, &request, trace.peer, backend, status)).await;
+            }
+        }
 
         let (mut response, reason) = match handled {
             Ok(response) => (page.unwrap_or(response), None),
-            Err(answer) => (page.unwrap_or_else(|| own_response(&answer)), Some(answer.reason)),
+            Err(answer) => (
+                page.unwrap_or_else(|| generated_response(&answer)),
+                Some(answer.reason),
+            ),
         };
         let status = response.status();
         let route = found.as_ref().ok().map(|found| found.route);
@@ -103,7 +106,8 @@ impl Worker {
             series: self.metrics.count(route, &trace, request.method, &responded),
             line: self.shared.log.line(
                 &table.defaults.access_log,
-                (&request, parts.version),
+                &request,
+                parts.version,
                 route,
                 &trace,
                 &responded,
@@ -111,7 +115,8 @@ impl Worker {
             _permit: trace.permit.take(),
         };
 
-        response.map(|body| body.recorded(record, table.defaults.client_timeouts.idle.is_zero()))
+        let ends_connection = table.defaults.client_timeouts.idle.is_zero();
+        response.map(|body| body.recorded(record, ends_connection))
     }
 
     /// Pending ACME challenges precede all routes, redirects and access rules. Other tokens are routed as usual,
@@ -147,37 +152,39 @@ impl Worker {
             return Err(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::BodyTooLarge));
         }
 
-        let (chosen, order) = choose(found, request)?;
-        trace.backend = Some(chosen.backend);
-        trace.is_canary = chosen.canary.is_some();
+        let (selected, order) = select_backend(found, request)?;
+        trace.backend = Some(selected.backend);
+        trace.is_canary = selected.canary.is_some();
 
         let mut headers = headers::to_backend_via(found, request, trace.peer, defaults);
-        if chosen.stands_in {
+        if selected.stands_in {
             error_page::describe(&mut headers, found, request, StatusCode::SERVICE_UNAVAILABLE);
         }
-        complete(&mut headers, granted.headers, upgrade.as_ref());
-        if let Some(changes) = chosen.changes {
+        add_request_headers(&mut headers, granted.headers, upgrade.as_ref());
+        if let Some(changes) = selected.changes {
             headers::change(&mut headers, &changes.request, found, request, StatusCode::OK);
         }
 
-        let endpoints =
-            chosen.backend.endpoints.as_ref().map_err(|why| {
-                Answer::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Unavailable(why.clone()))
-            })?;
+        let endpoints = selected.backend.endpoints.as_ref().map_err(|reason| {
+            Answer::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                Reason::Unavailable(reason.clone()),
+            )
+        })?;
         let head = Head {
             method: request.method.clone(),
-            uri: found.uri_for(&chosen, request),
+            uri: found.uri_for(&selected, request),
             headers,
         };
-        let upload = self.mirror(found, chosen.share, request, &head, upload);
+        let upload = self.mirror(found, selected.share, request, &head, upload);
 
         let route = Route {
             endpoints,
             order,
-            settings: chosen.share.map_or(settings, |share| &share.settings),
+            settings: selected.share.map_or(settings, |share| &share.settings),
             defaults,
             scheme: request.scheme,
-            backend_tls: chosen
+            backend_tls: selected
                 .share
                 .map_or(&found.route.backend_tls, |share| &share.tls)
                 .as_ref(),
@@ -188,7 +195,7 @@ impl Worker {
         trace.connected = response.extensions_mut().remove::<ConnectTime>();
 
         strip(&mut response, &defaults.headers);
-        filter(&mut response, chosen.changes, found, request);
+        filter_response(&mut response, selected.changes, found, request);
         if let Some(upgrade) = &upgrade
             && matches!(response.body(), Source::Switched(_))
         {
@@ -196,7 +203,7 @@ impl Worker {
         }
 
         if settings.affinity.enabled && order != Order::Pinned(endpoint) {
-            pin(&mut response, found, request, endpoint);
+            set_affinity_cookie(&mut response, found, request, endpoint);
         }
         if granted.always_set_cookie || headers::is_success(response.status()) {
             for cookie in granted.cookies {
@@ -258,7 +265,7 @@ impl Worker {
 }
 
 /// Rewrites the backend's own URLs in its response, and applies the per-backend filters.
-fn filter(
+fn filter_response(
     response: &mut Response<Source>,
     filters: Option<&HeaderChanges>,
     found: &RouteMatch<'_>,
@@ -277,7 +284,12 @@ fn filter(
 }
 
 /// Sets the session affinity cookie.
-fn pin(response: &mut Response<Source>, found: &RouteMatch<'_>, request: &Request<'_>, endpoint: SocketAddr) {
+fn set_affinity_cookie(
+    response: &mut Response<Source>,
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+    endpoint: SocketAddr,
+) {
     let route = found.route;
     let affinity = &route.settings.affinity;
     if let Some(cookie) = affinity.set_cookie(endpoint, &route.path, request.scheme, Timestamp::now()) {
@@ -326,11 +338,12 @@ pub(super) fn strip(response: &mut Response<Source>, options: &Headers) {
 }
 
 /// Adds the headers from the authentication service and the upgrade headers.
-fn complete(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&Upgrade>) {
+fn add_request_headers(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&Upgrade>) {
     for (name, value) in granted {
-        match value {
-            Some(value) => _ = headers.insert(name, value),
-            None => _ = headers.remove(name),
+        if let Some(value) = value {
+            headers.insert(name, value);
+        } else {
+            headers.remove(name);
         }
     }
 
@@ -344,7 +357,10 @@ fn complete(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&U
 
 /// Selects the backend and the order in which to try its endpoints. The `affinity` cookie also selects the
 /// canary.
-fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(SelectedBackend<'t>, Order), Answer> {
+fn select_backend<'t>(
+    found: &RouteMatch<'t>,
+    request: &Request<'_>,
+) -> Result<(SelectedBackend<'t>, Order), Answer> {
     let route = found.route;
     let settings = &route.settings;
     let affinity = &settings.affinity;
@@ -362,32 +378,32 @@ fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(Selected
             .iter()
             .filter(|canary| !canary.settings.affinity.ignores_canary)
             .map(SelectedBackend::from);
-        for chosen in std::iter::once(main).chain(canaries) {
-            if let Some(endpoint) = pinned_endpoint(&chosen, cookie) {
-                return Ok((chosen, Order::Pinned(endpoint)));
+        for selected in std::iter::once(main).chain(canaries) {
+            if let Some(endpoint) = pinned_endpoint(&selected, cookie) {
+                return Ok((selected, Order::Pinned(endpoint)));
             }
         }
     }
 
-    let chosen = found.backend(request, rand::random())?;
-    let order = match (pinned_endpoint(&chosen, cookie), &settings.hash_by) {
+    let selected = found.backend(request, rand::random())?;
+    let order = match (pinned_endpoint(&selected, cookie), &settings.hash_by) {
         (Some(endpoint), _) => Order::Pinned(endpoint),
         (None, Some(text)) => Order::Hash(balance::hash(found.render(text, request).as_bytes())),
-        (None, None) => Order::RoundRobin(chosen.backend.turn.fetch_add(1, Ordering::Relaxed)),
+        (None, None) => Order::RoundRobin(selected.backend.turn.fetch_add(1, Ordering::Relaxed)),
     };
 
-    Ok((chosen, order))
+    Ok((selected, order))
 }
 
 /// The endpoint of the backend that the session affinity cookie refers to.
-fn pinned_endpoint(chosen: &SelectedBackend<'_>, cookie: Option<&str>) -> Option<SocketAddr> {
-    match &chosen.backend.endpoints {
+fn pinned_endpoint(selected: &SelectedBackend<'_>, cookie: Option<&str>) -> Option<SocketAddr> {
+    match &selected.backend.endpoints {
         Ok(Endpoints::Addresses(addresses)) => Affinity::endpoint(cookie?, addresses),
         Ok(Endpoints::Name { .. }) | Err(_) => None,
     }
 }
 
-/// The client's ID, or a random one in `buffer`.
+/// Returns the client's `X-Request-ID`, or generates a random ID in `buffer`.
 fn request_id<'a>(request: &Request<'a>, options: &Headers, buffer: &'a mut [u8; 32]) -> &'a str {
     let given = request.headers.get(&headers::REQUEST_ID);
     match given.and_then(|id| id.to_str().ok()) {
@@ -397,7 +413,7 @@ fn request_id<'a>(request: &Request<'a>, options: &Headers, buffer: &'a mut [u8;
     }
 }
 
-/// 32 hexadecimal digits. Formatting a number would be much slower.
+/// Generates 32 hexadecimal digits without `fmt`, which would be much slower.
 fn random_id(buffer: &mut [u8; 32]) -> &str {
     let mut bits: u128 = rand::random();
     for digit in buffer.iter_mut() {
@@ -411,14 +427,14 @@ fn random_id(buffer: &mut [u8; 32]) -> &str {
 /// The response to an ambiguous request, which two servers could interpret differently. The connection is
 /// then closed.
 pub(super) fn invalid(status: StatusCode) -> Response<Body> {
-    let mut response = own_response(&Answer::new(status, Reason::UnknownHost));
+    let mut response = generated_response(&Answer::new(status, Reason::UnknownHost));
     response
         .headers_mut()
         .insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }
 
-fn own_response(answer: &Answer) -> Response<Body> {
+fn generated_response(answer: &Answer) -> Response<Body> {
     let mut headers: HeaderMap = HeaderMap::new();
     for (name, value) in &answer.headers {
         headers.append(name, value.clone());

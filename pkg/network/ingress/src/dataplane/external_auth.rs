@@ -83,19 +83,19 @@ impl Worker {
         head: &Head,
         defaults: &Defaults,
     ) -> Result<Parts, Answer> {
-        let (endpoints, turn) = match &service.backend {
+        let (endpoints, start) = match &service.backend {
             Some(backend) => {
                 let endpoints = backend
                     .endpoints
                     .as_ref()
-                    .map_err(|why| failed(why.to_string()))?;
+                    .map_err(|reason| failed(reason.to_string()))?;
                 (endpoints, backend.turn.fetch_add(1, Ordering::Relaxed))
             }
             None => (&target.endpoints, 0),
         };
         let route = Route {
             endpoints,
-            order: Order::RoundRobin(turn),
+            order: Order::RoundRobin(start),
             settings: &target.settings,
             defaults,
             scheme: target.scheme,
@@ -215,23 +215,23 @@ fn head(
         Some(redirect) => found.render(redirect, request),
         None => request.uri.to_string(),
     };
-    add(&mut headers, "host", target.authority.as_str())?;
-    add(
+    insert_header(&mut headers, "host", target.authority.as_str())?;
+    insert_header(
         &mut headers,
         "x-original-url",
         &format!("{}://{}{}", request.scheme, request.public_host(), request.uri),
     )?;
-    add(&mut headers, "x-original-method", request.method.as_str())?;
-    add(&mut headers, "x-sent-from", "nginx-ingress-controller")?;
-    add(&mut headers, "x-real-ip", &client)?;
+    insert_header(&mut headers, "x-original-method", request.method.as_str())?;
+    insert_header(&mut headers, "x-sent-from", "nginx-ingress-controller")?;
+    insert_header(&mut headers, "x-real-ip", &client)?;
     let forwarded_for = full_forwarded_for(request, peer, defaults);
-    add(
+    insert_header(
         &mut headers,
         "x-forwarded-for",
         forwarded_for.as_ref().unwrap_or(&client),
     )?;
-    add(&mut headers, "x-auth-request-redirect", &redirect)?;
-    add(&mut headers, "x-request-id", request.id)?;
+    insert_header(&mut headers, "x-auth-request-redirect", &redirect)?;
+    insert_header(&mut headers, "x-request-id", request.id)?;
 
     change(
         &mut headers,
@@ -248,7 +248,7 @@ fn head(
     })
 }
 
-fn add(headers: &mut HeaderMap, name: &'static str, value: &str) -> Option<()> {
+fn insert_header(headers: &mut HeaderMap, name: &'static str, value: &str) -> Option<()> {
     headers.insert(name, value.parse().ok()?);
     Some(())
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Worker;
 use super::balance::{self, Order};
 use super::body::{Progress, Source, Upload};
-use super::pool::{Peer, PoolReturn, Sender};
+use super::pool::{LivenessCheck, Peer, PoolReturn, Sender};
 use crate::routing::backend_tls::BackendTls;
 use crate::routing::defaults::Defaults;
 use crate::routing::request::Scheme;
@@ -25,7 +25,7 @@ use crate::routing::table::{Endpoints, Unavailable};
 use crate::routing::{Answer, Reason};
 
 /// Default of `proxy-next-upstream-tries`.
-const TRIES: u32 = 3;
+const DEFAULT_TRIES: u32 = 3;
 
 /// A request for the backend, without its body.
 pub(super) struct Head {
@@ -79,6 +79,13 @@ pub(super) enum SendError {
     Body(#[source] io::Error),
 }
 
+/// A failed attempt to send a request.
+struct FailedSend {
+    error: SendError,
+    /// The request body, if no part of the request was sent.
+    unsent: Option<Upload>,
+}
+
 /// Why an endpoint did not respond.
 struct Failure {
     reason: String,
@@ -99,10 +106,14 @@ impl Worker {
         let mut timeouts = Timeouts::of(&route);
         let limits = RetryLimits::of(&route);
 
-        let usual = RetryOn::usual();
-        let own = &route.settings.retries;
-        let common = &route.defaults.retries;
-        let retry_on = own.on.as_ref().or(common.on.as_ref()).unwrap_or(&usual);
+        let default_retry_on = RetryOn::usual();
+        let per_route = &route.settings.retries;
+        let global = &route.defaults.retries;
+        let retry_on = per_route
+            .on
+            .as_ref()
+            .or(global.on.as_ref())
+            .unwrap_or(&default_retry_on);
         let idempotent =
             !matches!(head.method.as_str(), "POST" | "PATCH" | "LOCK") || retry_on.non_idempotent;
         let repeatable = upload.is_end_stream() && idempotent;
@@ -112,14 +123,14 @@ impl Worker {
         let mut tried = Vec::new();
         let mut attempts = 0;
         let mut last_failure = None;
-        // The number of attempts before the current pass over the endpoints.
-        let mut earlier = 0;
+        let mut attempts_before_pass = 0;
         loop {
             let Some(address) = balance::next(&addresses, &tried, route.order) else {
-                if limits.backoff.is_none() || attempts == earlier {
+                // With a backoff, start another pass over the endpoints, unless all of them were denied.
+                if limits.backoff.is_none() || attempts == attempts_before_pass {
                     break;
                 }
-                earlier = attempts;
+                attempts_before_pass = attempts;
                 tried.clear();
                 continue;
             };
@@ -134,7 +145,7 @@ impl Worker {
             {
                 // Boxed, because few requests need it: keeps the future small.
                 Box::pin(sleep(backoff)).await;
-                timeouts.end_at(limits.deadline);
+                timeouts.clamp_to(limits.deadline);
             }
 
             attempts += 1;
@@ -146,7 +157,8 @@ impl Worker {
                     let retry = retry_on.statuses.contains(&response.status())
                         && repeatable
                         && limits.allow(attempts);
-                    if !retry || limits.backoff.is_none() && tried.len() + 1 == addresses.len() {
+                    let is_last_endpoint = limits.backoff.is_none() && tried.len() + 1 == addresses.len();
+                    if !retry || is_last_endpoint {
                         return Ok((response, address));
                     }
                 }
@@ -156,7 +168,7 @@ impl Worker {
                 Err(failure) => {
                     let stop = !failure.is_retried(retry_on)
                         || !limits.allow(attempts)
-                        || failure.sent && !repeatable;
+                        || (failure.sent && !repeatable);
                     last_failure = Some(failure);
                     if stop {
                         break;
@@ -193,13 +205,14 @@ impl Worker {
             return None;
         };
 
-        let (secure, http2) = match route.settings.protocol {
-            BackendProtocol::Http => (false, false),
-            BackendProtocol::Https => (true, false),
-            BackendProtocol::Grpc => (false, true),
-            BackendProtocol::Grpcs => (true, true),
-            BackendProtocol::Auto => (route.scheme == Scheme::Https, false),
+        let protocol = route.settings.protocol;
+        let http2 = matches!(protocol, BackendProtocol::Grpc | BackendProtocol::Grpcs);
+        let secure = match protocol {
+            BackendProtocol::Http | BackendProtocol::Grpc => false,
+            BackendProtocol::Https | BackendProtocol::Grpcs => true,
+            BackendProtocol::Auto => route.scheme == Scheme::Https,
         };
+
         let name = route
             .settings
             .backend_tls_name
@@ -232,8 +245,14 @@ impl Worker {
         repeatable: bool,
         timeouts: &Timeouts,
     ) -> Result<Response<Source>, Failure> {
+        let check = if repeatable {
+            LivenessCheck::Readiness
+        } else {
+            LivenessCheck::Socket
+        };
+
         loop {
-            let pooled = self.pool.take(peer, !repeatable);
+            let pooled = self.pool.take(peer, check);
             let is_pooled = pooled.is_some();
             let mut connected = None;
             let sender = match pooled {
@@ -252,26 +271,27 @@ impl Worker {
                 Sender::Http1(backend) => {
                     let pool_return = PoolReturn::new(&self.pool, peer);
                     let sent = backend.send(head, body, timeouts, pool_return).await;
-                    sent.map_err(|error| (None, error))
+                    sent.map_err(FailedSend::consumed)
                 }
                 Sender::Http2(sender) => Box::pin(send_http2(sender, peer, head, body, timeouts)).await,
             };
 
-            match sent {
+            let FailedSend { error, unsent } = match sent {
                 Ok(mut response) => {
                     if let Some(connected) = connected {
                         response.extensions_mut().insert(connected);
                     }
                     return Ok(response);
                 }
-                // The backend closed the connection while the request was being sent.
-                Err((Some(body), _)) if is_pooled => *upload = Some(body),
-                Err((None, SendError::Connection(_))) if is_pooled && repeatable => {}
-                Err((unsent, error)) => {
-                    let sent = unsent.is_none() && !matches!(error, SendError::Request(_));
-                    *upload = unsent;
-                    return Err(Failure::new(peer, &error, sent));
-                }
+                Err(failed) => failed,
+            };
+
+            // The backend may have closed a pooled connection while the request was being sent.
+            let can_resend = unsent.is_some() || (repeatable && matches!(error, SendError::Connection(_)));
+            let sent = unsent.is_none() && !matches!(error, SendError::Request(_));
+            *upload = unsent;
+            if !is_pooled || !can_resend {
+                return Err(Failure::new(peer, &error, sent));
             }
         }
     }
@@ -296,22 +316,30 @@ impl Worker {
     }
 }
 
-/// Returns the body with the error if nothing was sent.
+impl FailedSend {
+    /// A failure after which the request body is no longer available.
+    fn consumed(error: SendError) -> Self {
+        Self { error, unsent: None }
+    }
+}
+
 async fn send_http2(
     mut sender: SendRequest<Upload>,
     peer: &Peer,
     head: &Head,
     body: Upload,
     timeouts: &Timeouts,
-) -> Result<Response<Source>, (Option<Upload>, SendError)> {
+) -> Result<Response<Source>, FailedSend> {
     let progress = body.progress().clone();
     let request = head
         .request(peer, body)
-        .map_err(|error| (None, SendError::Request(io::Error::other(error))))?;
+        .map_err(|error| FailedSend::consumed(SendError::Request(io::Error::other(error))))?;
 
     let sent = tokio::select! {
         sent = sender.try_send_request(request) => sent,
-        () = progress.timeout(timeouts.send, timeouts.read) => return Err((None, SendError::TimedOut)),
+        () = progress.timeout(timeouts.send, timeouts.read) => {
+            return Err(FailedSend::consumed(SendError::TimedOut));
+        }
     };
 
     match sent {
@@ -319,45 +347,47 @@ async fn send_http2(
         Err(mut error) => {
             let unsent = error.take_message().map(Request::into_body);
             let error = SendError::Connection(io::Error::other(error.into_error()));
-            Err((unsent, error))
+            Err(FailedSend { error, unsent })
         }
     }
 }
 
 impl Timeouts {
     fn of(route: &Route<'_>) -> Self {
-        let given = route.settings.timeouts;
+        let per_route = route.settings.timeouts;
         let defaults = route.defaults;
         Self {
-            connect: given.connect.unwrap_or(defaults.connect_timeout),
-            send: given.send.unwrap_or(defaults.send_timeout),
-            read: given.read.unwrap_or(defaults.read_timeout),
+            connect: per_route.connect.unwrap_or(defaults.connect_timeout),
+            send: per_route.send.unwrap_or(defaults.send_timeout),
+            read: per_route.read.unwrap_or(defaults.read_timeout),
         }
     }
 
-    fn end_at(&mut self, deadline: Option<Instant>) {
-        if let Some(left) = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
-            for limit in [&mut self.connect, &mut self.send, &mut self.read] {
-                *limit = left.min(*limit);
-            }
+    /// Shortens the timeouts so that none extends past the deadline.
+    fn clamp_to(&mut self, deadline: Option<Instant>) {
+        let Some(deadline) = deadline else { return };
+
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        for timeout in [&mut self.connect, &mut self.send, &mut self.read] {
+            *timeout = remaining.min(*timeout);
         }
     }
 }
 
 impl RetryLimits {
     fn of(route: &Route<'_>) -> Self {
-        let own = &route.settings.retries;
-        let common = &route.defaults.retries;
+        let per_route = &route.settings.retries;
+        let global = &route.defaults.retries;
         Self {
-            tries: match own.tries.or(common.tries).unwrap_or(TRIES) {
+            tries: match per_route.tries.or(global.tries).unwrap_or(DEFAULT_TRIES) {
                 0 => u32::MAX,
                 tries => tries,
             },
-            deadline: own
+            deadline: per_route
                 .timeout
-                .or(common.timeout)
+                .or(global.timeout)
                 .map(|timeout| Instant::now() + timeout),
-            backoff: own.backoff,
+            backoff: per_route.backoff,
         }
     }
 

@@ -22,7 +22,7 @@ pub(super) struct Connection {
     pub(super) client: IpAddr,
     pub(super) scheme: Scheme,
     pub(super) handshake: Option<Arc<Handshake>>,
-    pub(super) entrance: EntryPoint,
+    pub(super) entry_point: EntryPoint,
 }
 
 /// Validates the head, and determines the client and the host.
@@ -57,7 +57,7 @@ pub(super) fn read<'a>(
         trusted: forwarded,
         handshake: connection.handshake.as_deref(),
         id: "",
-        entrance: connection.entrance,
+        entrance: connection.entry_point,
     };
     if forwarded || real_ip {
         request.client = client(&request, defaults).unwrap_or(connection.client);
@@ -77,15 +77,15 @@ pub(super) fn read<'a>(
 /// The host that the client requests. An absolute URI takes precedence over `Host` in HTTP/1; in HTTP/2, both
 /// must agree.
 fn host(parts: &Parts) -> Result<&str, StatusCode> {
-    let mut given = parts.headers.get_all(header::HOST).into_iter();
-    let host = given.next();
-    let is_repeated = given.next().is_some();
+    let mut values = parts.headers.get_all(header::HOST).into_iter();
+    let host = values.next();
+    let is_repeated = values.next().is_some();
     let host = host
         .map(|host| host.to_str().map_err(|_| StatusCode::BAD_REQUEST))
         .transpose()?;
 
     let authority = parts.uri.authority().map(|authority| authority.as_str());
-    let named = match (authority, host) {
+    let requested = match (authority, host) {
         _ if is_repeated => None,
         (Some(authority), Some(host)) if parts.version == Version::HTTP_2 && host != authority => None,
         (Some(authority), _) => Some(authority),
@@ -95,7 +95,7 @@ fn host(parts: &Parts) -> Result<&str, StatusCode> {
         (None, None) => None,
     };
 
-    named
+    requested
         .filter(|host| is_valid_host(host))
         .ok_or(StatusCode::BAD_REQUEST)
 }
@@ -147,7 +147,7 @@ mod tests {
         client: IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1)),
         scheme: Scheme::Http,
         handshake: None,
-        entrance: EntryPoint::Ingress,
+        entry_point: EntryPoint::Ingress,
     };
 
     fn host_of(uri: &str, version: Version, headers: &[(&str, &str)]) -> Result<String, u16> {

@@ -15,7 +15,7 @@ use crate::routing::settings;
 /// Maximum number of tracked clients. Inactive clients are evicted beyond it.
 const CLIENTS_MAX: usize = 100_000;
 /// The default burst size, as a multiple of the rate (`limit-burst-multiplier`).
-const BURST: u32 = 5;
+const DEFAULT_BURST_MULTIPLIER: u32 = 5;
 
 /// The limiter state of all clients. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -23,11 +23,17 @@ pub(super) struct Limits(Arc<Mutex<Clients>>);
 
 #[derive(Debug, Default)]
 struct Clients {
+    /// The time at which each leaky bucket will be empty, by client and request interval.
     rates: HashMap<(Key, Duration), Instant>,
+    /// The number of requests in flight.
     open: HashMap<Key, u32>,
 }
 
-type Key = (ObjectKey, IpAddr);
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Key {
+    ingress: ObjectKey,
+    client: IpAddr,
+}
 
 /// A request that counts towards `limit-connections`.
 #[derive(Debug)]
@@ -45,12 +51,12 @@ pub(super) enum LimitExceeded {
 }
 
 impl Limits {
-    /// Forgets the rates of deleted Ingresses, and of clients that are within their limit.
+    /// Removes the buckets that are empty or belong to deleted Ingresses.
     pub(super) fn retain(&self, live: &LiveRoutes<'_>, now: Instant) {
         let mut clients = self.0.lock();
         clients
             .rates
-            .retain(|((ingress, _), _), paid_until| *paid_until > now && live.has_object(ingress));
+            .retain(|(key, _), empty_at| *empty_at > now && live.has_object(&key.ingress));
         clients.rates.shrink_if_sparse();
         clients.open.shrink_if_sparse();
     }
@@ -68,17 +74,16 @@ impl Limits {
             return Ok(None);
         }
 
-        let key = (ingress.clone(), client);
+        let key = Key {
+            ingress: ingress.clone(),
+            client,
+        };
         let mut clients = self.0.lock();
-        let burst = limits.burst.unwrap_or(BURST);
-        for (rate, per) in [(limits.per_second, 1), (limits.per_minute, 60)] {
+        let burst = limits.burst.unwrap_or(DEFAULT_BURST_MULTIPLIER);
+        for (rate, period_seconds) in [(limits.per_second, 1), (limits.per_minute, 60)] {
             if let Some(rate) = rate {
-                clients.count(
-                    &key,
-                    Duration::from_secs(per) / rate,
-                    rate.saturating_mul(burst),
-                    now,
-                )?;
+                let interval = Duration::from_secs(period_seconds) / rate;
+                clients.count(&key, interval, rate.saturating_mul(burst), now)?;
             }
         }
 
@@ -109,19 +114,19 @@ impl Clients {
         now: Instant,
     ) -> Result<(), LimitExceeded> {
         if self.rates.len() >= CLIENTS_MAX {
-            self.rates.retain(|_, paid_until| *paid_until > now);
+            self.rates.retain(|_, empty_at| *empty_at > now);
         }
         if self.rates.len() >= CLIENTS_MAX {
             self.rates.clear();
         }
 
-        let paid_until = self.rates.entry((key.clone(), interval)).or_insert(now);
-        let ahead = paid_until.saturating_duration_since(now);
-        if ahead > interval.saturating_mul(burst) {
+        let empty_at = self.rates.entry((key.clone(), interval)).or_insert(now);
+        let backlog = empty_at.saturating_duration_since(now);
+        if backlog > interval.saturating_mul(burst) {
             return Err(LimitExceeded::Rate);
         }
 
-        *paid_until = now + ahead + interval;
+        *empty_at = now + backlog + interval;
         Ok(())
     }
 }

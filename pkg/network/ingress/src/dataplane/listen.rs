@@ -72,7 +72,7 @@ impl Server {
         &self,
         address: SocketAddr,
         scheme: Scheme,
-        entrance: EntryPoint,
+        entry_point: EntryPoint,
     ) -> Result<Listener, ListenError> {
         let (bound, sockets) = self
             .sockets(address)
@@ -92,7 +92,7 @@ impl Server {
             runtime.spawn(async move {
                 let _socket = socket;
                 match TcpListener::from_std(listener) {
-                    Ok(listener) => worker.accept(listener, (scheme, entrance), closed).await,
+                    Ok(listener) => worker.accept(listener, scheme, entry_point, closed).await,
                     Err(error) => tracing::warn!(%error, "cannot accept connections"),
                 }
             });
@@ -123,17 +123,28 @@ impl Server {
         if sockets.is_empty() {
             // Bind without `SO_REUSEPORT` first: with it, a port that another program uses would be shared
             // silently.
-            bound = bind(address, false)?.local_addr()?.as_socket().unwrap_or(address);
+            let probe = new_socket(address)?;
+            probe.bind(&address.into())?;
+            bound = probe.local_addr()?.as_socket().unwrap_or(address);
         }
         while sockets.len() < self.workers.len() {
-            sockets.push(bind(bound, true)?);
+            sockets.push(listen_shared(bound)?);
         }
 
         Ok((bound, sockets))
     }
 }
 
-fn bind(address: SocketAddr, shared: bool) -> io::Result<Socket> {
+/// Opens a listening socket that shares its port with the other workers.
+fn listen_shared(address: SocketAddr) -> io::Result<Socket> {
+    let socket = new_socket(address)?;
+    socket.set_reuse_port(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket)
+}
+
+fn new_socket(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address == (Ipv6Addr::UNSPECIFIED, address.port()).into() {
         // Also accept IPv4 connections.
@@ -141,13 +152,7 @@ fn bind(address: SocketAddr, shared: bool) -> io::Result<Socket> {
     }
 
     socket.set_reuse_address(true)?;
-    socket.set_reuse_port(shared)?;
     socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    if shared {
-        socket.listen(BACKLOG)?;
-    }
-
     Ok(socket)
 }
 
@@ -155,7 +160,8 @@ impl Worker {
     async fn accept(
         self: Arc<Self>,
         listener: TcpListener,
-        kind: (Scheme, EntryPoint),
+        scheme: Scheme,
+        entry_point: EntryPoint,
         closed: CancellationToken,
     ) {
         // The drain must not complete between `accept` and the task of the connection.
@@ -182,7 +188,7 @@ impl Worker {
             tokio::spawn(self.shared.open.track_future(async move {
                 let _permit = permit;
                 let _open = OpenConnection::new(&worker.shared.open_connections);
-                if let Err(error) = worker.serve(stream, from, kind).await {
+                if let Err(error) = worker.serve(stream, from, scheme, entry_point).await {
                     tracing::debug!(src.addr = %from, error = %svcnet_runtime::reason(&*error), "a connection failed");
                 }
             }));
@@ -193,19 +199,20 @@ impl Worker {
         self: Arc<Self>,
         mut stream: TcpStream,
         from: SocketAddr,
-        (scheme, entrance): (Scheme, EntryPoint),
+        scheme: Scheme,
+        entry_point: EntryPoint,
     ) -> Result<(), BoxError> {
         stream.set_nodelay(true)?;
         let mut connection = Connection {
             client: from.ip().to_canonical(),
             scheme,
             handshake: None,
-            entrance,
+            entry_point,
         };
 
-        if entrance == EntryPoint::Ingress && self.shared.table.load().defaults.use_proxy_protocol {
-            let named = timeout(HEAD_TIMEOUT, proxy_protocol::read(&mut stream)).await??;
-            if let Some(client) = named {
+        if entry_point == EntryPoint::Ingress && self.shared.table.load().defaults.use_proxy_protocol {
+            let proxied = timeout(HEAD_TIMEOUT, proxy_protocol::read(&mut stream)).await??;
+            if let Some(client) = proxied {
                 connection.client = client.address.to_canonical();
                 // The load balancer has terminated TLS.
                 if client.port == HTTPS {
@@ -218,13 +225,13 @@ impl Worker {
             Scheme::Http => self.http(Stream::Plain(stream), connection).await,
             Scheme::Https => {
                 // Boxed, because few connections need it: keeps the future small.
-                let Some(stream) = Box::pin(self.pass_through(stream, entrance)).await? else {
+                let Some(stream) = Box::pin(self.pass_through(stream, entry_point)).await? else {
                     return Ok(());
                 };
-                let accepted = Box::pin(timeout(HEAD_TIMEOUT, self.accept_tls(stream, entrance))).await;
+                let accepted = Box::pin(timeout(HEAD_TIMEOUT, self.accept_tls(stream, entry_point))).await;
                 let (stream, handshake) = accepted??;
                 let name = handshake.server_name.as_deref();
-                let Some(stream) = Box::pin(self.relay_terminated(stream, entrance, name)).await? else {
+                let Some(stream) = Box::pin(self.relay_terminated(stream, entry_point, name)).await? else {
                     return Ok(());
                 };
 

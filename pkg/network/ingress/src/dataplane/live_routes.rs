@@ -1,4 +1,4 @@
-//! The routes of a table, against which the data plane checks what it keeps for each of them.
+//! The set of routes in the current table. The data plane uses it to evict the state of deleted routes.
 
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
@@ -40,8 +40,8 @@ impl<'t> LiveRoutes<'t> {
             live.add(fallback);
         }
 
-        let of_ports = table.ports.values().map(|port| &port.routes);
-        for routes in of_ports.chain([&*table.gateway, &table.shared.routes]) {
+        let port_routes = table.ports.values().map(|port| &port.routes);
+        for routes in port_routes.chain([&*table.gateway, &table.shared.routes]) {
             routes.0.values().flatten().for_each(|route| live.add(route));
         }
 

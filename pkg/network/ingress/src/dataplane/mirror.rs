@@ -44,7 +44,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Mirrors {
     /// The number of copies in flight, by Ingress or route.
     open: Arc<Mutex<HashMap<ObjectKey, u32>>>,
-    free: Arc<Semaphore>,
+    /// The remaining buffer space for bodies, with one permit per byte.
+    buffer_budget: Arc<Semaphore>,
     /// The failed copies, by Ingress or route and by reason.
     failures: Arc<Mutex<BTreeMap<(ObjectKey, &'static str), Counter>>>,
 }
@@ -59,7 +60,7 @@ struct Permit {
 struct MirroredRequest {
     head: Head,
     endpoints: Endpoints,
-    turn: usize,
+    round_robin_start: usize,
     settings: Settings,
     scheme: Scheme,
     tls: Option<BackendTls>,
@@ -70,7 +71,7 @@ impl Default for Mirrors {
         Self {
             open: Arc::default(),
             failures: Arc::default(),
-            free: Arc::new(Semaphore::new(BYTES_MAX)),
+            buffer_budget: Arc::new(Semaphore::new(BYTES_MAX)),
         }
     }
 }
@@ -83,7 +84,7 @@ impl Mirrors {
     }
 
     /// Counts a request that a mirror did not receive, or only in part.
-    fn missed(&self, key: &ObjectKey, reason: &'static str) {
+    fn count_failure(&self, key: &ObjectKey, reason: &'static str) {
         let mut failures = self.failures.lock();
         let counter = failures.entry((key.clone(), reason)).or_insert_with(|| {
             let labels = [
@@ -99,12 +100,12 @@ impl Mirrors {
     fn admit(&self, key: &ObjectKey) -> Option<Permit> {
         let mut open = self.open.lock();
         let total: u32 = open.values().sum();
-        let own = open.get(key).copied().unwrap_or_default();
-        if total >= IN_FLIGHT_MAX || own >= IN_FLIGHT_PER_ROUTE_MAX {
+        let for_route = open.get(key).copied().unwrap_or_default();
+        if total >= IN_FLIGHT_MAX || for_route >= IN_FLIGHT_PER_ROUTE_MAX {
             return None;
         }
 
-        open.insert(key.clone(), own + 1);
+        open.insert(key.clone(), for_route + 1);
         Some(Permit {
             mirrors: self.clone(),
             key: key.clone(),
@@ -117,14 +118,16 @@ impl Drop for Permit {
         let mut open = self.mirrors.open.lock();
         match open.get_mut(&self.key) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => _ = open.remove(&self.key),
+            _ => {
+                open.remove(&self.key);
+            }
         }
     }
 }
 
 impl Worker {
-    /// Sends copies of a request to the mirrors of its route and backend. Returns the body, which fills the
-    /// copies as it is read.
+    /// Sends copies of a request to the mirrors of its route and backend. Returns the original body, wrapped
+    /// so that reading it also streams it to the mirrors.
     pub(super) fn mirror(
         self: &Arc<Self>,
         found: &RouteMatch<'_>,
@@ -133,30 +136,30 @@ impl Worker {
         head: &Head,
         upload: Upload,
     ) -> Upload {
-        let of_backend = share.map_or(&[][..], |share| &share.mirrors);
-        if found.route.mirrors.is_empty() && of_backend.is_empty() {
+        let backend_mirrors = share.map_or(&[][..], |share| &share.mirrors);
+        if found.route.mirrors.is_empty() && backend_mirrors.is_empty() {
             return upload;
         }
 
         let key = &found.route.ingress;
         let mut writers = Vec::new();
-        for mirror in found.route.mirrors.iter().chain(of_backend) {
+        for mirror in found.route.mirrors.iter().chain(backend_mirrors) {
             if mirror.share < 1.0 && rand::random::<f64>() >= mirror.share {
                 continue;
             }
             let Some(permit) = self.shared.mirrors.admit(key) else {
-                self.shared.mirrors.missed(key, "busy");
+                self.shared.mirrors.count_failure(key, "busy");
                 continue;
             };
             let Some(copy) = MirroredRequest::new(mirror, found, request, head) else {
-                self.shared.mirrors.missed(key, "unavailable");
+                self.shared.mirrors.count_failure(key, "unavailable");
                 continue;
             };
 
             let body = if mirror.without_body || upload.is_end_stream() {
                 Upload::nothing()
             } else {
-                let (writer, reader) = tee::copy(upload.size_hint(), &self.shared.mirrors.free);
+                let (writer, reader) = tee::copy(upload.size_hint(), &self.shared.mirrors.buffer_budget);
                 writers.push(writer);
                 Upload::new(Source::Other(reader.boxed_unsync()), 0, RESPONSE_TIMEOUT)
             };
@@ -174,7 +177,7 @@ impl Worker {
     async fn send_copy(&self, copy: MirroredRequest, body: Upload, permit: Permit) {
         let route = Route {
             endpoints: &copy.endpoints,
-            order: Order::RoundRobin(copy.turn),
+            order: Order::RoundRobin(copy.round_robin_start),
             settings: &copy.settings,
             defaults: &Defaults::default(),
             scheme: copy.scheme,
@@ -189,7 +192,7 @@ impl Worker {
             }
             Err(answer) => {
                 tracing::debug!(object.name = %permit.key, reason = %answer.reason, "cannot mirror a request");
-                self.shared.mirrors.missed(&permit.key, "failed");
+                self.shared.mirrors.count_failure(&permit.key, "failed");
             }
         }
     }
@@ -219,7 +222,7 @@ impl MirroredRequest {
                     uri: head.uri.clone(),
                     headers,
                 },
-                turn: backend.turn.fetch_add(1, Ordering::Relaxed),
+                round_robin_start: backend.turn.fetch_add(1, Ordering::Relaxed),
                 settings: Settings {
                     protocol: *protocol,
                     ..Settings::default()
@@ -254,7 +257,7 @@ impl MirroredRequest {
                         headers,
                     },
                     endpoints,
-                    turn: backend
+                    round_robin_start: backend
                         .as_ref()
                         .map_or(0, |backend| backend.turn.fetch_add(1, Ordering::Relaxed)),
                     settings: target.settings,

@@ -77,7 +77,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
 /// The time from a new table until the state of deleted routes is freed. This scans all routes and series, and
 /// takes locks that requests need, so one scan covers all changes of this period.
-const FORGET_DELAY: Duration = Duration::from_secs(3);
+const EVICTION_DELAY: Duration = Duration::from_secs(3);
 /// How long idle connections stay open after the next process has taken over. Closing one loses a request
 /// that the client is sending at that moment, so active clients get `Connection: close` with their next
 /// response instead.
@@ -104,7 +104,7 @@ pub struct Server {
 /// The state that all workers share.
 struct Shared {
     table: ArcSwap<Table>,
-    /// Notifies of each new table.
+    /// Notifies subscribers of each new table.
     changes: watch::Sender<()>,
     default_certificate: ArcSwap<CertifiedKey>,
     /// The responses to pending ACME challenges, by token.
@@ -155,7 +155,7 @@ impl Server {
         Self::start_with(config, Handover::none(Part::Ingress))
     }
 
-    /// Starts the workers on threads that keep running in the keeper process.
+    /// Starts the workers on threads that keep draining connections after a handover.
     pub(crate) fn start_with(config: Config, handover: Handover) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             table: ArcSwap::default(),
@@ -186,7 +186,7 @@ impl Server {
 
         let (runtime, _) = &workers[0];
         let weak = workers.iter().map(|(_, worker)| Arc::downgrade(worker)).collect();
-        runtime.spawn(forget_deleted(
+        runtime.spawn(evict_deleted(
             Arc::downgrade(&shared),
             weak,
             shared.changes.subscribe(),
@@ -241,7 +241,8 @@ impl Server {
         self.shared.close_idle.cancel();
     }
 
-    /// Like [`shutdown`](Self::shutdown), when the next process has the listeners.
+    /// Like [`shutdown`](Self::shutdown), but keeps idle connections open for a while. Called once the next
+    /// process has taken over the listeners.
     pub(crate) fn hand_over(&self) {
         self.shared.shutdown.cancel();
     }
@@ -257,11 +258,11 @@ impl Server {
     }
 }
 
-/// Frees the metrics and caches of deleted routes shortly after each change. A request in flight may add some
-/// again, until the role's next periodic sync.
-async fn forget_deleted(shared: Weak<Shared>, workers: Vec<Weak<Worker>>, mut changes: watch::Receiver<()>) {
+/// Frees the metrics and caches of deleted routes shortly after each change. Entries that an in-flight
+/// request recreates are freed after the role's next periodic sync.
+async fn evict_deleted(shared: Weak<Shared>, workers: Vec<Weak<Worker>>, mut changes: watch::Receiver<()>) {
     while changes.changed().await.is_ok() {
-        tokio::time::sleep(FORGET_DELAY).await;
+        tokio::time::sleep(EVICTION_DELAY).await;
         changes.mark_unchanged();
         let Some(shared) = shared.upgrade() else {
             return;
@@ -269,7 +270,7 @@ async fn forget_deleted(shared: Weak<Shared>, workers: Vec<Weak<Worker>>, mut ch
 
         let table = shared.table.load_full();
         let live = LiveRoutes::of(&table);
-        // The newer table may have routes that this one lacks. Its change starts another round.
+        // A newer table may have routes that this one lacks. Its notification triggers another scan.
         if !Arc::ptr_eq(&table, &shared.table.load()) {
             continue;
         }
@@ -318,8 +319,8 @@ impl Worker {
         Ok((handle, worker))
     }
 
-    /// Cleans the pool periodically. The runtime serves connections as long as this runs. The first worker
-    /// decides when all stop.
+    /// Cleans the pool periodically. The runtime serves connections until this returns. The first worker also
+    /// runs the drain, whose completion stops all workers.
     async fn run(self: Arc<Self>, is_first: bool) {
         let mut changes = self.shared.changes.subscribe();
         let mut endpoints = self.shared.table.load().endpoints.clone();

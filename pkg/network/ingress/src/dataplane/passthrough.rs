@@ -31,14 +31,14 @@ impl Worker {
     pub(super) async fn pass_through(
         &self,
         client: TcpStream,
-        entrance: EntryPoint,
+        entry_point: EntryPoint,
     ) -> io::Result<Option<TcpStream>> {
         let table = self.shared.table.load_full();
-        let own = match entrance {
+        let gateway_port = match entry_point {
             EntryPoint::Ingress => None,
             EntryPoint::Gateway(port) => table.ports.get(&port),
         };
-        let passthrough = own.map_or(&*table.passthrough, |port| &port.passthrough);
+        let passthrough = gateway_port.map_or(&*table.passthrough, |port| &port.passthrough);
         if passthrough.is_empty() {
             return Ok(Some(client));
         }
@@ -47,7 +47,7 @@ impl Worker {
             return Ok(Some(client));
         };
 
-        let backend = match own {
+        let backend = match gateway_port {
             Some(port) => port.pass_through(&name, rand::random()),
             None => table.pass_through(&name, rand::random()),
         };
@@ -66,11 +66,11 @@ impl Worker {
     pub(super) async fn relay_terminated(
         &self,
         client: TlsStream<TcpStream>,
-        entrance: EntryPoint,
+        entry_point: EntryPoint,
         name: Option<&str>,
     ) -> io::Result<Option<TlsStream<TcpStream>>> {
         let table = self.shared.table.load_full();
-        let Some(backends) = table.terminated(entrance, name.unwrap_or_default()) else {
+        let Some(backends) = table.terminated(entry_point, name.unwrap_or_default()) else {
             return Ok(Some(client));
         };
 
@@ -104,7 +104,7 @@ impl Worker {
         let endpoints = backend
             .endpoints
             .as_ref()
-            .map_err(|why| io::Error::other(why.clone()))?;
+            .map_err(|reason| io::Error::other(reason.clone()))?;
         let addresses = match endpoints {
             Endpoints::Addresses(addresses) => addresses.clone(),
             Endpoints::Name { host, port } => self.shared.names.lookup(host, *port).await?,
@@ -138,15 +138,15 @@ impl Worker {
 async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
     let mut buffer = vec![0; HELLO_MAX];
     let mut seen = 0;
-    let mut pause = PEEK_DELAY;
+    let mut delay = PEEK_DELAY;
     loop {
         let length = stream.peek(&mut buffer).await?;
         if length == seen {
-            if length == 0 || length == HELLO_MAX || pause > PEEK_DELAY_MAX {
+            if length == 0 || length == HELLO_MAX || delay > PEEK_DELAY_MAX {
                 return Ok(None);
             }
-            sleep(pause).await;
-            pause *= 2;
+            sleep(delay).await;
+            delay *= 2;
             continue;
         }
 

@@ -49,10 +49,10 @@ impl Passwords {
         };
 
         // The key includes the hash, so that a changed password is verified again.
-        let pair = hmac::sign(&self.key, format!("{hash}\0{password}").as_bytes())
+        let cache_key = hmac::sign(&self.key, format!("{hash}\0{password}").as_bytes())
             .as_ref()
             .to_vec();
-        if self.verified.lock().contains(&pair) {
+        if self.verified.lock().contains(&cache_key) {
             return true;
         }
 
@@ -71,7 +71,7 @@ impl Passwords {
             if verified.len() >= VERIFIED_MAX {
                 verified.clear();
             }
-            verified.insert(pair);
+            verified.insert(cache_key);
         }
 
         matches
@@ -81,20 +81,20 @@ impl Passwords {
 /// Verifies a password. Supports the same hash formats as nginx: htpasswd, crypt(5) and LDAP.
 fn matches(password: &str, hash: &str) -> bool {
     if let Some(plain) = hash.strip_prefix("{PLAIN}") {
-        equal(password.as_bytes(), plain.as_bytes())
+        constant_time_eq(password.as_bytes(), plain.as_bytes())
     } else if let Some(encoded) = hash.strip_prefix("{SHA}") {
         STANDARD
             .decode(encoded)
-            .is_ok_and(|hash| equal(sha1(password, b"").as_ref(), &hash))
+            .is_ok_and(|hash| constant_time_eq(sha1(password, b"").as_ref(), &hash))
     } else if let Some(encoded) = hash.strip_prefix("{SSHA}") {
         let hash = STANDARD.decode(encoded).ok();
         hash.as_deref()
             .and_then(|hash| hash.split_at_checked(20))
-            .is_some_and(|(hash, salt)| equal(sha1(password, salt).as_ref(), hash))
+            .is_some_and(|(hash, salt)| constant_time_eq(sha1(password, salt).as_ref(), hash))
     } else if let Some(rest) = hash.strip_prefix("$apr1$") {
-        equal(md5_crypt(password, "$apr1$", rest).as_bytes(), hash.as_bytes())
+        constant_time_eq(md5_crypt(password, "$apr1$", rest).as_bytes(), hash.as_bytes())
     } else if let Some(rest) = hash.strip_prefix("$1$") {
-        equal(md5_crypt(password, "$1$", rest).as_bytes(), hash.as_bytes())
+        constant_time_eq(md5_crypt(password, "$1$", rest).as_bytes(), hash.as_bytes())
     } else {
         pwhash::unix::verify(password, hash)
     }
@@ -105,7 +105,7 @@ fn sha1(password: &str, salt: &[u8]) -> Digest {
 }
 
 /// Compares in constant time.
-fn equal(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
 }
 
@@ -201,8 +201,8 @@ mod tests {
             tokio::task::spawn_blocking(move || released.recv());
             let passwords = Passwords::new();
             let users = Users::from([("u".to_string(), HASHES[0].to_string())]);
-            let pair = format!("Basic {}", STANDARD.encode("u:wrong"));
-            let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, pair.parse().unwrap())]);
+            let cache_key = format!("Basic {}", STANDARD.encode("u:wrong"));
+            let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, cache_key.parse().unwrap())]);
 
             for _ in 0..CONCURRENT_HASHES_MAX {
                 assert_eq!(
@@ -223,8 +223,8 @@ mod tests {
         let users = Users::from([("u".to_string(), HASHES[0].to_string())]);
         let mut headers = HeaderMap::new();
         assert!(!passwords.verify(&headers, &users).await);
-        let pair = format!("Basic {}", STANDARD.encode("u:secret"));
-        headers.insert(http::header::AUTHORIZATION, pair.parse().unwrap());
+        let cache_key = format!("Basic {}", STANDARD.encode("u:secret"));
+        headers.insert(http::header::AUTHORIZATION, cache_key.parse().unwrap());
         assert!(passwords.verify(&headers, &users).await && passwords.verify(&headers, &users).await);
         assert_eq!(passwords.verified.lock().len(), 1);
         let changed = Users::from([("u".to_string(), HASHES[1].replace('a', "b"))]);

@@ -57,6 +57,16 @@ pub(super) enum Sender {
     Http2(http2::SendRequest<Upload>),
 }
 
+/// How thoroughly to check that an idle connection is still open.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LivenessCheck {
+    /// Relies on the readiness events that the runtime has seen.
+    Readiness,
+    /// Also peeks at the socket, because the runtime may not have seen the latest event. This is for requests
+    /// that must not be sent twice.
+    Socket,
+}
+
 /// Returns a connection to the pool after its request.
 pub(super) struct PoolReturn {
     pool: Arc<Pool>,
@@ -64,13 +74,12 @@ pub(super) struct PoolReturn {
 }
 
 impl Pool {
-    /// Takes an open connection from the pool. For requests that must not be sent twice, `check_socket` also
-    /// checks the socket's state in the kernel.
-    pub(super) fn take(&self, peer: &Peer, check_socket: bool) -> Option<Sender> {
+    /// Takes an open connection from the pool.
+    pub(super) fn take(&self, peer: &Peer, check: LivenessCheck) -> Option<Sender> {
         let mut peers = self.peers.lock();
         let idle = peers.get_mut(peer)?;
         while let Some(IdleConnection { mut sender, .. }) = idle.pop() {
-            if sender.is_open(check_socket) {
+            if sender.is_open(check) {
                 if let Sender::Http2(shared) = &sender {
                     idle.push(IdleConnection::new(Sender::Http2(shared.clone())));
                 }
@@ -93,14 +102,18 @@ impl Pool {
     }
 
     /// Closes connections that were idle for too long or whose endpoint was removed.
-    pub(super) fn clean(&self, endpoints: &HashSet<SocketAddr>, before: &HashSet<SocketAddr>) {
+    pub(super) fn clean(&self, endpoints: &HashSet<SocketAddr>, previous: &HashSet<SocketAddr>) {
         let mut peers = self.peers.lock();
         peers.retain(|peer, idle| {
-            let gone = before.contains(&peer.address) && !endpoints.contains(&peer.address);
-            idle.retain_mut(|idle| {
-                !gone && idle.since.elapsed() < IDLE_TIMEOUT && idle.sender.is_open(false)
+            let is_removed = previous.contains(&peer.address) && !endpoints.contains(&peer.address);
+            idle.retain_mut(|connection| {
+                !is_removed
+                    && connection.since.elapsed() < IDLE_TIMEOUT
+                    && connection.sender.is_open(LivenessCheck::Readiness)
             });
-            idle.iter_mut().for_each(|idle| idle.sender.release_buffers());
+            for connection in idle.iter_mut() {
+                connection.sender.release_buffers();
+            }
             !idle.is_empty()
         });
         peers.shrink_if_sparse();
@@ -174,9 +187,9 @@ impl Sender {
         }
     }
 
-    fn is_open(&mut self, check_socket: bool) -> bool {
+    fn is_open(&mut self, check: LivenessCheck) -> bool {
         match self {
-            Self::Http1(backend) => backend.is_open(check_socket),
+            Self::Http1(backend) => backend.is_open(check),
             Self::Http2(sender) => sender.is_ready(),
         }
     }

@@ -12,6 +12,14 @@ const LINE_MAX: usize = 107;
 /// Maximum length of a version 2 header. It exceeds the TLVs that any load balancer sends.
 const HEADER_MAX: usize = 4 << 10;
 
+// Version 2 commands. The high nibble is the version.
+const LOCAL: u8 = 0x20;
+const PROXY: u8 = 0x21;
+// Version 2 address families.
+const AF_UNSPEC: u8 = 0;
+const AF_INET: u8 = 1;
+const AF_INET6: u8 = 2;
+
 /// The client information that a load balancer sends.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Client {
@@ -59,12 +67,12 @@ async fn version_2(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<C
     let mut rest = vec![0; length];
     stream.read_exact(&mut rest).await?;
     match (command, family >> 4) {
-        (0x20, _) | (0x21, 0) => Ok(None),
-        (0x21, 1) if length >= 12 => Ok(rest.first_chunk().map(|client: &[u8; 4]| Client {
+        (LOCAL, _) | (PROXY, AF_UNSPEC) => Ok(None),
+        (PROXY, AF_INET) if length >= 12 => Ok(rest.first_chunk().map(|client: &[u8; 4]| Client {
             address: Ipv4Addr::from(*client).into(),
             port: u16::from_be_bytes([rest[10], rest[11]]),
         })),
-        (0x21, 2) if length >= 36 => Ok(rest.first_chunk().map(|client: &[u8; 16]| Client {
+        (PROXY, AF_INET6) if length >= 36 => Ok(rest.first_chunk().map(|client: &[u8; 16]| Client {
             address: Ipv6Addr::from(*client).into(),
             port: u16::from_be_bytes([rest[34], rest[35]]),
         })),

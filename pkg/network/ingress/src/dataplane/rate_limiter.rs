@@ -21,11 +21,11 @@ pub(super) struct RateLimiter {
     started: Instant,
     sent: u64,
     /// Data received from the backend but not yet sent.
-    held: Bytes,
-    pause: Pin<Box<Sleep>>,
+    pending: Bytes,
+    timer: Pin<Box<Sleep>>,
 }
 
-type Polled = Poll<Option<io::Result<Frame<Bytes>>>>;
+type FramePoll = Poll<Option<io::Result<Frame<Bytes>>>>;
 
 impl RateLimiter {
     /// `None` without a limit.
@@ -36,25 +36,25 @@ impl RateLimiter {
             after: rate.after.saturating_mul(1 << 10),
             started: Instant::now(),
             sent: 0,
-            held: Bytes::new(),
-            pause: Box::pin(sleep(Duration::ZERO)),
+            pending: Bytes::new(),
+            timer: Box::pin(sleep(Duration::ZERO)),
         })
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.held.is_empty()
+        self.pending.is_empty()
     }
 
-    /// `next` reads from the backend.
+    /// Polls for the next frame, split to fit the rate. `next` reads a frame from the backend.
     pub(super) fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
-        next: impl FnOnce(&mut Context<'_>) -> Polled,
-    ) -> Polled {
-        if self.held.is_empty() {
+        next: impl FnOnce(&mut Context<'_>) -> FramePoll,
+    ) -> FramePoll {
+        if self.pending.is_empty() {
             match ready!(next(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.held = data,
+                    Ok(data) => self.pending = data,
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 end => return Poll::Ready(end),
@@ -63,22 +63,23 @@ impl RateLimiter {
 
         loop {
             let allowed = self.allowed();
-            if allowed > 0 || self.held.is_empty() {
-                let length = usize::try_from(allowed).map_or(self.held.len(), |max| max.min(self.held.len()));
+            if allowed > 0 || self.pending.is_empty() {
+                let length =
+                    usize::try_from(allowed).map_or(self.pending.len(), |max| max.min(self.pending.len()));
                 self.sent += length as u64;
-                return Poll::Ready(Some(Ok(Frame::data(self.held.split_to(length)))));
+                return Poll::Ready(Some(Ok(Frame::data(self.pending.split_to(length)))));
             }
 
-            ready!(self.pause.as_mut().poll(context));
-            self.pause.as_mut().reset(Instant::now() + INTERVAL);
+            ready!(self.timer.as_mut().poll(context));
+            self.timer.as_mut().reset(Instant::now() + INTERVAL);
         }
     }
 
     /// The number of bytes that may be sent now.
     fn allowed(&self) -> u64 {
         let milliseconds = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let earned = self.bytes_per_second.saturating_mul(milliseconds) / 1000;
-        self.after.saturating_add(earned).saturating_sub(self.sent)
+        let budget = self.bytes_per_second.saturating_mul(milliseconds) / 1000;
+        self.after.saturating_add(budget).saturating_sub(self.sent)
     }
 }
 
@@ -97,7 +98,7 @@ mod tests {
         let mut limiter = RateLimiter::new(rate).unwrap();
         let mut context = Context::from_waker(Waker::noop());
         let data = Bytes::from(vec![0; 4 << 10]);
-        let sent = |polled: Polled| match polled {
+        let sent = |polled: FramePoll| match polled {
             Poll::Ready(Some(Ok(frame))) => frame.into_data().unwrap().len(),
             _ => 0,
         };

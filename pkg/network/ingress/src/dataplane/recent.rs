@@ -20,11 +20,11 @@ use crate::routing::table::Backend;
 
 /// The memory limit for all lines, about 3,000 typical lines.
 const BYTES_MAX: usize = 1 << 20;
-/// The step by which the buffer of texts grows.
+/// The increment by which the text buffer grows.
 const GROWTH_BYTES: usize = 64 << 10;
 /// Longer fields are truncated, so that a few requests cannot evict all others.
 const FIELD_MAX: usize = 2048;
-/// The number of lines that a reader copies while it holds the lock, for which workers wait.
+/// Maximum number of lines that a reader copies at once. Workers wait for the lock in the meantime.
 const BATCH_MAX: usize = 64;
 /// Readers poll, so that requests need not wake them.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,7 +36,8 @@ pub struct RecentLines(Arc<Mutex<Ring>>);
 #[derive(Default)]
 struct Ring {
     lines: VecDeque<Line>,
-    /// The texts of all lines. Separately allocated ones would keep pages all over the heap resident.
+    /// The texts of all lines in one buffer. Separate allocations would fragment the heap and keep it
+    /// resident.
     texts: VecDeque<u8>,
     /// The sequence number of the oldest line.
     first: u64,
@@ -46,9 +47,9 @@ struct Ring {
 
 struct Line {
     time: Timestamp,
-    /// Without its text.
+    /// The line's values. Its text is moved to `Ring::texts`.
     stored: Stored,
-    /// Where the text begins, counting the removed bytes too.
+    /// The offset of the text, including the bytes that were already removed from the ring.
     start: u64,
     length: usize,
 }
@@ -78,7 +79,8 @@ pub(super) struct Compact {
 
 impl Compact {
     pub(super) fn new(
-        (request, version): (&Request<'_>, Version),
+        request: &Request<'_>,
+        version: Version,
         status: StatusCode,
         backend: Option<&Backend>,
         endpoint: Option<SocketAddr>,
@@ -95,11 +97,11 @@ impl Compact {
         .map(truncated);
 
         // Reserve space for two dashes and a port number.
-        let of_backend = backend.map_or(0, |backend| {
+        let backend_length = backend.map_or(0, |backend| {
             backend.service.namespace.len() + backend.service.name.len() + 7
         });
         let mut texts =
-            String::with_capacity(fields.iter().map(|field| field.len()).sum::<usize>() + of_backend);
+            String::with_capacity(fields.iter().map(|field| field.len()).sum::<usize>() + backend_length);
         let ends = fields.map(|field| {
             texts.push_str(field);
             u16::try_from(texts.len()).unwrap_or(u16::MAX)
@@ -126,7 +128,9 @@ impl Compact {
         let mut start = 0;
         let [method, uri, referer, user_agent, request_id, user] = self.ends.map(|end| {
             let end = usize::from(end);
-            self.texts[std::mem::replace(&mut start, end)..end].to_string()
+            let field = self.texts[start..end].to_string();
+            start = end;
+            field
         });
 
         Entry {
@@ -200,7 +204,7 @@ impl Ring {
             length: text.len(),
         });
 
-        // Doubling would exceed the limit.
+        // Grow in fixed steps, because doubling the capacity would exceed the memory limit.
         if self.texts.capacity() - self.texts.len() < text.len() {
             self.texts.reserve_exact(text.len().max(GROWTH_BYTES));
         }
@@ -233,9 +237,11 @@ impl RecentLines {
         follow: bool,
     ) -> impl Stream<Item = Vec<(Timestamp, String)>> + use<> {
         let ring = self.0.lock();
-        let present = ring.first + ring.lines.len() as u64;
-        let start = present.saturating_sub(tail.unwrap_or(u64::MAX)).max(ring.first);
-        let end = if follow { u64::MAX } else { present };
+        let next_sequence = ring.first + ring.lines.len() as u64;
+        let start = next_sequence
+            .saturating_sub(tail.unwrap_or(u64::MAX))
+            .max(ring.first);
+        let end = if follow { u64::MAX } else { next_sequence };
 
         futures::stream::unfold((self.clone(), start), move |(this, mut next)| async move {
             while next < end {
@@ -255,7 +261,7 @@ impl RecentLines {
         let missed = ring.first.min(end).saturating_sub(*next);
         *next += missed;
         let offset = usize::try_from(next.saturating_sub(ring.first)).unwrap_or(usize::MAX);
-        let count = usize::try_from(end - *next).map_or(BATCH_MAX, |left| left.min(BATCH_MAX));
+        let count = usize::try_from(end - *next).map_or(BATCH_MAX, |remaining| remaining.min(BATCH_MAX));
         let stored: Vec<_> = ring
             .lines
             .iter()

@@ -136,15 +136,15 @@ impl Window {
     }
 }
 
-/// `chosen` is `None` if the request was answered before a backend had been chosen.
-pub(super) fn route_id(route: &Route, chosen: Option<&Backend>) -> RouteId {
+/// Identifies a route and its backend. `selected` is `None` if the response preceded backend selection.
+pub(super) fn route_id(route: &Route, selected: Option<&Backend>) -> RouteId {
     let is_only_backend = route
         .gateway
         .as_ref()
         .is_none_or(|entry| entry.backends().len() == 1);
-    let backend = match chosen {
+    let backend = match selected {
         None if is_only_backend => Some(&*route.backend),
-        chosen => chosen,
+        selected => selected,
     };
     let service = backend.map(|backend| &backend.service);
     let kind = route
@@ -152,12 +152,14 @@ pub(super) fn route_id(route: &Route, chosen: Option<&Backend>) -> RouteId {
         .as_ref()
         .map_or("Ingress", |entry| entry.kind.name());
 
+    let path = if route.path.is_empty() { "/" } else { &route.path };
+
     RouteId {
         kind: kind.to_string(),
         namespace: route.ingress.namespace.to_string(),
         name: route.ingress.name.to_string(),
         host: route.host.clone(),
-        path: if route.path.is_empty() { "/" } else { &route.path }.to_string(),
+        path: path.to_string(),
         service: service
             .filter(|key| !key.name.is_empty())
             .map(ToString::to_string),

@@ -27,7 +27,7 @@ pub(super) struct Writer(Arc<BodyCopy>);
 
 /// The reading end of a copy, which acts as a body.
 pub(super) struct Reader {
-    copied: Arc<BodyCopy>,
+    shared: Arc<BodyCopy>,
     length: SizeHint,
     /// The buffer quota for the chunk that is being sent.
     quota: Option<OwnedSemaphorePermit>,
@@ -35,7 +35,7 @@ pub(super) struct Reader {
 
 struct BodyCopy {
     /// The number of bytes that all copies together may still buffer.
-    free: Arc<Semaphore>,
+    buffer_budget: Arc<Semaphore>,
     state: Mutex<State>,
 }
 
@@ -47,18 +47,18 @@ struct State {
     reader: Option<Waker>,
 }
 
-/// Creates a copy for a body of this length, with buffer quota from `free`.
-pub(super) fn copy(length: SizeHint, free: &Arc<Semaphore>) -> (Writer, Reader) {
-    let copied = Arc::new(BodyCopy {
-        free: free.clone(),
+/// Creates a copy for a body of this length, with buffer quota from `buffer_budget`.
+pub(super) fn copy(length: SizeHint, buffer_budget: &Arc<Semaphore>) -> (Writer, Reader) {
+    let shared = Arc::new(BodyCopy {
+        buffer_budget: buffer_budget.clone(),
         state: Mutex::default(),
     });
     let reader = Reader {
-        copied: copied.clone(),
+        shared: shared.clone(),
         length,
         quota: None,
     };
-    (Writer(copied), reader)
+    (Writer(shared), reader)
 }
 
 impl Tee {
@@ -83,8 +83,15 @@ impl HttpBody for Tee {
         }
 
         // Nothing polls the body after its last part.
-        if !matches!(frame, Some(Err(_))) && (frame.is_none() || self.body.is_end_stream()) {
-            self.copies.drain(..).for_each(|copy| copy.0.end(Ok(())));
+        let is_complete = match frame {
+            None => true,
+            Some(Ok(_)) => self.body.is_end_stream(),
+            Some(Err(_)) => false,
+        };
+        if is_complete {
+            for writer in self.copies.drain(..) {
+                writer.0.end(Ok(()));
+            }
         }
 
         Poll::Ready(frame)
@@ -109,7 +116,7 @@ impl Writer {
 
         let fits = state.data.len() + data.len() <= LAG_BYTES_MAX;
         let quota = match u32::try_from(data.len()) {
-            Ok(length) if fits => self.0.free.clone().try_acquire_many_owned(length).ok(),
+            Ok(length) if fits => self.0.buffer_budget.clone().try_acquire_many_owned(length).ok(),
             _ => None,
         };
         let Some(quota) = quota else {
@@ -126,7 +133,7 @@ impl Writer {
     }
 }
 
-/// Unlocks the state first, so that the reader need not wait for the lock.
+/// Wakes the reader after unlocking the state, so that the reader need not wait for the lock.
 fn wake_reader(mut state: MutexGuard<'_, State>) {
     let reader = state.reader.take();
     drop(state);
@@ -167,8 +174,8 @@ impl HttpBody for Reader {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let copied = self.copied.clone();
-        let mut state = copied.state.lock();
+        let shared = self.shared.clone();
+        let mut state = shared.state.lock();
         self.quota = state.quota.take();
 
         if !state.data.is_empty() {
@@ -193,7 +200,7 @@ impl HttpBody for Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.copied.end(Err(io::ErrorKind::BrokenPipe));
+        self.shared.end(Err(io::ErrorKind::BrokenPipe));
     }
 }
 
@@ -204,31 +211,38 @@ mod tests {
     use super::*;
 
     /// What readers of a copy get after these parts, and the space that is left.
-    async fn copied(parts: &[&[u8]], complete: bool, free: usize) -> (Result<Vec<u8>, io::ErrorKind>, usize) {
-        let free = Arc::new(Semaphore::new(free));
-        let (writer, reader) = copy(SizeHint::default(), &free);
+    async fn shared(
+        parts: &[&[u8]],
+        complete: bool,
+        buffer_budget: usize,
+    ) -> (Result<Vec<u8>, io::ErrorKind>, usize) {
+        let buffer_budget = Arc::new(Semaphore::new(buffer_budget));
+        let (writer, reader) = copy(SizeHint::default(), &buffer_budget);
         parts.iter().for_each(|part| writer.push(part));
         if complete {
             writer.0.end(Ok(()));
         }
         drop(writer);
         let read = reader.collect().await.map(|body| body.to_bytes().to_vec());
-        (read.map_err(|error| error.kind()), free.available_permits())
+        (
+            read.map_err(|error| error.kind()),
+            buffer_budget.available_permits(),
+        )
     }
 
     #[tokio::test]
     async fn a_copy_is_complete_or_an_error() {
-        assert_eq!(copied(&[b"a", b"bc"], true, 3).await, (Ok(b"abc".to_vec()), 3));
+        assert_eq!(shared(&[b"a", b"bc"], true, 3).await, (Ok(b"abc".to_vec()), 3));
         assert_eq!(
-            copied(&[b"a"], false, 3).await,
+            shared(&[b"a"], false, 3).await,
             (Err(io::ErrorKind::UnexpectedEof), 3)
         );
         assert_eq!(
-            copied(&[b"ab", b"cd"], true, 3).await,
+            shared(&[b"ab", b"cd"], true, 3).await,
             (Err(io::ErrorKind::OutOfMemory), 3)
         );
         let long = vec![0; LAG_BYTES_MAX / 2 + 1];
-        let behind = copied(&[&long, &long], true, 4 * LAG_BYTES_MAX).await;
+        let behind = shared(&[&long, &long], true, 4 * LAG_BYTES_MAX).await;
         assert_eq!(behind, (Err(io::ErrorKind::OutOfMemory), 4 * LAG_BYTES_MAX));
     }
 }

@@ -35,8 +35,8 @@ use crate::{NAMESPACE, NGINX_CONTROLLER};
 
 /// The number of lines that a reader of the access log may lag behind before it loses some.
 const LINES_MAX: usize = 1024;
-const SECONDS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-const BYTES: &[f64] = &[10.0, 100.0, 1e3, 1e4, 1e5, 1e6, 1e7];
+const DURATION_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const SIZE_BUCKETS: &[f64] = &[10.0, 100.0, 1e3, 1e4, 1e5, 1e6, 1e7];
 
 /// The metrics of requests with the same labels.
 pub(super) struct Series {
@@ -57,7 +57,7 @@ pub(super) struct Metrics {
     controller_pod: String,
     /// Keyed by the hash of the label values and the response's origin.
     series: Mutex<HashMap<u64, Box<Counters>, RandomState>>,
-    hashes: RandomState,
+    hasher_state: RandomState,
     epoch: Instant,
 }
 
@@ -71,7 +71,7 @@ struct Counters {
 /// The head of a response.
 pub(super) struct Responded<'a> {
     pub(super) status: StatusCode,
-    /// Why the ingress generated it, if it did.
+    /// Why the ingress generated the response. `None` if it came from the backend.
     pub(super) reason: Option<&'a Reason>,
     /// The time since the request head arrived.
     pub(super) after: Duration,
@@ -162,7 +162,8 @@ impl AccessLog {
     pub(super) fn line(
         &self,
         options: &AccessLogOptions,
-        (request, version): (&Request<'_>, Version),
+        request: &Request<'_>,
+        version: Version,
         route: Option<&Route>,
         trace: &Trace<'_>,
         responded: &Responded<'_>,
@@ -178,7 +179,8 @@ impl AccessLog {
         let compact = match options.format {
             Some(_) => None,
             None => Some(Compact::new(
-                (request, version),
+                request,
+                version,
                 responded.status,
                 backend,
                 trace.endpoint,
@@ -258,7 +260,7 @@ fn name(backend: &Backend) -> String {
 }
 
 /// The labels by which dashboards select a controller.
-fn controller(pod: &str) -> [(&'static str, String); 3] {
+fn controller_labels(pod: &str) -> [(&'static str, String); 3] {
     [
         ("controller_class", NGINX_CONTROLLER.to_string()),
         ("controller_namespace", NAMESPACE.to_string()),
@@ -268,14 +270,14 @@ fn controller(pod: &str) -> [(&'static str, String); 3] {
 
 /// The number of open client connections. nginx distinguishes more states, but dashboards sum them.
 pub(super) fn open_connections(controller_pod: &str) -> Gauge {
-    let [class, namespace, pod] = controller(controller_pod);
+    let [class, namespace, pod] = controller_labels(controller_pod);
     let labels = [class, namespace, pod, ("state", "active".to_string())];
     metrics::gauge!("nginx_ingress_controller_nginx_process_connections", &labels)
 }
 
 /// Counts a new table, as ingress-nginx counts a successful reload.
 pub(super) fn reloaded(controller_pod: &str, defaults: &Defaults) {
-    let labels = controller(controller_pod);
+    let labels = controller_labels(controller_pod);
     // Dashboards read the controller names from this metric.
     let hash = balance::hash(format!("{defaults:?}").as_bytes()) >> 32;
     metrics::gauge!("nginx_ingress_controller_config_hash", &labels).set(hash as f64);
@@ -292,7 +294,7 @@ pub(super) fn reloaded(controller_pod: &str, defaults: &Defaults) {
 
 /// Exports the build version, and the process metrics that ingress-nginx exports for nginx.
 pub(super) fn measure_process(controller_pod: &str) {
-    let labels = controller(controller_pod);
+    let labels = controller_labels(controller_pod);
     let [class, namespace, pod] = labels.clone();
     let version = ("release", env!("CARGO_PKG_VERSION").to_string());
     metrics::gauge!(
@@ -373,26 +375,26 @@ impl Metrics {
         Self {
             controller_pod: controller_pod.to_string(),
             series: Mutex::default(),
-            hashes: RandomState::default(),
+            hasher_state: RandomState::default(),
             epoch,
         }
     }
 
     pub(super) fn for_each_window(&self, mut visit: impl FnMut(&Window)) {
-        let known = self.series.lock();
-        known.values().for_each(|counters| visit(&counters.recent));
+        let by_hash = self.series.lock();
+        by_hash.values().for_each(|counters| visit(&counters.recent));
     }
 
     /// Drops the series of deleted routes.
     pub(super) fn retain(&self, live: &LiveRoutes<'_>) {
-        let mut known = self.series.lock();
-        let deleted: Vec<_> = known
+        let mut by_hash = self.series.lock();
+        let deleted: Vec<_> = by_hash
             .extract_if(|_, counters| counters.route.is_some_and(|route| !live.has_route(route)))
             .collect();
-        known.shrink_if_sparse();
+        by_hash.shrink_if_sparse();
 
         // Requests must not wait while the series are removed.
-        drop(known);
+        drop(by_hash);
         drop(deleted);
     }
 
@@ -419,7 +421,7 @@ impl Metrics {
             _ => "OTHER",
         };
 
-        let mut hasher = self.hashes.build_hasher();
+        let mut hasher = self.hasher_state.build_hasher();
         let kind = route.and_then(|route| Some(route.gateway.as_ref()?.kind));
         (method, status.as_u16(), trace.is_canary, origin, kind).hash(&mut hasher);
         route
@@ -430,8 +432,8 @@ impl Metrics {
             .map(|backend| (&backend.service, &backend.port))
             .hash(&mut hasher);
 
-        let mut known = self.series.lock();
-        let counters = known.entry(hasher.finish()).or_insert_with(|| {
+        let mut by_hash = self.series.lock();
+        let counters = by_hash.entry(hasher.finish()).or_insert_with(|| {
             let id = route.map(|route| route_id(route, trace.backend.map(Arc::as_ref)));
             Box::new(Counters {
                 route: route.map(|route| RouteKey::of(route, trace.backend)),
@@ -446,7 +448,7 @@ impl Metrics {
     }
 }
 
-/// A backend can respond with any number up to 999. Those beyond HTTP's range count for their class.
+/// Maps statuses above 599 to their class (600, 700, …), to bound the cardinality of the label.
 fn status_label(status: StatusCode) -> StatusCode {
     if status.as_u16() < 600 {
         return status;
@@ -490,26 +492,26 @@ impl Series {
             request_seconds: Histogram::open(
                 "nginx_ingress_controller_request_duration_seconds",
                 &labels,
-                SECONDS,
+                DURATION_BUCKETS,
             ),
             response_seconds: Histogram::open(
                 "nginx_ingress_controller_response_duration_seconds",
                 &labels,
-                SECONDS,
+                DURATION_BUCKETS,
             ),
             header_seconds: Histogram::open(
                 "nginx_ingress_controller_header_duration_seconds",
                 &labels,
-                SECONDS,
+                DURATION_BUCKETS,
             ),
             connect_seconds: Histogram::open(
                 "nginx_ingress_controller_connect_duration_seconds",
                 &labels,
-                SECONDS,
+                DURATION_BUCKETS,
             ),
-            request_bytes: Histogram::open("nginx_ingress_controller_request_size", &labels, BYTES),
-            response_bytes: Histogram::open("nginx_ingress_controller_response_size", &labels, BYTES),
-            sent_bytes: Histogram::open("nginx_ingress_controller_bytes_sent", &labels, BYTES),
+            request_bytes: Histogram::open("nginx_ingress_controller_request_size", &labels, SIZE_BUCKETS),
+            response_bytes: Histogram::open("nginx_ingress_controller_response_size", &labels, SIZE_BUCKETS),
+            sent_bytes: Histogram::open("nginx_ingress_controller_bytes_sent", &labels, SIZE_BUCKETS),
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::routing::handshake::Handshake;
 
 /// The name in ingress-nginx's default certificate, which users recognise.
 const DEFAULT_NAME: &str = "ingress.local";
-/// Browsers and curl show it when they reject the certificate.
+/// The subject of the default certificate, which browsers and curl show when they reject it.
 const DEFAULT_SUBJECT: &str = "svcnet ingress default certificate";
 static TLS13_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
 
@@ -111,30 +111,31 @@ impl ResolvesServerCert for NoCertificate {
 }
 
 impl Worker {
-    /// Requests a client certificate if the host needs one.
+    /// Performs the TLS handshake. Requests a client certificate if the host needs one.
     pub(super) async fn accept_tls(
         &self,
         stream: TcpStream,
-        entrance: EntryPoint,
+        entry_point: EntryPoint,
     ) -> io::Result<(TlsStream<TcpStream>, Handshake)> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let name = requested_name(&start.client_hello());
         let config = self
-            .tls_config(entrance, name.as_deref())
+            .tls_config(entry_point, name.as_deref())
             .map_err(io::Error::other)?
             .ok_or_else(|| io::Error::other("no certificate for the server name"))?;
 
         let stream = start.into_stream(Arc::new(config)).await?;
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let (_, session) = stream.get_ref();
+        let chain = session.peer_certificates().unwrap_or_default();
         let handshake = Handshake::new(name, chain);
         Ok((stream, handshake))
     }
 
-    /// `None` closes the connection without a response.
-    fn tls_config(&self, entrance: EntryPoint, name: Option<&str>) -> Result<Option<ServerConfig>, Error> {
+    /// Selects the TLS configuration for a server name. `None` means that the connection must be closed.
+    fn tls_config(&self, entry_point: EntryPoint, name: Option<&str>) -> Result<Option<ServerConfig>, Error> {
         let table = self.shared.table.load();
         let options = table.defaults.tls;
-        let choice = table.tls(entrance, name);
+        let choice = table.tls(entry_point, name);
 
         let configs = if options.only_latest {
             &self.shared.tls.tls13_only
@@ -150,7 +151,7 @@ impl Worker {
         let Some(choice) = choice else {
             // `ssl-reject-handshake` sends an alert, as in nginx. The Gateway API requires a closed
             // connection (conformance test TLSRouteHostnameIntersection).
-            if entrance == EntryPoint::Ingress && options.refuses_unknown {
+            if entry_point == EntryPoint::Ingress && options.refuses_unknown {
                 return Ok(Some(config));
             }
             return Ok(None);

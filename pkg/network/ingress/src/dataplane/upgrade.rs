@@ -28,7 +28,6 @@ pub(super) struct Upgrade {
 pub(super) struct UpgradedBackend {
     pub(super) backend: Box<Connection>,
     pub(super) endpoint: SocketAddr,
-    /// The idle timeout.
     pub(super) idle_timeout: Duration,
 }
 
@@ -85,21 +84,22 @@ where
     B: AsyncRead + AsyncWrite + Unpin,
 {
     let started = Instant::now();
-    let last = Arc::new(AtomicU64::new(0));
-    let mut client = LastRead {
+    let last_read_ms = Arc::new(AtomicU64::new(0));
+    let mut client = ActivityTracker {
         stream: client,
         started,
-        last: last.clone(),
+        last_read_ms: last_read_ms.clone(),
     };
-    let mut backend = LastRead {
+    let mut backend = ActivityTracker {
         stream: backend,
         started,
-        last: last.clone(),
+        last_read_ms: last_read_ms.clone(),
     };
 
     let idle = async {
         loop {
-            let deadline = started + Duration::from_millis(last.load(Ordering::Relaxed)) + idle_timeout;
+            let deadline =
+                started + Duration::from_millis(last_read_ms.load(Ordering::Relaxed)) + idle_timeout;
             if deadline <= Instant::now() {
                 return;
             }
@@ -115,14 +115,14 @@ where
 }
 
 /// A stream that records the time of the last read.
-struct LastRead<S> {
+struct ActivityTracker<S> {
     stream: S,
     started: Instant,
     /// The time of the last read, in milliseconds since `started`.
-    last: Arc<AtomicU64>,
+    last_read_ms: Arc<AtomicU64>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for LastRead<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ActivityTracker<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -131,13 +131,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for LastRead<S> {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if read.is_ready() {
             let elapsed = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-            self.last.store(elapsed, Ordering::Relaxed);
+            self.last_read_ms.store(elapsed, Ordering::Relaxed);
         }
         read
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for LastRead<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ActivityTracker<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

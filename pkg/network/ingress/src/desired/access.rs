@@ -14,28 +14,29 @@ use crate::routing::table::AuthService;
 use crate::view::{Ingress, Users};
 
 impl Builder<'_> {
-    /// The authentication settings, or why the paths are closed.
+    /// Resolves the users for basic authentication, if it is enabled. An error is the reason why the paths of
+    /// the Ingress fail closed.
     pub(super) fn authentication(
         &mut self,
         key: &ObjectKey,
         ingress: &Ingress,
-    ) -> (Option<Arc<Users>>, Option<String>) {
+    ) -> Result<Option<Arc<Users>>, String> {
         if let Some(finding) = ingress.annotations.closed_by(self.view.defaults.snippets) {
-            return (None, Some(finding.to_string()));
+            return Err(finding.to_string());
         }
-        if let Some(closed) = self.closed_by_config_map(key, ingress) {
-            return (None, Some(closed));
+        if let Some(reason) = self.closed_by_config_map(key, ingress) {
+            return Err(reason);
         }
 
         let settings = &ingress.annotations.settings;
         let needs_global = !settings.no_global_auth && settings.external_auth.url.is_none();
         if needs_global && let Some(error) = &self.view.defaults.global_auth_error {
-            return (None, Some(format!("the ConfigMap's {error}")));
+            return Err(format!("the ConfigMap's {error}"));
         }
 
         let auth = &settings.basic_auth;
         if !auth.enabled {
-            return (None, None);
+            return Ok(None);
         }
 
         let secret = self
@@ -49,20 +50,21 @@ impl Builder<'_> {
         };
 
         match users {
-            Ok(users) => (Some(users), None),
+            Ok(users) => Ok(Some(users)),
             Err(reason) => {
                 let problem = Problem::Passwords {
                     secret: auth.secret.clone(),
                     reason,
                 };
-                let closed = problem.to_string();
+                let message = problem.to_string();
                 self.report(key, problem);
-                (None, Some(closed))
+                Err(message)
             }
         }
     }
 
-    /// Closes the paths if the Secret cannot be used, so that no request goes to an unverified backend.
+    /// Resolves `proxy-ssl-secret`. If the Secret is unusable, sets `closed`, so that no request goes to an
+    /// unverified backend.
     pub(super) fn backend_tls(
         &mut self,
         key: &ObjectKey,
@@ -139,14 +141,19 @@ impl Builder<'_> {
                     continue;
                 };
                 host.asks_for_certificates |= auth.is_ok();
-                let same = host
+                let routes_in_namespace = host
                     .routes
                     .iter_mut()
                     .filter(|route| route.ingress.namespace == key.namespace);
-                for route in same {
+                for route in routes_in_namespace {
+                    // The oldest Ingress takes precedence.
                     match &auth {
-                        Ok(auth) => _ = route.client_auth.get_or_insert_with(|| auth.clone()),
-                        Err(problem) => _ = route.closed.get_or_insert_with(|| problem.to_string()),
+                        Ok(auth) => {
+                            route.client_auth.get_or_insert_with(|| auth.clone());
+                        }
+                        Err(problem) => {
+                            route.closed.get_or_insert_with(|| problem.to_string());
+                        }
                     }
                 }
             }

@@ -15,7 +15,7 @@ use crate::routing::table::Route;
 use crate::view::Ingress;
 
 impl Builder<'_> {
-    /// Why the ConfigMap closes the paths of an Ingress.
+    /// Returns the reason if the controller's ConfigMap makes the paths of an Ingress fail closed.
     pub(super) fn closed_by_config_map(&mut self, key: &ObjectKey, ingress: &Ingress) -> Option<String> {
         let restrictions = &self.view.defaults.restrictions;
         if let Some(finding) = restrictions.closed() {
@@ -122,11 +122,11 @@ fn non_empty<'a>(rules: impl IntoIterator<Item = &'a Arc<Rules>>) -> Vec<Arc<Rul
 impl Route {
     fn add_guards(&mut self, server: &[&Settings], defaults: &Restrictions) {
         // The most specific change comes last, and takes precedence.
-        let of_host = server.iter().flat_map(|settings| &settings.server_headers);
+        let host_level = server.iter().flat_map(|settings| &settings.server_headers);
         let inherited: Vec<_> = defaults
             .server_headers
             .iter()
-            .chain(of_host)
+            .chain(host_level)
             .chain(&defaults.path_headers)
             .cloned()
             .collect();
@@ -136,8 +136,8 @@ impl Route {
                 .splice(..0, inherited);
         }
 
-        let of_host = server.iter().map(|settings| &settings.server_rules);
-        let server = non_empty(of_host.chain([&defaults.server_rules]));
+        let host_level = server.iter().map(|settings| &settings.server_rules);
+        let server = non_empty(host_level.chain([&defaults.server_rules]));
         let path = non_empty([&self.settings.path_rules, &defaults.path_rules]);
 
         if self.access.is_empty() {

@@ -44,7 +44,9 @@ impl Builder<'_> {
             };
             match changes {
                 // Changes from snippets come last, and take precedence.
-                Ok(changes) => _ = settings.response_headers.splice(..0, changes),
+                Ok(changes) => {
+                    settings.response_headers.splice(..0, changes);
+                }
                 Err(error) => self.close_for_config_map(key, name, &error, closed),
             }
         }
@@ -57,7 +59,9 @@ impl Builder<'_> {
                 None => Err(anyhow!("it has not been loaded yet")),
             };
             match changes {
-                Ok(changes) => _ = settings.external_auth.request_headers.splice(..0, changes),
+                Ok(changes) => {
+                    settings.external_auth.request_headers.splice(..0, changes);
+                }
                 Err(error) => self.close_for_config_map(key, name, &error, closed),
             }
         }
@@ -82,7 +86,7 @@ impl Builder<'_> {
 }
 
 /// The ConfigMap's options, including the headers that `add-headers` and `proxy-set-headers` refer to.
-pub(super) fn with_headers_for_all(view: &View) -> Defaults {
+pub(super) fn defaults_with_global_headers(view: &View) -> Defaults {
     let mut defaults = view.defaults.clone();
     let headers = &mut defaults.headers;
     headers.response = valid_headers(view, headers.response_from.as_ref()).into();
@@ -98,20 +102,24 @@ pub(crate) fn missing_headers(view: &View) -> Vec<Finding> {
         ("proxy-set-headers", &headers.request_from),
     ];
 
-    options
-        .into_iter()
-        .filter_map(|(option, name)| {
-            let name = name.as_ref()?;
-            let reason = match view.config_maps.get(name)? {
-                None => "it does not exist".to_string(),
-                Some(data) => request_headers(data).err()?.to_string(),
-            };
-            Some(Finding {
-                name: option.to_string(),
-                effect: Effect::refused(format!("ConfigMap {name}: {reason}"), false),
-            })
-        })
-        .collect()
+    let mut findings = Vec::new();
+    for (option, name) in options {
+        let Some(name) = name else { continue };
+        let reason = match view.config_maps.get(name) {
+            None => continue,
+            Some(None) => "it does not exist".to_string(),
+            Some(Some(data)) => match request_headers(data) {
+                Ok(_) => continue,
+                Err(error) => error.to_string(),
+            },
+        };
+        findings.push(Finding {
+            name: option.to_string(),
+            effect: Effect::refused(format!("ConfigMap {name}: {reason}"), false),
+        });
+    }
+
+    findings
 }
 
 fn valid_headers(view: &View, config_map: Option<&ObjectKey>) -> Vec<HeaderChange> {

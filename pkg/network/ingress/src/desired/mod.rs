@@ -18,6 +18,7 @@ use svcnet_sort::CompactSort as _;
 
 use crate::desired::problem::Problem;
 use crate::gateway;
+use crate::gateway::held_hosts::Overruled;
 use crate::nginx::annotations::{Effect, Finding, is_snippet};
 use crate::routing::certificate::wildcard;
 use crate::routing::path::PathMatch;
@@ -35,9 +36,9 @@ pub struct Desired {
     pub table: Arc<Table>,
     /// The problems of each Ingress that svcnet serves.
     pub problems: BTreeMap<ObjectKey, Vec<Problem>>,
-    /// The number of [`Desired::update`] calls since everything was last computed.
+    /// The number of [`Desired::update`] calls since the last full rebuild.
     updates: usize,
-    /// The most Ingresses that were served at once since then.
+    /// The peak number of served Ingresses since the last full rebuild.
     served_max: usize,
     /// The Gateways that hold ports of this node.
     port_holders: Vec<ForwardedPort>,
@@ -46,7 +47,12 @@ pub struct Desired {
 }
 
 /// A host, path type and path, which only one Ingress can claim.
-type Claim = (String, PathType, String);
+#[derive(PartialEq, Eq, Hash)]
+struct Claim {
+    host: String,
+    path_type: PathType,
+    path: String,
+}
 
 struct Builder<'v> {
     view: &'v View,
@@ -82,12 +88,13 @@ fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<Cla
         &mut builder.backends,
         &mut builder.table,
     );
-    for overruled in overruled {
-        let problem = Problem::NoPassthrough {
-            host: overruled.host,
-            reason: overruled.reason,
-        };
-        builder.report(&overruled.ingress, problem);
+    for Overruled {
+        ingress,
+        host,
+        reason,
+    } in overruled
+    {
+        builder.report(&ingress, Problem::NoPassthrough { host, reason });
     }
 
     builder.table.names.extend(builder.names);
@@ -102,10 +109,10 @@ fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<Cla
     }
 }
 
-type Listed<'v> = (&'v ObjectKey, &'v Ingress);
+type IngressEntry<'v> = (&'v ObjectKey, &'v Ingress);
 
 /// Returns the Ingresses that svcnet serves, oldest first.
-fn served<'v>(view: &View, ingresses: impl Iterator<Item = Listed<'v>>) -> Vec<Listed<'v>> {
+fn served<'v>(view: &View, ingresses: impl Iterator<Item = IngressEntry<'v>>) -> Vec<IngressEntry<'v>> {
     let mut served: Vec<_> = ingresses
         .filter(|(_, ingress)| view.serves(&ingress.class))
         .collect();
@@ -113,7 +120,7 @@ fn served<'v>(view: &View, ingresses: impl Iterator<Item = Listed<'v>>) -> Vec<L
     served
 }
 
-fn refused(ingress: &Ingress, snippets: bool) -> Vec<Problem> {
+fn refused_annotations(ingress: &Ingress, snippets: bool) -> Vec<Problem> {
     let mut problems = Vec::new();
     for finding in &ingress.annotations.findings {
         if !snippets && is_snippet(&finding.name) {
@@ -138,7 +145,7 @@ impl<'v> Builder<'v> {
             claims: HashMap::new(),
             names: HashMap::new(),
             table: Table {
-                defaults: headers::with_headers_for_all(view),
+                defaults: headers::defaults_with_global_headers(view),
                 ..Table::default()
             },
             problems: BTreeMap::new(),
@@ -147,37 +154,41 @@ impl<'v> Builder<'v> {
     }
 
     /// Adds Ingresses, which must be sorted oldest first.
-    fn add_all(&mut self, ingresses: &[Listed<'v>]) {
+    fn add_all(&mut self, ingresses: &[IngressEntry<'v>]) {
         for (key, ingress) in ingresses {
             let snippets = self.view.defaults.snippets;
-            self.problems.insert((*key).clone(), refused(ingress, snippets));
+            self.problems
+                .insert((*key).clone(), refused_annotations(ingress, snippets));
         }
 
-        let (canaries, mains): (Vec<Listed<'v>>, Vec<Listed<'v>>) = ingresses
+        let (canaries, primaries): (Vec<IngressEntry<'v>>, Vec<IngressEntry<'v>>) = ingresses
             .iter()
             .partition(|(_, ingress)| ingress.annotations.settings.canary.enabled);
-        for (key, ingress) in &mains {
+        for (key, ingress) in &primaries {
             self.add(key, ingress);
         }
         for (key, ingress) in &canaries {
             self.add_canary(key, ingress);
         }
 
-        self.add_client_auth(&mains);
-        self.add_guards(&mains);
+        self.add_client_auth(&primaries);
+        self.add_guards(&primaries);
         self.add_default_service();
-        self.add_passthrough(&mains);
-        self.add_certificates(&mains);
-        self.add_names(&mains);
+        self.add_passthrough(&primaries);
+        self.add_certificates(&primaries);
+        self.add_names(&primaries);
     }
 
     fn report(&mut self, ingress: &ObjectKey, problem: Problem) {
         self.problems.entry(ingress.clone()).or_default().push(problem);
     }
 
-    /// The settings that all routes of an Ingress share.
-    fn common(&mut self, key: &ObjectKey, ingress: &Ingress) -> Route {
-        let (users, mut closed) = self.authentication(key, ingress);
+    /// Builds a template with the fields that all routes of an Ingress share.
+    fn base_route(&mut self, key: &ObjectKey, ingress: &Ingress) -> Route {
+        let (users, mut closed) = match self.authentication(key, ingress) {
+            Ok(users) => (users, None),
+            Err(reason) => (None, Some(reason)),
+        };
         let settings = ingress.annotations.effective(self.view.defaults.snippets);
         let settings = &self.with_headers(key, settings, &mut closed);
         let backend_tls = self.backend_tls(key, settings, &mut closed);
@@ -197,7 +208,7 @@ impl<'v> Builder<'v> {
     }
 
     fn add(&mut self, key: &ObjectKey, ingress: &Ingress) {
-        let common = self.common(key, ingress);
+        let base_route = self.base_route(key, ingress);
         let mut problems = Vec::new();
 
         let fallback = ingress.default_backend.as_ref();
@@ -211,7 +222,7 @@ impl<'v> Builder<'v> {
                     by: other.ingress.clone(),
                 }),
                 None => {
-                    let route = self.route(&common, "", "", PathMatch::Fallback, backend);
+                    let route = self.route(&base_route, "", "", PathMatch::Fallback, backend);
                     self.table.fallback = Some(route);
                 }
             }
@@ -219,8 +230,9 @@ impl<'v> Builder<'v> {
 
         for rule in &ingress.rules {
             let mut host = self.hosts.remove(&rule.host).unwrap_or_default();
-            let app_root = ingress.annotations.settings.app_root.as_ref();
-            host.app_root = host.app_root.take().or_else(|| app_root.cloned());
+            if host.app_root.is_none() {
+                host.app_root = ingress.annotations.settings.app_root.clone();
+            }
 
             for path in &rule.paths {
                 let matcher = match &path.matcher {
@@ -234,12 +246,21 @@ impl<'v> Builder<'v> {
                     }
                 };
 
-                let claim = (rule.host.clone(), path.kind, path.claimed().to_string());
+                let claim = Claim {
+                    host: rule.host.clone(),
+                    path_type: path.kind,
+                    path: path.claimed().to_string(),
+                };
                 match self.claims.entry(claim) {
-                    Entry::Vacant(free) => {
-                        free.insert(host.routes.len());
-                        host.routes
-                            .push(self.route(&common, &rule.host, &path.path, matcher, &path.backend));
+                    Entry::Vacant(vacant) => {
+                        vacant.insert(host.routes.len());
+                        host.routes.push(self.route(
+                            &base_route,
+                            &rule.host,
+                            &path.path,
+                            matcher,
+                            &path.backend,
+                        ));
                     }
                     Entry::Occupied(taken) => problems.push(Problem::Taken {
                         host: rule.host.clone(),
@@ -251,7 +272,7 @@ impl<'v> Builder<'v> {
 
             if let Some(backend) = fallback {
                 host.routes
-                    .push(self.route(&common, &rule.host, "", PathMatch::Fallback, backend));
+                    .push(self.route(&base_route, &rule.host, "", PathMatch::Fallback, backend));
             }
             self.hosts.insert(rule.host.clone(), host);
         }
@@ -261,7 +282,7 @@ impl<'v> Builder<'v> {
 
     fn route(
         &mut self,
-        common: &Route,
+        base_route: &Route,
         host: &str,
         path: &str,
         matcher: PathMatch,
@@ -274,8 +295,8 @@ impl<'v> Builder<'v> {
             matcher,
             needs_no_auth: is_below(path, &defaults.no_auth),
             stays_http: is_below(path, &defaults.no_https_redirect),
-            backend: self.backends.get(&common.ingress.namespace, backend),
-            ..common.clone()
+            backend: self.backends.get(&base_route.ingress.namespace, backend),
+            ..base_route.clone()
         }
     }
 
@@ -295,7 +316,11 @@ impl<'v> Builder<'v> {
     fn add_canary(&mut self, key: &ObjectKey, ingress: &Ingress) {
         for rule in &ingress.rules {
             for path in &rule.paths {
-                let claim = (rule.host.clone(), path.kind, path.claimed().to_string());
+                let claim = Claim {
+                    host: rule.host.clone(),
+                    path_type: path.kind,
+                    path: path.claimed().to_string(),
+                };
                 let routes = self.hosts.get_mut(&rule.host).map(|host| &mut host.routes);
                 let main = self.claims.get(&claim).and_then(|at| routes?.get_mut(*at));
                 match main.filter(|route| route.ingress.namespace == key.namespace) {
@@ -338,10 +363,10 @@ impl<'v> Builder<'v> {
             return;
         }
 
-        let passing = ingresses
+        let with_passthrough = ingresses
             .iter()
             .filter(|(_, ingress)| ingress.annotations.settings.ssl_passthrough);
-        for (key, ingress) in passing {
+        for (key, ingress) in with_passthrough {
             for rule in ingress.rules.iter().filter(|rule| !rule.host.is_empty()) {
                 match self.passthrough(key, ingress, rule) {
                     Ok(backend) => {
@@ -392,7 +417,7 @@ impl<'v> Builder<'v> {
 
     /// Assigns certificates by the hosts of `tls` entries first, then by the names in the certificates.
     fn add_certificates(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
-        let mut others = Vec::new();
+        let mut loaded = Vec::new();
         for (key, ingress) in ingresses {
             for tls in ingress.tls.iter().filter(|tls| !tls.secret.is_empty()) {
                 let secret = self
@@ -421,11 +446,11 @@ impl<'v> Builder<'v> {
                         self.report(key, tls.unusable(reason));
                     }
                 }
-                others.push(certificate);
+                loaded.push(certificate);
             }
         }
 
-        for certificate in others {
+        for certificate in loaded {
             for name in &certificate.names {
                 Arc::make_mut(&mut self.table.certificates)
                     .entry(name.clone())
@@ -455,13 +480,15 @@ impl<'v> Builder<'v> {
             };
             for alias in &settings.aliases {
                 match self.names.entry(alias.clone()) {
-                    Entry::Vacant(free) => _ = free.insert(Name::AliasOf(host.clone())),
+                    Entry::Vacant(vacant) => {
+                        vacant.insert(Name::AliasOf(host.clone()));
+                    }
                     Entry::Occupied(_) => self.report(key, Problem::AliasTaken(alias.clone())),
                 }
             }
         }
 
-        // Last, because a redirect must not take a name that another Ingress serves.
+        // Redirects are added last, so that they never take a name that another Ingress serves.
         let redirecting = ingresses
             .iter()
             .filter(|(_, ingress)| ingress.annotations.settings.from_to_www_redirect)

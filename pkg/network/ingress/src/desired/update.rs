@@ -10,7 +10,7 @@ use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::Update;
 
-use super::{Builder, Desired, Listed, desired_on_node, served, www_counterpart};
+use super::{Builder, Desired, IngressEntry, desired_on_node, served, www_counterpart};
 use crate::routing::table::{Endpoints, Name};
 use crate::routing::template::Template;
 use crate::view::backends::service_of;
@@ -36,7 +36,7 @@ pub struct Changes {
 /// The affected hosts, and all Ingresses that use one of them.
 struct AffectedHosts<'v> {
     names: HashSet<String>,
-    ingresses: Vec<Listed<'v>>,
+    ingresses: Vec<IngressEntry<'v>>,
 }
 
 impl Changes {
@@ -72,13 +72,13 @@ impl Changes {
         !self.all && self.ingresses.is_empty() && self.services.is_empty() && self.secrets.is_empty()
     }
 
-    pub(crate) fn add(&mut self, more: Self) {
-        self.ingresses.extend(more.ingresses);
-        self.services.extend(more.services);
-        self.secrets.extend(more.secrets);
+    pub(crate) fn add(&mut self, additional: Self) {
+        self.ingresses.extend(additional.ingresses);
+        self.services.extend(additional.services);
+        self.secrets.extend(additional.secrets);
 
         let count = self.ingresses.len() + self.services.len() + self.secrets.len();
-        if self.all || more.all || count > CHANGES_MAX {
+        if self.all || additional.all || count > CHANGES_MAX {
             *self = Self::all();
         }
     }
@@ -92,7 +92,7 @@ impl Changes {
     fn affected<'v>(&self, view: &'v View) -> Option<AffectedHosts<'v>> {
         // Ingresses take precedence over routes of the Gateway API.
         let has_gateways = view.gateway.own_gateways().next().is_some();
-        if self.all || has_gateways || self.affect_global_service(view) {
+        if self.all || has_gateways || self.affects_global_service(view) {
             return None;
         }
 
@@ -112,24 +112,24 @@ impl Changes {
             let dependent = view
                 .ingresses
                 .iter()
-                .filter(|listed| self.affect(view, listed))
+                .filter(|listed| self.affects_ingress(view, listed))
                 .flat_map(|(_, ingress)| ingress.names());
             names.extend(dependent.map(Cow::into_owned));
         }
 
         // An Ingress may depend on every Ingress that shares a host with it, directly or transitively.
-        let mut ingresses: Vec<Listed<'v>> = Vec::new();
+        let mut ingresses: Vec<IngressEntry<'v>> = Vec::new();
         let mut others = Vec::from_iter(view.ingresses.iter());
         loop {
-            let known = names.len();
+            let name_count = names.len();
             let found = ingresses.len();
             ingresses.extend(others.extract_if(.., |(_, ingress)| {
                 ingress.names().any(|name| names.contains(&*name))
             }));
 
-            let more = ingresses[found..].iter().flat_map(|(_, ingress)| ingress.names());
-            names.extend(more.map(Cow::into_owned));
-            if names.len() == known {
+            let additional = ingresses[found..].iter().flat_map(|(_, ingress)| ingress.names());
+            names.extend(additional.map(Cow::into_owned));
+            if names.len() == name_count {
                 break;
             }
         }
@@ -146,21 +146,21 @@ impl Changes {
     }
 
     /// Whether the default backend or the global authentication service has changed.
-    fn affect_global_service(&self, view: &View) -> bool {
+    fn affects_global_service(&self, view: &View) -> bool {
         view.default_service
             .as_ref()
             .is_some_and(|service| self.services.contains(service))
-            || self.affect_url(view, view.defaults.global_auth.url.as_ref())
+            || self.affects_url(view, view.defaults.global_auth.url.as_ref())
     }
 
     /// Whether a URL refers to a changed Service.
-    fn affect_url(&self, view: &View, url: Option<&Template>) -> bool {
+    fn affects_url(&self, view: &View, url: Option<&Template>) -> bool {
         url.and_then(|url| service_of(url.prefix(), &view.domain))
             .is_some_and(|(service, _)| self.services.contains(&service))
     }
 
     /// Whether the routes of an Ingress depend on a changed Service or Secret.
-    fn affect(&self, view: &View, (key, ingress): &Listed<'_>) -> bool {
+    fn affects_ingress(&self, view: &View, (key, ingress): &IngressEntry<'_>) -> bool {
         let settings = &ingress.annotations.settings;
         let mut services = ingress
             .rules
@@ -172,15 +172,15 @@ impl Changes {
             .chain(&settings.default_backend);
 
         services.any(|service| contains(&self.services, &key.namespace, service))
-            || self.affect_url(view, settings.external_auth.url.as_ref())
-            || self.affect_url(view, settings.mirror.target.as_ref())
+            || self.affects_url(view, settings.external_auth.url.as_ref())
+            || self.affects_url(view, settings.mirror.target.as_ref())
             || ingress
                 .secrets()
                 .any(|secret| contains(&self.secrets, &key.namespace, secret))
     }
 
     /// Whether the certificates of hosts may have changed.
-    fn affect_certificates(&self, view: &View) -> bool {
+    fn affects_certificates(&self, view: &View) -> bool {
         fn tls(ingress: Option<&Ingress>) -> impl PartialEq {
             let ingress = ingress.filter(|ingress| !ingress.tls.is_empty())?;
             let is_canary = ingress.annotations.settings.canary.enabled;
@@ -195,7 +195,7 @@ impl Changes {
     }
 }
 
-/// Searches linearly: the sets are small, and a key to look up would need an allocation.
+/// Searches the set linearly: it is small, and building a key for a lookup would allocate.
 fn contains(keys: &HashSet<ObjectKey>, namespace: &str, name: &str) -> bool {
     keys.iter()
         .any(|key| key.name == name && key.namespace == namespace)
@@ -233,12 +233,12 @@ impl Desired {
         self.updates += 1;
 
         let table = Arc::make_mut(&mut self.table);
-        let mut gone = HashSet::new();
+        let mut removed = HashSet::new();
         for name in names {
             if !changes.services.is_empty()
                 && let Some(before) = table.names.get(&name)
             {
-                gone.extend(before.endpoints().copied());
+                removed.extend(before.endpoints().copied());
             }
             if name.is_empty() {
                 table.fallback = builder.table.fallback.take();
@@ -248,18 +248,18 @@ impl Desired {
         }
 
         let current = builder.backends.addresses();
-        gone.retain(|endpoint| !current.contains(endpoint));
+        removed.retain(|endpoint| !current.contains(endpoint));
         let endpoints = Arc::make_mut(&mut table.endpoints);
         endpoints.extend(current);
-        if !gone.is_empty() {
+        if !removed.is_empty() {
             // Other Services may have the same pods.
             for endpoint in table.names.iter().flat_map(|(_, name)| name.endpoints()) {
-                gone.remove(endpoint);
+                removed.remove(endpoint);
             }
-            endpoints.retain(|endpoint| !gone.contains(endpoint));
+            endpoints.retain(|endpoint| !removed.contains(endpoint));
         }
 
-        if changes.affect_certificates(view) {
+        if changes.affects_certificates(view) {
             let mut all = Builder::new(view);
             let mut with_tls = served(
                 view,

@@ -1,8 +1,8 @@
 //! The addresses in a Gateway's status.
 //!
-//! Clients choose any of them for any listener, so a node on which a listener's port has another holder is left
-//! out. A listener never removes the last nodes, because the other listeners and their names must keep
-//! working. The condition `Programmed` reports such a listener instead.
+//! Clients may use any of these addresses for any listener, so a node is omitted if it has given a listener's
+//! port to another holder. If that would omit all remaining nodes, they are kept so that the other listeners
+//! and their names keep working, and the `Programmed` condition reports the listener instead.
 
 use svcnet_api::types::ObjectKey;
 
@@ -12,7 +12,7 @@ use super::services::{Reach, ServingNode, keeps_shared_address};
 use crate::view::View;
 use crate::view::gateway::{Gateway, Object};
 
-/// Where the Gateways may be reachable.
+/// The inputs that determine the addresses of Gateways.
 #[derive(Clone, Copy)]
 pub(super) struct Placement<'a> {
     pub(super) view: &'a View,
@@ -39,7 +39,7 @@ impl Placement<'_> {
         }
     }
 
-    /// Why a programmed one of these listeners is not served at one of its Gateway's addresses.
+    /// Returns the reason if any programmed listener is not served at one of `addresses`.
     pub(super) fn obstacle(
         &self,
         listeners: &[&GatewayListener<'_>],
@@ -49,10 +49,13 @@ impl Placement<'_> {
             if !node.address().is_some_and(|address| addresses.contains(&address)) {
                 continue;
             }
-            if let Some(bound) = listeners.iter().find(|bound| self.is_missing(node, bound)) {
+            if let Some(gateway_listener) = listeners
+                .iter()
+                .find(|gateway_listener| self.lacks_port(node, gateway_listener))
+            {
                 return Some(format!(
                     "port {} is not available on the node {}, for the reason in the Events of the Gateway",
-                    bound.listener.port, node.name
+                    gateway_listener.listener.port, node.name
                 ));
             }
         }
@@ -60,7 +63,8 @@ impl Placement<'_> {
         None
     }
 
-    /// The ingress has the addresses of the nodes on which it has port 80, even without port 443.
+    /// The addresses of a Gateway that shares those of the ingress. The ingress publishes every node on which
+    /// it holds port 80, so nodes that lack port 443 may have to be filtered out.
     fn at_ingress(&self, key: &ObjectKey, gateway: &Gateway) -> Reach {
         let own = self.own_listeners(key);
         let mut addresses = self.shared.to_vec();
@@ -82,12 +86,20 @@ impl Placement<'_> {
 
     fn at_nodes(&self, key: &ObjectKey) -> Reach {
         let mut nodes: Vec<&ServingNode> = self.nodes.iter().collect();
-        nodes.retain(|node| self.attached.of(key).any(|bound| self.is_served(node, bound)));
+        nodes.retain(|node| {
+            self.attached
+                .of(key)
+                .any(|gateway_listener| self.is_served(node, gateway_listener))
+        });
 
         // The Gateway's own listeners come before those of its ListenerSets.
-        for bound in self.attached.of(key).filter(|bound| bound.is_programmed()) {
-            if nodes.iter().any(|node| self.is_served(node, bound)) {
-                nodes.retain(|node| self.is_served(node, bound));
+        for gateway_listener in self
+            .attached
+            .of(key)
+            .filter(|gateway_listener| gateway_listener.is_programmed())
+        {
+            if nodes.iter().any(|node| self.is_served(node, gateway_listener)) {
+                nodes.retain(|node| self.is_served(node, gateway_listener));
             }
         }
 
@@ -102,44 +114,55 @@ impl Placement<'_> {
         Reach { addresses, obstacle }
     }
 
-    /// A port that the Gateway has on no node, and why.
+    /// Finds a listener port that the Gateway holds on no node, and returns it with the reason.
     fn unavailable_port(&self, key: &ObjectKey) -> Option<(u16, String)> {
         if let Some((port, holder)) = self.ports.holder(key) {
             return Some((port, holder.to_string()));
         }
 
-        let closed = self
+        let unserved = self
             .attached
             .of(key)
-            .filter(|bound| bound.is_programmed())
-            .find(|bound| !self.nodes.iter().any(|node| self.is_served(node, bound)))?;
+            .filter(|gateway_listener| gateway_listener.is_programmed())
+            .find(|gateway_listener| {
+                !self
+                    .nodes
+                    .iter()
+                    .any(|node| self.is_served(node, gateway_listener))
+            })?;
         let reason = "no node listens on it, for the reason in the Events of the Gateway";
-        Some((closed.listener.socket().1, reason.to_string()))
+        let (_, port) = unserved.listener.socket();
+        Some((port, reason.to_string()))
     }
 
     /// The programmed listeners of the Gateway itself.
     fn own_listeners(&self, key: &ObjectKey) -> Vec<&GatewayListener<'_>> {
         self.attached
             .of(key)
-            .filter(|bound| bound.set.is_none() && bound.is_programmed())
+            .filter(|gateway_listener| gateway_listener.set.is_none() && gateway_listener.is_programmed())
             .collect()
     }
 
     /// Whether a programmed listener needs its port on the node, and does not have it.
-    fn is_missing(&self, node: &ServingNode, bound: &GatewayListener<'_>) -> bool {
-        if !bound.is_programmed() {
+    fn lacks_port(&self, node: &ServingNode, gateway_listener: &GatewayListener<'_>) -> bool {
+        if !gateway_listener.is_programmed() {
             return false;
         }
 
-        match service(self.view, bound.gateway) {
-            Some(service) => uses_nodes(self.view, service) && !self.is_served(node, bound),
+        match service(self.view, gateway_listener.gateway) {
+            Some(service) => uses_nodes(self.view, service) && !self.is_served(node, gateway_listener),
             // A node without port 80 can have the address of the ingress only through the ingress's Service.
-            None => node.ports.contains(&80) && !node.ports.contains(&bound.listener.socket().1),
+            None => {
+                let (_, port) = gateway_listener.listener.socket();
+                node.ports.contains(&80) && !node.ports.contains(&port)
+            }
         }
     }
 
-    fn is_served(&self, node: &ServingNode, bound: &GatewayListener<'_>) -> bool {
-        bound.has_port() && self.ports.is_at_nodes(bound) && node.serves(bound)
+    fn is_served(&self, node: &ServingNode, gateway_listener: &GatewayListener<'_>) -> bool {
+        gateway_listener.has_port()
+            && self.ports.is_at_nodes(gateway_listener)
+            && node.serves(gateway_listener)
     }
 }
 
@@ -148,15 +171,15 @@ impl ServingNode {
         self.addresses.first().map(ToString::to_string)
     }
 
-    fn serves(&self, bound: &GatewayListener<'_>) -> bool {
-        let (protocol, port) = bound.listener.socket();
+    fn serves(&self, gateway_listener: &GatewayListener<'_>) -> bool {
+        let (protocol, port) = gateway_listener.listener.socket();
         let is_holder = self
             .forwarded
             .iter()
             .find(|held| held.protocol == protocol && held.port == port)
-            .map(|holder| holder.service == service_key(bound.gateway));
+            .map(|holder| holder.service == service_key(gateway_listener.gateway));
 
-        if bound.listener.is_served_here() {
+        if gateway_listener.listener.is_served_here() {
             // Nodes of earlier releases do not report the holder.
             self.ports.contains(&port) && is_holder != Some(false)
         } else {

@@ -123,11 +123,11 @@ pub enum Rejection {
     NoMatchingListenerHostname,
 }
 
-pub fn attach(all: &view::View) -> Attachments<'_> {
-    let view = &all.gateway;
+pub fn attach(cluster: &view::View) -> Attachments<'_> {
+    let view = &cluster.gateway;
     let mut listeners: Vec<_> = view
         .own_gateways()
-        .flat_map(|(key, gateway)| listeners_of(all, key, gateway))
+        .flat_map(|(key, gateway)| listeners_of(cluster, key, gateway))
         .collect();
 
     let mut parents = Vec::new();
@@ -136,7 +136,7 @@ pub fn attach(all: &view::View) -> Attachments<'_> {
             let Some(gateway) = own_gateway(view, parent) else {
                 continue;
             };
-            let outcome = bind(view, &listeners, (kind, key, &route.spec), (gateway, parent));
+            let outcome = bind(view, &listeners, kind, key, &route.spec, gateway, parent);
             for binding in outcome.iter().flatten() {
                 listeners[binding.listener].routes += 1;
             }
@@ -158,12 +158,10 @@ pub fn attach(all: &view::View) -> Attachments<'_> {
 fn own_gateway<'v>(view: &'v View, parent: &'v Parent) -> Option<&'v ObjectKey> {
     let key = match &parent.gateway {
         Some(key) => key,
-        None => view
-            .listener_sets
-            .get(parent.set.as_ref()?)?
-            .spec
-            .gateway
-            .as_ref()?,
+        None => {
+            let set = view.listener_sets.get(parent.set.as_ref()?)?;
+            set.spec.gateway.as_ref()?
+        }
     };
 
     let class = &view.gateways.get(key)?.spec.class;
@@ -172,27 +170,27 @@ fn own_gateway<'v>(view: &'v View, parent: &'v Parent) -> Option<&'v ObjectKey> 
 
 /// Collects the listeners of a Gateway. If two listeners conflict, the first one is served.
 fn listeners_of<'v>(
-    all: &'v view::View,
+    cluster: &'v view::View,
     key: &'v ObjectKey,
     gateway: &'v Object<Gateway>,
 ) -> Vec<GatewayListener<'v>> {
-    let shares = shares_address(all, key, gateway);
+    let is_shared = shares_address(cluster, key, gateway);
     let mut found: Vec<GatewayListener<'v>> = Vec::new();
-    for (set, listener) in all.gateway.listeners(key, &gateway.spec) {
+    for (set, listener) in cluster.gateway.listeners(key, &gateway.spec) {
         let conflict = found
             .iter()
             .filter(|other| other.has_port())
             .find_map(|other| other.listener.conflict(listener));
         let clients = match gateway.spec.tls.validation(listener.port) {
             Some(validation) if listener.protocol == Protocol::Https => {
-                Some(client_auth(all, key, validation))
+                Some(client_auth(cluster, key, validation))
             }
             _ => None,
         };
 
         let accepted = if let Some(conflict) = conflict {
             Err(conflict)
-        } else if let Err(invalid) = listener.check(shares) {
+        } else if let Err(invalid) = listener.check(is_shared) {
             Err(invalid)
         } else if let Some(reason) = gateway.spec.unsupported {
             Err(Unaccepted::Gateway(reason))
@@ -208,7 +206,7 @@ fn listeners_of<'v>(
             listener,
             accepted,
             kinds: listener.check_kinds(),
-            certificates: resolve(all, (key, set), listener),
+            certificates: resolve_certificates(cluster, key, set, listener),
             clients: clients.unwrap_or_default(),
             routes: 0,
         });
@@ -222,7 +220,7 @@ impl<'v> Attachments<'v> {
     pub fn of(&self, gateway: &ObjectKey) -> impl Iterator<Item = &GatewayListener<'v>> {
         self.listeners
             .iter()
-            .filter(move |bound| bound.gateway == gateway)
+            .filter(move |gateway_listener| gateway_listener.gateway == gateway)
     }
 }
 
@@ -282,11 +280,11 @@ impl Listener {
     }
 
     fn check_kinds(&self) -> Result<(), Unresolved> {
-        let fitting = self.route_kinds();
+        let supported = self.route_kinds();
         if self
             .kinds
             .iter()
-            .all(|kind| kind.is_some_and(|kind| fitting.contains(&kind)))
+            .all(|kind| kind.is_some_and(|kind| supported.contains(&kind)))
         {
             Ok(())
         } else {
@@ -294,11 +292,11 @@ impl Listener {
         }
     }
 
-    /// Validates the listener. `shares` is true if its Gateway shares the address of the ingress.
-    fn check(&self, shares: bool) -> Result<(), Unaccepted> {
+    /// Validates the listener. `is_shared` is true if its Gateway shares the address of the ingress.
+    fn check(&self, is_shared: bool) -> Result<(), Unaccepted> {
         if self.protocol == Protocol::Unsupported {
             Err(Unaccepted::UnsupportedProtocol)
-        } else if shares && !self.fits_ingress() {
+        } else if is_shared && !self.fits_ingress() {
             Err(Unaccepted::PortUnavailable)
         } else {
             Ok(())
@@ -306,9 +304,10 @@ impl Listener {
     }
 }
 
-fn resolve(
-    all: &view::View,
-    (gateway, set): (&ObjectKey, Option<&ObjectKey>),
+fn resolve_certificates(
+    cluster: &view::View,
+    gateway: &ObjectKey,
+    set: Option<&ObjectKey>,
     listener: &Listener,
 ) -> Certificates {
     let mut found = Certificates::default();
@@ -317,10 +316,10 @@ fn resolve(
             Err(kind) => Err(Unresolved::InvalidCertificateRef(format!(
                 "{kind} is not a Secret"
             ))),
-            Ok(secret) if !all.gateway.listener_may_use(gateway, set, secret) => {
+            Ok(secret) if !cluster.gateway.listener_may_use(gateway, set, secret) => {
                 Err(Unresolved::RefNotPermitted(secret.clone()))
             }
-            Ok(secret) => certificate(all, secret)
+            Ok(secret) => certificate(cluster, secret)
                 .map_err(|reason| Unresolved::InvalidCertificateRef(format!("Secret {secret}: {reason}"))),
         };
 
@@ -343,29 +342,37 @@ fn resolve(
 fn bind(
     view: &View,
     listeners: &[GatewayListener<'_>],
-    (kind, key, route): (RouteKind, &ObjectKey, &Route),
-    (gateway, parent): (&ObjectKey, &Parent),
+    kind: RouteKind,
+    key: &ObjectKey,
+    route: &Route,
+    gateway: &ObjectKey,
+    parent: &Parent,
 ) -> Result<Vec<Binding>, Rejection> {
-    let named: Vec<_> = listeners
+    let matching: Vec<_> = listeners
         .iter()
         .enumerate()
-        .filter(|(_, bound)| {
-            bound.gateway == gateway
-                && bound.set == parent.set.as_ref()
-                && (parent.section.is_empty() || parent.section == bound.listener.name)
-                && parent.port.is_none_or(|port| port == bound.listener.port)
+        .filter(|(_, gateway_listener)| {
+            gateway_listener.gateway == gateway
+                && gateway_listener.set == parent.set.as_ref()
+                && (parent.section.is_empty() || parent.section == gateway_listener.listener.name)
+                && parent
+                    .port
+                    .is_none_or(|port| port == gateway_listener.listener.port)
         })
         .collect();
-    if named.is_empty() {
+    if matching.is_empty() {
         return Err(Rejection::NoMatchingParent);
     }
 
-    let allowed: Vec<_> = named
+    let allowed: Vec<_> = matching
         .into_iter()
-        .filter(|(_, bound)| {
-            let owner = bound.set.unwrap_or(gateway);
-            view.includes(&bound.listener.namespaces, &owner.namespace, &key.namespace)
-                && bound.listener.route_kinds().contains(&kind)
+        .filter(|(_, gateway_listener)| {
+            let owner = gateway_listener.set.unwrap_or(gateway);
+            view.includes(
+                &gateway_listener.listener.namespaces,
+                &owner.namespace,
+                &key.namespace,
+            ) && gateway_listener.listener.route_kinds().contains(&kind)
         })
         .collect();
     if allowed.is_empty() {
@@ -374,9 +381,9 @@ fn bind(
 
     let bindings: Vec<Binding> = allowed
         .into_iter()
-        .map(|(index, bound)| Binding {
+        .map(|(index, gateway_listener)| Binding {
             listener: index,
-            hostnames: common_hostnames(&bound.listener.hostname, &route.hostnames),
+            hostnames: common_hostnames(&gateway_listener.listener.hostname, &route.hostnames),
         })
         .filter(|binding| !binding.hostnames.is_empty())
         .collect();

@@ -44,13 +44,13 @@ impl<'v> Claims<'v> {
         &self,
         host: &str,
         attempt: &Attempt<'_>,
-        bound: &GatewayListener<'_>,
+        gateway_listener: &GatewayListener<'_>,
     ) -> Option<&'v ObjectKey> {
         let ingresses = self.ingresses.get(host)?;
         let namespace = &attempt.key.namespace;
 
         for claimant in self.order.claimants(host) {
-            if counts_for_route(claimant, host, namespace, bound) {
+            if counts_for_route(claimant, host, namespace, gateway_listener) {
                 return None;
             }
             if claimant.kind == Kind::Ingress
@@ -61,8 +61,9 @@ impl<'v> Claims<'v> {
             }
         }
 
-        // Only rules count here. A route that is refused claims nothing, so before the first record, anything
-        // else could take a host from a route that earlier releases served.
+        // Neither claim is recorded, so age decides, and only for hosts in rules. A rejected route claims
+        // nothing, so counting aliases or TLS hosts could take a host from a route that earlier releases
+        // served.
         let older = ingresses.iter().find(|(key, ingress)| {
             key.namespace != *namespace
                 && ingress.created < attempt.route.created
@@ -81,17 +82,26 @@ impl<'v> Claims<'v> {
     }
 }
 
-/// A namespace can add and replace its routes, also at a listener with which it has claimed the host.
-fn counts_for_route(claimant: &Claimant, host: &str, namespace: &str, bound: &GatewayListener<'_>) -> bool {
+/// Whether a recorded claim belongs to the route's side. Claims of other routes in the namespace count, as
+/// does that of the route's own listener, so that a namespace can add and replace routes without losing the
+/// host.
+fn counts_for_route(
+    claimant: &Claimant,
+    host: &str,
+    namespace: &str,
+    gateway_listener: &GatewayListener<'_>,
+) -> bool {
     if claimant.key.namespace != namespace {
         return false;
     }
 
-    let has_host = bound.listener.hostname == host;
+    let has_host = gateway_listener.listener.hostname == host;
     match claimant.kind {
         Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => true,
-        Kind::Gateway => has_host && bound.set.is_none() && claimant.key == *bound.gateway,
-        Kind::ListenerSet => has_host && bound.set == Some(&claimant.key),
+        Kind::Gateway => {
+            has_host && gateway_listener.set.is_none() && claimant.key == *gateway_listener.gateway
+        }
+        Kind::ListenerSet => has_host && gateway_listener.set == Some(&claimant.key),
         _ => false,
     }
 }

@@ -28,7 +28,7 @@ use crate::routing::table::passthrough::Passthrough;
 use crate::routing::table::routes::{Action, Entry, Weighted};
 use crate::routing::table::{Backend, Destination, Mirror, Route, Table};
 use crate::view::backends::Backends;
-use crate::view::gateway::rule::{Match, Rule};
+use crate::view::gateway::rule::Rule;
 use crate::view::gateway::{Protocol, RouteKind, covers};
 use crate::view::{self, PortRef, View};
 
@@ -77,13 +77,20 @@ pub(crate) fn add(
     let passthrough = Arc::unwrap_or_clone(std::mem::take(&mut table.passthrough));
     ports.entry(EntryPoint::Ingress).or_default().passthrough = passthrough;
 
-    for bound in attached.listeners.iter().filter(|bound| bound.is_programmed()) {
-        for entrance in gateway_ports.of(bound.gateway, bound.listener.port) {
-            if *entrance == EntryPoint::Ingress {
+    for gateway_listener in attached
+        .listeners
+        .iter()
+        .filter(|gateway_listener| gateway_listener.is_programmed())
+    {
+        for entry_point in gateway_ports.of(gateway_listener.gateway, gateway_listener.listener.port) {
+            if *entry_point == EntryPoint::Ingress {
                 table.has_gateways = true;
-                add_certificates(bound, table);
+                add_certificates(gateway_listener, table);
             }
-            ports.entry(*entrance).or_default().add_listener(bound);
+            ports
+                .entry(*entry_point)
+                .or_default()
+                .add_listener(gateway_listener);
         }
     }
 
@@ -91,28 +98,45 @@ pub(crate) fn add(
     parents.compact_sort_by_key(|attempt| (attempt.route.created, attempt.key, attempt.kind));
     for attempt in parents {
         for binding in attempt.outcome.iter().flatten() {
-            let bound = attached.listeners.get(binding.listener);
-            let Some(bound) = bound.filter(|bound| bound.is_programmed()) else {
+            let gateway_listener = attached.listeners.get(binding.listener);
+            let Some(gateway_listener) =
+                gateway_listener.filter(|gateway_listener| gateway_listener.is_programmed())
+            else {
                 continue;
             };
 
-            for entrance in gateway_ports.of(bound.gateway, bound.listener.port) {
+            for entry_point in gateway_ports.of(gateway_listener.gateway, gateway_listener.listener.port) {
                 let hostnames: Vec<&String> = binding
                     .hostnames
                     .iter()
                     .filter(|host| {
-                        *entrance != EntryPoint::Ingress || claims.holder(host, attempt, bound).is_none()
+                        *entry_point != EntryPoint::Ingress
+                            || claims.holder(host, attempt, gateway_listener).is_none()
                     })
                     .collect();
-                let shadowed_by = more_specific(&attached, bound);
-                let port = ports.entry(*entrance).or_default();
+                let shadowed_by = shadowing_hostnames(&attached, gateway_listener);
+                let port = ports.entry(*entry_point).or_default();
                 for host in &hostnames {
                     let is_shadowed = shadowed_by.iter().any(|other| covers(other, host));
-                    if *entrance == EntryPoint::Ingress && !is_shadowed {
-                        held.secure(host, attempt, bound, table, &mut port.passthrough);
+                    if *entry_point == EntryPoint::Ingress && !is_shadowed {
+                        held.override_ingress_tls(
+                            host,
+                            attempt,
+                            gateway_listener,
+                            table,
+                            &mut port.passthrough,
+                        );
                     }
                 }
-                add_route(view, (bound, shadowed_by), attempt, &hostnames, backends, port);
+                add_route(
+                    view,
+                    gateway_listener,
+                    shadowed_by,
+                    attempt,
+                    &hostnames,
+                    backends,
+                    port,
+                );
             }
         }
     }
@@ -133,36 +157,38 @@ fn publish(mut ports: HashMap<EntryPoint, GatewayPort>, table: &mut Table) {
     table.passthrough = Arc::new(std::mem::take(&mut shared.passthrough));
     table.shared = Arc::new(shared);
 
-    let own = ports.into_iter().filter_map(|(entrance, port)| match entrance {
-        EntryPoint::Ingress => None,
-        EntryPoint::Gateway(number) => Some((number, port)),
-    });
+    let own = ports
+        .into_iter()
+        .filter_map(|(entry_point, port)| match entry_point {
+            EntryPoint::Ingress => None,
+            EntryPoint::Gateway(number) => Some((number, port)),
+        });
     table.ports = Arc::new(own.collect());
 }
 
 impl GatewayPort {
-    fn add_listener(&mut self, bound: &GatewayListener<'_>) {
-        self.number = u16::try_from(bound.listener.port).unwrap_or_default();
-        if bound.listener.protocol != Protocol::Http {
+    fn add_listener(&mut self, gateway_listener: &GatewayListener<'_>) {
+        self.number = u16::try_from(gateway_listener.listener.port).unwrap_or_default();
+        if gateway_listener.listener.protocol != Protocol::Http {
             self.listeners.push(TlsListener {
-                hostname: bound.listener.hostname.clone(),
-                certificates: bound.certificates.usable.clone(),
-                protocol: bound.listener.protocol,
-                client_auth: bound.clients.auth.clone(),
+                hostname: gateway_listener.listener.hostname.clone(),
+                certificates: gateway_listener.certificates.usable.clone(),
+                protocol: gateway_listener.listener.protocol,
+                client_auth: gateway_listener.clients.auth.clone(),
             });
         }
     }
 }
 
-fn add_certificates(bound: &GatewayListener<'_>, table: &mut Table) {
-    if bound.listener.protocol != Protocol::Https {
+fn add_certificates(gateway_listener: &GatewayListener<'_>, table: &mut Table) {
+    if gateway_listener.listener.protocol != Protocol::Https {
         return;
     }
 
-    for certificate in &bound.certificates.usable {
+    for certificate in &gateway_listener.certificates.usable {
         let names = &certificate.names;
-        for name in names.iter().chain([&bound.listener.hostname]) {
-            if covers(&bound.listener.hostname, name) {
+        for name in names.iter().chain([&gateway_listener.listener.hostname]) {
+            if covers(&gateway_listener.listener.hostname, name) {
                 Arc::make_mut(&mut table.certificates)
                     .entry(name.clone())
                     .or_insert_with(|| certificate.clone());
@@ -174,13 +200,14 @@ fn add_certificates(bound: &GatewayListener<'_>, table: &mut Table) {
 /// Adds the rules of a route at a listener.
 fn add_route(
     view: &View,
-    (bound, shadowed_by): (&GatewayListener<'_>, Arc<[String]>),
+    gateway_listener: &GatewayListener<'_>,
+    shadowed_by: Arc<[String]>,
     attempt: &Attempt<'_>,
     hostnames: &[&String],
     backends: &mut Backends<'_>,
     port: &mut GatewayPort,
 ) {
-    let scheme = match bound.listener.protocol {
+    let scheme = match gateway_listener.listener.protocol {
         Protocol::Http => Scheme::Http,
         Protocol::Https => Scheme::Https,
         Protocol::Passthrough => {
@@ -194,7 +221,10 @@ fn add_route(
     for rule in &attempt.route.spec.rules {
         let action = action(view, attempt, rule, backends);
         let usable = match &action {
-            Action::Forward(all) => all.iter().find_map(|one| one.backend.as_ref().ok()).cloned(),
+            Action::Forward(backends) => backends
+                .iter()
+                .find_map(|weighted| weighted.backend.as_ref().ok())
+                .cloned(),
             Action::Redirect(_) | Action::Fail(_) => None,
         };
         let backend = usable.unwrap_or_else(|| Backend::none(&attempt.key.namespace));
@@ -207,9 +237,9 @@ fn add_route(
             for matches in &rule.matches {
                 let entry = Entry {
                     kind: attempt.kind,
-                    gateway: bound.gateway.clone(),
+                    gateway: gateway_listener.gateway.clone(),
                     scheme,
-                    port: u16::try_from(bound.listener.port).unwrap_or_default(),
+                    port: u16::try_from(gateway_listener.listener.port).unwrap_or_default(),
                     shadowed_by: shadowed_by.clone(),
                     matches: matches.clone(),
                     action: action.clone(),
@@ -221,7 +251,7 @@ fn add_route(
                     path: matches.path.clone(),
                     matcher: matches.matcher.clone(),
                     mirrors: mirrors.clone(),
-                    client_auth: bound.clients.auth.clone(),
+                    client_auth: gateway_listener.clients.auth.clone(),
                     gateway: Some(Box::new(entry)),
                     ..Route::new(attempt.key.clone(), rule.settings.clone(), backend.clone())
                 });
@@ -230,7 +260,7 @@ fn add_route(
     }
 }
 
-/// The oldest route of a hostname gets its connections.
+/// Adds a TLSRoute. If several routes have the same hostname, the oldest gets its connections.
 fn add_connections(
     view: &View,
     attempt: &Attempt<'_>,
@@ -249,14 +279,14 @@ fn add_connections(
 }
 
 /// The hostnames that more specific listeners on the same port take from this one.
-fn more_specific(attached: &Attachments<'_>, bound: &GatewayListener<'_>) -> Arc<[String]> {
-    let hostname = &bound.listener.hostname;
+fn shadowing_hostnames(attached: &Attachments<'_>, gateway_listener: &GatewayListener<'_>) -> Arc<[String]> {
+    let hostname = &gateway_listener.listener.hostname;
     attached
         .listeners
         .iter()
         .filter(|other| {
-            other.gateway == bound.gateway
-                && other.listener.port == bound.listener.port
+            other.gateway == gateway_listener.gateway
+                && other.listener.port == gateway_listener.listener.port
                 && other.accepted.is_ok()
                 && other.listener.hostname != *hostname
                 && covers(hostname, &other.listener.hostname)
@@ -275,7 +305,7 @@ fn action(view: &View, attempt: &Attempt<'_>, rule: &Rule, backends: &mut Backen
 
     let mut weighted = Vec::with_capacity(rule.backends.len());
     for reference in &rule.backends {
-        let (backend, tls) = match usable(view, attempt, reference, backends) {
+        let (backend, tls) = match resolve_backend(view, attempt, reference, backends) {
             Ok((backend, tls)) => (Ok(backend), tls),
             Err(error) => (Err(error.to_string()), None),
         };
@@ -297,7 +327,7 @@ fn action(view: &View, attempt: &Attempt<'_>, rule: &Rule, backends: &mut Backen
 
 /// The settings of a rule, with the protocol that the Service port specifies.
 fn settings(view: &View, rule: &Rule, backend: &Backend) -> Arc<Settings> {
-    if !speaks_h2c(view, backend) {
+    if !uses_h2c(view, backend) {
         return rule.settings.clone();
     }
     Arc::new(Settings {
@@ -317,7 +347,7 @@ fn mirrors(
     filters
         .iter()
         .filter_map(|mirror| {
-            let (backend, tls) = usable(view, attempt, &mirror.backend, backends).ok()?;
+            let (backend, tls) = resolve_backend(view, attempt, &mirror.backend, backends).ok()?;
             let protocol = settings(view, rule, &backend).protocol;
             Some(Arc::new(Mirror {
                 destination: Destination::Service {
@@ -333,17 +363,17 @@ fn mirrors(
 }
 
 /// A backend and how to connect to it. With an invalid BackendTLSPolicy, no connection is made.
-fn usable(
+fn resolve_backend(
     view: &View,
     attempt: &Attempt<'_>,
     backend: &BackendRef,
     backends: &mut Backends<'_>,
 ) -> anyhow::Result<(Arc<Backend>, Option<BackendTls>)> {
-    let service = check(view, attempt.kind, attempt.key, backend).map_err(|why| match why {
+    let service = check(view, attempt.kind, attempt.key, backend).map_err(|error| match error {
         Unusable::BackendNotFound(service) if view.services.get(&service).is_some() => {
             anyhow!("the Service {service} has no port {}", backend.port)
         }
-        why => anyhow!("{why}"),
+        error => anyhow!("{error}"),
     })?;
 
     let port = view::BackendRef {
@@ -352,7 +382,7 @@ fn usable(
     };
     let backend = backends.get(&service.namespace, &port);
 
-    let tls = backend_tls(view, attempt.gateway, &backend).map_err(|why| anyhow!("{why}"))?;
+    let tls = backend_tls(view, attempt.gateway, &backend).map_err(|error| anyhow!("{error}"))?;
     Ok((backend, tls))
 }
 
@@ -392,22 +422,17 @@ pub(super) fn check<'r>(
 
 /// The sort key: exact paths, then the longest path, then method, header and query matches.
 fn precedence(route: &Route) -> impl Ord + use<> {
-    let (method, headers, query) = route.gateway.as_ref().map_or((false, 0, 0), |entry| {
-        let Match {
-            method,
-            headers,
-            query,
-            ..
-        } = &entry.matches;
-        (method.is_some(), headers.len(), query.len())
-    });
+    let matches = route.gateway.as_ref().map(|entry| &entry.matches);
+    let method = matches.is_some_and(|matches| matches.method.is_some());
+    let headers = matches.map_or(0, |matches| matches.headers.len());
+    let query = matches.map_or(0, |matches| matches.query.len());
 
     let is_exact = matches!(route.matcher, PathMatch::Exact(_));
     let length = route.path.trim_end_matches('/').len();
     Reverse((is_exact, length, method, headers, query))
 }
 
-fn speaks_h2c(view: &View, backend: &Backend) -> bool {
+fn uses_h2c(view: &View, backend: &Backend) -> bool {
     view.services.get(&backend.service).is_some_and(|service| {
         service
             .ports

@@ -11,7 +11,7 @@ use crate::view::gateway::{
 };
 
 /// Watches the kinds of the Gateway API.
-pub(crate) struct Feed {
+pub(crate) struct Watches {
     /// Whether to keep the objects' status. Only the process that writes statuses needs it.
     keep_status: bool,
     classes: Receiver<Change<DynamicObject>>,
@@ -27,7 +27,7 @@ pub(crate) struct Feed {
     namespaces: Receiver<Change<Namespace>>,
 }
 
-impl Feed {
+impl Watches {
     pub(crate) fn subscribe(informers: &Informers, keep_status: bool) -> Self {
         Self {
             keep_status,
@@ -49,37 +49,34 @@ impl Feed {
     /// watches have stopped.
     pub(crate) async fn next(&mut self, view: &mut View) -> Option<bool> {
         let keep = self.keep_status;
-        let (kind, change) = tokio::select! {
+        let is_unchanged = tokio::select! {
             Some(change) = self.classes.recv() => {
-                return Some(!view.classes.take(change, |object| Some(Object::class(object, keep))).is_empty());
+                view.classes.take(change, |object| Some(Object::class(object, keep))).is_empty()
             }
             Some(change) = self.gateways.recv() => {
-                return Some(!view.gateways.take(change, |object| Some(Object::gateway(object, keep))).is_empty());
+                view.gateways.take(change, |object| Some(Object::gateway(object, keep))).is_empty()
             }
             Some(change) = self.listener_sets.recv() => {
-                let updates = view
-                    .listener_sets
-                    .take(change, |object| Some(Object::listener_set(object, keep)));
-                return Some(!updates.is_empty());
+                view.listener_sets.take(change, |object| Some(Object::listener_set(object, keep))).is_empty()
             }
             Some(change) = self.grants.recv() => {
-                return Some(!view.grants.take(change, |object| Some(spec(object).clone())).is_empty());
+                view.grants.take(change, |object| Some(spec(object).clone())).is_empty()
             }
             Some(change) = self.tls_policies.recv() => {
-                let updates = view.tls_policies.take(change, |object| Some(Object::tls_policy(object, keep)));
-                return Some(!updates.is_empty());
+                view.tls_policies.take(change, |object| Some(Object::tls_policy(object, keep))).is_empty()
             }
             Some(change) = self.namespaces.recv() => {
-                return Some(!view.namespaces.take(change, |object| Some(labels(object))).is_empty());
+                view.namespaces.take(change, |object| Some(labels(object))).is_empty()
             }
-            Some(change) = self.http.recv() => (RouteKind::Http, change),
-            Some(change) = self.grpc.recv() => (RouteKind::Grpc, change),
-            Some(change) = self.tls.recv() => (RouteKind::Tls, change),
-            Some(change) = self.tcp.recv() => (RouteKind::Tcp, change),
-            Some(change) = self.udp.recv() => (RouteKind::Udp, change),
+            Some(change) = self.http.recv() => change.apply_to(view.routes_mut(RouteKind::Http)).is_empty(),
+            Some(change) = self.grpc.recv() => change.apply_to(view.routes_mut(RouteKind::Grpc)).is_empty(),
+            Some(change) = self.tls.recv() => change.apply_to(view.routes_mut(RouteKind::Tls)).is_empty(),
+            Some(change) = self.tcp.recv() => change.apply_to(view.routes_mut(RouteKind::Tcp)).is_empty(),
+            Some(change) = self.udp.recv() => change.apply_to(view.routes_mut(RouteKind::Udp)).is_empty(),
             else => return None,
         };
-        Some(!change.apply_to(view.routes_mut(kind)).is_empty())
+
+        Some(!is_unchanged)
     }
 }
 

@@ -49,12 +49,22 @@ pub struct Backend {
     pub weight: u32,
 }
 
+/// An EndpointSlice of a backend, with the port that its endpoints listen on.
+struct BackendSlice<'a> {
+    backend: &'a Backend,
+    slice: &'a EndpointSlice,
+    target_port: u16,
+}
+
 /// The ports of a Gateway's TCP and UDP listeners. The oldest route of a port wins; a port without a route
 /// refuses connections.
 pub(crate) fn of_gateway(view: &View, attached: &Attachments<'_>, gateway: &ObjectKey) -> Vec<Forward> {
     let mut forwards = Vec::new();
-    for (index, bound) in attached.listeners.iter().enumerate() {
-        if bound.gateway != gateway || !bound.has_port() || bound.listener.is_served_here() {
+    for (index, gateway_listener) in attached.listeners.iter().enumerate() {
+        if gateway_listener.gateway != gateway
+            || !gateway_listener.has_port()
+            || gateway_listener.listener.is_served_here()
+        {
             continue;
         }
 
@@ -70,11 +80,11 @@ pub(crate) fn of_gateway(view: &View, attached: &Attachments<'_>, gateway: &Obje
             })
             .min_by_key(|attempt| (attempt.route.created, attempt.key));
         let backends = match oldest {
-            Some(attempt) if bound.is_programmed() => backends_of(view, attempt),
+            Some(attempt) if gateway_listener.is_programmed() => backends_of(view, attempt),
             _ => Vec::new(),
         };
 
-        let (protocol, port) = bound.listener.socket();
+        let (protocol, port) = gateway_listener.listener.socket();
         forwards.push(Forward {
             protocol,
             port,
@@ -135,7 +145,12 @@ pub fn slices(
 ) -> Objects {
     let mut objects = Objects::new();
     for forward in forwards {
-        for (backend, source, number) in forward.sources(view, pods) {
+        for BackendSlice {
+            backend,
+            slice: source,
+            target_port,
+        } in forward.sources(view, pods)
+        {
             let mut name = format!(
                 "{}-{}-{}-{}",
                 service.name,
@@ -145,7 +160,7 @@ pub fn slices(
             );
             // A route may refer to several ports of one Service.
             if objects.contains_key(&(Kind::EndpointSlice, ObjectKey::new(&service.namespace, &name))) {
-                name = format!("{name}-{number}");
+                name = format!("{name}-{target_port}");
             }
 
             let object = json!({
@@ -157,7 +172,11 @@ pub fn slices(
                     "ownerReferences": owners,
                 },
                 "addressType": source.address_type,
-                "ports": [{"name": forward.port_name(), "port": number, "protocol": forward.protocol.as_str()}],
+                "ports": [{
+                    "name": forward.port_name(),
+                    "port": target_port,
+                    "protocol": forward.protocol.as_str(),
+                }],
                 "endpoints": source.endpoints,
             });
             let key = ObjectKey::new(&service.namespace, &name);
@@ -221,11 +240,13 @@ impl Forward {
         for backend in &self.backends {
             let (v4, v6): (Vec<_>, Vec<_>) = self
                 .sources(view, pods)
-                .filter(|(of, ..)| std::ptr::eq(*of, backend))
-                .flat_map(|(_, source, port)| {
-                    endpoint_slice::endpoints(source)
+                .filter(|source| std::ptr::eq(source.backend, backend))
+                .flat_map(|source| {
+                    endpoint_slice::endpoints(source.slice)
                         .filter(|endpoint| endpoint.ready)
-                        .filter_map(move |endpoint| Some(SocketAddr::new(endpoint.address()?, port)))
+                        .filter_map(move |endpoint| {
+                            Some(SocketAddr::new(endpoint.address()?, source.target_port))
+                        })
                 })
                 .partition(SocketAddr::is_ipv4);
 
@@ -241,7 +262,7 @@ impl Forward {
         shares
     }
 
-    /// `NAMESPACE/SERVICE:PORT`
+    /// Parses a ConfigMap entry. `target` has the form `NAMESPACE/SERVICE:PORT`.
     fn parse(protocol: Protocol, port: &str, target: &str) -> anyhow::Result<Self> {
         let port = port
             .parse()
@@ -317,7 +338,7 @@ impl Forward {
         &'a self,
         view: &'a View,
         pods: &'a Index<EndpointSlice>,
-    ) -> impl Iterator<Item = (&'a Backend, &'a EndpointSlice, u16)> {
+    ) -> impl Iterator<Item = BackendSlice<'a>> {
         let served = self.backends.iter().filter(|backend| backend.weight > 0);
         served.flat_map(move |backend| {
             let name = view
@@ -336,9 +357,14 @@ impl Forward {
                     && endpoint_slice::service(slice) == Some(&backend.service.name)
             });
             slices.filter_map(move |(_, slice)| {
-                let (_, _, port) = endpoint_slice::ports(slice)
-                    .find(|(of, protocol, _)| Some(*of) == name && *protocol == self.protocol)?;
-                Some((backend, slice, port))
+                let (_, _, target_port) = endpoint_slice::ports(slice).find(|(port_name, protocol, _)| {
+                    Some(*port_name) == name && *protocol == self.protocol
+                })?;
+                Some(BackendSlice {
+                    backend,
+                    slice,
+                    target_port,
+                })
             })
         })
     }

@@ -1,4 +1,4 @@
-//! Gives routes the TLS connections of the hosts that they hold at the address of the ingress.
+//! Resolves TLS conflicts at the address of the ingress in favour of a route that claimed the host first.
 //!
 //! Certificates and `ssl-passthrough` of Ingresses otherwise take precedence over those of Gateways, so a later
 //! Ingress in another namespace would get the connections, or break them.
@@ -27,7 +27,7 @@ pub(super) struct HeldHosts<'a, 'v> {
     view: &'v View,
     claims: &'a Claims<'v>,
     /// The certificates of Ingresses, by host.
-    of_ingresses: Arc<HashMap<String, Arc<Certificate>>>,
+    ingress_certificates: Arc<HashMap<String, Arc<Certificate>>>,
     pub(super) overruled: Vec<Overruled>,
 }
 
@@ -37,21 +37,22 @@ impl<'a, 'v> HeldHosts<'a, 'v> {
         Self {
             view,
             claims,
-            of_ingresses: table.certificates.clone(),
+            ingress_certificates: table.certificates.clone(),
             overruled: Vec::new(),
         }
     }
 
-    /// Applies to a host for which [`Claims::holder`] finds no Ingress.
-    pub(super) fn secure(
+    /// Overrides the `ssl-passthrough` and the certificate of Ingresses in other namespaces for a host that
+    /// the route holds, that is, for which [`Claims::holder`] finds no Ingress.
+    pub(super) fn override_ingress_tls(
         &mut self,
         host: &str,
         attempt: &Attempt<'_>,
-        bound: &GatewayListener<'_>,
+        gateway_listener: &GatewayListener<'_>,
         table: &mut Table,
         passthrough: &mut Passthrough,
     ) {
-        if host.is_empty() || bound.listener.protocol == Protocol::Http {
+        if host.is_empty() || gateway_listener.listener.protocol == Protocol::Http {
             return;
         }
 
@@ -61,22 +62,22 @@ impl<'a, 'v> HeldHosts<'a, 'v> {
             self.report(host, attempt);
         }
 
-        if bound.listener.protocol == Protocol::Https
-            && self.has_foreign_certificate(host, namespace, table)
-            && let Some(own) = bound
-                .certificates
-                .usable
-                .iter()
-                .find(|certificate| certificate.covers(host))
+        if gateway_listener.listener.protocol != Protocol::Https
+            || !self.has_foreign_certificate(host, namespace, table)
         {
+            return;
+        }
+
+        let certificates = &gateway_listener.certificates.usable;
+        if let Some(own) = certificates.iter().find(|certificate| certificate.covers(host)) {
             Arc::make_mut(&mut table.certificates).insert(host.to_string(), own.clone());
         }
     }
 
     /// Whether the host's certificate is that of an Ingress in another namespace.
     fn has_foreign_certificate(&self, host: &str, namespace: &str, table: &Table) -> bool {
-        let exact = self.of_ingresses.get(host);
-        let offered = exact.or_else(|| self.of_ingresses.get(&wildcard(host)?));
+        let exact = self.ingress_certificates.get(host);
+        let offered = exact.or_else(|| self.ingress_certificates.get(&wildcard(host)?));
         let Some((offered, chosen)) = offered.zip(table.certificate(host)) else {
             return false;
         };

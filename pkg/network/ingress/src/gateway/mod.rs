@@ -11,7 +11,7 @@ mod claims;
 pub mod desired;
 pub(crate) mod feed;
 pub mod forwards;
-mod held_hosts;
+pub(crate) mod held_hosts;
 mod mutual_tls;
 pub(crate) mod object_writer;
 pub mod ports;

@@ -31,14 +31,16 @@ pub(super) fn client_auth(view: &View, gateway: &ObjectKey, validation: &ClientV
     for reference in &validation.authorities {
         let found = match reference {
             Err(kind) => Err(Unresolved::InvalidAuthorityKind(kind.clone())),
-            Ok(name) if !view.gateway.may_refer((GATEWAYS, gateway), "ConfigMap", name) => {
+            Ok(name) if !view.gateway.may_refer(GATEWAYS, gateway, "ConfigMap", name) => {
                 Err(Unresolved::AuthorityNotPermitted(name.clone()))
             }
             Ok(name) => authorities(view, name).ok_or_else(|| Unresolved::InvalidAuthority(name.clone())),
         };
         match found {
             Ok(found) => trusted.extend(found),
-            Err(why) => _ = unusable.get_or_insert(why),
+            Err(error) => {
+                unusable.get_or_insert(error);
+            }
         }
     }
 

@@ -152,11 +152,12 @@ impl Reconciler for ObjectWriter {
             written
         });
 
-        // Even a write that changes nothing passes the webhooks, which may refuse it.
+        // Read existing Services instead of rewriting them: admission webhooks may reject even a no-op write.
         for (id, object) in &desired.objects {
-            let is_existing_service = id.0 == Kind::Service && !desired.missing.contains(&id.1);
+            let (kind, key) = id;
+            let is_existing_service = *kind == Kind::Service && !desired.missing.contains(key);
             if is_existing_service && !written.contains_key(id) {
-                let is_current = is_applied(&self.client, &id.1, object).await;
+                let is_current = is_applied(&self.client, key, object).await;
                 written.insert(id.clone(), if is_current { object.clone() } else { Value::Null });
             }
         }
@@ -168,8 +169,12 @@ impl Reconciler for ObjectWriter {
             let (kind, key) = &id;
             tracing::debug!(object.name = %key, deletes = object.is_none(), "writing a resource for a Gateway");
             match (write(&self.client, *kind, key, object).await, object) {
-                (Ok(()), Some(object)) => _ = written.insert(id, object.clone()),
-                (Ok(()), None) => _ = written.remove(&id),
+                (Ok(()), Some(object)) => {
+                    written.insert(id, object.clone());
+                }
+                (Ok(()), None) => {
+                    written.remove(&id);
+                }
                 // For example an invalid label, or a terminating namespace. The next sync retries.
                 (Err(kube::Error::Api(status)), Some(_)) if matches!(status.code, 400 | 403 | 404 | 422) => {
                     tracing::debug!(object.name = %key, reason = status.message, "the API server rejected a resource for a Gateway");
@@ -182,8 +187,11 @@ impl Reconciler for ObjectWriter {
             }
         }
 
-        self.refusals
-            .send_if_modified(|known| std::mem::replace(known, refusals) != *known);
+        self.refusals.send_if_modified(|current| {
+            let differs = *current != refusals;
+            *current = refusals;
+            differs
+        });
         Ok(result?)
     }
 
@@ -204,7 +212,8 @@ fn plan<'d>(desired: &'d DesiredObjects, written: &Objects) -> Vec<((Kind, Objec
 
     let mut operations: Vec<_> = services.into_iter().map(|id| (id, None)).collect();
     for (id, object) in &desired.objects {
-        let is_missing = id.0 == Kind::Service && desired.missing.contains(&id.1);
+        let (kind, key) = id;
+        let is_missing = *kind == Kind::Service && desired.missing.contains(key);
         if is_missing || written.get(id) != Some(object) {
             operations.push((id.clone(), Some(object)));
         }
@@ -246,11 +255,11 @@ async fn is_applied(client: &kube::Client, key: &ObjectKey, desired: &Value) -> 
     let services = Api::<Service>::namespaced(client.clone(), &key.namespace);
     let request = Request::new(services.resource_url()).get(&key.name, &GetParams::default());
     let stored = lenient::request::<Value>(client, request).await;
-    stored.is_ok_and(|stored| contains(&stored, desired) && !has_former_entries(&stored, desired))
+    stored.is_ok_and(|stored| contains(&stored, desired) && !has_stale_metadata(&stored, desired))
 }
 
 /// Whether an object has labels or annotations that svcnet applied earlier, and no longer desires.
-fn has_former_entries(stored: &Value, desired: &Value) -> bool {
+fn has_stale_metadata(stored: &Value, desired: &Value) -> bool {
     let managers = stored
         .get("metadata")
         .map_or(&[][..], |metadata| metadata.list("managedFields"));
@@ -338,7 +347,7 @@ mod tests {
             let desired =
                 json!({"metadata": {"labels": labels, "annotations": {}}, "spec": {"ports": ports}});
             assert_eq!(
-                contains(&stored, &desired) && !has_former_entries(&stored, &desired),
+                contains(&stored, &desired) && !has_stale_metadata(&stored, &desired),
                 is_current,
                 "{desired}"
             );

@@ -2,9 +2,9 @@
 //!
 //! Each Gateway has a LoadBalancer Service. The Service routes to a port on the nodes that is dedicated to
 //! this Gateway, so that a route is never reachable at another Gateway's address. While the Service has no
-//! address, the listener's port on the nodes serves the Gateway that holds it, or else the oldest one. Gateways without a
-//! Service share the address and the ports of the ingress. These are Gateways created under earlier releases,
-//! and Gateways that request the address of the ingress.
+//! address, the listener's port on the nodes serves the Gateway that holds it, or else the oldest one.
+//! Gateways without a Service share the address and the ports of the ingress. These are Gateways created
+//! under earlier releases, and Gateways that request the address of the ingress.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
@@ -33,14 +33,21 @@ const NODE_PORTS: Range<u16> = 30_000..32_768;
 #[derive(Debug, Default)]
 pub struct GatewayPorts<'v> {
     /// The entry points of each listener port, by Gateway.
-    reached: BTreeMap<&'v ObjectKey, Vec<(i64, Vec<EntryPoint>)>>,
+    listener_ports: BTreeMap<&'v ObjectKey, Vec<ListenerPort>>,
     /// The first port that each Gateway could not claim on the nodes, with its holder.
     taken: BTreeMap<&'v ObjectKey, (u16, Holder<'v>)>,
-    of_nodes: HashMap<(Transport, u16), Holder<'v>>,
+    /// The holder of each port on the nodes.
+    holders: HashMap<(Transport, u16), Holder<'v>>,
     /// The ports on the nodes that the kernel must forward.
     pub forwarded: Vec<ForwardedPort>,
     /// All requests for ports on the nodes, whether granted or not, oldest first.
     requests: Vec<PortRequest<'v>>,
+}
+
+#[derive(Debug)]
+struct ListenerPort {
+    port: i64,
+    entry_points: Vec<EntryPoint>,
 }
 
 /// A port that is needed on the nodes.
@@ -114,9 +121,9 @@ pub(super) fn ports<'a, 'v>(
     gateway: &'a ObjectKey,
 ) -> impl Iterator<Item = &'a GatewayListener<'v>> {
     let mut seen = HashSet::new();
-    attached
-        .of(gateway)
-        .filter(move |bound| bound.has_port() && seen.insert(bound.listener.socket()))
+    attached.of(gateway).filter(move |gateway_listener| {
+        gateway_listener.has_port() && seen.insert(gateway_listener.listener.socket())
+    })
 }
 
 /// Gives each port on the nodes to the oldest Gateway that requests it.
@@ -124,7 +131,7 @@ pub fn gateway_ports<'v>(view: &'v View, attached: &Attachments<'v>) -> GatewayP
     assign(view, attached, GatewayPorts::default())
 }
 
-/// Like [`gateway_ports`], but `holders`, which the nodes have decided, keep their ports.
+/// Like [`gateway_ports`], but the current `holders`, as reported by the nodes, keep their ports.
 pub(crate) fn held_gateway_ports<'v, 'h>(
     view: &'v View,
     attached: &Attachments<'v>,
@@ -145,13 +152,17 @@ pub(crate) fn held_gateway_ports<'v, 'h>(
         };
         if holders.contains(&port) {
             let holder = request.gateway.map_or(Holder::Ingress, Holder::Gateway);
-            held.of_nodes.entry((port.protocol, port.port)).or_insert(holder);
+            held.holders.entry((port.protocol, port.port)).or_insert(holder);
         }
     }
     assign(view, attached, held)
 }
 
-fn assign<'v>(view: &'v View, attached: &Attachments<'v>, mut found: GatewayPorts<'v>) -> GatewayPorts<'v> {
+fn assign<'v>(
+    view: &'v View,
+    attached: &Attachments<'v>,
+    mut assigned: GatewayPorts<'v>,
+) -> GatewayPorts<'v> {
     let mut gateways: Vec<_> = view
         .gateway
         .own_gateways()
@@ -160,16 +171,16 @@ fn assign<'v>(view: &'v View, attached: &Attachments<'v>, mut found: GatewayPort
     gateways.compact_sort();
 
     let mut targets = HashSet::new();
-    found.add_config_maps(view);
+    assigned.add_config_maps(view);
 
-    for (has_own, _, key) in gateways {
+    for (has_own_address, _, key) in gateways {
         let service = service(view, key);
         let at_nodes = service.is_some_and(|service| uses_nodes(view, service));
         for GatewayListener { listener, .. } in ports(attached, key) {
             let (protocol, port) = listener.socket();
             if !listener.is_served_here() {
-                if at_nodes && found.claim(key, listener) {
-                    found.forwarded.push(ForwardedPort {
+                if at_nodes && assigned.claim(key, listener) {
+                    assigned.forwarded.push(ForwardedPort {
                         port,
                         protocol,
                         service: service_key(key),
@@ -179,49 +190,52 @@ fn assign<'v>(view: &'v View, attached: &Attachments<'v>, mut found: GatewayPort
             }
 
             let target = service.and_then(|service| service.target(listener.port));
-            let mut reached = Vec::new();
+            let mut entry_points = Vec::new();
             if let Some(target) = target
                 && targets.insert(target)
             {
-                found.request(Some(key), (protocol, target), PortUse::Listener);
-                reached.push(EntryPoint::Gateway(target));
+                assigned.request(Some(key), protocol, target, PortUse::Listener);
+                entry_points.push(EntryPoint::Gateway(target));
             }
 
-            if !has_own {
-                found.request(None, (protocol, port), PortUse::Shared);
-                found
-                    .of_nodes
+            if !has_own_address {
+                assigned.request(None, protocol, port, PortUse::Shared);
+                assigned
+                    .holders
                     .entry((protocol, port))
                     .or_insert(Holder::Gateway(key));
-                reached.push(EntryPoint::Ingress);
-            } else if at_nodes && found.claim(key, listener) {
+                entry_points.push(EntryPoint::Ingress);
+            } else if at_nodes && assigned.claim(key, listener) {
                 let is_shared = SHARED.contains(&listener.port);
-                reached.push(if is_shared {
+                entry_points.push(if is_shared {
                     EntryPoint::Ingress
                 } else {
                     EntryPoint::Gateway(port)
                 });
             }
 
-            found
-                .reached
+            assigned
+                .listener_ports
                 .entry(key)
                 .or_default()
-                .push((listener.port, reached));
+                .push(ListenerPort {
+                    port: listener.port,
+                    entry_points,
+                });
         }
     }
 
-    found
+    assigned
 }
 
 impl<'v> GatewayPorts<'v> {
     pub fn of(&self, gateway: &ObjectKey, port: i64) -> &[EntryPoint] {
-        self.reached
+        self.listener_ports
             .get(gateway)
             .into_iter()
             .flatten()
-            .find(|(of, _)| *of == port)
-            .map_or(&[], |(_, reached)| reached.as_slice())
+            .find(|listener| listener.port == port)
+            .map_or(&[], |listener| listener.entry_points.as_slice())
     }
 
     /// The port that a Gateway could not claim on the nodes, and its holder.
@@ -233,12 +247,7 @@ impl<'v> GatewayPorts<'v> {
         &self.requests
     }
 
-    fn request(
-        &mut self,
-        gateway: Option<&'v ObjectKey>,
-        (protocol, port): (Transport, u16),
-        usage: PortUse,
-    ) {
+    fn request(&mut self, gateway: Option<&'v ObjectKey>, protocol: Transport, port: u16, usage: PortUse) {
         self.requests.push(PortRequest {
             gateway,
             protocol,
@@ -248,20 +257,20 @@ impl<'v> GatewayPorts<'v> {
     }
 
     /// Whether the listener's Gateway holds the listener's port on the nodes.
-    pub(super) fn is_at_nodes(&self, bound: &GatewayListener<'_>) -> bool {
-        self.of_nodes.get(&bound.listener.socket()) == Some(&Holder::Gateway(bound.gateway))
+    pub(super) fn is_at_nodes(&self, gateway_listener: &GatewayListener<'_>) -> bool {
+        self.holders.get(&gateway_listener.listener.socket())
+            == Some(&Holder::Gateway(gateway_listener.gateway))
     }
 
     /// Claims the ports of `tcp-services` and `udp-services`.
     fn add_config_maps(&mut self, view: &View) {
         let (forwards, _) = of_config_maps(view);
         let key = ObjectKey::new(NAMESPACE, CONTROLLER);
-        if forwards.is_empty()
-            || !view
-                .services
-                .get(&key)
-                .is_some_and(|service| uses_nodes(view, service))
-        {
+        if forwards.is_empty() {
+            return;
+        }
+        let service = view.services.get(&key);
+        if !service.is_some_and(|service| uses_nodes(view, service)) {
             return;
         }
 
@@ -270,8 +279,9 @@ impl<'v> GatewayPorts<'v> {
                 continue;
             }
 
-            self.request(None, (protocol, port), PortUse::Forwarded);
-            if *self.of_nodes.entry((protocol, port)).or_insert(Holder::Ingress) == Holder::Ingress {
+            self.request(None, protocol, port, PortUse::Forwarded);
+            let holder = *self.holders.entry((protocol, port)).or_insert(Holder::Ingress);
+            if holder == Holder::Ingress {
                 self.forwarded.push(ForwardedPort {
                     port,
                     protocol,
@@ -284,21 +294,19 @@ impl<'v> GatewayPorts<'v> {
     /// Claims a listener's port on the nodes for its Gateway, unless the port is taken.
     fn claim(&mut self, gateway: &'v ObjectKey, listener: &Listener) -> bool {
         let (protocol, port) = listener.socket();
-        let holder = if listener.fits_ingress() {
-            None
-        } else {
-            reserved(protocol, port)
+        let requester = Holder::Gateway(gateway);
+        let holder = match reserved(protocol, port) {
+            Some(holder) if !listener.fits_ingress() => holder,
+            _ => {
+                self.request(Some(gateway), protocol, port, listener.port_use());
+                *self.holders.entry((protocol, port)).or_insert(requester)
+            }
         };
-        if holder.is_none() {
-            self.request(Some(gateway), (protocol, port), listener.port_use());
-        }
 
-        let own = Holder::Gateway(gateway);
-        let holder = holder.unwrap_or_else(|| *self.of_nodes.entry((protocol, port)).or_insert(own));
-        if holder != own {
+        if holder != requester {
             self.taken.entry(gateway).or_insert((port, holder));
         }
-        holder == own
+        holder == requester
     }
 }
 
@@ -311,11 +319,11 @@ impl PortRequest<'_> {
 }
 
 fn reserved(protocol: Transport, port: u16) -> Option<Holder<'static>> {
-    let is_of_ingress =
+    let is_ingress_port =
         SHARED.contains(&port.into()) || INGRESS_TARGET_PORTS.contains(&port) || PORTS.contains(&port);
     if NODE_PORTS.contains(&port) {
         Some(Holder::NodePorts)
-    } else if protocol == Transport::Tcp && is_of_ingress {
+    } else if protocol == Transport::Tcp && is_ingress_port {
         Some(Holder::Ingress)
     } else {
         None
@@ -372,11 +380,11 @@ impl Listener {
 impl Service {
     /// The port on the nodes that a port of a Gateway's Service routes to.
     pub fn target(&self, port: i64) -> Option<u16> {
-        let found = self
+        let service_port = self
             .ports
             .iter()
-            .find(|one| one.protocol == Transport::Tcp && i64::from(one.number) == port)?;
-        match found.target {
+            .find(|candidate| candidate.protocol == Transport::Tcp && i64::from(candidate.number) == port)?;
+        match service_port.target {
             PortRef::Number(target) => u16::try_from(target).ok().filter(|target| PORTS.contains(target)),
             PortRef::Name(_) => None,
         }

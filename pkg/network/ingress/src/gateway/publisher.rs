@@ -13,7 +13,7 @@ pub(crate) fn now() -> String {
     Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// Conflicts are not errors: the object has changed, and the change triggers a new status.
+/// Patches a status. A conflict is not an error: the object has changed, which triggers a new status.
 pub(crate) async fn write(client: &kube::Client, write: &Write) -> Result<(), kube::Error> {
     let resource = write.resource.into();
     let api: Api<DynamicObject> = if write.key.namespace.is_empty() {

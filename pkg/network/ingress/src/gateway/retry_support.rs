@@ -21,9 +21,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct RetrySupport {
-    /// The URL of the last document, and whether it has the field.
-    known: Option<(String, bool)>,
+    known: Option<Detection>,
     checked: Option<Instant>,
+}
+
+/// The result for one version of the OpenAPI document.
+struct Detection {
+    url: String,
+    has_retry: bool,
 }
 
 #[derive(Deserialize)]
@@ -46,7 +51,7 @@ struct Schema {
 impl RetrySupport {
     /// Whether the field is supported; `None` while unknown.
     pub(crate) fn get(&self) -> Option<bool> {
-        self.known.as_ref().map(|(_, has_retry)| *has_retry)
+        self.known.as_ref().map(|known| known.has_retry)
     }
 
     /// Reads the schema again, unless that was done recently. A failure keeps the last result.
@@ -71,7 +76,7 @@ impl RetrySupport {
             .get("paths")
             .and_then(|paths| paths.get(GROUP_VERSION)?.get("serverRelativeURL")?.as_str())
             .context("the Gateway API is not published")?;
-        if self.known.as_ref().is_some_and(|(known, _)| known == url) {
+        if self.known.as_ref().is_some_and(|known| known.url == url) {
             return Ok(());
         }
 
@@ -85,7 +90,10 @@ impl RetrySupport {
             .context("it is not published")?;
         let has_retry = rule.properties.contains_key("retry");
 
-        self.known = Some((url.to_string(), has_retry));
+        self.known = Some(Detection {
+            url: url.to_string(),
+            has_retry,
+        });
         Ok(())
     }
 }

@@ -63,11 +63,13 @@ pub fn keeps_shared_address(
         return false;
     }
 
-    let wanted = &gateway.spec.addresses;
+    let requested = &gateway.spec.addresses;
     let current = gateway.spec.current_addresses();
     // While no node is serving, an address assigned by an earlier release cannot be recognised.
-    let had = !current.is_empty() && (shared.is_empty() || current.iter().any(|one| shared.contains(one)));
-    had || !wanted.is_empty() && wanted.iter().all(|address| shared.contains(address))
+    let has_shared =
+        !current.is_empty() && (shared.is_empty() || current.iter().any(|address| shared.contains(address)));
+    let requests_shared = !requested.is_empty() && requested.iter().all(|address| shared.contains(address));
+    has_shared || requests_shared
 }
 
 /// The Services of all Gateways that have their own address, and the endpoints of those that exist.
@@ -129,7 +131,7 @@ pub fn objects(
             ));
             for family in [Family::V4, Family::V6] {
                 for (port, target) in &targets {
-                    let slice = slice_of((key, gateway), &name.name, family, (*port, *target), nodes);
+                    let slice = slice_of(key, gateway, &name.name, family, *port, *target, nodes);
                     let name = ObjectKey::new(&key.namespace, slice_name(&name.name, *port, family));
                     objects.insert((Kind::EndpointSlice, name), slice);
                 }
@@ -143,8 +145,8 @@ pub fn objects(
 /// The ports of a Gateway at which svcnet accepts the connections.
 fn served_ports<'a>(attached: &'a Attachments<'a>, gateway: &'a ObjectKey) -> impl Iterator<Item = i64> {
     ports::ports(attached, gateway)
-        .filter(|bound| bound.listener.is_served_here())
-        .map(|bound| bound.listener.port)
+        .filter(|gateway_listener| gateway_listener.listener.is_served_here())
+        .map(|gateway_listener| gateway_listener.listener.port)
 }
 
 /// The port on the nodes that the Gateway's Service has for a listener's port.
@@ -233,10 +235,12 @@ fn slice_name(service: &str, port: i64, family: Family) -> String {
 }
 
 fn slice_of(
-    (key, gateway): (&ObjectKey, &Object<Gateway>),
+    key: &ObjectKey,
+    gateway: &Object<Gateway>,
     service: &str,
     family: Family,
-    (port, target): (i64, u16),
+    port: i64,
+    target: u16,
     nodes: &[ServingNode],
 ) -> Value {
     let serving = nodes.iter().filter(|node| node.ports.contains(&target));

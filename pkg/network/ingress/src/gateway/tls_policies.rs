@@ -29,18 +29,26 @@ fn policy<'v>(
     service: &ObjectKey,
     port: &str,
 ) -> Option<(&'v ObjectKey, &'v Object<TlsPolicy>)> {
-    view.gateway
-        .tls_policies
-        .iter()
-        .filter(|(key, _)| key.namespace == service.namespace)
-        .filter_map(|(key, policy)| {
-            let (_, section) =
-                policy.spec.targets.iter().find(|(name, section)| {
-                    *name == service.name && (section.is_empty() || section == port)
-                })?;
-            Some((section.is_empty(), key, policy))
-        })
-        .min_by_key(|(is_general, key, policy)| (*is_general, policy.created, *key))
+    let mut candidates = Vec::new();
+    for (key, policy) in view.gateway.tls_policies.iter() {
+        if key.namespace != service.namespace {
+            continue;
+        }
+
+        let target = policy
+            .spec
+            .targets
+            .iter()
+            .find(|(name, section)| *name == service.name && (section.is_empty() || section == port));
+        if let Some((_, section)) = target {
+            let targets_all_ports = section.is_empty();
+            candidates.push((targets_all_ports, key, policy));
+        }
+    }
+
+    candidates
+        .into_iter()
+        .min_by_key(|(targets_all_ports, key, policy)| (*targets_all_ports, policy.created, *key))
         .map(|(_, key, policy)| (key, policy))
 }
 
@@ -105,8 +113,11 @@ pub(super) fn check(view: &View, key: &ObjectKey, own: &Object<TlsPolicy>) -> Re
 
     for (name, section) in &own.spec.targets {
         let service = ObjectKey::new(&key.namespace, name);
-        let (winner, its) = policy(view, &service, section).unwrap_or((key, own));
-        let is_same = its.spec.targets.contains(&(name.clone(), section.clone()));
+        let (winner, winning_policy) = policy(view, &service, section).unwrap_or((key, own));
+        let is_same = winning_policy
+            .spec
+            .targets
+            .contains(&(name.clone(), section.clone()));
         if winner != key && is_same {
             return Err(PolicyError::Conflicted(winner.clone()));
         }

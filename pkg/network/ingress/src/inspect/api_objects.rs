@@ -69,7 +69,10 @@ impl Objects {
             let secrets = Api::<Secret>::namespaced(client.clone(), &key.namespace);
             match secrets.get_opt(&key.name).await {
                 Err(kube::Error::Api(status)) if status.code == 403 => self.forbidden_secrets.push(key),
-                secret => _ = self.view.secrets.set(key, secret?.as_ref().map(view::Secret::of)),
+                result => {
+                    let secret = result?.as_ref().map(view::Secret::of);
+                    self.view.secrets.set(key, secret);
+                }
             }
         }
 

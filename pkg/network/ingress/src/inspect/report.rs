@@ -176,12 +176,12 @@ impl Objects {
     fn without_class(&self) -> BTreeMap<ObjectKey, String> {
         let mut found = BTreeMap::new();
         for (key, ingress) in self.view.ingresses.iter() {
-            let mut why = self.view.withheld(&ingress.class);
+            let mut reason = self.view.withheld(&ingress.class);
             if self.has_all_classes {
-                why = why.or_else(|| missing_class(&self.view, &ingress.class));
+                reason = reason.or_else(|| missing_class(&self.view, &ingress.class));
             }
-            if let Some(why) = why {
-                found.insert(key.clone(), why);
+            if let Some(reason) = reason {
+                found.insert(key.clone(), reason);
             }
         }
         found
@@ -235,8 +235,8 @@ impl Objects {
             ingresses.entry(key).or_default().differences.push(difference);
         }
 
-        for (key, why) in without_class {
-            ingresses.entry(key).or_default().set_not_served(&why);
+        for (key, reason) in without_class {
+            ingresses.entry(key).or_default().set_not_served(&reason);
         }
 
         Report {
@@ -408,7 +408,7 @@ impl Outcome {
     }
 }
 
-/// Writes one line, whatever the text quotes from an object.
+/// Writes one line. Escapes control characters, because the text may quote values from objects.
 fn line(f: &mut fmt::Formatter<'_>, text: impl fmt::Display) -> fmt::Result {
     writeln!(f, "{}", printable(&text.to_string()))
 }

@@ -15,7 +15,8 @@ use crate::gateway::attach::attach;
 use crate::gateway::ports::{PORTS, PortUse, gateway_ports, service_key};
 use crate::view::View;
 
-/// The claims for Gateways and `tcp-services`, oldest first. Without `with_forwarded`, only for listeners.
+/// The claims for Gateways and `tcp-services`, oldest first. Forwarded ports are included only if
+/// `with_forwarded` is set.
 pub(super) fn of_gateways(view: &View, with_forwarded: bool) -> Vec<Claim> {
     let attached = attach(view);
     let mut claims = Vec::new();
@@ -42,10 +43,10 @@ pub(super) fn of_ingresses() -> [Claim; 2] {
     [80, 443].map(|port| Claim::new(Holder::Ingress, Reach::All, [Port(port, Protocol::Tcp)]))
 }
 
-/// What the ingress holds.
+/// The ports that the arbiter has granted to the ingress.
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    /// The ports on which it may listen.
+    /// The ports on which the ingress may listen.
     pub(super) listeners: BTreeSet<u16>,
     pub(super) forwarded: Vec<ForwardedPort>,
     /// The ports of Gateways' listeners that the ingress serves itself, with the Service of each Gateway.
@@ -64,7 +65,7 @@ impl Held {
             };
 
             if let Some(service) = &claim.forward_to {
-                if let Some(service) = key(service) {
+                if let Some(service) = parse_key(service) {
                     held.forwarded.push(ForwardedPort {
                         port,
                         protocol,
@@ -78,7 +79,7 @@ impl Held {
             }
             if let Holder::Gateway(name) = &claim.holder
                 && !PORTS.contains(&port)
-                && let Some(gateway) = key(name)
+                && let Some(gateway) = parse_key(name)
             {
                 let service = service_key(&gateway);
                 held.of_gateways.push(ForwardedPort {
@@ -106,7 +107,7 @@ pub(super) fn waiting<'a>(
 ) -> Vec<(ObjectReference, &'a Refusal)> {
     let entries = ledger.entries_of(Role::Ingress);
     let mut waiting = Vec::new();
-    let mut of_ingresses = Vec::new();
+    let mut ingress_refusals = Vec::new();
     for entry in entries {
         let Some(refusal) = &entry.refusal else {
             continue;
@@ -120,12 +121,12 @@ pub(super) fn waiting<'a>(
                 }
             }
             Holder::Ingress if claim.forward_to.is_some() => {
-                if let Some(service) = claim.forward_to.as_deref().and_then(key) {
+                if let Some(service) = claim.forward_to.as_deref().and_then(parse_key) {
                     waiting.push((reference::<Service>(&service, ""), refusal));
                 }
             }
             Holder::Ingress if claim.reach == Reach::All => {
-                of_ingresses.push(refusal);
+                ingress_refusals.push(refusal);
                 for sharing in entries.iter().filter(|other| other.held == claim.ports) {
                     if let Holder::Gateway(name) = &sharing.claim.holder
                         && let Some(object) = gateway(view, name)
@@ -138,14 +139,14 @@ pub(super) fn waiting<'a>(
         }
     }
 
-    if !of_ingresses.is_empty() {
+    if !ingress_refusals.is_empty() {
         for (key, ingress) in view
             .ingresses
             .iter()
             .filter(|(key, _)| desired.problems.contains_key(key))
         {
             let object = reference::<Ingress>(key, ingress.uid.as_str());
-            waiting.extend(of_ingresses.iter().map(|refusal| (object.clone(), *refusal)));
+            waiting.extend(ingress_refusals.iter().map(|refusal| (object.clone(), *refusal)));
         }
     }
 
@@ -153,7 +154,7 @@ pub(super) fn waiting<'a>(
 }
 
 fn gateway(view: &View, name: &str) -> Option<ObjectReference> {
-    let key = key(name)?;
+    let key = parse_key(name)?;
     let uid = view.gateway.gateways.get(&key)?.spec.uid.clone();
     Some(ObjectReference {
         api_version: Some(format!("{GROUP}/v1")),
@@ -165,7 +166,7 @@ fn gateway(view: &View, name: &str) -> Option<ObjectReference> {
     })
 }
 
-fn key(name: &str) -> Option<ObjectKey> {
+fn parse_key(name: &str) -> Option<ObjectKey> {
     let (namespace, name) = name.split_once('/')?;
     Some(ObjectKey::new(namespace, name))
 }

@@ -36,7 +36,7 @@ use crate::status::node_condition::NodeCondition;
 use crate::status::pod::{LABELS, name};
 use crate::status::registration::Registration;
 use crate::status::source_addresses::SourceAddresses;
-use crate::watch::feed::Feed;
+use crate::watch::feed::Watches;
 use crate::watch::referenced_objects::Name;
 use crate::{FILE_PREFIX, NAMESPACE};
 
@@ -63,16 +63,16 @@ pub struct Config {
     pub shutdown: CancellationToken,
 }
 
-const START: &str = "cannot start the ingress";
+const START_FAILED: &str = "cannot start the ingress";
 
 pub struct IngressRole {
-    feed: Feed,
+    watches: Watches,
     desired: Desired,
     server: Server,
     /// The certificate for hosts that have none, unless a valid default Secret is configured.
     self_signed: Certificate,
     /// Why the default certificate's Secret is not used, as last reported.
-    certificate_fault: Option<String>,
+    certificate_error: Option<String>,
     /// The expiry time of each host's certificate.
     expiry_gauges: Vec<Gauge>,
     ports: Ports,
@@ -88,13 +88,19 @@ pub struct IngressRole {
     has_published: bool,
     registration: Option<Registration>,
     /// Set only if NetworkPolicies are enforced.
-    sources: Option<(Arc<SourceAddresses>, NodeCondition)>,
+    sources: Option<SourceAddressing>,
     component: Component,
     shutdown: CancellationToken,
     log_socket: PathBuf,
     restart: Restart,
-    /// Changes when NetworkPolicies have been listed. `None` from then on.
+    /// Signals the initial list of NetworkPolicies. Set to `None` once that has arrived.
     policies_listed: Option<watch::Receiver<u64>>,
+}
+
+/// The source addresses for connections to pods on other nodes, and the Node condition that announces them.
+struct SourceAddressing {
+    addresses: Arc<SourceAddresses>,
+    condition: NodeCondition,
 }
 
 impl IngressRole {
@@ -117,7 +123,7 @@ impl IngressRole {
         restart: Restart,
         arbiter: Arbiter,
     ) -> anyhow::Result<Self> {
-        let names = Names::new(&config.dns, &config.domain).context(START)?;
+        let names = Names::new(&config.dns, &config.domain).context(START_FAILED)?;
         let policies_listed = config.policy.as_ref().map(|policy| policy.changes());
         let sources = config.policy.map(SourceAddresses::new).transpose()?.map(Arc::new);
         let self_signed = self_signed().context("cannot create the default certificate")?;
@@ -134,7 +140,7 @@ impl IngressRole {
                 .clone()
                 .map(|sources| sources as Arc<dyn ConnectionPolicy>),
         };
-        let server = Server::start_with(dataplane_config, restart.handover.clone()).context(START)?;
+        let server = Server::start_with(dataplane_config, restart.handover.clone()).context(START_FAILED)?;
 
         if let Some(path) = config.access_log {
             let file = std::fs::File::options()
@@ -143,13 +149,16 @@ impl IngressRole {
                 .open(&path)
                 .with_context(|| format!("cannot write the access log {}", path.display()))?;
             let writing = access_log::write(server.access_log().subscribe(), file, server.when_drained());
-            restart.handover.spawn("access-log", writing).context(START)?;
+            restart
+                .handover
+                .spawn("access-log", writing)
+                .context(START_FAILED)?;
         }
 
-        let mut feed = Feed::subscribe(context, true);
-        feed.view.domain = config.domain;
-        feed.view.default_certificate = config.default_certificate;
-        feed.view.default_service = config.default_service;
+        let mut watches = Watches::subscribe(context, true);
+        watches.view.domain = config.domain;
+        watches.view.default_certificate = config.default_certificate;
+        watches.view.default_service = config.default_service;
 
         let registration = if config.node_ips.is_empty() {
             None
@@ -158,11 +167,11 @@ impl IngressRole {
         };
 
         Ok(Self {
-            feed,
+            watches,
             desired: Desired::default(),
             server,
             self_signed,
-            certificate_fault: None,
+            certificate_error: None,
             expiry_gauges: Vec::new(),
             ports: Ports::default(),
             decisions: arbiter.subscribe(),
@@ -174,7 +183,10 @@ impl IngressRole {
             is_used: false,
             has_published: false,
             registration,
-            sources: sources.map(|sources| (sources, NodeCondition::new(context))),
+            sources: sources.map(|addresses| SourceAddressing {
+                addresses,
+                condition: NodeCondition::new(context),
+            }),
             component: context.health.component("ingress"),
             shutdown: config.shutdown,
             log_socket: context.run_dir.join(format!("{FILE_PREFIX}log.sock")),
@@ -193,7 +205,8 @@ impl IngressRole {
         self.server.access_log().recent().clone()
     }
 
-    /// Serves until shutdown. Then either the keeper takes over, or the role drains the requests in flight.
+    /// Serves until shutdown. Then either hands the listeners over to the next process, or drains the
+    /// requests in flight.
     pub async fn run(mut self) -> anyhow::Result<()> {
         let component = self.component.clone();
         let shutdown = self.shutdown.clone();
@@ -213,7 +226,7 @@ impl IngressRole {
             };
             self.restart.hand_over(self.server, self.ports, withdrawal)?;
         } else {
-            self.leave().await;
+            self.withdraw().await;
         }
 
         Ok(())
@@ -221,13 +234,14 @@ impl IngressRole {
 
     /// Takes the listeners of the previous process, if there is one. The routes must have been published.
     ///
-    /// A stop cancels `sync` at any `await`, so none may follow before [`listen`](Self::listen).
+    /// Shutdown can cancel `sync` at any `await`, so there must be none between this and
+    /// [`listen`](Self::listen).
     async fn take_over(&mut self) {
         let inherited = self.restart.handover.take_over().await;
         match &self.sources {
-            Some((sources, _)) if inherited.is_some() => sources.adopt(),
-            // The previous process may have been killed.
-            Some((sources, _)) => sources.release(),
+            Some(sources) if inherited.is_some() => sources.addresses.adopt(),
+            // The previous process may have been killed before it released its addresses.
+            Some(sources) => sources.addresses.release(),
             None => {}
         }
         self.server.inherit(inherited.unwrap_or_default());
@@ -235,7 +249,7 @@ impl IngressRole {
 
     /// Claims the ports of the node, and routes each to the Gateway that holds it.
     async fn claim_ports(&mut self, uses_shared_ports: bool) -> Held {
-        let view = &self.feed.view;
+        let view = &self.watches.view;
         let mut all = self.ports.claims();
         if self.host_ports && uses_shared_ports {
             all.extend(claims::of_ingresses());
@@ -264,17 +278,24 @@ impl IngressRole {
     /// Whether the previous process should keep serving, because this one has no NetworkPolicies yet and
     /// would deny all connections.
     fn awaits_policies(&mut self) -> bool {
-        self.policies_listed.take_if(|version| *version.borrow() != 0);
+        if self
+            .policies_listed
+            .as_ref()
+            .is_some_and(|version| *version.borrow() != 0)
+        {
+            self.policies_listed = None;
+        }
+
         self.policies_listed.is_some() && self.restart.handover.has_predecessor()
     }
 
     /// Directs new clients to other nodes, if there is anything to serve, and drains open requests.
-    async fn leave(&mut self) {
+    async fn withdraw(&mut self) {
         if self.is_used
             && let Some(registration) = &mut self.registration
         {
             // The server may stop at the same time.
-            match timeout(WITHDRAW_TIMEOUT, registration.leave()).await {
+            match timeout(WITHDRAW_TIMEOUT, registration.withdraw()).await {
                 Ok(Ok(())) => tokio::time::sleep(WITHDRAW_DELAY).await,
                 failed => tracing::debug!(?failed, "cannot report that the ingress is stopping"),
             }
@@ -283,13 +304,13 @@ impl IngressRole {
         self.server.shutdown();
         self.ports = Ports::default();
         self.server.drained().await;
-        if let Some((sources, _)) = &self.sources {
-            sources.release();
+        if let Some(sources) = &self.sources {
+            sources.addresses.release();
         }
     }
 
     fn use_default_certificate(&mut self) {
-        let view = &self.feed.view;
+        let view = &self.watches.view;
         let Some(key) = &view.default_certificate else {
             return;
         };
@@ -302,13 +323,13 @@ impl IngressRole {
         self.server
             .set_default_certificate(found.as_ref().map_or(&self.self_signed, |found| found));
 
-        let fault = found.err();
-        if fault != self.certificate_fault
-            && let Some(reason) = &fault
+        let error = found.err();
+        if error != self.certificate_error
+            && let Some(reason) = &error
         {
             tracing::warn!(%key, reason, "cannot use the Secret of --default-ssl-certificate");
         }
-        self.certificate_fault = fault;
+        self.certificate_error = error;
     }
 }
 
@@ -317,26 +338,26 @@ impl Reconciler for IngressRole {
 
     async fn next(&mut self) -> Option<Trigger> {
         let changed = tokio::select! {
-            changed = self.feed.next() => changed?,
+            changed = self.watches.next() => changed?,
             Ok(()) = self.decisions.changed() => {
                 self.decisions.borrow().entries_of(Role::Ingress) != self.decided.entries_of(Role::Ingress)
             }
             Ok(()) = if_any(self.policies_listed.as_mut().map(watch::Receiver::changed)) => true,
             changed = if_any(self.registration.as_mut().map(Registration::next)) => changed,
-            changed = if_any(self.sources.as_mut().map(|(_, condition)| condition.next())) => changed,
+            changed = if_any(self.sources.as_mut().map(|sources| sources.condition.next())) => changed,
         };
         Some(if changed { Trigger::Sync } else { Trigger::Nothing })
     }
 
     fn is_listed(&self) -> bool {
-        self.feed.is_listed()
+        self.watches.is_listed()
     }
 
     async fn sync(&mut self) -> Result<(), SyncError> {
-        self.feed.watch_named();
+        self.watches.watch_referenced();
         // Wait only at startup: later, a missing object must not delay other routes.
         if !self.has_published
-            && let Some(name) = self.feed.named.awaited()
+            && let Some(name) = self.watches.referenced.awaited()
         {
             return Err(SyncError::Waiting(format!("waiting for {name}")));
         }
@@ -345,23 +366,23 @@ impl Reconciler for IngressRole {
         }
 
         self.use_default_certificate();
-        self.server.set_challenges(self.feed.challenges());
+        self.server.set_challenges(self.watches.challenges());
         self.server
-            .set_unavailable_certificates(unavailable_hosts(&self.feed));
+            .set_unavailable_certificates(unavailable_hosts(&self.watches));
 
         let certificates = self.desired.table.certificates.clone();
-        self.desired.order = self.feed.claim_order();
+        self.desired.order = self.watches.claim_order();
         self.desired
-            .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
+            .update(&self.watches.view, &std::mem::take(&mut self.watches.changes));
         let served = self.desired.problems.len();
         let uses_shared_ports = served > 0 || self.desired.table.has_gateways;
         let held = self.claim_ports(uses_shared_ports).await;
 
         let table = self.desired.table.clone();
         self.is_used = uses_shared_ports || !table.ports.is_empty();
-        if let Some((_, condition)) = &mut self.sources {
+        if let Some(sources) = &mut self.sources {
             // The condition must be true before the first request, or other nodes would drop the connection.
-            condition.keep(self.is_used).await;
+            sources.condition.reconcile(self.is_used).await;
         }
 
         self.server.publish(table.clone());
@@ -380,13 +401,13 @@ impl Reconciler for IngressRole {
         let ports = self.ports.named();
         self.component.tell(serde_json::json!({
             "ingresses": served,
-            "certificateProblems": certificate_problems(&self.desired, &self.feed),
-            "defaultCertificate": default_certificate(&self.feed),
+            "certificateProblems": certificate_problems(&self.desired, &self.watches),
+            "defaultCertificate": default_certificate(&self.watches),
             "log": self.log_socket,
             "ports": ports.iter().map(|(_, port)| port).collect::<Vec<_>>(),
         }));
 
-        let unknown = self.feed.named.unknown_since_start();
+        let unknown = self.watches.referenced.unknown_since_start();
         let opened = match unknown {
             Some(name) if opened.is_ok() => Err(waiting_for(name)),
             _ => opened,
@@ -398,7 +419,7 @@ impl Reconciler for IngressRole {
         let ports = ports.into_iter().map(|(name, port)| (name.to_string(), port));
         // A node that lacks certificates which other nodes have reports that it is not ready. Under another
         // API server, all agents have the same permissions.
-        let ready = unknown.is_none() && (is_foreign || !self.feed.named.is_node_excluded());
+        let ready = unknown.is_none() && (is_foreign || !self.watches.referenced.is_node_excluded());
         let of_gateways = self
             .ports
             .of_gateways()
@@ -408,10 +429,10 @@ impl Reconciler for IngressRole {
 
         registration.report_holders(&held.of_gateways);
         match registration
-            .keep(ports.collect(), of_gateways.collect(), ready)
+            .update(ports.collect(), of_gateways.collect(), ready)
             .await
         {
-            // The server creates it shortly.
+            // The server creates the namespace shortly after it starts.
             Err(kube::Error::Api(status)) if lacks_namespace(&status) => Err(SyncError::NotYet(format!(
                 "waiting for the namespace {NAMESPACE}"
             ))),
@@ -425,10 +446,10 @@ impl Reconciler for IngressRole {
         }
     }
 
-    /// A listener may have failed to open, and the server may be up again.
+    /// Always syncs, to retry listeners that failed to open and writes that failed while the server was down.
     fn check(&mut self) -> Trigger {
-        if let Some((sources, _)) = &self.sources {
-            sources.restore();
+        if let Some(sources) = &self.sources {
+            sources.addresses.restore();
         }
         Trigger::Sync
     }

@@ -19,7 +19,8 @@ use crate::routing::table::gateway_port::GatewayPort;
 /// The Pod's ports, which the Service targets. If another program uses them, the next free ports are used.
 const HTTP: u16 = 10080;
 const HTTPS: u16 = 10443;
-const CHOICES: u16 = 100;
+/// The number of consecutive ports to try.
+const PORT_ATTEMPTS: u16 = 100;
 
 /// Open listeners.
 #[derive(Default)]
@@ -46,8 +47,8 @@ impl Ports {
                 continue;
             }
 
-            let choices = if fixed { 1 } else { CHOICES };
-            let found = (first..first + choices)
+            let attempts = if fixed { 1 } else { PORT_ATTEMPTS };
+            let found = (first..first + attempts)
                 .map(|port| listen(server, port, scheme, EntryPoint::Ingress))
                 .find(|result| !matches!(result, Err(error) if error.is_taken()));
             *listener = found.transpose()?;
@@ -104,20 +105,22 @@ impl Ports {
     pub(crate) fn use_gateway_ports(
         &mut self,
         server: &Server,
-        wanted: &HashMap<u16, GatewayPort>,
+        desired: &HashMap<u16, GatewayPort>,
         held: &BTreeSet<u16>,
     ) {
         self.gateways.retain(|port, listener| {
             held.contains(port)
-                && wanted
+                && desired
                     .get(port)
-                    .is_some_and(|wanted| wanted.scheme() == listener.scheme)
+                    .is_some_and(|desired| desired.scheme() == listener.scheme)
         });
 
-        for (number, port) in wanted {
+        for (number, port) in desired {
             if held.contains(number) && !self.gateways.contains_key(number) {
                 match listen(server, *number, port.scheme(), EntryPoint::Gateway(*number)) {
-                    Ok(listener) => _ = self.gateways.insert(*number, listener),
+                    Ok(listener) => {
+                        self.gateways.insert(*number, listener);
+                    }
                     Err(error) => tracing::debug!(%error, "a port for a Gateway is not available"),
                 }
             }
@@ -155,11 +158,22 @@ impl Ports {
 }
 
 /// Listens on all addresses of the node, including IPv6 if it is available.
-fn listen(server: &Server, port: u16, scheme: Scheme, entrance: EntryPoint) -> Result<Listener, ListenError> {
-    match server.listen_for(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), scheme, entrance) {
-        Err(error) if !error.is_taken() => {
-            server.listen_for(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)), scheme, entrance)
-        }
+fn listen(
+    server: &Server,
+    port: u16,
+    scheme: Scheme,
+    entry_point: EntryPoint,
+) -> Result<Listener, ListenError> {
+    match server.listen_for(
+        SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)),
+        scheme,
+        entry_point,
+    ) {
+        Err(error) if !error.is_taken() => server.listen_for(
+            SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)),
+            scheme,
+            entry_point,
+        ),
         result => result,
     }
 }

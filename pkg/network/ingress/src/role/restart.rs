@@ -24,7 +24,7 @@ pub struct Restart {
 }
 
 impl Restart {
-    /// The keeper needs the kubeconfig for an API client of its own.
+    /// The kubeconfig is needed because the draining process creates its own API client.
     pub fn new(handover: Handover, kubeconfig: PathBuf) -> Self {
         Self { handover, kubeconfig }
     }

@@ -70,7 +70,7 @@ impl BackendUrls {
             _ => return None,
         };
 
-        // A variable must not add attributes.
+        // Variables come from the request, and must not be able to inject cookie attributes.
         if value.contains(';') {
             return None;
         }

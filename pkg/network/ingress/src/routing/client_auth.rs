@@ -18,7 +18,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
-use crate::routing::handshake::Handshake;
+use crate::routing::handshake::{Handshake, Verdict};
 use crate::routing::request::{Request, Scheme, escape};
 use crate::routing::secret::Secret;
 use crate::routing::settings::{ClientAuthSettings, ClientCertificates};
@@ -31,6 +31,13 @@ pub(crate) struct AuthRejection {
     pub(crate) status: StatusCode,
     pub(crate) location: Option<String>,
     pub(crate) reason: &'static str,
+}
+
+/// The distinguished names in a client certificate.
+#[derive(Default)]
+pub(crate) struct CertificateNames {
+    pub(crate) subject: String,
+    pub(crate) issuer: String,
 }
 
 /// Which clients an Ingress or a listener accepts.
@@ -90,7 +97,7 @@ impl ClientAuth {
     }
 
     /// Why a client is rejected, if it is.
-    pub(crate) fn refuse(&self, request: &Request<'_>) -> Option<AuthRejection> {
+    pub(crate) fn check_client(&self, request: &Request<'_>) -> Option<AuthRejection> {
         let handshake = request.handshake;
         let chain = handshake.map_or(&[][..], |handshake| &handshake.chain);
         let mode = self.settings.mode;
@@ -114,8 +121,8 @@ impl ClientAuth {
             return Some(self.rejection("no trusted CA signed the certificate"));
         }
 
-        if let Some(wanted) = &self.settings.match_subject
-            && !wanted.is_match(&self.subject(chain))
+        if let Some(pattern) = &self.settings.match_subject
+            && !pattern.is_match(&self.subject(chain))
         {
             return Some(AuthRejection {
                 status: StatusCode::FORBIDDEN,
@@ -152,17 +159,23 @@ impl ClientAuth {
 
         let mut verdict = handshake.verdict.lock();
         match *verdict {
-            Some((id, trusted)) if id == self.id => trusted,
+            Some(Verdict { auth_id, is_trusted }) if auth_id == self.id => is_trusted,
             _ => {
-                let verified = self.verifier.verify_client_cert(first, others, UnixTime::now());
-                *verdict = Some((self.id, verified.is_ok()));
-                verified.is_ok()
+                let is_trusted = self
+                    .verifier
+                    .verify_client_cert(first, others, UnixTime::now())
+                    .is_ok();
+                *verdict = Some(Verdict {
+                    auth_id: self.id,
+                    is_trusted,
+                });
+                is_trusted
             }
         }
     }
 
     fn subject(&self, chain: &[CertificateDer<'_>]) -> String {
-        names(chain).map_or_else(String::new, |(subject, _)| subject)
+        names(chain).unwrap_or_default().subject
     }
 
     /// Headers that describe the certificate to the backend. An empty value removes the client's own header.
@@ -173,7 +186,7 @@ impl ClientAuth {
             Some(_) if self.trusts(request.handshake) => "SUCCESS",
             Some(_) => "FAILED:unable to verify the certificate",
         };
-        let (subject, issuer) = names(chain).unwrap_or_default();
+        let CertificateNames { subject, issuer } = names(chain).unwrap_or_default();
         let passed = if self.settings.pass_certificate {
             certificate(request)
         } else {
@@ -204,7 +217,7 @@ pub(crate) fn certificate(request: &Request<'_>) -> String {
 }
 
 /// Subject and issuer of the client's certificate; empty without one.
-pub(crate) fn names_of(request: &Request<'_>) -> (String, String) {
+pub(crate) fn names_of(request: &Request<'_>) -> CertificateNames {
     request
         .handshake
         .and_then(|handshake| names(&handshake.chain))
@@ -222,16 +235,16 @@ fn pem(certificate: &CertificateDer<'_>) -> String {
 }
 
 /// Subject and issuer of the first certificate.
-fn names(chain: &[CertificateDer<'_>]) -> Option<(String, String)> {
+fn names(chain: &[CertificateDer<'_>]) -> Option<CertificateNames> {
     let (_, certificate) = X509Certificate::from_der(chain.first()?).ok()?;
-    Some((
-        distinguished(certificate.subject()),
-        distinguished(certificate.issuer()),
-    ))
+    Some(CertificateNames {
+        subject: distinguished_name(certificate.subject()),
+        issuer: distinguished_name(certificate.issuer()),
+    })
 }
 
-/// In the format of RFC 2253, with the last part first: `CN=ann,O=shop`.
-fn distinguished(name: &X509Name<'_>) -> String {
+/// Formats a distinguished name as in RFC 2253, with the last attribute first: `CN=ann,O=shop`.
+fn distinguished_name(name: &X509Name<'_>) -> String {
     let mut parts: Vec<String> = name
         .iter_attributes()
         .map(|attribute| {

@@ -133,10 +133,25 @@ pub struct Hsts {
 }
 
 /// The types that ingress-nginx compresses by default.
-const COMPRESSED_TYPES: &str = "application/atom+xml application/javascript application/x-javascript application/json \
-    application/rss+xml application/vnd.ms-fontobject application/x-font-ttf application/x-web-app-manifest+json \
-    application/xhtml+xml application/xml font/opentype image/svg+xml image/x-icon text/css text/javascript text/plain \
-    text/x-component";
+const COMPRESSED_TYPES: &[&str] = &[
+    "application/atom+xml",
+    "application/javascript",
+    "application/x-javascript",
+    "application/json",
+    "application/rss+xml",
+    "application/vnd.ms-fontobject",
+    "application/x-font-ttf",
+    "application/x-web-app-manifest+json",
+    "application/xhtml+xml",
+    "application/xml",
+    "font/opentype",
+    "image/svg+xml",
+    "image/x-icon",
+    "text/css",
+    "text/javascript",
+    "text/plain",
+    "text/x-component",
+];
 
 /// The path of ACME challenges, which certificate authorities fetch over HTTP and without a password.
 const ACME: &str = "/.well-known/acme-challenge";
@@ -217,7 +232,7 @@ impl Compression {
             enabled: false,
             level,
             min_length,
-            types: words(COMPRESSED_TYPES),
+            types: COMPRESSED_TYPES.iter().copied().map(String::from).collect(),
         }
     }
 }

@@ -9,9 +9,15 @@ pub struct Handshake {
     pub(crate) server_name: Option<String>,
     /// The client's certificate chain, leaf first. Empty if it sent none.
     pub(crate) chain: Vec<CertificateDer<'static>>,
-    /// The cached result of verifying the certificate, with the id of the
-    /// [`ClientAuth`](crate::routing::client_auth::ClientAuth) that it applies to. Verification is slow.
-    pub(crate) verdict: Mutex<Option<(u64, bool)>>,
+    /// The cached result of verifying the certificate, because verification is slow.
+    pub(crate) verdict: Mutex<Option<Verdict>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Verdict {
+    /// The id of the [`ClientAuth`](crate::routing::client_auth::ClientAuth) that verified the certificate.
+    pub(crate) auth_id: u64,
+    pub(crate) is_trusted: bool,
 }
 
 impl Handshake {

@@ -32,12 +32,12 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const SCHEME: HeaderName = HeaderName::from_static("x-scheme");
 /// The number of headers that svcnet adds to a request.
-const ADDED: usize = 10;
+const ADDED_HEADERS: usize = 10;
 
 /// The headers of a request to forward, with capacity for those that svcnet adds.
 pub fn end_to_end(received: &HeaderMap, defaults: &Defaults) -> HeaderMap {
     let listed = listed_by_connection(received);
-    let mut headers = reuse::header_map(received.len() + ADDED);
+    let mut headers = reuse::header_map(received.len() + ADDED_HEADERS);
 
     for (name, value) in received {
         let is_forwarded = !HOP_BY_HOP.contains(name)
@@ -188,10 +188,11 @@ pub(crate) fn to_backend_via(
     headers
 }
 
-/// Shares the request's `Host` value if it has this text.
+/// Converts a host to a header value. Reuses the request's `Host` value if it is equal, to save an
+/// allocation.
 fn host_value(request: &Request<'_>, host: &str) -> Option<HeaderValue> {
     match request.headers.get(header::HOST) {
-        Some(given) if given.as_bytes() == host.as_bytes() => Some(given.clone()),
+        Some(received) if received.as_bytes() == host.as_bytes() => Some(received.clone()),
         _ => HeaderValue::from_str(host).ok(),
     }
 }
@@ -260,7 +261,9 @@ pub fn change(
                     headers.append(name.clone(), value);
                 }
             }
-            HeaderAction::Remove => _ = headers.remove(name),
+            HeaderAction::Remove => {
+                headers.remove(name);
+            }
         }
     }
 }
@@ -281,12 +284,16 @@ fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
 
 fn insert(headers: &mut HeaderMap, name: HeaderName, value: Option<HeaderValue>) {
     match value {
-        Some(value) if !value.is_empty() => _ = headers.insert(name, value),
-        _ => _ = headers.remove(name),
+        Some(value) if !value.is_empty() => {
+            headers.insert(name, value);
+        }
+        _ => {
+            headers.remove(name);
+        }
     }
 }
 
-/// In `allowed`, a wildcard matches one label.
+/// Whether an origin matches an allowed one, in which a wildcard matches one label.
 fn origin_matches(allowed: &str, origin: &str) -> bool {
     let Some((scheme, parent)) = allowed.split_once("://*.") else {
         return allowed == origin;
@@ -309,10 +316,10 @@ impl Cors {
             return Some(HeaderValue::from_static("*"));
         };
 
-        let given = request.headers.get(header::ORIGIN)?;
-        let origin = given.to_str().ok()?.to_ascii_lowercase();
+        let received = request.headers.get(header::ORIGIN)?;
+        let origin = received.to_str().ok()?.to_ascii_lowercase();
         if origins.iter().any(|allowed| origin_matches(allowed, &origin)) {
-            Some(given.clone())
+            Some(received.clone())
         } else {
             None
         }

@@ -124,13 +124,13 @@ static FIELDS: &[(&str, Field)] = &[
             .map_or_else(String::new, |endpoint| endpoint.to_string())
     }),
     ("upstream_response_length", |entry| {
-        of_backend(entry, entry.sent.to_string())
+        if_forwarded(entry, entry.sent.to_string())
     }),
     ("upstream_response_time", |entry| {
-        of_backend(entry, format!("{:.3}", entry.seconds))
+        if_forwarded(entry, format!("{:.3}", entry.seconds))
     }),
     ("upstream_status", |entry| {
-        of_backend(entry, entry.status.to_string())
+        if_forwarded(entry, entry.status.to_string())
     }),
 ];
 
@@ -140,7 +140,7 @@ pub(crate) fn local_time(time: Timestamp) -> String {
 }
 
 /// Returns `value`, or an empty string if svcnet generated the response.
-fn of_backend(entry: &Entry, value: String) -> String {
+fn if_forwarded(entry: &Entry, value: String) -> String {
     if entry.endpoint.is_some() {
         value
     } else {

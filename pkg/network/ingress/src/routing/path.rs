@@ -78,7 +78,9 @@ pub fn normalise(raw: &str) -> Result<String, BadPath> {
         directory = matches!(segment, "" | "." | "..");
         match segment {
             "" | "." => {}
-            ".." => _ = segments.pop().ok_or(BadPath::OutsideRoot)?,
+            ".." => {
+                segments.pop().ok_or(BadPath::OutsideRoot)?;
+            }
             name => segments.push(name),
         }
     }

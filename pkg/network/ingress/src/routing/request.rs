@@ -74,7 +74,7 @@ impl<'a> Request<'a> {
             return self.host;
         }
 
-        // Several proxies may have added theirs; the first one is the client's.
+        // Each proxy may append a host; the first one is what the client requested.
         self.header("x-forwarded-host")
             .and_then(|hosts| hosts.split(',').next())
             .map(str::trim)
@@ -107,7 +107,7 @@ impl<'a> Request<'a> {
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(';'))
             .filter_map(|pair| pair.trim().split_once('='))
-            .find(|(given, _)| *given == name)
+            .find(|(key, _)| *key == name)
             .map(|(_, value)| value)
     }
 
@@ -115,7 +115,7 @@ impl<'a> Request<'a> {
         self.query()?
             .split('&')
             .filter_map(|pair| pair.split_once('='))
-            .find(|(given, _)| given.eq_ignore_ascii_case(name))
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
             .map(|(_, value)| value)
     }
 }

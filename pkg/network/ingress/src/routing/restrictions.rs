@@ -33,7 +33,7 @@ pub struct Restrictions {
     pub refused: Vec<Finding>,
 }
 
-/// As in a `map` of nginx: case-insensitive text, or a regular expression after `~` or `~*`.
+/// A pattern as in nginx's `map`: case-insensitive text, or a regular expression after `~` or `~*`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Pattern {
     Text(String),
@@ -91,7 +91,7 @@ impl Pattern {
 
     pub(crate) fn matches(&self, text: &str) -> bool {
         match self {
-            Self::Text(wanted) => wanted.eq_ignore_ascii_case(text),
+            Self::Text(expected) => expected.eq_ignore_ascii_case(text),
             Self::Regex(regex) => regex.is_match(text),
         }
     }

@@ -14,8 +14,8 @@ thread_local! {
     static ADDRESS: RefCell<Option<(IpAddr, HeaderValue)>> = const { RefCell::new(None) };
 }
 
-/// An empty map. A request's headers exceed the 1 kB up to which glibc caches allocations, and each larger one
-/// makes it consolidate its free lists.
+/// Returns an empty map, recycled if possible. A request's headers exceed the 1 kB up to which glibc caches
+/// allocations, and each larger allocation makes glibc consolidate its free lists.
 pub(crate) fn header_map(capacity: usize) -> HeaderMap {
     let spare = MAPS
         .with_borrow_mut(Vec::pop)

@@ -2,6 +2,7 @@
 //!
 //! As in nginx, `return` and `if` come first, then `allow` and `deny`, where the first match decides.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -173,10 +174,10 @@ pub fn locate<'r>(rules: impl Iterator<Item = &'r Arc<Rules>>, path: &str) -> Op
         .flat_map(|rules| &rules.locations)
         .filter(|location| location.matcher.matches(path));
     matching.min_by_key(|location| match &location.matcher {
-        LocationMatch::Exact(_) => (0, 0),
-        LocationMatch::Prefix { text, is_final: true } => (1, usize::MAX - text.len()),
-        LocationMatch::Regex(_) => (2, 0),
-        LocationMatch::Prefix { text, .. } => (3, usize::MAX - text.len()),
+        LocationMatch::Exact(_) => (0, Reverse(0)),
+        LocationMatch::Prefix { text, is_final: true } => (1, Reverse(text.len())),
+        LocationMatch::Regex(_) => (2, Reverse(0)),
+        LocationMatch::Prefix { text, .. } => (3, Reverse(text.len())),
     })
 }
 

@@ -61,7 +61,7 @@ fn bytes<'d>(data: &'d BTreeMap<String, ByteString>, key: &str) -> &'d [u8] {
 }
 
 fn parse_htpasswd(file: &[u8]) -> Users {
-    // A comment may be in any code page.
+    // Comments may be in any encoding, so invalid text must not reject the file.
     let file = svcnet_text::decode(file).unwrap_or_else(|_| String::from_utf8_lossy(file).into_owned());
 
     let mut users = Users::new();

@@ -173,7 +173,7 @@ pub(crate) fn tokens(text: &str) -> Vec<Token<'_>> {
     let mut rest = text;
     while let Some(at) = rest.find('$') {
         let after = &rest[at + 1..];
-        let (name, behind) = match after.strip_prefix('{').and_then(|inner| inner.split_once('}')) {
+        let (name, remainder) = match after.strip_prefix('{').and_then(|inner| inner.split_once('}')) {
             Some(braced) => braced,
             None => after.split_at(name_length(after)),
         };
@@ -189,7 +189,7 @@ pub(crate) fn tokens(text: &str) -> Vec<Token<'_>> {
         if !name.is_empty() {
             tokens.push(Token::Variable(name));
         }
-        rest = behind;
+        rest = remainder;
     }
 
     if !rest.is_empty() {
@@ -199,7 +199,7 @@ pub(crate) fn tokens(text: &str) -> Vec<Token<'_>> {
     tokens
 }
 
-/// `$1` is one digit long, as in nginx.
+/// The length of the variable name at the start of a text. As in nginx, a capture such as `$1` has one digit.
 fn name_length(text: &str) -> usize {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return 1;

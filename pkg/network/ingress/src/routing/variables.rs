@@ -43,8 +43,8 @@ impl Variables for Matched<'_> {
             }
             Variable::RequestId => request.id.into(),
             Variable::ClientCertificate => client_auth::certificate(request).into(),
-            Variable::ClientSubject => client_auth::names_of(request).0.into(),
-            Variable::ClientIssuer => client_auth::names_of(request).1.into(),
+            Variable::ClientSubject => client_auth::names_of(request).subject.into(),
+            Variable::ClientIssuer => client_auth::names_of(request).issuer.into(),
             Variable::ForwardedFor => append_forwarded_for(request.headers, request.client).into(),
             Variable::Namespace => self.of_route(|route| route.ingress.namespace.clone()),
             Variable::IngressName => self.of_route(|route| route.ingress.name.clone()),

@@ -80,7 +80,7 @@ impl BuiltInObjects {
     ) -> Result<(), kube::Error> {
         let mut result = Ok(());
         for object in self.due(view, needs_service, Instant::now()) {
-            let mut pause = RETRY_INTERVAL;
+            let mut delay = RETRY_INTERVAL;
             match object.create(client, view).await {
                 Ok(()) => tracing::debug!(?object, "created a built-in object"),
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
@@ -88,8 +88,9 @@ impl BuiltInObjects {
                 Err(kube::Error::Api(status))
                     if object == BuiltIn::GatewayClass && matches!(status.code, 403 | 404) =>
                 {
-                    pause = REFUSED_RETRY_INTERVAL;
-                    if status.code == 403 && !std::mem::replace(&mut self.has_logged_denial, true) {
+                    delay = REFUSED_RETRY_INTERVAL;
+                    if status.code == 403 && !self.has_logged_denial {
+                        self.has_logged_denial = true;
                         tracing::info!(
                             "cannot create the GatewayClass svcnet: create it to use the Gateway API"
                         );
@@ -98,7 +99,7 @@ impl BuiltInObjects {
                 Err(kube::Error::Api(status)) if lacks_namespace(&status) => {}
                 Err(error) => result = result.and(Err(error)),
             }
-            self.states.insert(object, State::Due(Instant::now() + pause));
+            self.states.insert(object, State::Due(Instant::now() + delay));
         }
 
         let deadlines = self.states.values().filter_map(|state| match state {

@@ -7,19 +7,19 @@ use svcnet_api::types::ObjectKey;
 use crate::desired::Desired;
 use crate::desired::problem::Problem;
 use crate::view::assumed_secrets::hosts;
-use crate::watch::feed::Feed;
+use crate::watch::feed::Watches;
 
 /// The hosts of Ingresses whose Secret may exist but is not available on this node. The empty name represents
 /// the hosts that use `--default-ssl-certificate`.
-pub(crate) fn unavailable_hosts(feed: &Feed) -> HashSet<String> {
+pub(crate) fn unavailable_hosts(watches: &Watches) -> HashSet<String> {
     let mut unavailable = HashSet::new();
-    for secret in feed.named.unavailable_secrets() {
+    for secret in watches.referenced.unavailable_secrets() {
         unavailable.extend(
-            hosts(&feed.view, secret)
+            hosts(&watches.view, secret)
                 .into_iter()
                 .filter(|host| !host.is_empty()),
         );
-        if feed.view.default_certificate.as_ref() == Some(secret) {
+        if watches.view.default_certificate.as_ref() == Some(secret) {
             unavailable.insert(String::new());
         }
     }
@@ -29,18 +29,18 @@ pub(crate) fn unavailable_hosts(feed: &Feed) -> HashSet<String> {
 
 /// The names and the expiry of `--default-ssl-certificate`, for `svcnet why`. Null if the self-signed
 /// certificate is in use.
-pub(crate) fn default_certificate(feed: &Feed) -> serde_json::Value {
-    let key = feed.view.default_certificate.as_ref();
-    match key.and_then(|key| feed.view.secrets.get(key)?.certificate.as_ref().ok()) {
+pub(crate) fn default_certificate(watches: &Watches) -> serde_json::Value {
+    let key = watches.view.default_certificate.as_ref();
+    match key.and_then(|key| watches.view.secrets.get(key)?.certificate.as_ref().ok()) {
         Some(certificate) => serde_json::json!({"names": certificate.names, "expires": certificate.expires}),
         None => serde_json::Value::Null,
     }
 }
 
 /// Certificates that are missing, invalid, forbidden or expired, for `svcnet status`.
-pub(crate) fn certificate_problems(desired: &Desired, feed: &Feed) -> Vec<String> {
+pub(crate) fn certificate_problems(desired: &Desired, watches: &Watches) -> Vec<String> {
     let mut texts = Vec::new();
-    let unavailable: HashSet<&ObjectKey> = feed.named.unavailable_secrets().collect();
+    let unavailable: HashSet<&ObjectKey> = watches.referenced.unavailable_secrets().collect();
     for (key, problems) in &desired.problems {
         for problem in problems {
             if let Problem::Certificate { secret, .. } | Problem::ClosingSecret { secret, .. } = problem
@@ -54,8 +54,8 @@ pub(crate) fn certificate_problems(desired: &Desired, feed: &Feed) -> Vec<String
         }
     }
 
-    for secret in feed.named.forbidden_secrets().collect::<BTreeSet<_>>() {
-        let remedy = if feed.view.default_certificate.as_ref() == Some(secret) {
+    for secret in watches.referenced.forbidden_secrets().collect::<BTreeSet<_>>() {
+        let remedy = if watches.view.default_certificate.as_ref() == Some(secret) {
             ". Also pass --default-ssl-certificate to the server"
         } else {
             ""

@@ -25,7 +25,7 @@ pub(crate) struct NodeCondition {
     /// Whether the condition is true, for this node only.
     observed: Index<bool>,
     /// Stays true while the process runs: upgraded connections outlive their Ingress.
-    wanted: bool,
+    desired: bool,
     reported_failure: bool,
 }
 
@@ -36,12 +36,12 @@ impl NodeCondition {
             name: context.node_name.clone(),
             changes: context.informers.subscribe(Scope::default()),
             observed: Index::default(),
-            wanted: false,
+            desired: false,
             reported_failure: false,
         }
     }
 
-    /// Whether the condition changed.
+    /// Waits for a change of the Node, and returns whether the condition changed.
     pub(crate) async fn next(&mut self) -> bool {
         let Some(change) = self.changes.recv().await else {
             return std::future::pending().await;
@@ -57,15 +57,15 @@ impl NodeCondition {
     }
 
     /// Writes the condition if necessary. Failures are retried at the next check, without delaying anything.
-    pub(crate) async fn keep(&mut self, is_used: bool) {
-        self.wanted |= is_used;
+    pub(crate) async fn reconcile(&mut self, is_used: bool) {
+        self.desired |= is_used;
         let observed = self.observed.get(&ObjectKey::new("", &self.name));
-        if observed.is_none_or(|is_true| *is_true == self.wanted) {
+        if observed.is_none_or(|is_true| *is_true == self.desired) {
             return;
         }
 
         let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-        let (status, reason, message) = if self.wanted {
+        let (status, reason, message) = if self.desired {
             (
                 "True",
                 "IngressesExist",

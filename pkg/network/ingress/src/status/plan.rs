@@ -65,15 +65,15 @@ pub(crate) fn plan(
     for (key, ingress) in view.ingresses.iter() {
         let served = problems.get(key);
         // If an Ingress now belongs to another controller, leave that controller's addresses unchanged.
-        let wanted = match served {
+        let desired = match served {
             Some(_) => Some(addresses),
             None if !addresses.is_empty() && ingress.addresses == addresses => Some(&[][..]),
             None => None,
         };
-        if let Some(wanted) = wanted.filter(|wanted| ingress.addresses != *wanted) {
+        if let Some(desired) = desired.filter(|desired| ingress.addresses != *desired) {
             ops.push(Operation::SetAddresses {
                 ingress: key.clone(),
-                addresses: wanted.to_vec(),
+                addresses: desired.to_vec(),
             });
         }
 
@@ -83,11 +83,11 @@ pub(crate) fn plan(
                 .flatten()
                 .map(|problem| (problem.reason(), problem.to_string())),
         );
-        // A second installation that runs writes its own addresses.
+        // If the Ingress has addresses, a second installation of ingress-nginx is serving it.
         if ingress.addresses.is_empty()
-            && let Some(why) = view.withheld(&ingress.class)
+            && let Some(reason) = view.withheld(&ingress.class)
         {
-            reports.push(("ClassNotServed", format!("not served: {why}")));
+            reports.push(("ClassNotServed", format!("not served: {reason}")));
         }
         for (reason, message) in reports {
             if !reported.contains(&(key.clone(), message.clone())) {
@@ -101,7 +101,11 @@ pub(crate) fn plan(
         }
     }
 
-    for (message, is_warning) in config_messages(view) {
+    for ConfigMessage {
+        text: message,
+        is_warning,
+    } in config_messages(view)
+    {
         if !reported.contains(&(config_map(), message.clone())) {
             let uid = view.config_uid.clone();
             ops.push(Operation::ReportConfig {
@@ -115,9 +119,15 @@ pub(crate) fn plan(
     ops
 }
 
-/// The Event messages for the options of the ConfigMap, and whether each is a warning. Options without effect
-/// share one Event.
-pub(crate) fn config_messages(view: &View) -> Vec<(String, bool)> {
+/// The message of an Event about the controller's ConfigMap.
+#[derive(PartialEq)]
+pub(crate) struct ConfigMessage {
+    pub(crate) text: String,
+    is_warning: bool,
+}
+
+/// The Event messages for the options of the ConfigMap. Options without effect share one Event.
+pub(crate) fn config_messages(view: &View) -> Vec<ConfigMessage> {
     let missing = missing_headers(view);
     let findings = view
         .defaults
@@ -127,22 +137,33 @@ pub(crate) fn config_messages(view: &View) -> Vec<(String, bool)> {
         .chain(&view.defaults.restrictions.refused);
 
     let mut messages = Vec::new();
-    let mut needless = Vec::new();
+    let mut ignored = Vec::new();
     for finding in findings {
-        let message = (finding.to_string(), true);
+        let message = ConfigMessage {
+            text: finding.to_string(),
+            is_warning: true,
+        };
         match &finding.effect {
             Effect::Served => {}
-            Effect::WithoutEffect(_) => needless.push(finding.name.as_str()),
+            Effect::WithoutEffect(_) => ignored.push(finding.name.as_str()),
             Effect::Refused { .. } if messages.contains(&message) => {}
             Effect::Refused { .. } => messages.push(message),
         }
     }
 
-    let (_, of_ports) = of_config_maps(view);
-    messages.extend(of_ports.into_iter().map(|problem| (problem, true)));
-    if !needless.is_empty() {
-        let text = format!("no effect (see `svcnet ingress report`): {}", needless.join(", "));
-        messages.push((text, false));
+    let (_, port_errors) = of_config_maps(view);
+    for text in port_errors {
+        messages.push(ConfigMessage {
+            text,
+            is_warning: true,
+        });
+    }
+    if !ignored.is_empty() {
+        let text = format!("no effect (see `svcnet ingress report`): {}", ignored.join(", "));
+        messages.push(ConfigMessage {
+            text,
+            is_warning: false,
+        });
     }
 
     messages

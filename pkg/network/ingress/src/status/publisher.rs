@@ -33,7 +33,7 @@ use crate::status::built_in::{BuiltIn, BuiltInObjects};
 use crate::status::plan::{Operation, addresses, config_map, config_messages, plan};
 use crate::status::serving_nodes::ServingNodes;
 use crate::view::gateway::{GATEWAYS, LISTENER_SETS, TLS_POLICIES};
-use crate::watch::feed::Feed;
+use crate::watch::feed::Watches;
 use crate::watch::pod_endpoints::PodEndpoints;
 use crate::watch::referenced_objects::Name;
 use crate::{CONTROLLER, NAMESPACE};
@@ -44,7 +44,7 @@ const COMPONENT: &str = "svcnet-ingress";
 const CREATION_WAIT: Duration = Duration::from_secs(5);
 
 pub struct Publisher {
-    feed: Feed,
+    watches: Watches,
     desired: Desired,
     nodes: ServingNodes,
     client: kube::Client,
@@ -63,7 +63,7 @@ pub struct Publisher {
     /// The additional ports of the ingress Service, as last written.
     ports: Option<Vec<Value>>,
     recorder: Recorder,
-    notices: Option<Notices>,
+    event_queue: Option<Notices>,
     component: Component,
     shutdown: CancellationToken,
 }
@@ -73,7 +73,7 @@ impl Publisher {
     /// Service of ingress-nginx; otherwise only the GatewayClass. Ingresses get the addresses of `service`,
     /// by default those of the ingress Service.
     pub fn new(context: &Context, create: bool, service: Option<ObjectKey>) -> Self {
-        let (recorder, notices) = Recorder::new(COMPONENT);
+        let (recorder, event_queue) = Recorder::new(COMPONENT);
         let slices = context.informers.subscribe(Scope::default());
         let (writer, writer_handle) = ObjectWriter::new(context.client.clone(), slices);
 
@@ -89,7 +89,7 @@ impl Publisher {
         built_in.compact_sort();
 
         Self {
-            feed: Feed::subscribe(context, false),
+            watches: Watches::subscribe(context, false),
             desired: Desired::default(),
             nodes: ServingNodes::subscribe(context, create),
             client: context.client.clone(),
@@ -116,7 +116,7 @@ impl Publisher {
             pods: PodEndpoints::subscribe(context),
             ports: None,
             recorder,
-            notices: Some(notices),
+            event_queue: Some(event_queue),
             component: context.health.component("ingress-status"),
             shutdown: context.shutdown.clone(),
         }
@@ -125,9 +125,9 @@ impl Publisher {
     pub async fn run(mut self) -> Result<(), std::convert::Infallible> {
         let shutdown = self.shutdown.clone();
         let events = self
-            .notices
+            .event_queue
             .take()
-            .map(|notices| notices.write(self.client.clone(), None));
+            .map(|event_queue| event_queue.write(self.client.clone(), None));
         // A webhook or a policy can refuse any write. That is logged, and concerns single objects rather than
         // the readiness of this process.
         let component = Health::default().component("ingress-status");
@@ -158,12 +158,13 @@ impl Publisher {
                 let patch = json!({"status": {"loadBalancer": {"ingress": entries}}});
 
                 let ingresses = Api::<Ingress>::namespaced(self.client.clone(), &ingress.namespace);
-                match ingresses
+                let patched = ingresses
                     .patch_status(&ingress.name, &PatchParams::default(), &Patch::Merge(patch))
-                    .await
-                {
+                    .await;
+                match patched {
+                    Ok(_) => {}
                     Err(kube::Error::Api(status)) if status.code == 404 => {}
-                    patched => _ = patched?,
+                    Err(error) => return Err(error),
                 }
             }
             Operation::Report {
@@ -172,8 +173,8 @@ impl Publisher {
                 reason,
                 message,
             } => {
-                let about = reference::<Ingress>(&ingress, uid);
-                self.recorder.warning(about, reason, message.as_str());
+                let object = reference::<Ingress>(&ingress, uid);
+                self.recorder.warning(object, reason, message.as_str());
                 self.reported.insert((ingress, message));
             }
             Operation::ReportConfig {
@@ -181,12 +182,12 @@ impl Publisher {
                 message,
                 is_warning,
             } => {
-                let about = reference::<ConfigMap>(&config_map(), uid);
+                let object = reference::<ConfigMap>(&config_map(), uid);
                 if is_warning {
-                    self.recorder.warning(about, "OptionRefused", message.as_str());
+                    self.recorder.warning(object, "OptionRefused", message.as_str());
                 } else {
                     self.recorder
-                        .normal(about, "OptionsWithoutEffect", message.as_str());
+                        .normal(object, "OptionsWithoutEffect", message.as_str());
                 }
                 self.reported.insert((config_map(), message));
             }
@@ -198,7 +199,7 @@ impl Publisher {
     /// Adds the ports of `tcp-services` and `udp-services` to the Service of the ingress, and removes former
     /// ones.
     async fn add_ports(&mut self, ports: Vec<Value>) -> Result<(), kube::Error> {
-        let Some(observed) = self.feed.view.services.get(&self.service) else {
+        let Some(observed) = self.watches.view.services.get(&self.service) else {
             return Ok(());
         };
         // A recreated Service lacks the ports.
@@ -234,19 +235,20 @@ impl Publisher {
 
     /// The Services whose pods receive connections directly, bypassing the ingress.
     fn forwarded(&self) -> BTreeSet<ObjectKey> {
-        let view = &self.feed.view;
+        let view = &self.watches.view;
         let attached = gateway::attach::attach(view);
         let of_gateways = view
             .gateway
             .own_gateways()
             .flat_map(|(key, _)| forwards::of_gateway(view, &attached, key));
-        let all: Vec<Forward> = of_gateways.chain(forwards::of_config_maps(view).0).collect();
+        let (of_config_maps, _) = forwards::of_config_maps(view);
+        let all: Vec<Forward> = of_gateways.chain(of_config_maps).collect();
         forwards::backends(all.iter()).cloned().collect()
     }
 
     /// The Services and EndpointSlices of Gateways, and the slices of `tcp-services` and `udp-services`.
     fn desired_objects(&self, shared: &[String], ports: &[Forward]) -> DesiredObjects {
-        let view = &self.feed.view;
+        let view = &self.watches.view;
         let pods = &self.pods.slices;
 
         let mut objects = gateway::services::objects(view, shared, &self.nodes.nodes(), pods);
@@ -266,15 +268,15 @@ impl Publisher {
 
     /// The addresses and Events of Ingresses that are still to be written.
     fn plan_ingresses(&mut self, addresses: &[String]) -> Vec<Operation> {
-        let view = &self.feed.view;
-        let of_config = config_messages(view);
-        self.reported.retain(|(object, message)| {
+        let view = &self.watches.view;
+        let current = config_messages(view);
+        self.reported.retain(|(object, text)| {
             view.ingresses.get(object).is_some()
-                || *object == config_map() && of_config.iter().any(|(text, _)| text == message)
+                || (*object == config_map() && current.iter().any(|message| message.text == *text))
         });
 
-        // An unknown object looks like a missing one.
-        let is_complete = self.feed.named.unknown().next().is_none();
+        // A Secret or ConfigMap that has not been loaded yet would be reported as missing, so defer Events.
+        let is_complete = self.watches.referenced.unknown().next().is_none();
         let mut ops = plan(view, &self.desired.problems, addresses, &self.reported);
         ops.retain(|op| is_complete || matches!(op, Operation::SetAddresses { .. }));
         ops
@@ -282,7 +284,7 @@ impl Publisher {
 
     /// The statuses of the Gateway API that differ.
     fn plan_statuses(&self, shared: &[String]) -> Vec<Write> {
-        let view = &self.feed.view;
+        let view = &self.watches.view;
         let addresses = Addresses {
             shared,
             nodes: &self.nodes.nodes(),
@@ -298,7 +300,7 @@ impl Publisher {
         );
 
         // The conditions of these kinds would report an unknown certificate as missing.
-        let lacks_reference = self.feed.named.unknown().any(|name| match name {
+        let lacks_reference = self.watches.referenced.unknown().any(|name| match name {
             Name::Secret(key) => view.gateway.secrets_needed().any(|needed| needed == *key),
             Name::ConfigMap(key) => view.gateway.config_maps_needed().any(|needed| needed == *key),
         });
@@ -313,21 +315,21 @@ impl Publisher {
     async fn write_statuses(
         &mut self,
         addresses: &[String],
-        failure: &mut Failure,
+        deferred: &mut DeferredError,
     ) -> Result<(), kube::Error> {
         for op in self.plan_ingresses(addresses) {
             tracing::debug!(%op, "writing");
-            failure.defer(self.apply(op).await)?;
+            deferred.defer(self.apply(op).await)?;
         }
 
-        if !self.feed.view.gateway.classes.is_empty()
+        if !self.watches.view.gateway.classes.is_empty()
             && let Some(support) = &mut self.retry_support
         {
             support.refresh(&self.client).await;
         }
         for status in self.plan_statuses(addresses) {
             tracing::debug!(%status, "writing");
-            failure.defer(gateway::publisher::write(&self.client, &status).await)?;
+            deferred.defer(gateway::publisher::write(&self.client, &status).await)?;
         }
 
         Ok(())
@@ -361,9 +363,9 @@ async fn ready_after<T>(component: &Component, work: impl Future<Output = T>) ->
 
 /// The first error response of a sync. It concerns one object, and must not block the others.
 #[derive(Default)]
-struct Failure(Option<kube::Error>);
+struct DeferredError(Option<kube::Error>);
 
-impl Failure {
+impl DeferredError {
     /// Records an error response. Other errors, such as an unreachable server, are returned.
     fn defer(&mut self, result: Result<(), kube::Error>) -> Result<(), kube::Error> {
         match result {
@@ -381,7 +383,7 @@ impl Reconciler for Publisher {
 
     async fn next(&mut self) -> Option<Trigger> {
         let changed = tokio::select! {
-            changed = self.feed.next() => changed?,
+            changed = self.watches.next() => changed?,
             changed = self.nodes.next() => changed,
             Ok(()) = if_any(self.is_leader.as_mut().map(watch::Receiver::changed)) => true,
             changed = self.pods.next() => changed,
@@ -397,16 +399,16 @@ impl Reconciler for Publisher {
     }
 
     fn is_listed(&self) -> bool {
-        self.feed.is_listed() && self.nodes.is_listed()
+        self.watches.is_listed() && self.nodes.is_listed()
     }
 
     async fn sync(&mut self) -> Result<(), SyncError> {
-        self.feed.watch_named();
+        self.watches.watch_referenced();
         let forwarded = self.forwarded();
-        self.pods.keep(&self.client, forwarded).await?;
-        self.desired.order = self.feed.claim_order();
+        self.pods.track(&self.client, forwarded).await?;
+        self.desired.order = self.watches.claim_order();
         self.desired
-            .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
+            .update(&self.watches.view, &std::mem::take(&mut self.watches.changes));
 
         if self
             .is_leader
@@ -418,22 +420,25 @@ impl Reconciler for Publisher {
             return Ok(());
         }
 
-        let addresses = addresses(&self.feed.view, &self.service, &self.nodes.addresses());
-        let (ports, _) = forwards::of_config_maps(&self.feed.view);
+        let addresses = addresses(&self.watches.view, &self.service, &self.nodes.addresses());
+        let (ports, _) = forwards::of_config_maps(&self.watches.view);
         self.writer_handle
             .set(Some(self.desired_objects(&addresses, &ports)));
 
         // Gateways have Services of their own, which need the addresses of the pool.
         let needs_service = !self.desired.problems.is_empty() || !ports.is_empty();
-        let mut failure = Failure::default();
+        let mut deferred = DeferredError::default();
         let created = self
             .built_in
-            .create_missing(&self.client, &self.feed.view, needs_service);
-        failure.defer(ready_after(&self.component, created).await)?;
+            .create_missing(&self.client, &self.watches.view, needs_service);
+        deferred.defer(ready_after(&self.component, created).await)?;
 
-        self.write_statuses(&addresses, &mut failure).await?;
-        failure.defer(self.add_ports(forwards::service_ports(&ports)).await)?;
-        failure.0.map_or(Ok(()), |error| Err(error.into()))
+        self.write_statuses(&addresses, &mut deferred).await?;
+        deferred.defer(self.add_ports(forwards::service_ports(&ports)).await)?;
+        match deferred.0 {
+            Some(error) => Err(error.into()),
+            None => Ok(()),
+        }
     }
 
     fn check(&mut self) -> Trigger {

@@ -46,8 +46,8 @@ pub(crate) struct Registration {
     pod: Pod,
     /// Additional entries for the annotation.
     of_gateways: Vec<String>,
-    seen: ObservedPod,
-    news: mpsc::Receiver<ObservedPod>,
+    observed: ObservedPod,
+    updates: mpsc::Receiver<ObservedPod>,
     ports: watch::Sender<Option<String>>,
     holders: watch::Sender<Option<String>>,
     started: Instant,
@@ -60,7 +60,7 @@ pub(crate) struct Registration {
 #[derive(Debug, PartialEq)]
 enum ObservedPod {
     /// The server has not responded yet.
-    Nothing,
+    Unknown,
     /// The API server is not svcnet's.
     Foreign,
     Pod(Option<Pod>),
@@ -70,10 +70,14 @@ impl Registration {
     /// Must be called before the informers start.
     pub(crate) fn new(context: &Context, addresses: Vec<IpAddr>) -> Self {
         let pods = Api::namespaced(context.client.clone(), NAMESPACE);
-        let (sender, news) = mpsc::channel(QUEUE_LENGTH);
+        let (sender, updates) = mpsc::channel(QUEUE_LENGTH);
         let ports = start_annotation(context, ANNOTATION_INGRESS_PORTS);
         let holders = start_annotation(context, ANNOTATION_GATEWAY_PORTS);
-        svcnet_runtime::task::spawn(follow(context.client.clone(), name(&context.node_name), sender));
+        svcnet_runtime::task::spawn(watch_object(
+            context.client.clone(),
+            name(&context.node_name),
+            sender,
+        ));
         let pod = Pod {
             node: context.node_name.clone(),
             addresses,
@@ -86,8 +90,8 @@ impl Registration {
             pods,
             pod,
             of_gateways: Vec::new(),
-            seen: ObservedPod::Nothing,
-            news,
+            observed: ObservedPod::Unknown,
+            updates,
             ports,
             holders,
             started: Instant::now(),
@@ -98,14 +102,18 @@ impl Registration {
 
     /// Whether the API server is not svcnet's.
     pub(crate) fn is_foreign(&self) -> bool {
-        self.seen == ObservedPod::Foreign
+        self.observed == ObservedPod::Foreign
     }
 
     /// Waits until the state in the API changes, or a write is due again. Cancel-safe.
     pub(crate) async fn next(&mut self) -> bool {
         tokio::select! {
             // The channel is closed under another API server, where the state does not change.
-            Some(seen) = self.news.recv() => std::mem::replace(&mut self.seen, seen) != self.seen,
+            Some(observed) = self.updates.recv() => {
+                let differs = observed != self.observed;
+                self.observed = observed;
+                differs
+            }
             () = if_any(self.retry_at.map(sleep_until)) => {
                 self.retry_at = None;
                 true
@@ -118,7 +126,7 @@ impl Registration {
     ///
     /// A webhook or a policy can refuse the Pod or its namespace, which must not affect the node's readiness.
     /// So failures are logged and retried, and only a missing namespace right after the start is returned.
-    pub(crate) async fn keep(
+    pub(crate) async fn update(
         &mut self,
         ports: Vec<(String, u16)>,
         of_gateways: Vec<String>,
@@ -159,19 +167,19 @@ impl Registration {
         let listed: Vec<String> = holders
             .iter()
             .take(HOLDERS_MAX)
-            .map(|one| format!("{}={}", one.port, one.service))
+            .map(|holder| format!("{}={}", holder.port, holder.service))
             .collect();
         self.holders.send_replace(Some(listed.join(",")));
     }
 
     /// Withdraws the registration, so that new clients go to other nodes.
-    pub(crate) async fn leave(&mut self) -> Result<(), kube::Error> {
+    pub(crate) async fn withdraw(&mut self) -> Result<(), kube::Error> {
         self.pod.ready = false;
         self.publish().await
     }
 
-    /// Captures what the keeper needs to perform [`leave`](Self::leave) without the tasks and the client of
-    /// this process.
+    /// Captures the state that a draining process needs to withdraw the registration after this role's tasks
+    /// and API client have stopped.
     pub(crate) fn withdrawal(&self) -> Withdrawal {
         Withdrawal {
             pod: Pod {
@@ -193,8 +201,8 @@ impl Registration {
 
     async fn publish(&self) -> Result<(), kube::Error> {
         self.annotate();
-        match &self.seen {
-            ObservedPod::Nothing | ObservedPod::Foreign => Ok(()),
+        match &self.observed {
+            ObservedPod::Unknown | ObservedPod::Foreign => Ok(()),
             ObservedPod::Pod(observed) => self.write(observed.as_ref()).await,
         }
     }
@@ -216,7 +224,8 @@ impl Registration {
             let client = self.pods.clone().into_client();
             match svcnet_runtime::create::<types::Pod>(&client, self.pod.object()).await {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
-                created => _ = created?,
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
         }
 
@@ -252,7 +261,7 @@ impl Withdrawal {
 }
 
 /// Determines the type of the API server. If it is svcnet's, reports each state of the Pod.
-async fn follow(client: kube::Client, name: String, news: mpsc::Sender<ObservedPod>) {
+async fn watch_object(client: kube::Client, name: String, updates: mpsc::Sender<ObservedPod>) {
     let resource = ApiResource::erase::<types::Pod>(&());
     let objects = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE, &resource);
     let mut backoff = Backoff::default();
@@ -260,7 +269,7 @@ async fn follow(client: kube::Client, name: String, news: mpsc::Sender<ObservedP
         match foreign::is_foreign(&client).await {
             Ok(false) => break,
             Ok(true) => {
-                _ = news.send(ObservedPod::Foreign).await;
+                _ = updates.send(ObservedPod::Foreign).await;
                 return delete_previous(&objects, &name).await;
             }
             Err(reason) => {
@@ -292,7 +301,7 @@ async fn follow(client: kube::Client, name: String, news: mpsc::Sender<ObservedP
             }
         };
 
-        if news.send(ObservedPod::Pod(pod)).await.is_err() {
+        if updates.send(ObservedPod::Pod(pod)).await.is_err() {
             return;
         }
     }
@@ -331,7 +340,7 @@ async fn delete_previous(pods: &Api<DynamicObject>, name: &str) {
                     "kubelets try to run the Pod object of an earlier release, which this agent may not delete: kubectl -n {NAMESPACE} delete pod {name}"
                 );
             }
-            // Without this permission, the earlier release could not write one.
+            // An earlier release that lacked the permission to get the Pod cannot have written one.
             (Err(kube::Error::Api(status)), _) if status.code < 500 => return,
             (Err(error), _) | (_, Err(error)) => {
                 tracing::debug!(%error, "cannot delete the Pod object of an earlier release");
@@ -346,7 +355,7 @@ fn start_annotation(context: &Context, annotation: &'static str) -> watch::Sende
     let (sender, desired) = watch::channel(None);
     let nodes = context.informers.subscribe(Scope::default());
     let node = context.node_name.clone();
-    svcnet_runtime::task::spawn(keep_annotation(
+    svcnet_runtime::task::spawn(sync_annotation(
         annotation,
         context.client.clone(),
         node,
@@ -356,36 +365,36 @@ fn start_annotation(context: &Context, annotation: &'static str) -> watch::Sende
     sender
 }
 
-async fn keep_annotation(
+async fn sync_annotation(
     annotation: &'static str,
     client: kube::Client,
     node: String,
     mut changes: mpsc::Receiver<Change<Node>>,
     desired: watch::Receiver<Option<String>>,
 ) {
-    let (noted, observed) = watch::channel(None);
+    let (current, observed) = watch::channel(None);
     let part = NodePart {
         name: annotation,
         desired,
         observed,
     };
-    let keep = part.keep(client, &node, |ports: &String, noted: &String| {
-        if ports == noted {
+    let keep = part.keep(client, &node, |ports: &String, current: &String| {
+        if ports == current {
             return None;
         }
 
-        let wanted = if ports.is_empty() { None } else { Some(ports) };
-        Some(json!({"metadata": {"annotations": {annotation: wanted}}}))
+        let value = if ports.is_empty() { None } else { Some(ports) };
+        Some(json!({"metadata": {"annotations": {annotation: value}}}))
     });
 
-    let follow = async {
+    let watch_object = async {
         while let Some(change) = changes.recv().await {
             if let Some(node) = one_node(&change, &node) {
-                noted.send_replace(node.map(|node| annotated(node, annotation).to_string()));
+                current.send_replace(node.map(|node| annotated(node, annotation).to_string()));
             }
         }
     };
-    tokio::join!(keep, follow);
+    tokio::join!(keep, watch_object);
 }
 
 /// The host ports on which a node serves Ingresses, separated by commas.
@@ -467,8 +476,8 @@ mod tests {
     }
 
     fn registration(client: &kube::Client) -> Registration {
-        let (sender, news) = mpsc::channel(QUEUE_LENGTH);
-        tokio::spawn(follow(client.clone(), name("n1"), sender));
+        let (sender, updates) = mpsc::channel(QUEUE_LENGTH);
+        tokio::spawn(watch_object(client.clone(), name("n1"), sender));
         Registration {
             pods: Api::namespaced(client.clone(), NAMESPACE),
             pod: Pod {
@@ -479,8 +488,8 @@ mod tests {
                 not_for_kubelets: true,
             },
             of_gateways: Vec::new(),
-            seen: ObservedPod::Nothing,
-            news,
+            observed: ObservedPod::Unknown,
+            updates,
             ports: watch::Sender::new(None),
             holders: watch::Sender::new(None),
             started: Instant::now(),
@@ -497,14 +506,14 @@ mod tests {
             Ok::<_, Infallible>(http::Response::builder().status(422).body(body).unwrap())
         });
         let mut registration = registration(&kube::Client::new(refusing, "default"));
-        registration.seen = ObservedPod::Pod(None);
+        registration.observed = ObservedPod::Pod(None);
 
         let ports = vec![("http-host".to_string(), 80)];
-        registration.keep(ports, Vec::new(), true).await.unwrap();
+        registration.update(ports, Vec::new(), true).await.unwrap();
         assert_eq!(registration.ports.borrow().as_deref(), Some("80"));
         assert!(registration.retry_at.is_some());
 
-        registration.news.close();
+        registration.updates.close();
         assert!(registration.next().await);
         assert_eq!(registration.retry_at, None);
     }
@@ -514,12 +523,12 @@ mod tests {
         let (client, writes) = server("v1.34.3", former_pod());
         let mut registration = registration(&client);
         let ports = || vec![("http-host".to_string(), 80), ("http".to_string(), 10080)];
-        registration.keep(ports(), Vec::new(), true).await.unwrap();
+        registration.update(ports(), Vec::new(), true).await.unwrap();
         assert!(registration.next().await, "the server is known");
-        registration.keep(ports(), Vec::new(), true).await.unwrap();
-        registration.leave().await.unwrap();
+        registration.update(ports(), Vec::new(), true).await.unwrap();
+        registration.withdraw().await.unwrap();
         // The channel closes once the old Pod is gone.
-        assert!(registration.news.recv().await.is_none());
+        assert!(registration.updates.recv().await.is_none());
         let path = "/api/v1/namespaces/ingress-nginx/pods/ingress-nginx-controller-n1";
         assert_eq!(*writes.lock().unwrap(), [format!("DELETE {path}")]);
     }
@@ -528,8 +537,8 @@ mod tests {
     async fn the_own_api_server_gets_a_pod_that_no_kubelet_starts() {
         let (client, writes) = server("v1.33.0+svcnet", former_pod());
         let mut registration = registration(&client);
-        assert!(registration.next().await && matches!(registration.seen, ObservedPod::Pod(Some(_))));
-        registration.keep(Vec::new(), Vec::new(), true).await.unwrap();
+        assert!(registration.next().await && matches!(registration.observed, ObservedPod::Pod(Some(_))));
+        registration.update(Vec::new(), Vec::new(), true).await.unwrap();
         let pods = "/api/v1/namespaces/ingress-nginx/pods";
         let pod = format!("{pods}/ingress-nginx-controller-n1");
         assert_eq!(

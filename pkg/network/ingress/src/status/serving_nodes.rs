@@ -22,7 +22,12 @@ pub(crate) struct ServingNodes {
     changes: Receiver<Change<Node>>,
     /// The Pods that represent the ingress in svcnet's own API, including those of nodes that run an earlier
     /// release.
-    pods: Option<(Index<Pod>, Receiver<Change<types::Pod>>)>,
+    pods: Option<PodWatch>,
+}
+
+struct PodWatch {
+    index: Index<Pod>,
+    changes: Receiver<Change<types::Pod>>,
 }
 
 impl ServingNodes {
@@ -38,7 +43,10 @@ impl ServingNodes {
             nodes: Index::default(),
             changes: informers.subscribe(Scope::default()),
             pods: if has_pods {
-                Some((Index::default(), informers.subscribe(pods)))
+                Some(PodWatch {
+                    index: Index::default(),
+                    changes: informers.subscribe(pods),
+                })
             } else {
                 None
             },
@@ -49,10 +57,10 @@ impl ServingNodes {
     pub(crate) async fn next(&mut self) -> bool {
         let pods = async {
             match &mut self.pods {
-                Some((pods, changes)) => changes
-                    .recv()
-                    .await
-                    .map(|change| !pods.take(change, Pod::of).is_empty()),
+                Some(pods) => {
+                    let change = pods.changes.recv().await?;
+                    Some(!pods.index.take(change, Pod::of).is_empty())
+                }
                 None => std::future::pending().await,
             }
         };
@@ -69,13 +77,14 @@ impl ServingNodes {
     }
 
     pub(crate) fn is_listed(&self) -> bool {
-        self.nodes.is_synced() && self.pods.as_ref().is_none_or(|(pods, _)| pods.is_synced())
+        self.nodes.is_synced() && self.pods.as_ref().is_none_or(|pods| pods.index.is_synced())
     }
 
     /// The addresses of the nodes that serve Ingresses at port 80.
     pub(crate) fn addresses(&self) -> BTreeSet<IpAddr> {
         match &self.pods {
-            Some((pods, _)) => pods
+            Some(pods) => pods
+                .index
                 .iter()
                 .filter(|(_, pod)| pod.has_host_port())
                 .filter_map(|(_, pod)| pod.addresses.first().copied())

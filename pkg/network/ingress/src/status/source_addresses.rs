@@ -18,7 +18,7 @@ use tokio::sync::watch;
 pub(crate) struct SourceAddresses {
     policy: Arc<dyn ConnectionPolicy>,
     rtnl: Mutex<Rtnl>,
-    /// One for each address family.
+    /// The addresses that were added to the host, one for each address family.
     local: ArcSwap<Vec<IpAddr>>,
 }
 
@@ -50,7 +50,7 @@ impl SourceAddresses {
             tracing::debug!(%error, "cannot add the source address of the ingress");
             return None;
         }
-        // Still under the lock, so that no other thread's address is lost.
+        // Update the list while still holding the lock, so that no other thread's address is lost.
         let mut local = self.local.load().to_vec();
         if !local.contains(&address) {
             tracing::info!(src.addr = %address, "the ingress uses this source address for pods on other nodes");

@@ -33,20 +33,20 @@ impl<'v> Backends<'v> {
     }
 
     pub(crate) fn get(&mut self, namespace: &str, backend: &BackendRef) -> Arc<Backend> {
-        let service = ObjectKey::new(namespace, &backend.service);
-        let key = (service, backend.port.clone());
+        let key = (ObjectKey::new(namespace, &backend.service), backend.port.clone());
         if let Some(known) = self.known.get(&key) {
             return known.clone();
         }
 
-        let made = Arc::new(Backend {
-            service: key.0.clone(),
-            port: key.1.clone(),
-            endpoints: self.endpoints(&key.0, &key.1),
+        let (service, port) = &key;
+        let resolved = Arc::new(Backend {
+            service: service.clone(),
+            port: port.clone(),
+            endpoints: self.endpoints(service, port),
             turn: 0.into(),
         });
-        self.known.insert(key, made.clone());
-        made
+        self.known.insert(key, resolved.clone());
+        resolved
     }
 
     /// The first port of a Service.

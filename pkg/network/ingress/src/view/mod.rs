@@ -251,14 +251,14 @@ impl Ingress {
             .filter_map(|address| address.ip.clone().or(address.hostname.clone()));
         let mut annotations =
             Annotations::parse(&annotations, metadata.namespace.as_deref().unwrap_or_default());
-        let regexes = annotations.settings.use_regex || annotations.settings.rewrite_target.is_some();
+        let use_regex = annotations.settings.use_regex || annotations.settings.rewrite_target.is_some();
 
-        let mut too_large = None;
+        let mut budget_error = None;
         let mut rules = Vec::new();
         for rule in spec.rules.unwrap_or_default() {
-            rules.push(Rule::of(rule, regexes, &mut too_large));
+            rules.push(Rule::of(rule, use_regex, &mut budget_error));
         }
-        if let Some(reason) = too_large {
+        if let Some(reason) = budget_error {
             close_paths(&mut annotations, &reason);
         }
 
@@ -292,14 +292,14 @@ fn close_paths(annotations: &mut Annotations, reason: &str) {
 }
 
 impl Rule {
-    /// `too_large` receives the reason for the first path that exceeds the budget of the Ingress.
-    fn of(rule: networking::IngressRule, regexes: bool, too_large: &mut Option<String>) -> Self {
+    /// `budget_error` receives the reason for the first path that exceeds the budget of the Ingress.
+    fn of(rule: networking::IngressRule, use_regex: bool, budget_error: &mut Option<String>) -> Self {
         let paths = rule.http.map(|http| http.paths).unwrap_or_default();
         Self {
             host: rule.host.unwrap_or_default().to_ascii_lowercase(),
             paths: paths
                 .into_iter()
-                .filter_map(|path| Path::of(path, regexes, too_large))
+                .filter_map(|path| Path::of(path, use_regex, budget_error))
                 .collect(),
         }
     }
@@ -310,17 +310,18 @@ impl Rule {
 fn matcher(
     path: &str,
     kind: PathType,
-    regexes: bool,
-    too_large: &mut Option<String>,
+    use_regex: bool,
+    budget_error: &mut Option<String>,
 ) -> anyhow::Result<PathMatch> {
-    let special = path.contains(['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '\\', '^', '$']);
+    let has_metacharacters =
+        path.contains(['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '\\', '^', '$']);
     Ok(match kind {
-        _ if regexes && (special || kind == PathType::ImplementationSpecific) => {
+        _ if use_regex && (has_metacharacters || kind == PathType::ImplementationSpecific) => {
             match Regex::uncharged(path, true)?.charged() {
                 Ok(regex) => PathMatch::Regex(regex),
                 // Without a route, the requests would fall through to a path that may be less protected.
                 Err(error) => {
-                    too_large.get_or_insert(error.to_string());
+                    budget_error.get_or_insert(error.to_string());
                     PathMatch::Regex(Regex::covering(path)?)
                 }
             }
@@ -333,7 +334,11 @@ fn matcher(
 
 impl Path {
     /// Returns `None` if the backend is not a Service.
-    fn of(given: networking::HTTPIngressPath, regexes: bool, too_large: &mut Option<String>) -> Option<Self> {
+    fn of(
+        given: networking::HTTPIngressPath,
+        use_regex: bool,
+        budget_error: &mut Option<String>,
+    ) -> Option<Self> {
         let kind = match given.path_type.as_str() {
             "Exact" => PathType::Exact,
             "Prefix" => PathType::Prefix,
@@ -345,7 +350,7 @@ impl Path {
             .filter(|path| !path.is_empty())
             .unwrap_or_else(|| "/".to_string());
 
-        let matcher = matcher(&path, kind, regexes, too_large).map_err(|error| error.to_string());
+        let matcher = matcher(&path, kind, use_regex, budget_error).map_err(|error| error.to_string());
         Some(Self {
             path,
             kind,
@@ -393,11 +398,11 @@ impl Class {
     }
 
     pub fn of(object: &networking::IngressClass) -> Self {
-        let written = object.spec.as_ref().and_then(|spec| spec.controller.as_deref());
-        let controller = match (ingress_class::owner(object), written.unwrap_or_default()) {
+        let declared = object.spec.as_ref().and_then(|spec| spec.controller.as_deref());
+        let controller = match (ingress_class::owner(object), declared.unwrap_or_default()) {
             (Owner::SecondInstallation, _) => SECOND_CONTROLLER,
             (Owner::BuiltIn, SECOND_CONTROLLER) => CONTROLLER_SVCNET,
-            (_, written) => written,
+            (_, declared) => declared,
         };
 
         Self {

@@ -25,8 +25,8 @@ use crate::view::{self, View};
 use crate::watch::referenced_objects::{Name, ReferencedObjects};
 use crate::{CONTROLLER, NAMESPACE};
 
-/// How long a node waits for the claims to hosts after an upgrade. It has no journal of them, and must serve
-/// although the API is down. The status publisher waits without a limit, because a wrong status has lasting effects.
+/// How long a node waits for the host claims after an upgrade, when it has no cached copy of them and the API
+/// server may be down. The status publisher waits indefinitely, because a wrong status has lasting effects.
 const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The ConfigMap of the controller.
@@ -41,14 +41,14 @@ struct Config {
 }
 
 /// Watches everything that routes depend on.
-pub(crate) struct Feed {
+pub(crate) struct Watches {
     pub(crate) view: View,
     /// The changes since the last update of the table.
     pub(crate) changes: Changes,
-    pub(crate) named: ReferencedObjects,
+    pub(crate) referenced: ReferencedObjects,
     configs: Index<Config>,
     /// The claims to hosts. The watch has at most one object.
-    orders: Index<Arc<ClaimOrder>>,
+    claim_orders: Index<Arc<ClaimOrder>>,
     awaits_claims: bool,
     claims_deadline: Option<Instant>,
     /// Unsupported options of the ConfigMap that were already logged. Only one process of a node logs them.
@@ -59,12 +59,12 @@ pub(crate) struct Feed {
     slices: Option<Receiver<Change<EndpointSlice>>>,
     config_maps: ConvertedWatch<ConfigMap, Config>,
     claims: Receiver<Change<DynamicObject>>,
-    gateway: gateway::feed::Feed,
+    gateway: gateway::feed::Watches,
 }
 
-impl Feed {
-    /// Without endpoints, all backends are unavailable, and referenced Secrets and ConfigMaps are not stored
-    /// for the next start.
+impl Watches {
+    /// Starts the watches. The status publisher passes `with_endpoints: false`: all backends are then
+    /// unavailable, and referenced Secrets and ConfigMaps are not cached for the next start.
     pub(crate) fn subscribe(context: &Context, with_endpoints: bool) -> Self {
         let informers = &context.informers;
         let namespace = Scope {
@@ -76,7 +76,7 @@ impl Feed {
         Self {
             view: View::default(),
             changes: Changes::all(),
-            named: ReferencedObjects::new(
+            referenced: ReferencedObjects::new(
                 context.client.clone(),
                 if with_endpoints {
                     Some(context.cache())
@@ -85,7 +85,7 @@ impl Feed {
                 },
             ),
             configs: Index::default(),
-            orders: Index::default(),
+            claim_orders: Index::default(),
             awaits_claims: true,
             claims_deadline: if may_lack_claims {
                 Some(Instant::now() + CLAIMS_TIMEOUT)
@@ -105,7 +105,7 @@ impl Feed {
             },
             config_maps: ConvertedWatch::new(informers.subscribe(namespace), Config::of),
             claims: informers.subscribe(ClaimOrder::scope()),
-            gateway: gateway::feed::Feed::subscribe(informers, !with_endpoints),
+            gateway: gateway::feed::Watches::subscribe(informers, !with_endpoints),
         }
     }
 
@@ -125,7 +125,7 @@ impl Feed {
                 Changes::of_ingresses(change.apply_to(&mut view.ingresses))
             }
             Some(change) = self.classes.recv() => {
-                shared(!view.classes.take(change, |object| Some(view::Class::of(object))).is_empty())
+                all_if(!view.classes.take(change, |object| Some(view::Class::of(object))).is_empty())
             }
             Some(change) = self.services.recv() => {
                 let updates = view.services.take(change, |object| Some(view::Service::of(object)));
@@ -153,23 +153,23 @@ impl Feed {
                 if let Some(logged) = &mut self.logged {
                     log_refused(&view.defaults.restrictions.refused, logged);
                 }
-                shared(changed)
+                all_if(changed)
             }
             Some(change) = self.claims.recv() => {
-                let updates = self.orders.take(change, |map| Some(Arc::new(ClaimOrder::of(map))));
+                let updates = self.claim_orders.take(change, |map| Some(Arc::new(ClaimOrder::of(map))));
                 let has_gateways = view.gateway.own_gateways().next().is_some();
                 let was_awaited = std::mem::take(&mut self.awaits_claims);
                 self.claims_deadline = None;
-                shared(has_gateways && (was_awaited || !updates.is_empty()))
+                all_if(has_gateways && (was_awaited || !updates.is_empty()))
             }
             () = if_any(self.claims_deadline.map(sleep_until)) => {
                 self.awaits_claims = false;
                 self.claims_deadline = None;
-                shared(true)
+                all_if(true)
             }
-            Some(changed) = self.gateway.next(&mut view.gateway) => shared(changed),
+            Some(changed) = self.gateway.next(&mut view.gateway) => all_if(changed),
             // A missing object counts as a change too: routes may have been waiting for that result.
-            (name, object) = self.named.next() => {
+            (name, object) = self.referenced.next() => {
                 let changes = match &name {
                     Name::Secret(key) => Changes::of_secret(key.clone()),
                     Name::ConfigMap(_) => Changes::all(),
@@ -180,20 +180,20 @@ impl Feed {
             else => return None,
         };
 
-        let matters = !changes.is_empty();
+        let is_relevant = !changes.is_empty();
         self.changes.add(changes);
-        Some(matters)
+        Some(is_relevant)
     }
 
     /// Watches the Secrets and ConfigMaps that Ingresses currently refer to.
-    pub(crate) fn watch_named(&mut self) {
+    pub(crate) fn watch_referenced(&mut self) {
         if self.changes.may_change_references() {
-            self.named.watch(&mut self.view);
+            self.referenced.watch(&mut self.view);
         }
     }
 
     pub(crate) fn claim_order(&self) -> Arc<ClaimOrder> {
-        let recorded = self.orders.iter().next();
+        let recorded = self.claim_orders.iter().next();
         recorded.map(|(_, order)| order.clone()).unwrap_or_default()
     }
 
@@ -256,7 +256,7 @@ impl Config {
 }
 
 /// The changes for an object that any Ingress may depend on.
-fn shared(changed: bool) -> Changes {
+fn all_if(changed: bool) -> Changes {
     if changed {
         Changes::all()
     } else {

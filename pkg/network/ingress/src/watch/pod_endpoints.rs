@@ -44,9 +44,9 @@ impl PodEndpoints {
         !updates.is_empty()
     }
 
-    /// Keeps the slices of these Services. The slices of a newly added Service are listed once, because their
-    /// earlier changes were dropped.
-    pub(crate) async fn keep(
+    /// Tracks the slices of these Services. The slices of a newly added Service are listed once, because
+    /// their earlier changes were dropped.
+    pub(crate) async fn track(
         &mut self,
         client: &kube::Client,
         services: BTreeSet<ObjectKey>,

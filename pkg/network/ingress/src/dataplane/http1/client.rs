@@ -16,7 +16,7 @@ use super::outgoing::{Outgoing, SendFailure, Waiting, write_field, write_fields}
 use super::{Connection, Framing};
 use crate::dataplane::body::{Source, Upload};
 use crate::dataplane::forward::{Head, SendError, Timeouts};
-use crate::dataplane::pool::PoolReturn;
+use crate::dataplane::pool::{LivenessCheck, PoolReturn};
 
 /// Initial buffer capacity, sufficient for a typical head.
 const HEAD_CAPACITY: usize = 1 << 10;
@@ -44,10 +44,9 @@ impl Backend {
         }
     }
 
-    /// Whether the connection can accept a request. For requests that must not be sent twice, `check_socket`
-    /// also checks the socket's state in the kernel.
-    pub(in crate::dataplane) fn is_open(&mut self, check_socket: bool) -> bool {
-        self.connection.is_idle(check_socket)
+    /// Whether the connection can accept a request.
+    pub(in crate::dataplane) fn is_open(&mut self, check: LivenessCheck) -> bool {
+        self.connection.is_idle(check)
     }
 
     /// Sends a request and reads the head of the response.
@@ -59,11 +58,12 @@ impl Backend {
         pool_return: PoolReturn,
     ) -> Result<Response<Source>, SendError> {
         let mut request = Some(outgoing(head, upload)?);
-        let mut broken = None;
+        let mut write_error = None;
         self.deadline.set(timeouts.send);
 
-        let received =
-            poll_fn(|context| self.poll_response(context, &head.method, &mut request, &mut broken, timeouts));
+        let received = poll_fn(|context| {
+            self.poll_response(context, &head.method, &mut request, &mut write_error, timeouts)
+        });
         let ResponseHead {
             response,
             framing,
@@ -75,7 +75,7 @@ impl Backend {
             &parts.status,
             framing,
             request,
-            persistent && broken.is_none(),
+            persistent && write_error.is_none(),
             pool_return,
         );
         Ok(Response::from_parts(parts, body))
@@ -86,7 +86,7 @@ impl Backend {
         context: &mut Context<'_>,
         method: &Method,
         request: &mut Option<Outgoing<Upload>>,
-        broken: &mut Option<io::Error>,
+        write_error: &mut Option<io::Error>,
         timeouts: &Timeouts,
     ) -> Poll<Result<ResponseHead, SendError>> {
         let Self { connection, deadline } = self;
@@ -108,24 +108,21 @@ impl Backend {
                 // The backend may have responded before it closed the connection.
                 Err(SendFailure::Connection(error)) => {
                     *request = None;
-                    *broken = Some(error);
+                    *write_error = Some(error);
                 }
             }
         }
 
         loop {
             match head::response(&mut connection.received, &mut connection.searched, method) {
-                // Interim responses, such as 100 and 103.
-                Ok(Some(head))
-                    if head.response.status().is_informational()
-                        && head.response.status() != StatusCode::SWITCHING_PROTOCOLS => {}
+                Ok(Some(head)) if is_interim(head.response.status()) => {}
                 Ok(Some(head)) => return Poll::Ready(Ok(head)),
                 Ok(None) => match connection.poll_receive(context) {
                     Poll::Ready(Ok(1..)) => {}
                     Poll::Ready(closed) => {
                         let error = closed
                             .err()
-                            .or(broken.take())
+                            .or(write_error.take())
                             .unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
                         return Poll::Ready(Err(SendError::Connection(error)));
                     }
@@ -179,6 +176,11 @@ impl Backend {
     }
 }
 
+/// Whether a final response follows this one, as after 100 and 103.
+fn is_interim(status: StatusCode) -> bool {
+    status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS
+}
+
 /// Serializes the request head and selects the framing of the body.
 pub(super) fn outgoing(head: &Head, upload: Upload) -> Result<Outgoing<Upload>, SendError> {
     let Head { method, uri, headers } = head;
@@ -201,9 +203,9 @@ pub(super) fn outgoing(head: &Head, upload: Upload) -> Result<Outgoing<Upload>, 
         .size_hint()
         .exact()
         .map_or(Framing::Chunked, Framing::Length);
-    let announced = headers.contains_key(header::CONTENT_LENGTH)
+    let needs_length = headers.contains_key(header::CONTENT_LENGTH)
         || [Method::POST, Method::PUT, Method::PATCH].contains(method);
-    if framing == Framing::Length(0) && !announced {
+    if framing == Framing::Length(0) && !needs_length {
         text.extend_from_slice(b"\r\n");
         return Ok(Outgoing::complete(text, framing, upload));
     }
@@ -261,18 +263,17 @@ impl HttpBody for Download {
             return Poll::Ready(None);
         };
 
-        let part = ready!(backend.connection.poll_body(context));
+        let chunk = ready!(backend.connection.poll_body(context));
         let is_done = backend.connection.decoder.is_done();
-        if (is_done || !matches!(part, Some(Ok(_))))
-            && let Some(backend) = self.backend.take()
-            && is_done
-            && self.persistent
-            && self.request.is_none()
-        {
-            self.pool_return.put(backend);
+        if is_done || !matches!(chunk, Some(Ok(_))) {
+            let backend = self.backend.take();
+            let is_reusable = is_done && self.persistent && self.request.is_none();
+            if is_reusable && let Some(backend) = backend {
+                self.pool_return.put(backend);
+            }
         }
 
-        Poll::Ready(part.map(|part| part.map(Frame::data)))
+        Poll::Ready(chunk.map(|chunk| chunk.map(Frame::data)))
     }
 
     fn is_end_stream(&self) -> bool {

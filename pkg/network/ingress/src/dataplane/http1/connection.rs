@@ -15,6 +15,7 @@ use tokio_rustls::TlsStream;
 
 use super::decoder::{BodyFrame, Decoder};
 use crate::dataplane::HEAD_TIMEOUT;
+use crate::dataplane::pool::LivenessCheck;
 
 /// Initial read size, sufficient for most heads.
 const HEAD_READ: usize = 4 << 10;
@@ -130,14 +131,13 @@ impl Connection {
         }
     }
 
-    /// TLS may buffer written data.
+    /// Flushes the data that TLS has buffered.
     pub(super) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
-    /// Whether the peer has neither closed the connection nor sent anything. With `check_socket`, also checks
-    /// the kernel's state, because the runtime may not have seen the latest event.
-    pub(super) fn is_idle(&mut self, check_socket: bool) -> bool {
+    /// Whether the peer has neither closed the connection nor sent anything.
+    pub(super) fn is_idle(&mut self, check: LivenessCheck) -> bool {
         let mut context = Context::from_waker(Waker::noop());
         if !self.received.is_empty() || self.poll_receive(&mut context).is_ready() {
             return false;
@@ -147,10 +147,13 @@ impl Connection {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
         };
-        !check_socket
-            || SockRef::from(socket)
-                .peek(&mut [MaybeUninit::uninit()])
-                .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        if check == LivenessCheck::Readiness {
+            return true;
+        }
+
+        SockRef::from(socket)
+            .peek(&mut [MaybeUninit::uninit()])
+            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// Frees the buffer if it is empty.

@@ -56,7 +56,7 @@ impl Decoder {
     /// The number of bytes known to remain. This is exact except for chunked bodies.
     pub(super) fn known_length(self) -> Option<u64> {
         match self {
-            Self::Length(left) => Some(left),
+            Self::Length(remaining) => Some(remaining),
             Self::Done => Some(0),
             _ => None,
         }
@@ -69,17 +69,21 @@ impl Decoder {
                 Self::Done => return Ok(BodyFrame::End),
                 _ if received.is_empty() => return Ok(BodyFrame::Missing),
                 Self::UntilClose => return Ok(BodyFrame::Data(received.split().freeze())),
-                Self::Length(left) => {
-                    let (data, left) = take(received, left);
-                    *self = if left == 0 { Self::Done } else { Self::Length(left) };
+                Self::Length(remaining) => {
+                    let (data, remaining) = take(received, remaining);
+                    *self = if remaining == 0 {
+                        Self::Done
+                    } else {
+                        Self::Length(remaining)
+                    };
                     return Ok(BodyFrame::Data(data));
                 }
-                Self::Chunk(left) => {
-                    let (data, left) = take(received, left);
-                    *self = if left == 0 {
+                Self::Chunk(remaining) => {
+                    let (data, remaining) = take(received, remaining);
+                    *self = if remaining == 0 {
                         Self::ChunkEnd
                     } else {
-                        Self::Chunk(left)
+                        Self::Chunk(remaining)
                     };
                     return Ok(BodyFrame::Data(data));
                 }
@@ -131,9 +135,9 @@ impl Decoder {
     }
 }
 
-fn take(received: &mut BytesMut, left: u64) -> (Bytes, u64) {
-    let length = usize::try_from(left).map_or(received.len(), |left| left.min(received.len()));
-    (received.split_to(length).freeze(), left - length as u64)
+fn take(received: &mut BytesMut, remaining: u64) -> (Bytes, u64) {
+    let length = usize::try_from(remaining).map_or(received.len(), |remaining| remaining.min(received.len()));
+    (received.split_to(length).freeze(), remaining - length as u64)
 }
 
 /// Takes a complete line, without its CRLF. A bare LF or CR is rejected, because servers disagree on whether
@@ -163,12 +167,12 @@ fn is_text(bytes: &[u8]) -> bool {
         .all(|byte| *byte == b'\t' || !byte.is_ascii_control())
 }
 
-/// Some servers pad the size with spaces. Extensions are dropped.
+/// Parses a chunk-size line. Allows the spaces that some servers pad it with, and ignores extensions.
 fn chunk_size(line: &[u8]) -> Result<u64, Invalid> {
     let digits = line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
     let (size, rest) = line.split_at(digits);
     let rest = rest.trim_ascii_start();
-    if digits == 0 || !rest.is_empty() && !rest.starts_with(b";") {
+    if digits == 0 || (!rest.is_empty() && !rest.starts_with(b";")) {
         return Err(Invalid);
     }
 

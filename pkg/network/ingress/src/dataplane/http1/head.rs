@@ -131,11 +131,15 @@ pub(super) fn response(
         response.extensions_mut().insert(reason);
     }
 
-    let coded = response.headers().contains_key(header::TRANSFER_ENCODING);
-    let has_both = coded && response.headers_mut().remove(header::CONTENT_LENGTH).is_some();
+    // `Transfer-Encoding` overrides `Content-Length`.
+    let mut has_both = false;
+    if response.headers().contains_key(header::TRANSFER_ENCODING) {
+        has_both = response.headers_mut().remove(header::CONTENT_LENGTH).is_some();
+    }
+
     let head = ResponseHead {
         framing: response_framing(response.headers(), version, status, method)?,
-        // Data after such a response cannot be trusted.
+        // With both fields the framing is ambiguous, so data after this response cannot be trusted.
         persistent: is_persistent(response.headers(), version) && !has_both,
         response,
     };
@@ -183,19 +187,26 @@ fn span(start: usize, text: &[u8]) -> Range<usize> {
     at..at.wrapping_add(text.len())
 }
 
-type Spans = Vec<(Range<usize>, Range<usize>)>;
+/// The position of a header field in the head's buffer.
+struct FieldSpan {
+    name: Range<usize>,
+    value: Range<usize>,
+}
 
-fn spans(start: usize, fields: &[Header<'_>]) -> Spans {
+fn spans(start: usize, fields: &[Header<'_>]) -> Vec<FieldSpan> {
     fields
         .iter()
-        .map(|field| (span(start, field.name.as_bytes()), span(start, field.value)))
+        .map(|field| FieldSpan {
+            name: span(start, field.name.as_bytes()),
+            value: span(start, field.value),
+        })
         .collect()
 }
 
 /// Builds the header map without copying: names and values share the head's buffer.
-fn headers(head: &Bytes, spans: &Spans) -> Result<HeaderMap, Invalid> {
+fn headers(head: &Bytes, spans: &[FieldSpan]) -> Result<HeaderMap, Invalid> {
     let mut headers = HeaderMap::with_capacity(spans.len());
-    for (name, value) in spans {
+    for FieldSpan { name, value } in spans {
         let name = HeaderName::from_bytes(&head[name.clone()]).map_err(|_| Invalid::Head)?;
         let value = HeaderValue::from_maybe_shared(head.slice(value.clone())).map_err(|_| Invalid::Head)?;
         headers.append(name, value);
@@ -206,12 +217,18 @@ fn headers(head: &Bytes, spans: &Spans) -> Result<HeaderMap, Invalid> {
 fn request_framing(headers: &HeaderMap, version: Version) -> Result<Framing, StatusCode> {
     let mut codings = headers.get_all(header::TRANSFER_ENCODING).iter();
     let mut lengths = headers.get_all(header::CONTENT_LENGTH).iter();
-    match (codings.next(), codings.next(), lengths.next(), lengths.next()) {
-        (None, _, None, _) => Ok(Framing::Length(0)),
-        (None, _, Some(length), None) => length_of(length.as_bytes())
+    let coding = codings.next();
+    let length = lengths.next();
+    if codings.next().is_some() || lengths.next().is_some() {
+        return Err(StatusCode::BAD_REQUEST);
+    }
+
+    match (coding, length) {
+        (None, None) => Ok(Framing::Length(0)),
+        (None, Some(length)) => parse_length(length.as_bytes())
             .map(Framing::Length)
             .ok_or(StatusCode::BAD_REQUEST),
-        (Some(coding), None, None, _) if version == Version::HTTP_11 => {
+        (Some(coding), None) if version == Version::HTTP_11 => {
             if coding.as_bytes().eq_ignore_ascii_case(b"chunked") {
                 Ok(Framing::Chunked)
             } else {
@@ -252,16 +269,16 @@ fn response_framing(
     let Some(first) = lengths.next() else {
         return Ok(Framing::UntilClose);
     };
-    let length = length_of(first.trim_ascii()).ok_or(Invalid::Framing)?;
-    if lengths.any(|other| length_of(other.trim_ascii()) != Some(length)) {
+    let length = parse_length(first.trim_ascii()).ok_or(Invalid::Framing)?;
+    if lengths.any(|other| parse_length(other.trim_ascii()) != Some(length)) {
         return Err(Invalid::Framing);
     }
 
     Ok(Framing::Length(length))
 }
 
-/// Digits only: `parse` would accept a sign.
-fn length_of(text: &[u8]) -> Option<u64> {
+/// Parses a content length. Checks the digits first, because `parse` would accept a sign.
+fn parse_length(text: &[u8]) -> Option<u64> {
     if !text.iter().all(u8::is_ascii_digit) {
         return None;
     }
@@ -282,7 +299,7 @@ pub(super) fn has_option(headers: &HeaderMap, option: &str) -> bool {
         .get_all(header::CONNECTION)
         .iter()
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
-        .any(|given| given.trim_ascii().eq_ignore_ascii_case(option.as_bytes()))
+        .any(|listed| listed.trim_ascii().eq_ignore_ascii_case(option.as_bytes()))
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ const FIELDS_MAX: usize = 128;
 /// How the end of a body is determined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Framing {
-    /// Never used with length 0.
+    /// The body has this many bytes.
     Length(u64),
     Chunked,
     /// The body ends when the connection closes. Only responses use this.

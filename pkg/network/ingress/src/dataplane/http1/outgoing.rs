@@ -19,10 +19,13 @@ const BUFFERED_MAX: usize = 16 << 10;
 /// The pending output of a connection.
 #[derive(Default)]
 pub(super) struct Output {
+    /// The head and small chunks, coalesced into one buffer.
     pub(super) copied: BytesMut,
+    /// A large chunk, which is written after `copied`.
     data: Bytes,
+    /// The chunk terminator that follows `data`.
     end: &'static [u8],
-    /// TLS may have buffered data.
+    /// Whether TLS may still hold buffered data.
     unflushed: bool,
     /// Bytes written so far.
     written: u64,
@@ -74,15 +77,15 @@ impl Output {
 
     fn advance(&mut self, written: usize) {
         self.written += written as u64;
-        let mut left = written;
+        let mut remaining = written;
         for part in [
             &mut self.copied as &mut dyn bytes::Buf,
             &mut self.data,
             &mut self.end,
         ] {
-            let length = left.min(part.remaining());
+            let length = remaining.min(part.remaining());
             part.advance(length);
-            left -= length;
+            remaining -= length;
         }
     }
 
@@ -157,7 +160,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
         mut write: impl FnMut(&mut Context<'_>, &mut Output) -> Poll<io::Result<()>>,
     ) -> Result<Option<Waiting>, SendFailure> {
         loop {
-            let waits = self.collect(context).map_err(SendFailure::Body)?;
+            let is_body_pending = self.buffer_body(context).map_err(SendFailure::Body)?;
             if self.output.unflushed || !self.output.is_written() {
                 match write(context, &mut self.output) {
                     Poll::Ready(written) => written.map_err(SendFailure::Connection)?,
@@ -169,14 +172,14 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
                 self.body = None;
                 return Ok(None);
             }
-            if waits {
+            if is_body_pending {
                 return Ok(Some(Waiting::ForBody));
             }
         }
     }
 
     /// Buffers the available chunks of the body. Returns whether it is waiting for more.
-    fn collect(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
+    fn buffer_body(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
         while !self.is_complete && self.output.is_open() {
             let Some(body) = &mut self.body else { break };
             match Pin::new(body).poll_frame(context) {
@@ -199,8 +202,8 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
     fn push(&mut self, data: Bytes) -> io::Result<()> {
         let length = data.len() as u64;
         match &mut self.framing {
-            Framing::Length(left) => {
-                *left = left.checked_sub(length).ok_or_else(|| {
+            Framing::Length(remaining) => {
+                *remaining = remaining.checked_sub(length).ok_or_else(|| {
                     io::Error::new(io::ErrorKind::InvalidData, "the body exceeds its declared length")
                 })?;
                 self.output.push(data, b"");

@@ -42,10 +42,14 @@ const BUFFER_RELEASE_DELAY: Duration = Duration::from_secs(1);
 
 /// A client's connection. The body of a request reads from it while the response is written to it.
 #[derive(Clone)]
-struct Client(Arc<Mutex<Connection>>);
+struct Client {
+    connection: Arc<Mutex<Connection>>,
+}
 
 /// The body of a request.
-pub(in crate::dataplane) struct Incoming(Client);
+pub(in crate::dataplane) struct Incoming {
+    client: Client,
+}
 
 /// Properties of the request that determine the form of the response.
 struct ResponseContext {
@@ -60,6 +64,13 @@ enum AfterResponse {
     Close,
     /// The connection was upgraded.
     Relay(UpgradedBackend),
+}
+
+/// What a connection does with its buffers while it waits for a request.
+#[derive(Clone, Copy)]
+enum IdleBuffers {
+    Keep,
+    Release,
 }
 
 /// The input from a client.
@@ -79,17 +90,23 @@ impl Worker {
         origin: Origin,
     ) -> io::Result<()> {
         let mut deadline = Deadline::after(connection.head_timeout);
-        let client = Client(Arc::new(Mutex::new(connection)));
+        let client = Client {
+            connection: Arc::new(Mutex::new(connection)),
+        };
         // Changed options apply only to new connections.
         let idle_timeout = self.shared.table.load().defaults.client_timeouts.idle;
         let mut shutdown = pin!(self.shared.close_idle.cancelled());
         let mut is_first = true;
 
         loop {
-            let received =
-                poll_fn(|context| client.poll_head(context, &mut deadline, shutdown.as_mut(), true)).await?;
-            // Boxed, and freed while the connection is idle. Most clients pause after the first request.
-            let next = if std::mem::take(&mut is_first) {
+            let received = poll_fn(|context| {
+                client.poll_head(context, &mut deadline, shutdown.as_mut(), IdleBuffers::Release)
+            })
+            .await?;
+            // The futures are boxed, so that an idle connection does not hold their memory. Most clients
+            // pause after the first request.
+            let next = if is_first {
+                is_first = false;
                 Box::pin(self.serve_one(&client, &mut deadline, received, &origin)).await?
             } else {
                 let shutdown = shutdown.as_mut();
@@ -101,7 +118,7 @@ impl Worker {
                 AfterResponse::Close => return Ok(()),
                 AfterResponse::Relay(switched) => {
                     // This is the only reference, because an upgrade request has no body.
-                    let connection = Arc::into_inner(client.0).map(Mutex::into_inner);
+                    let connection = Arc::into_inner(client.connection).map(Mutex::into_inner);
                     let Some(connection) = connection else {
                         return Ok(());
                     };
@@ -129,7 +146,7 @@ impl Worker {
     ) -> io::Result<AfterResponse> {
         loop {
             match self.serve_one(client, deadline, received, origin).await? {
-                AfterResponse::Request if client.0.lock().received.is_empty() => {
+                AfterResponse::Request if client.connection.lock().received.is_empty() => {
                     deadline.set(BUFFER_RELEASE_DELAY)
                 }
                 // Part of the next head has already arrived.
@@ -138,8 +155,9 @@ impl Worker {
             }
 
             received =
-                poll_fn(|context| client.poll_head(context, deadline, shutdown.as_mut(), false)).await?;
-            if matches!(received, ClientInput::TimedOut) && client.0.lock().received.is_empty() {
+                poll_fn(|context| client.poll_head(context, deadline, shutdown.as_mut(), IdleBuffers::Keep))
+                    .await?;
+            if matches!(received, ClientInput::TimedOut) && client.connection.lock().received.is_empty() {
                 return Ok(AfterResponse::Request);
             }
         }
@@ -202,7 +220,8 @@ impl Worker {
             return Ok(AfterResponse::Relay(switched));
         }
 
-        if client.respond(response, &response_context, deadline).await? && client.drain_body().await {
+        let keep_alive = client.respond(response, &response_context, deadline).await?;
+        if keep_alive && client.drain_body().await {
             return Ok(AfterResponse::Request);
         }
 
@@ -212,17 +231,16 @@ impl Worker {
 }
 
 impl Client {
-    /// Polls for the next request head. With `release_buffers`, the connection holds no buffer while it
-    /// waits.
+    /// Polls for the next request head.
     fn poll_head(
         &self,
         context: &mut Context<'_>,
         deadline: &mut Deadline,
         shutdown: Pin<&mut WaitForCancellationFuture<'_>>,
-        release_buffers: bool,
+        buffers: IdleBuffers,
     ) -> Poll<io::Result<ClientInput>> {
-        let mut connection = self.0.lock();
-        let mut is_first = connection.received.is_empty();
+        let mut connection = self.connection.lock();
+        let mut awaits_first_byte = connection.received.is_empty();
         loop {
             let Connection {
                 received, searched, ..
@@ -237,14 +255,17 @@ impl Client {
 
             match connection.poll_receive(context)? {
                 Poll::Ready(0) => return Poll::Ready(Ok(ClientInput::Nothing)),
-                Poll::Ready(_) if std::mem::take(&mut is_first) => deadline.set(connection.head_timeout),
+                Poll::Ready(_) if awaits_first_byte => {
+                    awaits_first_byte = false;
+                    deadline.set(connection.head_timeout);
+                }
                 Poll::Ready(_) => {}
                 Poll::Pending => break,
             }
         }
 
         if connection.received.is_empty() {
-            if release_buffers {
+            if matches!(buffers, IdleBuffers::Release) {
                 connection.release();
             }
             if shutdown.poll(context).is_ready() {
@@ -257,7 +278,7 @@ impl Client {
 
     fn body(&self, framing: Framing, expects_continue: bool) -> Source {
         let decoder = Decoder::new(framing);
-        let mut connection = self.0.lock();
+        let mut connection = self.connection.lock();
         connection.decoder = decoder;
         if decoder.is_done() {
             return Source::default();
@@ -266,7 +287,7 @@ impl Client {
         if expects_continue && connection.received.is_empty() {
             connection.interim = b"HTTP/1.1 100 Continue\r\n\r\n";
         }
-        Source::Client(Incoming(self.clone()))
+        Source::Client(Incoming { client: self.clone() })
     }
 
     /// Runs `work` until it completes or the client closes the connection.
@@ -280,7 +301,7 @@ impl Client {
 
     /// Reads what the client sends after its request, to detect a closed connection.
     fn poll_closed(&self, context: &mut Context<'_>) -> Poll<io::Error> {
-        let mut connection = self.0.lock();
+        let mut connection = self.connection.lock();
         while connection.decoder.is_done() && connection.received.len() < HEAD_MAX {
             match ready!(connection.poll_receive(context)) {
                 Ok(1..) => {}
@@ -335,16 +356,19 @@ impl Client {
             Outgoing::new(head, framing, body)
         };
 
-        let mut sending = None;
+        // The number of bytes written when the connection last blocked. Progress resets the timeout.
+        let mut blocked_at = None;
         poll_fn(|context| {
-            match outgoing.poll(context, |context, output| {
-                output.poll_write(context, &mut self.0.lock())
-            }) {
+            let polled = outgoing.poll(context, |context, output| {
+                output.poll_write(context, &mut self.connection.lock())
+            });
+            match polled {
                 Ok(None) => return Poll::Ready(Ok(())),
-                Ok(Some(Waiting::ForBody)) => sending = None,
+                Ok(Some(Waiting::ForBody)) => blocked_at = None,
                 Ok(Some(Waiting::ForConnection)) => {
                     let written = outgoing.written();
-                    if sending.replace(written) != Some(written) {
+                    if blocked_at != Some(written) {
+                        blocked_at = Some(written);
                         deadline.set(WRITE_TIMEOUT);
                     }
                     if deadline.poll(context).is_ready() {
@@ -363,9 +387,9 @@ impl Client {
         Ok(persistent)
     }
 
-    /// Whether the request has arrived completely.
+    /// Discards the buffered part of the request body, and returns whether the body is complete.
     fn has_read_body(&self) -> bool {
-        let mut connection = self.0.lock();
+        let mut connection = self.connection.lock();
         let Connection {
             received, decoder, ..
         } = &mut *connection;
@@ -378,37 +402,37 @@ impl Client {
         if self.has_read_body() {
             return true;
         }
-        if !self.0.lock().interim.is_empty() {
+        if !self.connection.lock().interim.is_empty() {
             return false;
         }
 
-        let mut left = DRAIN_BYTES_MAX;
-        let skipped = poll_fn(|context| {
-            let mut connection = self.0.lock();
+        let mut remaining = DRAIN_BYTES_MAX;
+        let draining = poll_fn(|context| {
+            let mut connection = self.connection.lock();
             loop {
                 match ready!(connection.poll_body(context)) {
                     None => return Poll::Ready(true),
-                    Some(Ok(data)) if data.len() <= left => left -= data.len(),
+                    Some(Ok(data)) if data.len() <= remaining => remaining -= data.len(),
                     Some(_) => return Poll::Ready(false),
                 }
             }
         });
 
-        timeout(DRAIN_TIMEOUT, skipped).await.unwrap_or(false)
+        timeout(DRAIN_TIMEOUT, draining).await.unwrap_or(false)
     }
 
     /// Closes the connection gracefully: reads until the client has closed it too, because the kernel resets
     /// connections with unread data, and the client could then lose the response.
     async fn close(&self) {
-        let is_read = self.has_read_body() && self.0.lock().received.is_empty();
+        let is_read = self.has_read_body() && self.connection.lock().received.is_empty();
         let closed = async {
-            let shut = poll_fn(|context| Pin::new(&mut *self.0.lock()).poll_shutdown(context));
+            let shut = poll_fn(|context| Pin::new(&mut *self.connection.lock()).poll_shutdown(context));
             if shut.await.is_err() || is_read {
                 return;
             }
 
             poll_fn(|context| {
-                let mut connection = self.0.lock();
+                let mut connection = self.connection.lock();
                 connection.decoder = Decoder::UntilClose;
                 connection.interim = b"";
                 while let Some(Ok(_)) = ready!(connection.poll_body(context)) {}
@@ -450,7 +474,7 @@ fn write_length(head: &mut BytesMut, status: StatusCode, headers: &HeaderMap, bo
     }
 }
 
-/// Formats the date once a second.
+/// Writes the `Date` field. The formatted date is cached for one second.
 fn write_date(head: &mut BytesMut) {
     thread_local! {
         static DATE: RefCell<(u64, String)> = const { RefCell::new((0, String::new())) };
@@ -474,15 +498,15 @@ impl Incoming {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Bytes>>> {
-        self.0.0.lock().poll_body(context)
+        self.client.connection.lock().poll_body(context)
     }
 
     pub(in crate::dataplane) fn is_done(&self) -> bool {
-        self.0.0.lock().decoder.is_done()
+        self.client.connection.lock().decoder.is_done()
     }
 
     /// The content length, unless the body is chunked.
     pub(in crate::dataplane) fn length(&self) -> Option<u64> {
-        self.0.0.lock().decoder.known_length()
+        self.client.connection.lock().decoder.known_length()
     }
 }

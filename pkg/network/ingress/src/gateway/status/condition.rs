@@ -17,7 +17,7 @@ const TEMPORARY: [&str; 2] = ["PartiallyInvalid", "InsecureFrontendValidationMod
 /// A condition without its transition time.
 pub(super) struct Condition {
     type_: &'static str,
-    holds: bool,
+    is_true: bool,
     reason: &'static str,
     message: String,
 }
@@ -31,7 +31,7 @@ impl Condition {
     ) -> Self {
         Self {
             type_,
-            holds: reason.is_ok(),
+            is_true: reason.is_ok(),
             reason: reason.unwrap_or_else(|reason| reason),
             message: printable(&message.to_string()).into_owned(),
         }
@@ -51,10 +51,10 @@ pub(super) fn conditions<T>(object: &Object<T>, old: Conditions<'_>, own: &[Cond
         .collect();
 
     for condition in own {
-        let status = if condition.holds { "True" } else { "False" };
+        let status = if condition.is_true { "True" } else { "False" };
         let known = old
             .iter()
-            .find(|known| known.type_() == condition.type_ && known.status() == Some(condition.holds));
+            .find(|known| known.type_() == condition.type_ && known.status() == Some(condition.is_true));
         all.push(json!({
             "type": condition.type_,
             "status": status,
@@ -102,14 +102,19 @@ impl Unresolved {
 }
 
 impl PolicyError {
-    /// The reason for the false `Accepted` condition, and the outcome for `ResolvedRefs`.
-    pub(super) fn reasons(&self) -> (&'static str, Result<&'static str, &'static str>) {
-        match self {
+    /// The `Accepted` and `ResolvedRefs` conditions of a policy with this error.
+    pub(super) fn conditions(&self) -> [Condition; 2] {
+        let (accepted, resolved) = match self {
             Self::Unsupported(_) => ("Invalid", Ok("ResolvedRefs")),
             Self::InvalidKind(_) => ("NoValidCACertificate", Err("InvalidKind")),
             Self::InvalidAuthority(_) => ("NoValidCACertificate", Err("InvalidCACertificateRef")),
             Self::Conflicted(_) => ("Conflicted", Ok("ResolvedRefs")),
-        }
+        };
+
+        [
+            Condition::new("Accepted", Err(accepted), self),
+            Condition::new("ResolvedRefs", resolved, self),
+        ]
     }
 }
 

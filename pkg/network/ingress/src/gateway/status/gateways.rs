@@ -23,7 +23,8 @@ type Listeners<'a> = [&'a GatewayListener<'a>];
 
 pub(super) fn plan(
     view: &View,
-    (attached, gateway_ports): (&Attachments<'_>, &GatewayPorts<'_>),
+    attached: &Attachments<'_>,
+    gateway_ports: &GatewayPorts<'_>,
     addresses: Addresses<'_>,
     now: &str,
 ) -> Vec<Write> {
@@ -44,16 +45,16 @@ pub(super) fn plan(
         }
 
         let own = listeners_of(&all, None);
-        let mut found = vec![
+        let mut desired_conditions = vec![
             accepted(&gateway.spec, &own),
             programmed(&gateway.spec, &all, &reach),
             resolved(view, key, &own),
         ];
         if let Some(condition) = insecure(&gateway.spec) {
-            found.push(condition);
+            desired_conditions.push(condition);
         }
 
-        let mut status = with_listeners(gateway, &own, &found, now);
+        let mut status = with_listeners(gateway, &own, &desired_conditions, now);
         set(
             &mut status,
             "addresses",
@@ -64,8 +65,8 @@ pub(super) fn plan(
         {
             let sets: BTreeSet<_> = all
                 .iter()
-                .filter(|bound| bound.is_programmed())
-                .filter_map(|bound| bound.set)
+                .filter(|gateway_listener| gateway_listener.is_programmed())
+                .filter_map(|gateway_listener| gateway_listener.set)
                 .collect();
             set(&mut status, "attachedListenerSets", sets.len().into());
         }
@@ -84,7 +85,7 @@ pub(super) fn plan(
             };
             let listeners = listeners_of(&all, Some(name));
             let obstacle = placement.obstacle(&listeners, &reach.addresses);
-            let status = of_set(object, parent, &listeners, obstacle, now);
+            let status = listener_set_status(object, parent, &listeners, obstacle, now);
             push_if_changed(&mut writes, LISTENER_SETS, name, object, status);
         }
     }
@@ -94,7 +95,10 @@ pub(super) fn plan(
 
 /// The listeners of a ListenerSet, or with `None` those of the Gateway itself.
 fn listeners_of<'a>(all: &Listeners<'a>, set: Option<&ObjectKey>) -> Vec<&'a GatewayListener<'a>> {
-    all.iter().copied().filter(|bound| bound.set == set).collect()
+    all.iter()
+        .copied()
+        .filter(|gateway_listener| gateway_listener.set == set)
+        .collect()
 }
 
 fn address(value: &str) -> Value {
@@ -110,9 +114,15 @@ fn accepted(gateway: &Gateway, own: &Listeners<'_>) -> Condition {
             Err("UnsupportedAddress"),
             "spec.addresses: only the type IPAddress is supported",
         )
-    } else if own.iter().all(|bound| bound.accepted.is_err()) {
+    } else if own
+        .iter()
+        .all(|gateway_listener| gateway_listener.accepted.is_err())
+    {
         (Err("ListenersNotValid"), "no listener can be served")
-    } else if own.iter().any(|bound| bound.accepted.is_err()) {
+    } else if own
+        .iter()
+        .any(|gateway_listener| gateway_listener.accepted.is_err())
+    {
         (Ok("ListenersNotValid"), "some listeners cannot be served")
     } else {
         (Ok("Accepted"), "all listeners can be served")
@@ -122,16 +132,19 @@ fn accepted(gateway: &Gateway, own: &Listeners<'_>) -> Condition {
 }
 
 fn programmed(gateway: &Gateway, all: &Listeners<'_>, reach: &Reach) -> Condition {
-    let (reason, text) = if gateway
+    let lacks_address = gateway
         .addresses
         .iter()
-        .any(|address| !reach.addresses.contains(address))
-    {
+        .any(|address| !reach.addresses.contains(address));
+    let (reason, text) = if lacks_address {
         (
             Err("AddressNotUsable"),
             "spec.addresses: the Gateway's Service has not got these addresses; its Events give the reason",
         )
-    } else if !all.iter().any(|bound| bound.is_programmed()) {
+    } else if !all
+        .iter()
+        .any(|gateway_listener| gateway_listener.is_programmed())
+    {
         (Err("Invalid"), "no listener is programmed")
     } else if let Some(obstacle) = &reach.obstacle {
         (Err("AddressNotAssigned"), obstacle.as_str())
@@ -161,13 +174,13 @@ fn insecure(gateway: &Gateway) -> Option<Condition> {
 fn resolved(view: &View, gateway: &ObjectKey, own: &Listeners<'_>) -> Condition {
     let unresolved = own
         .iter()
-        .find_map(|bound| Some((&bound.listener.name, bound.unresolved()?)));
+        .find_map(|gateway_listener| Some((&gateway_listener.listener.name, gateway_listener.unresolved()?)));
     match (backend_certificate(view, gateway), unresolved) {
-        (Err(why), _) => Condition::new("ResolvedRefs", Err(why.reason()), why),
-        (Ok(_), Some((name, why))) => Condition::new(
+        (Err(error), _) => Condition::new("ResolvedRefs", Err(error.reason()), error),
+        (Ok(_), Some((name, error))) => Condition::new(
             "ResolvedRefs",
             Err("ListenersNotResolved"),
-            format!("listener {name}: {why}"),
+            format!("listener {name}: {error}"),
         ),
         (Ok(_), None) => Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
     }
@@ -175,7 +188,7 @@ fn resolved(view: &View, gateway: &ObjectKey, own: &Listeners<'_>) -> Condition 
 
 /// Builds the status of a ListenerSet. `gateway` is `None` if the Gateway does not allow the set. `obstacle`
 /// is why a listener is not served at all addresses of the Gateway.
-fn of_set(
+fn listener_set_status(
     object: &Object<ListenerSet>,
     gateway: Option<&Gateway>,
     own: &Listeners<'_>,
@@ -190,13 +203,17 @@ fn of_set(
         Some(gateway) if gateway.unsupported.is_some() => {
             Some(("ParentNotAccepted", "the Gateway is not accepted"))
         }
-        Some(_) if !own.iter().any(|bound| bound.is_programmed()) => {
+        Some(_)
+            if !own
+                .iter()
+                .any(|gateway_listener| gateway_listener.is_programmed()) =>
+        {
             Some(("ListenersNotValid", "no listener can be served"))
         }
         Some(_) => None,
     };
 
-    let found = match refusal {
+    let desired_conditions = match refusal {
         Some((reason, text)) => [
             Condition::new("Accepted", Err(reason), text),
             Condition::new("Programmed", Err(reason), text),
@@ -214,16 +231,23 @@ fn of_set(
         ],
     };
 
-    with_listeners(object, own, &found, now)
+    with_listeners(object, own, &desired_conditions, now)
 }
 
-fn with_listeners<T>(object: &Object<T>, own: &Listeners<'_>, found: &[Condition], now: &str) -> Value {
+fn with_listeners<T>(
+    object: &Object<T>,
+    own: &Listeners<'_>,
+    desired_conditions: &[Condition],
+    now: &str,
+) -> Value {
     let old = Status::new(&object.status);
-    let listeners = own.iter().map(|bound| {
-        let known = old.listeners().find(|known| known.name() == bound.listener.name);
-        of_listener(
+    let listeners = own.iter().map(|gateway_listener| {
+        let known = old
+            .listeners()
+            .find(|known| known.name() == gateway_listener.listener.name);
+        listener_status(
             object,
-            bound,
+            gateway_listener,
             known.map(ListenerStatus::conditions).unwrap_or_default(),
             now,
         )
@@ -238,26 +262,31 @@ fn with_listeners<T>(object: &Object<T>, own: &Listeners<'_>, found: &[Condition
     set(
         &mut status,
         "conditions",
-        conditions(object, old.conditions(), found, now),
+        conditions(object, old.conditions(), desired_conditions, now),
     );
     status
 }
 
-fn of_listener<T>(object: &Object<T>, bound: &GatewayListener<'_>, old: Conditions<'_>, now: &str) -> Value {
-    let kinds: Vec<Value> = bound
+fn listener_status<T>(
+    object: &Object<T>,
+    gateway_listener: &GatewayListener<'_>,
+    old: Conditions<'_>,
+    now: &str,
+) -> Value {
+    let kinds: Vec<Value> = gateway_listener
         .listener
         .route_kinds()
         .into_iter()
         .map(|kind| json!({"group": GROUP, "kind": kind.name()}))
         .collect();
 
-    let accepted = match &bound.accepted {
+    let accepted = match &gateway_listener.accepted {
         Ok(()) => Condition::new("Accepted", Ok("Accepted"), "the listener can be served"),
-        Err(why) => Condition::new("Accepted", Err(why.reason()), why),
+        Err(error) => Condition::new("Accepted", Err(error.reason()), error),
     };
-    let conflicted = match &bound.accepted {
-        Err(why @ (Unaccepted::HostnameConflict | Unaccepted::ProtocolConflict)) => {
-            Condition::new("Conflicted", Ok(why.reason()), why)
+    let conflicted = match &gateway_listener.accepted {
+        Err(error @ (Unaccepted::HostnameConflict | Unaccepted::ProtocolConflict)) => {
+            Condition::new("Conflicted", Ok(error.reason()), error)
         }
         _ => Condition::new(
             "Conflicted",
@@ -265,15 +294,17 @@ fn of_listener<T>(object: &Object<T>, bound: &GatewayListener<'_>, old: Conditio
             "no conflict with other listeners",
         ),
     };
-    let resolved = match bound.unresolved() {
+    let resolved = match gateway_listener.unresolved() {
         None => Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
-        Some(why) => Condition::new("ResolvedRefs", Err(why.reason()), why),
+        Some(error) => Condition::new("ResolvedRefs", Err(error.reason()), error),
     };
 
-    let programmed = if bound.is_programmed() {
+    let programmed = if gateway_listener.is_programmed() {
         Condition::new("Programmed", Ok("Programmed"), "the listener is programmed")
-    } else if let Err(why @ (Unaccepted::HostnameConflict | Unaccepted::ProtocolConflict)) = bound.accepted {
-        Condition::new("Programmed", Err(why.reason()), why)
+    } else if let Err(error @ (Unaccepted::HostnameConflict | Unaccepted::ProtocolConflict)) =
+        gateway_listener.accepted
+    {
+        Condition::new("Programmed", Err(error.reason()), error)
     } else {
         Condition::new(
             "Programmed",
@@ -284,9 +315,9 @@ fn of_listener<T>(object: &Object<T>, bound: &GatewayListener<'_>, old: Conditio
 
     let own = [accepted, programmed, resolved, conflicted];
     json!({
-        "name": bound.listener.name,
+        "name": gateway_listener.listener.name,
         "supportedKinds": kinds,
-        "attachedRoutes": bound.routes,
+        "attachedRoutes": gateway_listener.routes,
         "conditions": conditions(object, old, &own, now),
     })
 }

@@ -67,7 +67,7 @@ pub fn plan_with_claims(view: &View, addresses: Addresses<'_>, order: &ClaimOrde
     plan_for_api(view, addresses, order, Some(true), now)
 }
 
-/// `has_retry` is whether the API stores `retry` of HTTPRoutes; `None` if that is unknown.
+/// Plans the writes. `has_retry` is whether the API server stores the `retry` field of HTTPRoutes, if known.
 pub(crate) fn plan_for_api(
     view: &View,
     addresses: Addresses<'_>,
@@ -103,9 +103,9 @@ pub(crate) fn plan_for_api(
         push_if_changed(&mut writes, CLASSES, key, class, status);
     }
 
-    writes.extend(gateways::plan(view, (&attached, &gateway_ports), addresses, now));
-    writes.extend(of_routes(view, &attached, &gateway_ports, order, now));
-    writes.extend(of_tls_policies(view, &attached, now));
+    writes.extend(gateways::plan(view, &attached, &gateway_ports, addresses, now));
+    writes.extend(plan_routes(view, &attached, &gateway_ports, order, now));
+    writes.extend(plan_tls_policies(view, &attached, now));
     writes
 }
 
@@ -145,7 +145,7 @@ fn own_conditions<'a>(
         .unwrap_or_default()
 }
 
-fn of_routes(
+fn plan_routes(
     view: &View,
     attached: &Attachments<'_>,
     gateway_ports: &GatewayPorts<'_>,
@@ -173,14 +173,14 @@ fn of_routes(
 
             // Ingresses are not served at a Gateway's dedicated address.
             let shares_address = attempt.outcome.iter().flatten().any(|binding| {
-                let bound = &attached.listeners[binding.listener];
+                let gateway_listener = &attached.listeners[binding.listener];
                 gateway_ports
-                    .of(bound.gateway, bound.listener.port)
+                    .of(gateway_listener.gateway, gateway_listener.listener.port)
                     .contains(&EntryPoint::Ingress)
             });
             let claims = if shares_address { Some(&claims) } else { None };
 
-            let own = of_parent(view, attached, claims, attempt);
+            let own = parent_conditions(view, attached, claims, attempt);
             parents.push(json!({
                 "parentRef": reference,
                 "controllerName": CONTROLLER,
@@ -198,8 +198,9 @@ fn of_routes(
     writes
 }
 
-/// `claims` are the hosts of Ingresses at the same address.
-fn of_parent(
+/// Builds the conditions of a route for one parent. `claims` holds the hosts of Ingresses at the same
+/// address.
+fn parent_conditions(
     view: &View,
     attached: &Attachments<'_>,
     claims: Option<&Claims<'_>>,
@@ -215,9 +216,9 @@ fn of_parent(
     let mut taken = None;
     let mut all_taken = true;
     for binding in attempt.outcome.iter().flatten() {
-        let bound = &attached.listeners[binding.listener];
+        let gateway_listener = &attached.listeners[binding.listener];
         for host in &binding.hostnames {
-            match claims.and_then(|claims| claims.holder(host, attempt, bound)) {
+            match claims.and_then(|claims| claims.holder(host, attempt, gateway_listener)) {
                 Some(holder) => {
                     taken.get_or_insert_with(|| {
                         format!("{host} belongs to the Ingress {holder}, which claimed it first")
@@ -228,40 +229,47 @@ fn of_parent(
         }
     }
 
-    let mut found = vec![match (&attempt.outcome, &invalid) {
-        (Err(why), _) => Condition::new("Accepted", Err(why.reason()), why),
+    let accepted = match (&attempt.outcome, &invalid) {
+        (Err(error), _) => Condition::new("Accepted", Err(error.reason()), error),
         (Ok(_), Some(reason)) if all_invalid => Condition::new("Accepted", Err("UnsupportedValue"), reason),
         (Ok(_), _) => match taken {
-            Some(by) if all_taken => Condition::new("Accepted", Err("HostTaken"), by),
-            Some(by) => Condition::new("Accepted", Ok("Accepted"), format!("served without a host: {by}")),
+            Some(conflict) if all_taken => Condition::new("Accepted", Err("HostTaken"), conflict),
+            Some(conflict) => Condition::new(
+                "Accepted",
+                Ok("Accepted"),
+                format!("served without a host: {conflict}"),
+            ),
             None => Condition::new("Accepted", Ok("Accepted"), "the Gateway serves the route"),
         },
-    }];
+    };
+
+    let mut found = vec![accepted];
     if !all_invalid && let Some(reason) = invalid {
         let text = format!("requests that match this rule fail: {reason}");
         found.push(Condition::new("PartiallyInvalid", Ok("UnsupportedValue"), text));
     }
 
     let mut backends = rules.iter().flat_map(|rule| {
-        let of_backends = rule.backends.iter().flat_map(BackendRef::mirrors);
+        let backend_mirrors = rule.backends.iter().flat_map(BackendRef::mirrors);
         let mirrors = rule
             .mirrors
             .iter()
-            .chain(of_backends)
+            .chain(backend_mirrors)
             .map(|mirror| &mirror.backend);
         rule.backends.iter().chain(mirrors)
     });
     let unusable = backends.find_map(|backend| check(view, attempt.kind, attempt.key, backend).err());
     found.push(match unusable {
         None => Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
-        Some(why) => Condition::new("ResolvedRefs", Err(why.reason()), why),
+        Some(error) => Condition::new("ResolvedRefs", Err(error.reason()), error),
     });
 
     found
 }
 
-/// A policy has a status for each Gateway with a route to its Services.
-fn of_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Write> {
+/// Plans the statuses of BackendTLSPolicies, with one ancestor for each Gateway that routes to their
+/// Services.
+fn plan_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Write> {
     let mut writes = Vec::new();
     for (key, policy) in view.gateway.tls_policies.iter() {
         let gateways: BTreeSet<&ObjectKey> = attached
@@ -287,13 +295,7 @@ fn of_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Wr
                     ),
                     Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
                 ],
-                Err(why) => {
-                    let (accepted, resolved) = why.reasons();
-                    [
-                        Condition::new("Accepted", Err(accepted), why),
-                        Condition::new("ResolvedRefs", resolved, why),
-                    ]
-                }
+                Err(error) => error.conditions(),
             };
 
             let known = own_conditions(old.ancestors(), &reference);
@@ -331,7 +333,13 @@ fn routes_to_target(attempt: &Attempt<'_>, key: &ObjectKey, policy: &TlsPolicy) 
 pub(crate) fn problems(view: &View, gateway: &ObjectKey) -> Vec<String> {
     attach(view)
         .of(gateway)
-        .filter_map(|bound| Some(format!("listener {}: {}", bound.listener.name, bound.problem()?)))
+        .filter_map(|gateway_listener| {
+            Some(format!(
+                "listener {}: {}",
+                gateway_listener.listener.name,
+                gateway_listener.problem()?
+            ))
+        })
         .collect()
 }
 

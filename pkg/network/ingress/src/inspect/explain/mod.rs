@@ -69,8 +69,8 @@ impl Objects {
     }
 }
 
-/// Without a client, source ranges are shown but not applied. `denied` returns why NetworkPolicies deny
-/// connections from the ingress to an endpoint.
+/// Explains a URL. Without a client, source ranges are shown but not applied. `denied` returns why
+/// NetworkPolicies deny connections from the ingress to an endpoint.
 pub fn explain(
     view: &View,
     url: &str,
@@ -114,8 +114,8 @@ fn resolve(
     };
 
     let mut steps = Vec::new();
-    let outcome = follow(view, &desired, &request, client.is_some(), &mut steps)
-        .and_then(|backend| admitted(backend, denied, &mut steps).map(|()| backend));
+    let outcome = trace_request(view, &desired, &request, client.is_some(), &mut steps)
+        .and_then(|backend| check_network_policies(backend, denied, &mut steps).map(|()| backend));
 
     let mut response_step = None;
     if let Err(answer) = &outcome {
@@ -182,7 +182,7 @@ fn serves(table: &Table, request: &Request<'_>, entrance: EntryPoint) -> bool {
 }
 
 /// Follows the request to its backend.
-fn follow<'t>(
+fn trace_request<'t>(
     view: &View,
     desired: &'t Desired,
     request: &Request<'_>,
@@ -210,14 +210,18 @@ fn follow<'t>(
     };
 
     if is_tls && let Some((backend, how)) = relayed {
-        let backend = backend
-            .map_err(|why| Answer::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Closed(why.to_string())))?;
+        let backend = backend.map_err(|reason| {
+            Answer::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                Reason::Closed(reason.to_string()),
+            )
+        })?;
         steps.push(format!("TLS is {how} to Service {backend}"));
         return match &backend.endpoints {
             Ok(_) => Ok(backend),
-            Err(why) => Err(Answer::new(
+            Err(reason) => Err(Answer::new(
                 StatusCode::SERVICE_UNAVAILABLE,
-                Reason::Unavailable(why.clone()),
+                Reason::Unavailable(reason.clone()),
             )),
         };
     }
@@ -241,7 +245,7 @@ fn follow<'t>(
             route(desired, &found, problems, request, has_client, steps)
         }
         Err(answer) => {
-            steps.push(missing(view, &desired.table, request, &answer));
+            steps.push(describe_no_match(view, &desired.table, request, &answer));
             Err(answer)
         }
     }
@@ -321,7 +325,7 @@ fn route<'t>(
             .collect::<Vec<_>>()
             .join(", "),
         Ok(Endpoints::Name { host, port }) => format!("{host}:{port}"),
-        Err(why) => why.to_string(),
+        Err(reason) => reason.to_string(),
     };
     steps.push(format!("Service {}: {endpoints}", chosen.backend));
 
@@ -341,7 +345,10 @@ fn checks(
 ) -> Result<(), Answer> {
     let route = found.route;
     let settings = &route.settings;
-    let mut checks = usize::from(!route.access.is_empty());
+    let mut checks = 0;
+    if !route.access.is_empty() {
+        checks += 1;
+    }
 
     if has_client && !settings.satisfy_any {
         if let Some(answer) = found.refuse_source(request.client) {
@@ -372,7 +379,7 @@ fn checks(
 }
 
 /// Shows the endpoints that NetworkPolicies deny.
-fn admitted(
+fn check_network_policies(
     backend: &Backend,
     denied: &dyn Fn(SocketAddr) -> Option<String>,
     steps: &mut Vec<String>,
@@ -397,8 +404,8 @@ fn admitted(
 
 /// Why svcnet does not serve the Ingresses of a class.
 fn unserved_class(view: &View, class: &ClassName) -> String {
-    if let Some(why) = view.withheld(class).or_else(|| missing_class(view, class)) {
-        return why;
+    if let Some(reason) = view.withheld(class).or_else(|| missing_class(view, class)) {
+        return reason;
     }
     match class {
         ClassName::Spec(name) | ClassName::Annotation(name) => {
@@ -409,7 +416,7 @@ fn unserved_class(view: &View, class: &ClassName) -> String {
 }
 
 /// Why no route matches, with similar hosts and paths.
-fn missing(view: &View, table: &Table, request: &Request<'_>, answer: &Answer) -> String {
+fn describe_no_match(view: &View, table: &Table, request: &Request<'_>, answer: &Answer) -> String {
     let host = request.host_name();
     match &answer.reason {
         Reason::UnknownHost => {

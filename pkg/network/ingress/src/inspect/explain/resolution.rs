@@ -99,7 +99,7 @@ impl Resolution {
 
         Self {
             explanation,
-            knows_host: is_listed || !is_unknown && !is_catch_all,
+            knows_host: is_listed || (!is_unknown && !is_catch_all),
             entry: entry_service(
                 view,
                 request,
@@ -125,7 +125,7 @@ impl OtherBackend {
         let endpoints = match &backend.endpoints {
             Ok(Endpoints::Addresses(addresses)) => Ok(addresses.clone()),
             Ok(Endpoints::Name { .. }) => Ok(Vec::new()),
-            Err(why) => Err(why.to_string()),
+            Err(reason) => Err(reason.to_string()),
         };
         Self {
             name: backend.to_string(),
@@ -150,9 +150,9 @@ fn other_backends(route: &Route, chosen: Option<&Backend>) -> Vec<OtherBackend> 
         match &share.backend {
             Ok(backend) if chosen.is_some_and(|chosen| std::ptr::eq(chosen, &**backend)) => {}
             Ok(backend) => others.push(OtherBackend::of(backend)),
-            Err(why) => others.push(OtherBackend {
+            Err(reason) => others.push(OtherBackend {
                 name: String::new(),
-                endpoints: Err(why.clone()),
+                endpoints: Err(reason.clone()),
             }),
         }
     }

@@ -111,7 +111,7 @@ pub(super) static KEYS: &[Key] = &[
         "use-port-in-redirects",
         Served(|_, value| only_off(value, "HTTPS redirects always use port 443")),
     ),
-    //
+    // CORS
     key("enable-cors", set!(cors.enabled, boolean)),
     key("cors-allow-origin", Served(origins)),
     key("cors-allow-methods", set!(cors.methods, header_value)),
@@ -122,7 +122,7 @@ pub(super) static KEYS: &[Key] = &[
     ),
     key("cors-allow-credentials", set!(cors.credentials, boolean)),
     key("cors-max-age", set!(cors.max_age, number)),
-    //
+    // Source ranges and rate limits
     guard("allowlist-source-range", set!(allowed, non_empty_networks)),
     guard("whitelist-source-range", Served(whitelist)),
     guard("denylist-source-range", set!(denied, non_empty_networks)),
@@ -147,7 +147,7 @@ pub(super) static KEYS: &[Key] = &[
         }),
     ),
     key("satisfy", set!(satisfy_any, satisfy)),
-    //
+    // Authentication
     guard("auth-type", Served(auth_type)),
     key("auth-secret", set!(basic_auth.secret, owned)),
     guard("auth-secret-type", set!(basic_auth.format, auth_format)),
@@ -216,7 +216,7 @@ pub(super) static KEYS: &[Key] = &[
         "auth-tls-pass-certificate-to-upstream",
         set!(client_auth.pass_certificate, boolean),
     ),
-    //
+    // Canaries, session affinity and load balancing
     key("canary", set!(canary.enabled, boolean)),
     key(
         "canary-by-header",
@@ -295,7 +295,7 @@ pub(super) static KEYS: &[Key] = &[
         "service-upstream",
         WithoutEffect("endpoint changes cause no reload and close no connections"),
     ),
-    //
+    // Backend protocols, TLS and snippets
     key("backend-protocol", set!(protocol, protocol)),
     key("fastcgi-index", Refused(NO_FASTCGI)),
     key("fastcgi-params-configmap", Refused(NO_FASTCGI)),
@@ -340,7 +340,7 @@ pub(super) static KEYS: &[Key] = &[
         "connection-proxy-header",
         WithoutEffect("connections to backends always use keep-alive"),
     ),
-    //
+    // Proxying, error pages and mirroring
     key("proxy-body-size", set!(body_max, |value| size(value).map(Some))),
     key(
         "proxy-connect-timeout",
@@ -388,7 +388,7 @@ pub(super) static KEYS: &[Key] = &[
         "mirror-request-body",
         set!(mirror.without_body, |value| switch(value).map(|on| !on)),
     ),
-    //
+    // Logging, tracing and the web application firewall
     key(
         "enable-access-log",
         set!(no_access_log, |value| boolean(value).map(|enabled| !enabled)),
@@ -446,7 +446,8 @@ fn origins(settings: &mut Settings, value: &str) -> Result<()> {
     }
 }
 
-/// As in ingress-nginx, the newer name takes precedence. Annotations are read in alphabetical order.
+/// Parses `whitelist-source-range`. As in ingress-nginx, `allowlist-source-range` takes precedence; it is
+/// already set, because annotations are read in alphabetical order.
 fn whitelist(settings: &mut Settings, value: &str) -> Result<()> {
     let networks = non_empty_networks(value)?;
     if settings.allowed.is_empty() {
@@ -508,8 +509,9 @@ pub(crate) fn auth_snippet(value: &str) -> Result<Vec<HeaderChange>> {
     }
 }
 
-/// If the value is invalid, responses are not cached.
+/// Parses `auth-cache-duration`.
 pub(crate) fn set_cache_durations(auth: &mut ExternalAuth, value: &str) -> Result<()> {
+    // An invalid value disables caching, rather than falling back to the default durations.
     auth.cache_durations = Some(Vec::new());
     auth.cache_durations = Some(cache_durations(value)?);
     Ok(())

@@ -32,24 +32,25 @@ pub struct Annotations {
 
 impl Annotations {
     pub fn parse(annotations: &BTreeMap<String, String>, namespace: &str) -> Self {
-        let ours: BTreeMap<&str, &str> = annotations
+        let nginx_annotations: BTreeMap<&str, &str> = annotations
             .iter()
             .filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value.trim())))
             .collect();
 
         let mut settings = Settings::default();
-        let mut findings: Vec<Finding> = ours
-            .iter()
-            .map(|(name, value)| Finding {
+        let mut findings = Vec::with_capacity(nginx_annotations.len());
+        for (name, value) in &nginx_annotations {
+            let effect = match KEYS.iter().find(|key| key.name == *name) {
+                Some(key) => key.apply(&mut settings, value),
+                None => Effect::refused(unknown_annotation_message(name), false),
+            };
+            findings.push(Finding {
                 name: (*name).to_string(),
-                effect: match KEYS.iter().find(|key| key.name == *name) {
-                    Some(key) => key.apply(&mut settings, value),
-                    None => Effect::refused(unknown(name), false),
-                },
-            })
-            .collect();
+                effect,
+            });
+        }
 
-        for (name, effect) in settings.conflicts(namespace) {
+        for (name, effect) in settings.resolve_conflicts(namespace) {
             match findings.iter_mut().find(|finding| finding.name == name) {
                 Some(finding) => finding.effect = effect,
                 None => findings.push(Finding {
@@ -60,7 +61,7 @@ impl Annotations {
         }
 
         let mut without_snippets = None;
-        if ours.keys().any(|name| is_snippet(name)) {
+        if nginx_annotations.keys().any(|name| is_snippet(name)) {
             let mut others = annotations.clone();
             others.retain(|name, _| !is_snippet(name));
             without_snippets = Some(Self::parse(&others, namespace).settings);
@@ -70,7 +71,7 @@ impl Annotations {
             settings: Arc::new(settings),
             without_snippets,
             findings,
-            texts: ours
+            texts: nginx_annotations
                 .into_iter()
                 .map(|(name, text)| (name.to_string(), text.to_string()))
                 .collect(),
@@ -129,7 +130,7 @@ pub(crate) fn snippet_effect(snippet: &Snippet) -> Effect {
 
 impl Settings {
     /// Corrects annotations that depend on each other, so that no setting relies on a missing one.
-    fn conflicts(&mut self, namespace: &str) -> Vec<(&'static str, Effect)> {
+    fn resolve_conflicts(&mut self, namespace: &str) -> Vec<(&'static str, Effect)> {
         let mut found = Vec::new();
         let auth = &mut self.basic_auth;
         if auth.enabled {
@@ -235,7 +236,7 @@ pub(crate) fn service_url(url: &Template) -> Result<()> {
     }
 }
 
-/// ingress-nginx also refuses an empty host, and one with consecutive dots.
+/// Validates a host with an optional port. Like ingress-nginx, rejects an empty host and consecutive dots.
 fn check_authority(text: &str) -> Result<()> {
     let is_valid = text.parse::<http::uri::Authority>().is_ok_and(|authority| {
         let host = authority.host();
@@ -250,7 +251,7 @@ fn check_authority(text: &str) -> Result<()> {
 }
 
 /// Suggests the nearest known annotation, because a typo may have removed a restriction.
-fn unknown(name: &str) -> String {
+fn unknown_annotation_message(name: &str) -> String {
     match nearest(name, KEYS.iter().map(|key| key.name)) {
         Some(near) => format!("unknown annotation: did you mean {near}?"),
         None => "unknown annotation".to_string(),

@@ -79,7 +79,7 @@ const IGNORED: [&str; 29] = [
 /// Parses changes to headers. Rejects the whole snippet if it contains anything else.
 pub(super) fn headers(text: &str) -> Result<Snippet> {
     let snippet = read(text, SnippetContext::Path);
-    let is_more = !snippet.rules.is_empty()
+    let has_other_directives = !snippet.rules.is_empty()
         || snippet.satisfy_any.is_some()
         || snippet.timeouts != Timeouts::default()
         || snippet.body_max.is_some()
@@ -87,16 +87,20 @@ pub(super) fn headers(text: &str) -> Result<Snippet> {
 
     match snippet.rules.closed.clone().or(snippet.refused.clone()) {
         Some(reason) => Err(anyhow!(reason)),
-        None if is_more => Err(anyhow!("only changes to headers are supported")),
+        None if has_other_directives => Err(anyhow!("only changes to headers are supported")),
         None => Ok(snippet),
     }
 }
 
 /// Parses a snippet. An access restriction that cannot be enforced closes the paths that it protects.
-pub(crate) fn read(text: &str, place: SnippetContext) -> Snippet {
+pub(crate) fn read(text: &str, context: SnippetContext) -> Snippet {
     let mut snippet = Snippet::default();
     match svcnet_nginx::parse(text) {
-        Ok(directives) => directives.iter().for_each(|one| snippet.add(one, place)),
+        Ok(directives) => {
+            for directive in &directives {
+                snippet.add(directive, context);
+            }
+        }
         Err(error) if restriction::may_restrict(text) => snippet.rules.closed = Some(error.to_string()),
         Err(error) => snippet.refused = Some(error.to_string()),
     }
@@ -111,11 +115,11 @@ pub(crate) fn read(text: &str, place: SnippetContext) -> Snippet {
 }
 
 impl Snippet {
-    fn add(&mut self, directive: &Directive, place: SnippetContext) {
-        if let Err(error) = self.try_add(directive, place) {
+    fn add(&mut self, directive: &Directive, context: SnippetContext) {
+        if let Err(error) = self.try_add(directive, context) {
             // Servers and maps of the http block do not apply to Ingresses.
-            let is_apart = place == SnippetContext::Http && !directive.inner().is_empty();
-            let reason = if restricts(directive) && !is_apart {
+            let is_nested_block = context == SnippetContext::Http && !directive.inner().is_empty();
+            let reason = if restricts(directive) && !is_nested_block {
                 &mut self.rules.closed
             } else {
                 &mut self.refused
@@ -124,22 +128,22 @@ impl Snippet {
         }
     }
 
-    fn try_add(&mut self, directive: &Directive, place: SnippetContext) -> Result<()> {
+    fn try_add(&mut self, directive: &Directive, context: SnippetContext) -> Result<()> {
         let words: Vec<&str> = directive.words.iter().map(String::as_str).collect();
         match words.as_slice() {
             [name, ..] if IGNORED.contains(name) => {}
-            ["allow" | "deny", who] => {
-                if let Some(rule) = rule(words[0] == "allow", who)? {
+            [action @ ("allow" | "deny"), source] => {
+                if let Some(rule) = rule(*action == "allow", source)? {
                     self.rules.access.push(rule);
                 }
             }
-            ["return" | "if", ..] if place != SnippetContext::Http => {
+            ["return" | "if", ..] if context != SnippetContext::Http => {
                 self.rules.replies.push(reply_if(directive)?)
             }
-            ["satisfy", checks @ ("any" | "all")] if place == SnippetContext::Path => {
+            ["satisfy", checks @ ("any" | "all")] if context == SnippetContext::Path => {
                 self.satisfy_any = Some(*checks == "any");
             }
-            ["location", matcher @ ..] if place == SnippetContext::Server => {
+            ["location", matcher @ ..] if context == SnippetContext::Server => {
                 let inner = read_location(directive)?;
                 let matcher = location(matcher)?;
                 // The rest of the host is unaffected.
@@ -154,19 +158,19 @@ impl Snippet {
                     rules: inner.rules,
                 });
             }
-            ["proxy_connect_timeout", timeout] if place == SnippetContext::Path => {
+            ["proxy_connect_timeout", timeout] if context == SnippetContext::Path => {
                 self.timeouts.connect = Some(duration(timeout)?);
             }
-            ["proxy_send_timeout", timeout] if place == SnippetContext::Path => {
+            ["proxy_send_timeout", timeout] if context == SnippetContext::Path => {
                 self.timeouts.send = Some(duration(timeout)?);
             }
-            ["proxy_read_timeout", timeout] if place == SnippetContext::Path => {
+            ["proxy_read_timeout", timeout] if context == SnippetContext::Path => {
                 self.timeouts.read = Some(duration(timeout)?);
             }
-            ["client_max_body_size", max] if place == SnippetContext::Path => {
+            ["client_max_body_size", max] if context == SnippetContext::Path => {
                 self.body_max = Some(size(max)?);
             }
-            ["auth_request_set", variable, value] if place == SnippetContext::Path => {
+            ["auth_request_set", variable, value] if context == SnippetContext::Path => {
                 let name = variable.strip_prefix('$');
                 let header = value
                     .strip_prefix("$upstream_http_")
@@ -176,13 +180,13 @@ impl Snippet {
                 };
                 self.auth_variables.insert(name.to_string(), header);
             }
-            words if place == SnippetContext::Path => self.change_headers(words)?,
+            words if context == SnippetContext::Path => self.change_headers(words)?,
             // Paths inherit these directives, except `proxy_set_header`: each path has its own, which
             // overrides the server's.
             [
                 "more_set_headers" | "more_clear_headers" | "add_header" | "proxy_hide_header",
                 ..,
-            ] if place == SnippetContext::Server => {
+            ] if context == SnippetContext::Server => {
                 self.change_headers(&words)?;
             }
             _ => return Err(unsupported(directive)),
@@ -193,17 +197,17 @@ impl Snippet {
 
     fn change_headers(&mut self, words: &[&str]) -> Result<()> {
         match words {
-            ["more_set_headers", headers @ ..] if plain(headers) => {
+            ["more_set_headers", headers @ ..] if has_no_options(headers) => {
                 for header in headers {
                     self.response.push(set_or_remove(header)?);
                 }
             }
-            ["more_set_input_headers", headers @ ..] if plain(headers) => {
+            ["more_set_input_headers", headers @ ..] if has_no_options(headers) => {
                 for header in headers {
                     self.request.push(set_or_remove(header)?);
                 }
             }
-            ["more_clear_headers", names @ ..] if plain(names) => {
+            ["more_clear_headers", names @ ..] if has_no_options(names) => {
                 for name in names {
                     self.response.push(change(name, HeaderAction::Remove)?);
                 }
@@ -251,14 +255,14 @@ impl Snippet {
 /// paths keep the Ingress's backend.
 fn read_location(directive: &Directive) -> Result<Snippet> {
     let mut inner = Snippet::default();
-    for one in directive.inner() {
-        match one.name() {
+    for nested in directive.inner() {
+        match nested.name() {
             "internal" => inner.rules.replies.push(restriction::not_found()),
             // This only sets the content type of a body that is text anyway.
             "default_type" => {}
-            // After these rules, only the backend of the location could respond.
+            // The rules of a nested location would not be enforced, so fail closed.
             "location" => inner.rules.closed = Some("nested locations are not supported".to_string()),
-            _ => inner.add(one, SnippetContext::Server),
+            _ => inner.add(nested, SnippetContext::Server),
         }
     }
 
@@ -273,7 +277,7 @@ fn read_location(directive: &Directive) -> Result<Snippet> {
     let always_replies = inner.rules.replies.iter().any(|reply| reply.condition.is_none());
     let denies_all = inner.rules.access.first() == Some(&AccessRule::DENY_ALL);
     if !always_replies && !denies_all {
-        // Other clients would get another backend, or a file.
+        // In nginx, the admitted clients would get the location's own backend or file, so fail closed.
         inner.rules.closed = inner.rules.closed.or(inner.refused.take());
     }
 
@@ -285,7 +289,7 @@ fn unsupported(directive: &Directive) -> anyhow::Error {
 }
 
 /// Whether the arguments are only headers, without options such as `-s 404`.
-fn plain(arguments: &[&str]) -> bool {
+fn has_no_options(arguments: &[&str]) -> bool {
     !arguments.is_empty() && arguments.iter().all(|argument| !argument.starts_with('-'))
 }
 

@@ -14,8 +14,8 @@ use crate::routing::template::Template;
 
 pub(super) const NO_FASTCGI: &str = "FastCGI is not supported";
 
-fn invalid_value<T>(text: &str, wanted: &str) -> Result<T> {
-    Err(anyhow!("{text:?} is not {wanted}"))
+fn invalid_value<T>(text: &str, expected: &str) -> Result<T> {
+    Err(anyhow!("{text:?} is not {expected}"))
 }
 
 /// Parses a boolean like Go's `strconv.ParseBool`.
@@ -67,9 +67,8 @@ pub(crate) fn timeout(text: &str) -> Result<Option<Duration>> {
 pub(crate) fn cache_durations(text: &str) -> Result<Vec<(Option<StatusCode>, Duration)>> {
     let mut durations = Vec::new();
     for part in parts(text) {
-        let (statuses, times): (Vec<&str>, Vec<&str>) = part
-            .split_whitespace()
-            .partition(|word| *word == "any" || word.len() == 3 && word.parse::<StatusCode>().is_ok());
+        let (statuses, times): (Vec<&str>, Vec<&str>) =
+            part.split_whitespace().partition(|word| is_status_or_any(word));
         let times: Option<Vec<Duration>> = times.into_iter().map(time).collect();
         let Some(times) = times.filter(|times| !times.is_empty()) else {
             return invalid_value(part, "a list of status codes and a duration, such as 200 202 10m");
@@ -87,6 +86,10 @@ pub(crate) fn cache_durations(text: &str) -> Result<Vec<(Option<StatusCode>, Dur
     }
 
     Ok(durations)
+}
+
+fn is_status_or_any(word: &str) -> bool {
+    word == "any" || (word.len() == 3 && word.parse::<StatusCode>().is_ok())
 }
 
 /// Parses a duration with nginx's units.
@@ -129,7 +132,7 @@ pub(crate) fn template(text: &str) -> Result<Option<Template>> {
     Ok(Some(Template::parse(text)?))
 }
 
-/// One side of a replacement.
+/// Parses the old or the new value of a replacement.
 pub(crate) fn replaced(text: &str) -> Result<Template> {
     if text.starts_with('~') {
         bail!("regular expressions are not supported here: use literal text");
@@ -137,7 +140,7 @@ pub(crate) fn replaced(text: &str) -> Result<Template> {
     Ok(Template::parse(text)?)
 }
 
-/// `FROM TO`
+/// Parses a replacement of the form `FROM TO`.
 pub(crate) fn replacement(text: &str) -> Result<(Template, Template)> {
     match text.split_whitespace().collect::<Vec<_>>()[..] {
         [from, to] => Ok((replaced(from)?, replaced(to)?)),
@@ -189,7 +192,7 @@ pub(crate) fn list<T>(text: &str, parse: impl Fn(&str) -> Result<T>) -> Result<V
     parts(text).map(parse).collect()
 }
 
-/// Networks; a single address is a network of one.
+/// Parses a list of networks. An address without a prefix length is a host route.
 pub(crate) fn networks(text: &str) -> Result<Vec<IpNet>> {
     list(text, |part| {
         let network = part

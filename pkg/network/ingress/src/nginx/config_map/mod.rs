@@ -49,7 +49,7 @@ impl Defaults {
 
     /// Handles an invalid option, and returns its effect.
     fn reject(&mut self, key: &str, reason: String) -> Effect {
-        // Without a cache, each request is authorized by the service.
+        // An invalid cache option is harmless: without a cache, the service authorizes each request.
         if key.starts_with("global-auth-") && !key.starts_with("global-auth-cache-") {
             self.global_auth_error = Some(format!("{key}: {reason}"));
             self.refuse(key, format!("{reason}; paths that need it get 503"));
@@ -125,8 +125,8 @@ impl Defaults {
             "http-redirect-code" => {
                 self.redirect_status = redirect_code(value)?.unwrap_or(self.redirect_status);
             }
-            "no-auth-locations" => self.no_auth = list(value, path_start)?,
-            "no-tls-redirect-locations" => self.no_https_redirect = list(value, path_start)?,
+            "no-auth-locations" => self.no_auth = list(value, path_prefix)?,
+            "no-tls-redirect-locations" => self.no_https_redirect = list(value, path_prefix)?,
             "hsts" => self.hsts.enabled = boolean(value)?,
             "hsts-max-age" => self.hsts.max_age = number(value)?,
             "hsts-include-subdomains" => self.hsts.subdomains = boolean(value)?,
@@ -146,14 +146,19 @@ impl Defaults {
             "custom-http-errors" => self.custom_errors = errors(value)?,
             "limit-req-status-code" => self.limit_status = error(value)?,
             "limit-conn-status-code" => self.limit_connections_status = error(value)?,
-            _ => return self.set_transfer(key, value, data),
+            _ => return self.set_proxy_option(key, value, data),
         }
 
         Ok(Effect::Served)
     }
 
     /// Options about headers, retries, compression, TLS and the access log.
-    fn set_transfer(&mut self, key: &str, value: &str, data: &BTreeMap<String, String>) -> Result<Effect> {
+    fn set_proxy_option(
+        &mut self,
+        key: &str,
+        value: &str,
+        data: &BTreeMap<String, String>,
+    ) -> Result<Effect> {
         match key {
             "add-headers" => self.headers.response_from = config_map(value)?,
             "proxy-set-headers" => self.headers.request_from = config_map(value)?,
@@ -163,10 +168,10 @@ impl Defaults {
             "proxy-add-original-uri-header" => self.headers.original_uri = boolean(value)?,
             "generate-request-id" => self.headers.generates_id = boolean(value)?,
             "proxy-next-upstream" => {
-                let repeats = self.retries.on.as_ref().is_some_and(|on| on.non_idempotent);
+                let non_idempotent = self.retries.on.as_ref().is_some_and(|on| on.non_idempotent);
                 self.retries.on = retry_on(value)?;
                 if let Some(on) = &mut self.retries.on {
-                    on.non_idempotent |= repeats;
+                    on.non_idempotent |= non_idempotent;
                 }
             }
             "proxy-next-upstream-timeout" => self.retries.timeout = timeout(value)?,
@@ -189,7 +194,10 @@ impl Defaults {
             "ssl-protocols" => return self.set_protocols(value),
             "disable-access-log" | "disable-http-access-log" => self.access_log.disabled |= boolean(value)?,
             "skip-access-log-urls" => self.access_log.skipped = list(value, Pattern::parse)?,
-            "log-format-escape-json" | "log-format-escape-none" => _ = boolean(value)?,
+            // These are only validated here, and applied with `log-format-upstream`.
+            "log-format-escape-json" | "log-format-escape-none" => {
+                boolean(value)?;
+            }
             "log-format-upstream" => {
                 let escaping = if is_enabled(data, "log-format-escape-none") {
                     Escaping::None
@@ -248,7 +256,7 @@ fn error(value: &str) -> Result<StatusCode> {
     }
 }
 
-/// `NAMESPACE/NAME`
+/// Parses a ConfigMap reference of the form `NAMESPACE/NAME`.
 fn config_map(value: &str) -> Result<Option<ObjectKey>> {
     if value.is_empty() {
         return Ok(None);
@@ -261,7 +269,7 @@ fn config_map(value: &str) -> Result<Option<ObjectKey>> {
     Ok(Some(key))
 }
 
-fn path_start(value: &str) -> Result<String> {
+fn path_prefix(value: &str) -> Result<String> {
     if value.starts_with('/') {
         owned(value.trim_end_matches('/'))
     } else {

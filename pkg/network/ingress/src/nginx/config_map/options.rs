@@ -149,37 +149,53 @@ static IGNORED: &[(&str, &[&str])] = &[
 const ANNOTATION: &str = "use the annotation with the same name";
 const NO_NGINX: &str = "svcnet does not run nginx";
 
-/// Options for which only the default is supported, with that value and the reason.
-static DEFAULT_ONLY: &[(&str, &[&str], &str)] = &[
-    ("bind-address", &[], "nodes listen on all of their addresses"),
-    ("disable-proxy-intercept-errors", &["false"], ANNOTATION),
-    ("enable-modsecurity", &["false"], NO_WAF),
-    ("enable-ocsp", &["false"], "OCSP stapling is not supported"),
-    ("enable-opentelemetry", &["false"], "requests are not traced"),
-    ("enable-opentracing", &["false"], "requests are not traced"),
-    ("enable-owasp-modsecurity-crs", &["false"], NO_WAF),
-    (
+/// An option for which only the default is supported.
+struct DefaultOnly {
+    name: &'static str,
+    /// The values that select the default.
+    values: &'static [&'static str],
+    /// Why other values are not supported.
+    reason: &'static str,
+}
+
+const fn default_only(
+    name: &'static str,
+    values: &'static [&'static str],
+    reason: &'static str,
+) -> DefaultOnly {
+    DefaultOnly { name, values, reason }
+}
+
+static DEFAULT_ONLY: &[DefaultOnly] = &[
+    default_only("bind-address", &[], "nodes listen on all of their addresses"),
+    default_only("disable-proxy-intercept-errors", &["false"], ANNOTATION),
+    default_only("enable-modsecurity", &["false"], NO_WAF),
+    default_only("enable-ocsp", &["false"], "OCSP stapling is not supported"),
+    default_only("enable-opentelemetry", &["false"], "requests are not traced"),
+    default_only("enable-opentracing", &["false"], "requests are not traced"),
+    default_only("enable-owasp-modsecurity-crs", &["false"], NO_WAF),
+    default_only(
         "limit-conn-zone-variable",
         &["$binary_remote_addr", "$remote_addr"],
         "limits always apply per client address",
     ),
-    (
+    default_only(
         "load-balance",
         &["round_robin"],
         "load balancing is always round-robin",
     ),
-    ("main-snippet", &[], NO_NGINX),
-    ("modsecurity-snippet", &[], NO_WAF),
-    ("plugins", &[], NO_NGINX),
-    ("proxy-cookie-domain", &["off"], ANNOTATION),
-    ("proxy-cookie-path", &["off"], ANNOTATION),
-    ("proxy-redirect-from", &["off"], ANNOTATION),
-    ("proxy-redirect-to", &["off"], ANNOTATION),
-    ("relative-redirects", &["false"], ANNOTATION),
-    ("stream-snippet", &[], NO_NGINX),
-    ("use-geoip", &["false"], "svcnet has no GeoIP database"),
-    ("use-geoip2", &["false"], "svcnet has no GeoIP database"),
-    (
+    default_only("main-snippet", &[], NO_NGINX),
+    default_only("modsecurity-snippet", &[], NO_WAF),
+    default_only("plugins", &[], NO_NGINX),
+    default_only("proxy-cookie-domain", &["off"], ANNOTATION),
+    default_only("proxy-cookie-path", &["off"], ANNOTATION),
+    default_only("proxy-redirect-from", &["off"], ANNOTATION),
+    default_only("proxy-redirect-to", &["off"], ANNOTATION),
+    default_only("relative-redirects", &["false"], ANNOTATION),
+    default_only("stream-snippet", &[], NO_NGINX),
+    default_only("use-geoip", &["false"], "svcnet has no GeoIP database"),
+    default_only("use-geoip2", &["false"], "svcnet has no GeoIP database"),
+    default_only(
         "use-port-in-redirects",
         &["false"],
         "HTTPS redirects always use port 443",
@@ -195,17 +211,15 @@ pub(super) fn other(key: &str, value: &str) -> Effect {
         return Effect::WithoutEffect((*reason).to_string());
     }
 
-    let known = DEFAULT_ONLY.iter().find(|(name, ..)| *name == key);
-    match known {
-        Some((_, served, reason)) => {
-            let is_off = served == &["false"] && matches!(boolean(value), Ok(false));
-            if is_off || value.is_empty() || served.contains(&value) {
-                Effect::Served
-            } else {
-                Effect::refused(*reason, false)
-            }
-        }
-        None => Effect::refused(unknown(key), false),
+    let Some(option) = DEFAULT_ONLY.iter().find(|option| option.name == key) else {
+        return Effect::refused(unknown(key), false);
+    };
+
+    let is_off = option.values == ["false"] && matches!(boolean(value), Ok(false));
+    if is_off || value.is_empty() || option.values.contains(&value) {
+        Effect::Served
+    } else {
+        Effect::refused(option.reason, false)
     }
 }
 

@@ -10,19 +10,19 @@ use crate::routing::restrictions::{Pattern, Restrictions};
 use crate::routing::settings::Timeouts;
 
 impl Restrictions {
-    /// `None` if the option restricts no access.
+    /// Sets an option. Returns `None` if the option is not an access restriction.
     pub(super) fn set(&mut self, key: &str, value: &str) -> Option<Result<()>> {
         let effect = match key {
-            "whitelist-source-range" => read(&mut self.allowed, networks(value)),
-            "denylist-source-range" => read(&mut self.denied, networks(value)),
-            "block-cidrs" => read(&mut self.blocked, networks(value)),
-            "block-user-agents" => read(&mut self.user_agents, list(value, Pattern::parse)),
-            "block-referers" => read(&mut self.referers, list(value, Pattern::parse)),
-            "annotation-value-word-blocklist" => read(&mut self.words, list(value, owned)),
+            "whitelist-source-range" => assign_list(&mut self.allowed, networks(value)),
+            "denylist-source-range" => assign_list(&mut self.denied, networks(value)),
+            "block-cidrs" => assign_list(&mut self.blocked, networks(value)),
+            "block-user-agents" => assign_list(&mut self.user_agents, list(value, Pattern::parse)),
+            "block-referers" => assign_list(&mut self.referers, list(value, Pattern::parse)),
+            "annotation-value-word-blocklist" => assign_list(&mut self.words, list(value, owned)),
             "http-snippet" | "server-snippet" | "location-snippet" => {
                 return Some(self.add_snippet(key, value));
             }
-            // Without blocking rules, it only logs.
+            // Without blocking rules, ModSecurity only logs.
             "modsecurity-snippet" if blocks_attacks(value) => Effect::refused(NO_WAF, false),
             "enable-modsecurity" if matches!(boolean(value), Ok(true)) => Effect::refused(NO_WAF, false),
             _ => return None,
@@ -45,13 +45,13 @@ impl Restrictions {
     }
 
     fn add_snippet(&mut self, key: &str, value: &str) -> Result<()> {
-        let place = match key {
+        let context = match key {
             "http-snippet" => SnippetContext::Http,
             "server-snippet" => SnippetContext::Server,
             _ => SnippetContext::Path,
         };
 
-        let mut snippet = snippet::read(value, place);
+        let mut snippet = snippet::read(value, context);
         let changes_requests = !snippet.request.is_empty() || !snippet.copied_headers.is_empty();
         if changes_requests || snippet.timeouts != Timeouts::default() || snippet.body_max.is_some() {
             let reason = "request headers, timeouts and sizes are only supported in annotations";
@@ -65,14 +65,14 @@ impl Restrictions {
         }
 
         let effect = snippet_effect(&snippet);
-        let closes_some = snippet
+        let closes_location = snippet
             .rules
             .locations
             .iter()
             .any(|location| location.rules.closed.is_some());
-        let restricts = snippet.rules.closed.is_some() || closes_some;
+        let restricts = snippet.rules.closed.is_some() || closes_location;
 
-        match place {
+        match context {
             SnippetContext::Http => self.http_rules = snippet.rules.access,
             SnippetContext::Server => {
                 self.server_rules = snippet.rules.into();
@@ -90,7 +90,7 @@ impl Restrictions {
 
 pub(super) const NO_WAF: &str = "svcnet has no web application firewall";
 
-fn read<T>(list: &mut Vec<T>, parsed: Result<Vec<T>>) -> Effect {
+fn assign_list<T>(list: &mut Vec<T>, parsed: Result<Vec<T>>) -> Effect {
     match parsed {
         Ok(parsed) => {
             *list = parsed;

@@ -26,13 +26,25 @@ pub struct BackendTls {
 }
 
 impl BackendTls {
-    /// Creates the settings for a BackendTLSPolicy. `host` is the server name to send, and `own` is the
-    /// Gateway's client certificate. Returns `None` if the host is invalid.
-    pub(crate) fn verified(verifier: PolicyVerifier, host: &str, own: Option<&Certificate>) -> Option<Self> {
+    /// Creates the settings for a BackendTLSPolicy. `host` is the server name to send, and
+    /// `client_certificate` is the Gateway's client certificate. Returns `None` if the host is invalid.
+    pub(crate) fn verified(
+        verifier: PolicyVerifier,
+        host: &str,
+        client_certificate: Option<&Certificate>,
+    ) -> Option<Self> {
         let mut hasher = DefaultHasher::new();
-        (host, &verifier, own.map(|own| &own.key.cert)).hash(&mut hasher);
+        (
+            host,
+            &verifier,
+            client_certificate.map(|client_certificate| &client_certificate.key.cert),
+        )
+            .hash(&mut hasher);
 
-        let config = client_config(verifier, own.map(|own| own.key.clone()));
+        let config = client_config(
+            verifier,
+            client_certificate.map(|client_certificate| client_certificate.key.clone()),
+        );
         Some(Self {
             id: hasher.finish(),
             http1: with_alpn(config.clone(), b"http/1.1"),
@@ -48,7 +60,7 @@ impl BackendTls {
         Arc::new(config)
     }
 
-    /// Fails with the reason why the Secret cannot be used.
+    /// Creates the settings for `proxy-ssl-secret`. Fails with the reason why the Secret cannot be used.
     pub(crate) fn new(name: &str, secret: &Secret, verify: bool) -> anyhow::Result<Self> {
         let mut hasher = DefaultHasher::new();
         (name, &secret.version, verify).hash(&mut hasher);
@@ -65,7 +77,11 @@ impl BackendTls {
 
     fn of_secret(id: u64, secret: &Secret, trust: Arc<impl Trust>) -> Self {
         // A Secret may contain only the CA certificate.
-        let identity = secret.certificate.as_ref().ok().map(|own| own.key.clone());
+        let identity = secret
+            .certificate
+            .as_ref()
+            .ok()
+            .map(|client_certificate| client_certificate.key.clone());
         Self {
             id,
             http1: with_alpn(client_config(trust.clone(), identity.clone()), b"http/1.1"),

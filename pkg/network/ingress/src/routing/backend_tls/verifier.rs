@@ -14,7 +14,7 @@ use crate::routing::certificate::wildcard;
 use crate::routing::gateway::AltName;
 
 /// The system CAs, loaded by the first connection that needs them.
-static SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
+static SYSTEM_ROOTS: LazyLock<RootCertStore> = LazyLock::new(|| {
     let roots = system_roots();
     if roots.is_empty() {
         tracing::warn!(
@@ -53,24 +53,24 @@ impl PolicyVerifier {
 
     fn has_name(&self, certificate: &CertificateDer<'_>) -> Option<bool> {
         let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-        let given = &certificate.subject_alternative_name().ok()??.value.general_names;
+        let presented = &certificate.subject_alternative_name().ok()??.value.general_names;
 
-        Some(
-            given
+        Some(presented.iter().any(|presented| {
+            self.names
                 .iter()
-                .any(|given| self.names.iter().any(|wanted| name_matches(given, wanted))),
-        )
+                .any(|expected| name_matches(presented, expected))
+        }))
     }
 }
 
-fn name_matches(given: &GeneralName<'_>, wanted: &AltName) -> bool {
-    match (given, wanted) {
-        (GeneralName::URI(given), AltName::Uri(wanted)) => given == wanted,
-        (GeneralName::DNSName(given), AltName::Hostname(wanted)) => {
-            let given = given.to_ascii_lowercase();
-            given == *wanted
-                || wildcard(wanted).as_ref() == Some(&given)
-                || wildcard(&given).as_ref() == Some(wanted)
+fn name_matches(presented: &GeneralName<'_>, expected: &AltName) -> bool {
+    match (presented, expected) {
+        (GeneralName::URI(presented), AltName::Uri(expected)) => presented == expected,
+        (GeneralName::DNSName(presented), AltName::Hostname(expected)) => {
+            let presented = presented.to_ascii_lowercase();
+            presented == *expected
+                || wildcard(expected).as_ref() == Some(&presented)
+                || wildcard(&presented).as_ref() == Some(expected)
         }
         _ => false,
     }
@@ -91,7 +91,7 @@ impl Trust for PolicyVerifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
-        let roots = self.roots.as_ref().unwrap_or_else(|| &SYSTEM);
+        let roots = self.roots.as_ref().unwrap_or_else(|| &SYSTEM_ROOTS);
         verify_chain(&parsed, roots, intermediates, now)?;
 
         if self.names.is_empty() {

@@ -46,6 +46,19 @@ pub struct MirrorRef {
     pub share: f64,
 }
 
+/// A filter of a rule or of a backend reference.
+pub(crate) enum Filter {
+    RequestHeaders(Vec<HeaderChange>),
+    ResponseHeaders(Vec<HeaderChange>),
+    Redirect(Redirect),
+    Rewrite {
+        host: Option<Template>,
+        path: Option<PathChange>,
+    },
+    Mirror(MirrorRef),
+    Cors(Cors),
+}
+
 impl BackendRef {
     pub(crate) fn of(backend: &Value, own_namespace: &str) -> Self {
         let backend = read::BackendRef::new(backend, own_namespace);
@@ -72,29 +85,21 @@ impl BackendRef {
     pub(crate) fn read_filters(&mut self, backend: &Value, prefix: &str, namespace: &str) -> Result<()> {
         let mut changes = HeaderChanges::default();
         for filter in backend.list("filters") {
-            if changes.read(filter)? {
-                continue;
-            }
-
-            match filter.text("type") {
-                "RequestRedirect" => {
-                    changes.redirect = Some(Redirect::of(filter.child("requestRedirect"), prefix)?);
-                }
-                "URLRewrite" => {
-                    let rewrite = filter.child("urlRewrite");
-                    changes.rewrite = PathChange::of(rewrite.child("path"), prefix);
-                    if let Some(host) = rewrite.optional_text("hostname") {
+            match Filter::parse(filter, prefix, namespace)? {
+                Filter::RequestHeaders(headers) => changes.request = headers,
+                Filter::ResponseHeaders(headers) => changes.response = headers,
+                Filter::Redirect(redirect) => changes.redirect = Some(redirect),
+                Filter::Rewrite { host, path } => {
+                    changes.rewrite = path;
+                    if let Some(host) = host {
                         changes.request.push(HeaderChange {
                             name: header::HOST,
-                            action: HeaderAction::Set(Template::literal(host)),
+                            action: HeaderAction::Set(host),
                         });
                     }
                 }
-                "RequestMirror" => changes
-                    .mirrors
-                    .push(MirrorRef::of(filter.child("requestMirror"), namespace)),
-                "CORS" => changes.cors = Some(Cors::of(filter.child("cors"))?),
-                other => bail!("the filter {other} is not supported"),
+                Filter::Mirror(mirror) => changes.mirrors.push(mirror),
+                Filter::Cors(cors) => changes.cors = Some(cors),
             }
         }
 
@@ -108,32 +113,43 @@ impl BackendRef {
 }
 
 impl MirrorRef {
-    pub(crate) fn of(given: &Value, own_namespace: &str) -> Self {
-        let fraction = given.child("fraction");
-        let share = match (given.optional_f64("percent"), fraction.optional_f64("numerator")) {
+    pub(crate) fn of(spec: &Value, own_namespace: &str) -> Self {
+        let fraction = spec.child("fraction");
+        let share = match (spec.optional_f64("percent"), fraction.optional_f64("numerator")) {
             (Some(percent), _) => percent / 100.0,
             (None, Some(numerator)) => numerator / fraction.optional_f64("denominator").unwrap_or(100.0),
             (None, None) => 1.0,
         };
 
         Self {
-            backend: BackendRef::of(given.child("backendRef"), own_namespace),
+            backend: BackendRef::of(spec.child("backendRef"), own_namespace),
             share,
         }
     }
 }
 
-impl HeaderChanges {
-    /// Parses a filter if it is a header modifier, and returns whether it is one.
-    pub(crate) fn read(&mut self, filter: &Value) -> Result<bool> {
-        match filter.text("type") {
-            "RequestHeaderModifier" => self.request = header_changes(filter.child("requestHeaderModifier"))?,
-            "ResponseHeaderModifier" => {
-                self.response = header_changes(filter.child("responseHeaderModifier"))?
+impl Filter {
+    /// Parses a filter. `prefix` is the rule's matched prefix, and `namespace` is the route's namespace.
+    pub(crate) fn parse(filter: &Value, prefix: &str, namespace: &str) -> Result<Self> {
+        Ok(match filter.text("type") {
+            "RequestHeaderModifier" => {
+                Self::RequestHeaders(header_changes(filter.child("requestHeaderModifier"))?)
             }
-            _ => return Ok(false),
-        }
-        Ok(true)
+            "ResponseHeaderModifier" => {
+                Self::ResponseHeaders(header_changes(filter.child("responseHeaderModifier"))?)
+            }
+            "RequestRedirect" => Self::Redirect(Redirect::of(filter.child("requestRedirect"), prefix)?),
+            "URLRewrite" => {
+                let rewrite = filter.child("urlRewrite");
+                Self::Rewrite {
+                    host: rewrite.optional_text("hostname").map(Template::literal),
+                    path: PathChange::of(rewrite.child("path"), prefix),
+                }
+            }
+            "RequestMirror" => Self::Mirror(MirrorRef::of(filter.child("requestMirror"), namespace)),
+            "CORS" => Self::Cors(Cors::of(filter.child("cors"))?),
+            other => bail!("the filter {other} is not supported"),
+        })
     }
 }
 

@@ -22,19 +22,19 @@ pub struct Cors {
 #[derive(Debug, Clone, PartialEq)]
 enum Names {
     Any,
-    These(HeaderValue),
+    Listed(HeaderValue),
 }
 
 impl Cors {
-    pub(crate) fn of(given: &Value) -> Result<Self> {
-        let origins = given.list("allowOrigins").iter().filter_map(Value::as_str);
+    pub(crate) fn of(spec: &Value) -> Result<Self> {
+        let origins = spec.list("allowOrigins").iter().filter_map(Value::as_str);
         Ok(Self {
             origins: origins.map(without_default_port).collect(),
-            credentials: given.flag("allowCredentials"),
-            methods: Names::of(given, "allowMethods")?,
-            headers: Names::of(given, "allowHeaders")?,
-            exposed: Names::of(given, "exposeHeaders")?,
-            max_age: given.optional_u64("maxAge").unwrap_or(5).into(),
+            credentials: spec.flag("allowCredentials"),
+            methods: Names::of(spec, "allowMethods")?,
+            headers: Names::of(spec, "allowHeaders")?,
+            exposed: Names::of(spec, "exposeHeaders")?,
+            max_age: spec.optional_u64("maxAge").unwrap_or(5).into(),
         })
     }
 
@@ -59,6 +59,7 @@ impl Cors {
             );
         }
 
+        // Browsers do not treat `*` as a wildcard for requests with credentials.
         let any = if self.credentials {
             None
         } else {
@@ -116,8 +117,8 @@ pub(crate) fn is_preflight(request: &Request<'_>) -> bool {
 }
 
 impl Names {
-    fn of(given: &Value, field: &str) -> Result<Option<Self>> {
-        let names: Vec<&str> = given.list(field).iter().filter_map(Value::as_str).collect();
+    fn of(spec: &Value, field: &str) -> Result<Option<Self>> {
+        let names: Vec<&str> = spec.list(field).iter().filter_map(Value::as_str).collect();
         if names.is_empty() {
             return Ok(None);
         }
@@ -129,14 +130,14 @@ impl Names {
             .join(", ")
             .parse()
             .map_err(|_| anyhow!("cors.{field} has an invalid name"))?;
-        Ok(Some(Self::These(value)))
+        Ok(Some(Self::Listed(value)))
     }
 
     /// The header value for a list of names. `any` is the value for the wildcard.
     fn value(names: &Option<Self>, any: Option<HeaderValue>) -> Option<HeaderValue> {
         match names.as_ref()? {
             Self::Any => any,
-            Self::These(names) => Some(names.clone()),
+            Self::Listed(names) => Some(names.clone()),
         }
     }
 }

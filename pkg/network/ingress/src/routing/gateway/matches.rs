@@ -40,58 +40,56 @@ impl Match {
         }
     }
 
-    pub(crate) fn http(given: &Value) -> Result<Self> {
-        let path = given.child("path").optional_text("value").unwrap_or("/");
-        let matcher = match given.child("path").text("type") {
+    pub(crate) fn http(spec: &Value) -> Result<Self> {
+        let path = spec.child("path").optional_text("value").unwrap_or("/");
+        let matcher = match spec.child("path").text("type") {
             "Exact" => PathMatch::Exact(path.to_string()),
-            "RegularExpression" => PathMatch::Regex(whole("path", path)?),
+            "RegularExpression" => PathMatch::Regex(compile_anchored("path", path)?),
             _ => PathMatch::Prefix(path.trim_end_matches('/').to_string()),
         };
 
         let mut query: Vec<(String, TextMatch)> = Vec::new();
-        for parameter in given.list("queryParams") {
+        for parameter in spec.list("queryParams") {
+            let name = parameter.text("name");
             // If a name has several entries, the first one wins.
-            if query.iter().all(|(name, _)| name != parameter.text("name")) {
-                query.push((
-                    parameter.text("name").to_string(),
-                    TextMatch::of("queryParams", parameter)?,
-                ));
+            if query.iter().all(|(earlier, _)| earlier != name) {
+                query.push((name.to_string(), TextMatch::of("queryParams", parameter)?));
             }
         }
 
         Ok(Self {
             path: path.to_string(),
             matcher,
-            method: given
+            method: spec
                 .optional_text("method")
                 .and_then(|method| method.parse().ok()),
-            headers: headers(given)?,
+            headers: headers(spec)?,
             query,
         })
     }
 
-    pub(crate) fn grpc(given: &Value) -> Result<Self> {
-        let method = given.child("method");
+    pub(crate) fn grpc(spec: &Value) -> Result<Self> {
+        let method = spec.child("method");
         let service = method.text("service");
         let name = method.text("method");
-        let shown = format!("/{service}/{name}");
+        let display_path = format!("/{service}/{name}");
 
         let is_regex = method.text("type") == "RegularExpression";
         let matcher = match (service, name) {
             ("", "") => PathMatch::Prefix(String::new()),
             _ if is_regex => {
                 let pattern = format!("/(?:{})/(?:{})", or_any_segment(service), or_any_segment(name));
-                PathMatch::Regex(whole("method", &pattern)?)
+                PathMatch::Regex(compile_anchored("method", &pattern)?)
             }
-            ("", name) => PathMatch::Regex(whole("method", &format!("/[^/]+/{name}"))?),
+            ("", name) => PathMatch::Regex(compile_anchored("method", &format!("/[^/]+/{name}"))?),
             (service, "") => PathMatch::Prefix(format!("/{service}")),
-            _ => PathMatch::Exact(shown.clone()),
+            _ => PathMatch::Exact(display_path.clone()),
         };
 
         Ok(Self {
-            path: shown,
+            path: display_path,
             matcher,
-            headers: headers(given)?,
+            headers: headers(spec)?,
             ..Self::any()
         })
     }
@@ -102,11 +100,11 @@ impl Match {
             && self
                 .headers
                 .iter()
-                .all(|(name, wanted)| wanted.accepts_header(request, name))
+                .all(|(name, expected)| expected.accepts_header(request, name))
             && self
                 .query
                 .iter()
-                .all(|(name, wanted)| wanted.accepts_parameter(request, name))
+                .all(|(name, expected)| expected.accepts_parameter(request, name))
     }
 }
 
@@ -120,9 +118,9 @@ fn form_decode(text: &str) -> String {
         .into_owned()
 }
 
-fn headers(given: &Value) -> Result<Vec<(HeaderName, TextMatch)>> {
+fn headers(spec: &Value) -> Result<Vec<(HeaderName, TextMatch)>> {
     let mut found: Vec<(HeaderName, TextMatch)> = Vec::new();
-    for header in given.list("headers") {
+    for header in spec.list("headers") {
         let name = header_name(header.text("name"))?;
         // Header names are case-insensitive. The first entry wins.
         if found.iter().all(|(known, _)| *known != name) {
@@ -134,7 +132,7 @@ fn headers(given: &Value) -> Result<Vec<(HeaderName, TextMatch)>> {
 }
 
 /// Compiles a pattern that must match the whole text.
-fn whole(field: &str, pattern: &str) -> Result<Regex> {
+fn compile_anchored(field: &str, pattern: &str) -> Result<Regex> {
     // Compiled separately first, so that an unbalanced parenthesis cannot close the group.
     Regex::uncharged(pattern, false)?;
     Regex::uncharged(&format!("^(?:{pattern})$"), false)?
@@ -143,10 +141,10 @@ fn whole(field: &str, pattern: &str) -> Result<Regex> {
 }
 
 impl TextMatch {
-    fn of(field: &str, given: &Value) -> Result<Self> {
-        Ok(match given.text("type") {
-            "RegularExpression" => Self::Regex(whole(field, given.text("value"))?),
-            _ => Self::Exact(given.text("value").to_string()),
+    fn of(field: &str, spec: &Value) -> Result<Self> {
+        Ok(match spec.text("type") {
+            "RegularExpression" => Self::Regex(compile_anchored(field, spec.text("value"))?),
+            _ => Self::Exact(spec.text("value").to_string()),
         })
     }
 
@@ -167,13 +165,13 @@ impl TextMatch {
             .unwrap_or_default()
             .split('&')
             .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-            .find(|(given, _)| form_decode(given) == name)
+            .find(|(spec, _)| form_decode(spec) == name)
             .is_some_and(|(_, value)| self.accepts(&form_decode(value)))
     }
 
     fn accepts(&self, text: &str) -> bool {
         match self {
-            Self::Exact(wanted) => wanted == text,
+            Self::Exact(expected) => expected == text,
             Self::Regex(regex) => regex.is_match(text),
         }
     }

@@ -29,24 +29,24 @@ pub enum PathChange {
 }
 
 impl Redirect {
-    pub(crate) fn of(given: &Value, prefix: &str) -> Result<Self> {
-        let status = given.optional_u64("statusCode").unwrap_or(302);
+    pub(crate) fn of(spec: &Value, prefix: &str) -> Result<Self> {
+        let status = spec.optional_u64("statusCode").unwrap_or(302);
         let status = u16::try_from(status)
             .ok()
             .and_then(|status| StatusCode::from_u16(status).ok())
             .context("requestRedirect.statusCode is not a valid status code")?;
 
         Ok(Self {
-            scheme: match given.text("scheme") {
+            scheme: match spec.text("scheme") {
                 "http" => Some(Scheme::Http),
                 "https" => Some(Scheme::Https),
                 _ => None,
             },
-            host: given.optional_text("hostname").map(str::to_string),
-            port: given
+            host: spec.optional_text("hostname").map(str::to_string),
+            port: spec
                 .optional_u64("port")
                 .and_then(|port| u16::try_from(port).ok()),
-            path: PathChange::of(given.child("path"), prefix),
+            path: PathChange::of(spec.child("path"), prefix),
             status,
         })
     }
@@ -80,12 +80,12 @@ impl Redirect {
 }
 
 impl PathChange {
-    pub(crate) fn of(given: &Value, prefix: &str) -> Option<Self> {
-        match given.text("type") {
-            "ReplaceFullPath" => Some(Self::Full(given.text("replaceFullPath").to_string())),
+    pub(crate) fn of(spec: &Value, prefix: &str) -> Option<Self> {
+        match spec.text("type") {
+            "ReplaceFullPath" => Some(Self::Full(spec.text("replaceFullPath").to_string())),
             "ReplacePrefixMatch" => Some(Self::Prefix {
                 from: prefix.to_string(),
-                to: given.text("replacePrefixMatch").to_string(),
+                to: spec.text("replacePrefixMatch").to_string(),
             }),
             _ => None,
         }

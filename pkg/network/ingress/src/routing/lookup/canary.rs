@@ -3,12 +3,13 @@
 use crate::routing::request::Request;
 use crate::routing::settings::Canary;
 
-/// All headers are evaluated before all cookies, and cookies before weights, which add up.
+/// Selects a canary. Header rules take precedence over cookies, and cookies over weights, which are
+/// cumulative.
 pub(super) fn choose_canary<'c, T>(
     canaries: &'c [T],
     rules: impl Fn(&T) -> &Canary,
     request: &Request<'_>,
-    dice: f64,
+    random: f64,
 ) -> Option<&'c T> {
     let mut undecided = Vec::new();
     for canary in canaries {
@@ -32,26 +33,31 @@ pub(super) fn choose_canary<'c, T>(
         }
     }
 
-    let mut share = 0.0;
-    weighted.into_iter().find(|canary| {
+    let mut cumulative_share = 0.0;
+    for canary in weighted {
         let rules = rules(canary);
-        share += f64::from(rules.weight) / f64::from(rules.weight_total.unwrap_or(100));
-        dice < share
-    })
+        cumulative_share += f64::from(rules.weight) / f64::from(rules.weight_total.unwrap_or(100));
+        if random < cumulative_share {
+            return Some(canary);
+        }
+    }
+
+    None
 }
 
 impl Canary {
+    /// Whether the request's header selects or excludes this canary. `None` if it does neither.
     fn by_header(&self, request: &Request<'_>) -> Option<bool> {
-        let given = request.header(self.header.as_ref()?.as_str())?;
+        let header_value = request.header(self.header.as_ref()?.as_str())?;
         if self.pattern_is_invalid && self.value.is_none() {
             return Some(false);
         }
 
         match (&self.value, &self.pattern) {
-            (Some(value), _) if given == value => Some(true),
-            (None, Some(pattern)) if pattern.is_match(given) => Some(true),
+            (Some(value), _) if header_value == value => Some(true),
+            (None, Some(pattern)) if pattern.is_match(header_value) => Some(true),
             (Some(_), _) | (_, Some(_)) => None,
-            (None, None) => match given {
+            (None, None) => match header_value {
                 "always" => Some(true),
                 "never" => Some(false),
                 _ => None,

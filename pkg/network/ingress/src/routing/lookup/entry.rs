@@ -25,16 +25,16 @@ impl Entry {
         }
     }
 
-    /// Selects a backend. See [`pick`] for `dice`.
+    /// Selects a backend. See [`pick`] for `random`.
     pub fn backend(
         &self,
         request: &Request<'_>,
         path: &str,
-        dice: f64,
+        random: f64,
     ) -> Result<SelectedBackend<'_>, Answer> {
-        let (backend, share) = pick(self.backends(), dice).map_err(failed)?;
+        let (backend, share) = pick(self.backends(), random).map_err(failed)?;
         if let Some(filters) = &share.changes
-            && let Some(answer) = self.answer_of(filters, request, path)
+            && let Some(answer) = self.filter_response(filters, request, path)
         {
             return Err(answer);
         }
@@ -45,15 +45,15 @@ impl Entry {
                 share: Some(share),
                 ..backend.into()
             }),
-            Err(why) => {
-                let reason = Reason::Unavailable(why.clone());
+            Err(reason) => {
+                let reason = Reason::Unavailable(reason.clone());
                 Err(Answer::new(StatusCode::SERVICE_UNAVAILABLE, reason))
             }
         }
     }
 
     /// The response that a backend's filters generate instead of forwarding the request.
-    fn answer_of(&self, filters: &HeaderChanges, request: &Request<'_>, path: &str) -> Option<Answer> {
+    fn filter_response(&self, filters: &HeaderChanges, request: &Request<'_>, path: &str) -> Option<Answer> {
         let mut answer = if filters.cors.is_some() && is_preflight(request) {
             Answer::new(StatusCode::OK, Reason::Preflight)
         } else {

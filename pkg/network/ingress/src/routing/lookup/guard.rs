@@ -17,7 +17,7 @@ impl RouteMatch<'_> {
         let found = guards
             .server
             .iter()
-            .find_map(|rules| self.reply_of(rules, request, &"server-snippet"));
+            .find_map(|rules| self.evaluate_rules(rules, request, &"server-snippet"));
         if found.is_some() {
             return found;
         }
@@ -31,11 +31,11 @@ impl RouteMatch<'_> {
         guards
             .path
             .iter()
-            .find_map(|rules| self.reply_of(rules, request, &"configuration-snippet"))
+            .find_map(|rules| self.evaluate_rules(rules, request, &"configuration-snippet"))
     }
 
-    /// Whether nginx would choose a snippet's location over that of the Ingress. Regular expressions have
-    /// lower precedence here, even where nginx tries them first: the snippet's author wanted its restriction.
+    /// Whether a snippet's location takes precedence over the path of the Ingress. A regex location wins over
+    /// a regex path even where nginx would try the path first, so that the snippet's restriction is enforced.
     fn is_more_specific(&self, location: &LocationMatch) -> bool {
         match (location, &self.route.matcher) {
             (LocationMatch::Exact(_), _) => true,
@@ -48,24 +48,24 @@ impl RouteMatch<'_> {
     }
 
     fn at_location(&self, location: &Location, request: &Request<'_>) -> Answer {
-        let place = format!("location {} of a server-snippet", location.matcher);
-        if let Some(answer) = self.reply_of(&location.rules, request, &place) {
+        let source = format!("location {} of a server-snippet", location.matcher);
+        if let Some(answer) = self.evaluate_rules(&location.rules, request, &source) {
             return answer;
         }
 
         let access: Access = location.rules.access.iter().cloned().collect();
-        // The location has no other content.
+        // The location serves no content, so even an admitted client gets an error.
         let status = if access.admits(request.client) {
             StatusCode::NOT_FOUND
         } else {
             StatusCode::FORBIDDEN
         };
-        Answer::new(status, Reason::Snippet(place))
+        Answer::new(status, Reason::Snippet(source))
     }
 
-    fn reply_of(&self, rules: &Rules, request: &Request<'_>, place: &dyn Display) -> Option<Answer> {
+    fn evaluate_rules(&self, rules: &Rules, request: &Request<'_>, source: &dyn Display) -> Option<Answer> {
         if let Some(reason) = &rules.closed {
-            let reason = Reason::Closed(format!("{place}: {reason}"));
+            let reason = Reason::Closed(format!("{source}: {reason}"));
             return Some(Answer::new(StatusCode::SERVICE_UNAVAILABLE, reason));
         }
 
@@ -75,7 +75,7 @@ impl RouteMatch<'_> {
                 .as_ref()
                 .is_none_or(|condition| self.holds(condition, request))
         })?;
-        Some(self.answer_of(&found.reply, request, place))
+        Some(self.render_reply(&found.reply, request, source))
     }
 
     fn holds(&self, condition: &Condition, request: &Request<'_>) -> bool {
@@ -95,16 +95,16 @@ impl RouteMatch<'_> {
 
         let holds = match &condition.test {
             Test::IsSet => !matches!(value.as_str(), "" | "0"),
-            Test::Equals(wanted) => value == self.render(wanted, request),
+            Test::Equals(expected) => value == self.render(expected, request),
             Test::Matches(regex) => regex.is_match(&value),
         };
 
         holds != condition.negated
     }
 
-    fn answer_of(&self, reply: &Reply, request: &Request<'_>, place: &dyn Display) -> Answer {
+    fn render_reply(&self, reply: &Reply, request: &Request<'_>, source: &dyn Display) -> Answer {
         let text = reply.text.as_ref().map(|text| self.render(text, request));
-        let reason = Reason::Snippet(place.to_string());
+        let reason = Reason::Snippet(source.to_string());
         match text {
             Some(url) if reply.status.is_redirection() => {
                 let origin = if url.starts_with('/') {

@@ -131,8 +131,10 @@ impl Table {
             && let Some((hostname, route, captures)) = self.gateway.find(request, &host_name, &path)
             && !self.is_more_specific(&host_name, hostname)
         {
-            if let Some(handshake) = request.handshake
-                && let Some(name) = &handshake.server_name
+            let server_name = request
+                .handshake
+                .and_then(|handshake| handshake.server_name.as_deref());
+            if let Some(name) = server_name
                 && self.shared.listener(name).is_some()
                 && self.shared.is_misdirected(name, &host_name)
             {
@@ -150,13 +152,11 @@ impl Table {
         let host = match self.name(&host_name) {
             Some(Name::Serves(host)) => Some(host),
             Some(Name::RedirectsTo(other)) => {
-                let port = request
-                    .origin()
-                    .rsplit_once(':')
-                    .map_or(String::new(), |(_, port)| match port.parse::<u16>() {
-                        Ok(port) => format!(":{port}"),
-                        Err(_) => String::new(),
-                    });
+                let origin = request.origin();
+                let port = match origin.rsplit_once(':').map(|(_, port)| port.parse::<u16>()) {
+                    Some(Ok(port)) => format!(":{port}"),
+                    Some(Err(_)) | None => String::new(),
+                };
                 let location = format!("{}://{other}{port}{}", request.scheme, request.uri);
                 return Err(Answer::redirect(
                     self.defaults.redirect_status,
@@ -252,7 +252,7 @@ impl<'t> RouteMatch<'t> {
             // Check even if the handshake verified the client: a session may be resumed from another port.
             if let Some(auth) = &self.route.client_auth
                 && auth.is_required()
-                && let Some(rejection) = auth.refuse(request)
+                && let Some(rejection) = auth.check_client(request)
             {
                 return Some(rejection.into());
             }
@@ -300,7 +300,11 @@ impl<'t> RouteMatch<'t> {
     }
 
     fn refuse_certificate(&self, request: &Request<'_>) -> Option<Answer> {
-        self.route.client_auth.as_ref()?.refuse(request).map(Answer::from)
+        self.route
+            .client_auth
+            .as_ref()?
+            .check_client(request)
+            .map(Answer::from)
     }
 
     /// The first redirect that applies to the request.
@@ -353,9 +357,10 @@ impl<'t> RouteMatch<'t> {
             return None;
         }
 
-        let wanted = settings.force_ssl_redirect.unwrap_or(defaults.force_ssl_redirect)
-            || settings.ssl_redirect.unwrap_or(defaults.ssl_redirect) && self.has_tls(table, request);
-        if !wanted {
+        let is_forced = settings.force_ssl_redirect.unwrap_or(defaults.force_ssl_redirect);
+        let is_enabled = settings.ssl_redirect.unwrap_or(defaults.ssl_redirect);
+        let should_redirect = is_forced || (is_enabled && self.has_tls(table, request));
+        if !should_redirect {
             return None;
         }
 
@@ -375,17 +380,17 @@ impl<'t> RouteMatch<'t> {
         Some(Answer::new(StatusCode::FORBIDDEN, Reason::SourceRange(client)))
     }
 
-    /// Selects the main backend or a canary. `dice` is a random number in `[0, 1)`.
-    pub fn backend(&self, request: &Request<'_>, dice: f64) -> Result<SelectedBackend<'t>, Answer> {
+    /// Selects the main backend or a canary. `random` is a random number in `[0, 1)`.
+    pub fn backend(&self, request: &Request<'_>, random: f64) -> Result<SelectedBackend<'t>, Answer> {
         if let Some(entry) = &self.route.gateway {
-            return entry.backend(request, &self.path, dice);
+            return entry.backend(request, &self.path, random);
         }
 
         let canary = choose_canary(
             &self.route.canaries,
             |canary| &canary.settings.canary,
             request,
-            dice,
+            random,
         );
         let chosen: SelectedBackend<'t> = match canary {
             Some(canary) if canary.backend.endpoints.is_ok() => canary.into(),
@@ -403,9 +408,9 @@ impl<'t> RouteMatch<'t> {
                 stands_in: true,
                 ..backend.into()
             }),
-            (Err(why), None) => Err(Answer::new(
+            (Err(reason), None) => Err(Answer::new(
                 StatusCode::SERVICE_UNAVAILABLE,
-                Reason::Unavailable(why.clone()),
+                Reason::Unavailable(reason.clone()),
             )),
         }
     }
@@ -419,7 +424,7 @@ impl<'t> RouteMatch<'t> {
             &settings.custom_errors
         };
 
-        if !replaced.contains(&status) || !own && settings.keeps_errors {
+        if !replaced.contains(&status) || (!own && settings.keeps_errors) {
             return None;
         }
 
@@ -535,11 +540,11 @@ impl From<AuthRejection> for Answer {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::BadPath(why) => why.fmt(f),
+            Self::BadPath(reason) => reason.fmt(f),
             Self::UnknownHost => f.write_str("no Ingress matches the host"),
             Self::UnknownPath => f.write_str("no Ingress for this host matches the path"),
             Self::Misdirected => f.write_str("the connection was opened for another listener of the Gateway"),
-            Self::Closed(why) => f.write_str(why),
+            Self::Closed(reason) => f.write_str(reason),
             Self::Blocked(option) => write!(f, "{option} of the controller's ConfigMap"),
             Self::Snippet(place) => f.write_str(place),
             Self::Health => f.write_str("ingress health check"),
@@ -549,13 +554,13 @@ impl fmt::Display for Reason {
             Self::WwwRedirect => f.write_str("from-to-www-redirect"),
             Self::HttpsRedirect => f.write_str("redirect to HTTPS"),
             Self::Limit => f.write_str("rate or connection limit exceeded"),
-            Self::ClientCertificate(why) => f.write_str(why),
+            Self::ClientCertificate(reason) => f.write_str(reason),
             Self::Password => f.write_str("missing or invalid user name or password"),
-            Self::ExternalAuth(why) => write!(f, "auth-url: {why}"),
+            Self::ExternalAuth(reason) => write!(f, "auth-url: {reason}"),
             Self::BodyTooLarge => f.write_str("the body is larger than proxy-body-size"),
-            Self::Backend(why) => f.write_str(why),
+            Self::Backend(reason) => f.write_str(reason),
             Self::SourceRange(client) => write!(f, "{client} is outside the source ranges"),
-            Self::Unavailable(why) => why.fmt(f),
+            Self::Unavailable(reason) => reason.fmt(f),
         }
     }
 }

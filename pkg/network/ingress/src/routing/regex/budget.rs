@@ -23,13 +23,13 @@ impl Drop for Restore {
     }
 }
 
-/// All patterns that `read` compiles share one budget.
+/// Runs `read` with a new budget, which all patterns that it compiles share.
 pub(crate) fn for_object<T>(read: impl FnOnce() -> T) -> T {
     let _restore = Restore(REMAINING.replace(Some(OBJECT_MIB_MAX << 20)));
     read()
 }
 
-/// Patterns outside an object, such as those of the administrator's ConfigMap, are not charged.
+/// Charges the current budget. Patterns outside an object, such as those of the ConfigMap, are not charged.
 pub(super) fn charge(bytes: usize) -> Result<()> {
     let Some(remaining) = REMAINING.get() else {
         return Ok(());

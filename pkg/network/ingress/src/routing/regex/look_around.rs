@@ -38,15 +38,15 @@ struct Assertion {
 
 /// What the search does when it backtracks.
 enum BacktrackFrame {
-    Visit(StateID, usize),
-    Restore(usize, Option<usize>),
+    Visit { state: StateID, at: usize },
+    Restore { slot: usize, old: Option<usize> },
 }
 
 impl LookAround {
     /// `None` for a pattern without look-around.
     pub(super) fn new(pattern: &str, case_insensitive: bool) -> Result<Option<Self>> {
-        let places = places(pattern)?;
-        if places.is_empty() {
+        let find_look_arounds = find_look_arounds(pattern)?;
+        if find_look_arounds.is_empty() {
             return Ok(None);
         }
 
@@ -54,8 +54,8 @@ impl LookAround {
         let mut marked = String::new();
         let mut end = 0;
         let mut assertions = Vec::new();
-        for (number, (opening, place)) in places.into_iter().enumerate() {
-            let inner = &pattern[place.start + opening.len()..place.end - 1];
+        for (number, (opening, span)) in find_look_arounds.into_iter().enumerate() {
+            let inner = &pattern[span.start + opening.len()..span.end - 1];
             let is_ahead = !opening.contains('<');
             let is_negated = opening.ends_with('!');
             let groups = compile(inner, false, Config::new())?.group_info().all_group_len() - 1;
@@ -66,10 +66,10 @@ impl LookAround {
             // The groups inside a negated assertion match nothing, but are still numbered.
             marked += &format!(
                 "{}(?:(?P<__{number}>){})",
-                &pattern[end..place.start],
+                &pattern[end..span.start],
                 "()".repeat(groups)
             );
-            end = place.end;
+            end = span.end;
 
             let config = Config::new()
                 .reverse(is_ahead)
@@ -122,11 +122,11 @@ impl LookAround {
             nfa.start_unanchored()
         };
 
-        let mut steps = vec![BacktrackFrame::Visit(start, 0)];
-        while let Some(step) = steps.pop() {
-            let (id, at) = match step {
-                BacktrackFrame::Visit(id, at) => (id, at),
-                BacktrackFrame::Restore(slot, old) => {
+        let mut stack = vec![BacktrackFrame::Visit { state: start, at: 0 }];
+        while let Some(frame) = stack.pop() {
+            let (id, at) = match frame {
+                BacktrackFrame::Visit { state, at } => (state, at),
+                BacktrackFrame::Restore { slot, old } => {
                     slots[slot] = old;
                     continue;
                 }
@@ -153,18 +153,22 @@ impl LookAround {
                     });
                     if holds {
                         let old = slots[slot.as_usize()].replace(at);
-                        steps.extend([
-                            BacktrackFrame::Restore(slot.as_usize(), old),
-                            BacktrackFrame::Visit(*next, at),
-                        ]);
+                        stack.push(BacktrackFrame::Restore {
+                            slot: slot.as_usize(),
+                            old,
+                        });
+                        stack.push(BacktrackFrame::Visit { state: *next, at });
                     }
                 }
                 state => {
-                    follow(nfa, state, text, at, |next| {
-                        steps.push(BacktrackFrame::Visit(next, at))
+                    follow_epsilon(nfa, state, text, at, |next| {
+                        stack.push(BacktrackFrame::Visit { state: next, at })
                     });
                     if let Some(next) = text.get(at).and_then(|byte| consume(state, *byte)) {
-                        steps.push(BacktrackFrame::Visit(next, at + 1));
+                        stack.push(BacktrackFrame::Visit {
+                            state: next,
+                            at: at + 1,
+                        });
                     }
                 }
             }
@@ -206,15 +210,16 @@ impl Assertion {
 
             current.push(nfa.start_anchored());
             while let Some(id) = current.pop() {
-                if seen_at[id.as_usize()].replace(at) == Some(at) {
+                if seen_at[id.as_usize()] == Some(at) {
                     continue;
                 }
+                seen_at[id.as_usize()] = Some(at);
 
                 let state = nfa.state(id);
                 if matches!(state, State::Match { .. }) {
                     holds[at] = !self.is_negated;
                 }
-                follow(nfa, state, text, at, |next| current.push(next));
+                follow_epsilon(nfa, state, text, at, |next| current.push(next));
                 if let Some(next) = byte.and_then(|byte| consume(state, *byte)) {
                     following.push(next);
                 }
@@ -227,7 +232,7 @@ impl Assertion {
 }
 
 /// Pushes the targets of a state's epsilon transitions, the preferred one last.
-fn follow(nfa: &NFA, state: &State, text: &[u8], at: usize, mut push: impl FnMut(StateID)) {
+fn follow_epsilon(nfa: &NFA, state: &State, text: &[u8], at: usize, mut push: impl FnMut(StateID)) {
     match state {
         State::Union { alternates } => alternates.iter().rev().copied().for_each(push),
         State::BinaryUnion { alt1, alt2 } => [*alt2, *alt1].into_iter().for_each(push),
@@ -265,7 +270,7 @@ fn insert(bits: &mut Vec<u64>, index: usize) -> bool {
 }
 
 /// The outermost look-arounds with their parentheses. The compiler reports nested and unbalanced ones.
-fn places(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>> {
+fn find_look_arounds(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>> {
     let mut found = Vec::new();
     let mut open = Vec::new();
     let mut classes = 0;
@@ -275,7 +280,9 @@ fn places(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>> {
     while let Some((at, character)) = characters.next() {
         let rest = &pattern[at..];
         match character {
-            '\\' => _ = characters.next(),
+            '\\' => {
+                characters.next();
+            }
             '[' => {
                 classes += 1;
                 // The first character of a class may be a bracket.
@@ -288,7 +295,11 @@ fn places(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>> {
                     .strip_prefix("(?")
                     .is_some_and(|flags| flags.starts_with(['i', 'm', 's', 'x', 'u', 'U', 'R', '-']));
                 let is_outside = open.iter().all(Option::is_none);
-                has_flags |= sets_flags && is_outside && !(at == 0 && rest.starts_with("(?i)"));
+                let is_leading_case_flag = at == 0 && rest.starts_with("(?i)");
+                if sets_flags && is_outside && !is_leading_case_flag {
+                    has_flags = true;
+                }
+
                 let opening = OPENINGS
                     .into_iter()
                     .find(|opening| is_outside && rest.starts_with(opening));

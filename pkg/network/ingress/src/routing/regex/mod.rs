@@ -18,7 +18,8 @@ use self::look_around::LookAround;
 /// The size limit for a compiled pattern. A short pattern such as `(a{1000}){1000}` can compile to a huge
 /// one.
 const SIZE_MAX: usize = 1 << 20;
-/// Parsing takes a multiple of this, before `SIZE_MAX` applies. A token of nginx's configuration has 4 kB.
+/// The limit for the pattern text. Parsing needs a multiple of it in memory, before `SIZE_MAX` applies. nginx
+/// itself limits a configuration token to 4 kB.
 const SOURCE_BYTES_MAX: usize = 16 << 10;
 /// Each search allocates 16 bytes for each pair of a state and the start or end of a group.
 const SEARCH_CELLS_MAX: usize = 256 << 10;
@@ -50,7 +51,7 @@ impl PartialEq for Regex {
 pub type Captures = Vec<String>;
 
 impl Regex {
-    /// Backreferences are not supported: they cannot be matched in linear time.
+    /// Compiles a pattern. Backreferences are not supported: they cannot be matched in linear time.
     pub fn new(pattern: &str, case_insensitive: bool) -> Result<Self, String> {
         Self::parse(pattern, case_insensitive).map_err(|error| error.to_string())
     }
@@ -77,7 +78,8 @@ impl Regex {
         Ok(self)
     }
 
-    /// A small pattern that matches, from the start and in any case, at least all that `pattern` matches.
+    /// Builds a small, case-insensitive pattern that matches a superset of what `pattern` matches from the
+    /// start of a text.
     pub(crate) fn covering(pattern: &str) -> Result<Self> {
         // An alternative may start with anything.
         if pattern.contains('|') {
@@ -164,12 +166,13 @@ impl Engine {
     }
 }
 
-/// Patterns match bytes, so a group may end within a character.
+/// Extracts a capture group. The conversion is lossy, because a group may end within a character.
 fn group(text: &str, range: Range<usize>) -> String {
     String::from_utf8_lossy(&text.as_bytes()[range]).into_owned()
 }
 
-/// Neither PCRE nor RE2 has this flag of `regex-automata`. With it, a short pattern can take seconds to parse.
+/// Whether a pattern sets the flag `u`, with which a short pattern can take seconds to parse. Only
+/// `regex-automata` has this flag; PCRE and RE2 do not.
 fn enables_unicode(pattern: &str) -> bool {
     pattern.split("(?").skip(1).any(|group| {
         let rest = group.trim_start_matches(['i', 'm', 's', 'x', 'u', 'U', 'R']);

@@ -57,11 +57,11 @@ impl GatewayPort {
     }
 
     /// As [`Passthrough::find`], unless a more specific listener terminates the connection.
-    pub(crate) fn pass_through(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
+    pub(crate) fn pass_through(&self, name: &str, random: f64) -> Option<Result<&Arc<Backend>, &str>> {
         if !self.has(name, Protocol::Passthrough) {
             return None;
         }
-        self.passthrough.find(name, dice)
+        self.passthrough.find(name, random)
     }
 
     /// The backends of the TLSRoute for a server name, if svcnet terminates its connections.
@@ -81,24 +81,24 @@ impl GatewayPort {
             self.terminated(name)?;
         }
 
-        let fitting = listener
+        let matching = listener
             .certificates
             .iter()
             .find(|certificate| certificate.covers(name));
         Some(TlsChoice {
-            certificate: Some(fitting.or(listener.certificates.first())?),
+            certificate: Some(matching.or(listener.certificates.first())?),
             asks_for_certificate: listener.client_auth.is_some(),
             client_auth: listener.client_auth.as_deref().filter(|auth| auth.is_required()),
             is_http,
         })
     }
 
-    /// Whether a request belongs to another listener than its connection.
+    /// Whether the request's host belongs to a different listener than the connection's server name.
     pub fn is_misdirected(&self, server_name: &str, host: &str) -> bool {
-        let Some(wanted) = self.listener(host) else {
+        let Some(requested) = self.listener(host) else {
             return false;
         };
         self.listener(server_name)
-            .is_none_or(|connected| connected.hostname != wanted.hostname)
+            .is_none_or(|connected| connected.hostname != requested.hostname)
     }
 }

@@ -11,13 +11,13 @@ use super::Name;
 const SHARDS: usize = 128;
 
 #[derive(Debug, Clone)]
-pub struct HostNames(Vec<Part>);
+pub struct HostNames(Vec<Shard>);
 
-type Part = Arc<HashMap<String, Arc<Name>, RandomState>>;
+type Shard = Arc<HashMap<String, Arc<Name>, RandomState>>;
 
 impl Default for HostNames {
     fn default() -> Self {
-        Self(vec![Part::default(); SHARDS])
+        Self(vec![Shard::default(); SHARDS])
     }
 }
 
@@ -41,9 +41,10 @@ impl HostNames {
     /// `None` removes the name.
     pub(crate) fn set(&mut self, name: String, entry: Option<Name>) {
         let shard = Arc::make_mut(&mut self.0[shard(&name)]);
-        match entry {
-            Some(entry) => _ = shard.insert(name, Arc::new(entry)),
-            None => _ = shard.remove(&name),
+        if let Some(entry) = entry {
+            shard.insert(name, Arc::new(entry));
+        } else {
+            shard.remove(&name);
         }
     }
 }

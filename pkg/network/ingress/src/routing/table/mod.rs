@@ -172,7 +172,7 @@ pub struct Backend {
     pub service: ObjectKey,
     pub port: PortRef,
     pub endpoints: Result<Endpoints, Unavailable>,
-    /// The index of the next endpoint.
+    /// The round-robin counter, which selects the next endpoint.
     pub turn: AtomicUsize,
 }
 
@@ -202,14 +202,15 @@ pub enum Unavailable {
 impl Table {
     /// The entry for a host: an exact match comes before a wildcard, and that before rules without a host.
     pub fn name(&self, host: &str) -> Option<&Name> {
-        match self.listed(host)?.1 {
+        let (_, entry) = self.lookup(host)?;
+        match entry {
             Name::AliasOf(other) => self.names.get(other),
             found => Some(found),
         }
     }
 
-    /// The entry with the name under which it is listed.
-    fn listed(&self, host: &str) -> Option<(&str, &Name)> {
+    /// Finds the entry for a host, together with its key in the table.
+    fn lookup(&self, host: &str) -> Option<(&str, &Name)> {
         self.names
             .get_key_value(host)
             .or_else(|| self.names.get_key_value(&wildcard(host)?))
@@ -218,45 +219,46 @@ impl Table {
 
     /// Whether no Ingress matches the host, not even by a wildcard.
     pub(crate) fn is_unnamed(&self, host: &str) -> bool {
-        self.listed(host).is_none_or(|(name, _)| name.is_empty())
+        self.lookup(host).is_none_or(|(name, _)| name.is_empty())
     }
 
     /// Whether Ingresses match a host more specifically than a route's hostname.
     pub(crate) fn is_more_specific(&self, host: &str, hostname: &str) -> bool {
-        self.listed(host)
+        self.lookup(host)
             .is_some_and(|(name, _)| specificity(name, host) > specificity(hostname, host))
     }
 
     /// Selects the certificate for a server name. `None` rejects the handshake.
     pub fn tls(&self, entrance: EntryPoint, name: Option<&str>) -> Option<TlsChoice<'_>> {
-        let given = name.unwrap_or_default();
+        let server_name = name.unwrap_or_default();
         if let EntryPoint::Gateway(port) = entrance {
-            return self.ports.get(&port)?.tls(given);
+            return self.ports.get(&port)?.tls(server_name);
         }
-        if self.terminated(entrance, given).is_some() {
-            return self.shared.tls(given);
+        if self.terminated(entrance, server_name).is_some() {
+            return self.shared.tls(server_name);
         }
 
         let certificate = name.and_then(|name| self.certificate(name));
         let is_unknown = certificate.is_none() && name.is_none_or(|name| self.is_unnamed(name));
-        if is_unknown
-            && (self.defaults.tls.refuses_unknown
-                || self.has_only_gateways() && self.shared.tls(given).is_none())
-        {
-            return None;
+        if is_unknown {
+            let lacks_listener = self.has_only_gateways() && self.shared.tls(server_name).is_none();
+            if self.defaults.tls.refuses_unknown || lacks_listener {
+                return None;
+            }
         }
 
         // Ingresses may share the host, so a client without a certificate is rejected per request, not in the
         // handshake.
-        let of_gateway = self.shared.listener(given).is_some_and(|listener| {
-            let has_host =
-                !self.is_more_specific(given, &listener.hostname) || self.gateway.0.contains_key(given);
+        let gateway_needs_certificate = self.shared.listener(server_name).is_some_and(|listener| {
+            let has_host = !self.is_more_specific(server_name, &listener.hostname)
+                || self.gateway.0.contains_key(server_name);
             listener.client_auth.is_some() && has_host
         });
 
         Some(TlsChoice {
             certificate,
-            asks_for_certificate: of_gateway || name.is_some_and(|name| self.asks_for_certificates(name)),
+            asks_for_certificate: gateway_needs_certificate
+                || name.is_some_and(|name| self.asks_for_certificates(name)),
             client_auth: None,
             is_http: true,
         })
@@ -286,12 +288,16 @@ impl Table {
     /// Whether an Ingress serves the wildcard above a request's host with a wildcard certificate. As in
     /// ingress-nginx, a wildcard in a certificate alone is not enough.
     pub(crate) fn has_wildcard_tls(&self, request: &Request<'_>) -> bool {
-        // The first check saves two allocations per request on a cluster without TLS.
-        !self.certificates.is_empty()
-            && wildcard(&request.host_name()).is_some_and(|name| {
-                self.certificates.contains_key(&name)
-                    && matches!(self.names.get(&name), Some(Name::Serves(host)) if host.tls)
-            })
+        // Returning early saves two allocations per request on a cluster without TLS.
+        if self.certificates.is_empty() {
+            return false;
+        }
+        let Some(name) = wildcard(&request.host_name()) else {
+            return false;
+        };
+
+        self.certificates.contains_key(&name)
+            && matches!(self.names.get(&name), Some(Name::Serves(host)) if host.tls)
     }
 
     /// Whether the handshake for a host requests a client certificate.

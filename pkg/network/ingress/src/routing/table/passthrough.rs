@@ -27,12 +27,12 @@ impl Passthrough {
     }
 
     /// The backend of the most specific TLSRoute for a server name, or why there is none. See [`pick`] for
-    /// `dice`.
-    pub fn find(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
+    /// `random`.
+    pub fn find(&self, name: &str, random: f64) -> Option<Result<&Arc<Backend>, &str>> {
         let found = hostnames(name).find_map(|hostname| self.0.get(&hostname))?;
         match found {
             Entry::Ingress(backend) => Some(Ok(backend)),
-            Entry::TlsRoute(backends) => Some(pick(backends, dice).map(|(backend, _)| backend)),
+            Entry::TlsRoute(backends) => Some(pick(backends, random).map(|(backend, _)| backend)),
         }
     }
 
@@ -70,8 +70,8 @@ impl Passthrough {
 
 impl Table {
     /// The backend for TLS connections with a server name, or why there is none. `None` if the ingress
-    /// terminates the connections. See [`pick`] for `dice`.
-    pub fn pass_through(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
+    /// terminates the connections. See [`pick`] for `random`.
+    pub fn pass_through(&self, name: &str, random: f64) -> Option<Result<&Arc<Backend>, &str>> {
         let (hostname, entry) = hostnames(name)
             .filter_map(|hostname| self.passthrough.0.get_key_value(&hostname))
             .find(|(hostname, entry)| match entry {
@@ -92,7 +92,7 @@ impl Table {
             // A listener that terminates TLS matches the name.
             Entry::TlsRoute(_) if !self.shared.has(name, Protocol::Passthrough) => None,
             Entry::TlsRoute(_) if hostname != name && self.certificates.contains_key(name) => None,
-            Entry::TlsRoute(backends) => Some(pick(backends, dice).map(|(backend, _)| backend)),
+            Entry::TlsRoute(backends) => Some(pick(backends, random).map(|(backend, _)| backend)),
         }
     }
 
@@ -106,7 +106,7 @@ impl Table {
             is_https && route.ingress.namespace != namespace
         });
 
-        // The entry of a TLSRoute has only its backends.
+        // The entry of a TLSRoute does not record its namespace, so use those of its backends.
         let has_tls_route = match self.shared.terminated.0.get(host) {
             Some(Entry::TlsRoute(backends)) => backends
                 .iter()

@@ -123,21 +123,19 @@ pub(super) fn hostnames(host: &str) -> impl Iterator<Item = String> {
         .chain([String::new()])
 }
 
-/// Selects a backend by weight. `dice` is a random number from 0 to 1; 1 selects the last backend.
-pub(crate) fn pick(backends: &[Weighted], dice: f64) -> Result<(&Arc<Backend>, &Weighted), &str> {
+/// Selects a backend by weight. `random` is a random number from 0 to 1; 1 selects the last backend.
+pub(crate) fn pick(backends: &[Weighted], random: f64) -> Result<(&Arc<Backend>, &Weighted), &str> {
     let total: f64 = backends.iter().map(|backend| f64::from(backend.weight)).sum();
-    let mut share = 0.0;
-    let chosen = backends
-        .iter()
-        .filter(|backend| backend.weight > 0)
-        .find(|backend| {
-            share += f64::from(backend.weight);
-            dice * total < share || share >= total
-        })
-        .ok_or("the rule has no backend")?;
+    let mut cumulative = 0.0;
+    for weighted in backends.iter().filter(|backend| backend.weight > 0) {
+        cumulative += f64::from(weighted.weight);
+        if random * total < cumulative || cumulative >= total {
+            let backend = weighted.backend.as_ref().map_err(String::as_str)?;
+            return Ok((backend, weighted));
+        }
+    }
 
-    let backend = chosen.backend.as_ref().map_err(String::as_str)?;
-    Ok((backend, chosen))
+    Err("the rule has no backend")
 }
 
 impl Entry {

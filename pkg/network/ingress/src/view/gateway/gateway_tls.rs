@@ -26,13 +26,13 @@ pub struct ClientValidation {
 }
 
 impl ClientValidation {
-    fn of(given: read::ClientValidation<'_>) -> Self {
+    fn of(spec: read::ClientValidation<'_>) -> Self {
         Self {
-            authorities: given
+            authorities: spec
                 .authorities()
                 .map(|authority| core_object(authority, "ConfigMap"))
                 .collect(),
-            is_optional: given.allows_insecure_fallback(),
+            is_optional: spec.allows_insecure_fallback(),
         }
     }
 }

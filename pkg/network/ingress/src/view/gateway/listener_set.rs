@@ -16,10 +16,10 @@ pub struct ListenerSet {
 
 impl Object<ListenerSet> {
     pub fn listener_set(object: &DynamicObject, keep_status: bool) -> Self {
-        let given = read::ListenerSet::new(&object.metadata, &object.data);
+        let spec = read::ListenerSet::new(&object.metadata, &object.data);
         let set = ListenerSet {
-            gateway: key_of_kind(given.parent(), GATEWAYS),
-            listeners: given.listeners().map(Listener::of).collect(),
+            gateway: key_of_kind(spec.parent(), GATEWAYS),
+            listeners: spec.listeners().map(Listener::of).collect(),
         };
         Self::new(object, keep_status, set)
     }

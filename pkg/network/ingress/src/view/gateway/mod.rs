@@ -262,7 +262,7 @@ impl View {
                 .tls
                 .validations()
                 .flat_map(|one| one.authorities.iter().flatten())
-                .filter(move |name| self.may_refer((GATEWAYS, key), "ConfigMap", name))
+                .filter(move |name| self.may_refer(GATEWAYS, key, "ConfigMap", name))
                 .cloned()
         });
         let of_backends = self
@@ -274,23 +274,26 @@ impl View {
 
     /// Whether a Gateway may use the certificate in a Secret.
     pub fn may_use(&self, gateway: &ObjectKey, secret: &ObjectKey) -> bool {
-        self.may_refer((GATEWAYS, gateway), "Secret", secret)
+        self.may_refer(GATEWAYS, gateway, "Secret", secret)
     }
 
-    /// A ListenerSet does not inherit the grants of its Gateway.
+    /// Whether a listener may use a Secret. A ListenerSet does not inherit the grants of its Gateway.
     pub(crate) fn listener_may_use(
         &self,
         gateway: &ObjectKey,
         set: Option<&ObjectKey>,
         secret: &ObjectKey,
     ) -> bool {
-        let from = set.map_or((GATEWAYS, gateway), |set| (LISTENER_SETS, set));
-        self.may_refer(from, "Secret", secret)
+        match set {
+            Some(set) => self.may_refer(LISTENER_SETS, set, "Secret", secret),
+            None => self.may_use(gateway, secret),
+        }
     }
 
     pub(crate) fn may_refer(
         &self,
-        (resource, from): (ResourceName, &ObjectKey),
+        resource: ResourceName,
+        from: &ObjectKey,
         kind: &str,
         to: &ObjectKey,
     ) -> bool {
@@ -339,31 +342,31 @@ impl Object<String> {
 
 impl Object<Gateway> {
     pub fn gateway(object: &DynamicObject, keep_status: bool) -> Self {
-        let given = read::Gateway::new(&object.metadata, &object.data);
-        let unsupported = if given.has_parameters() {
+        let spec = read::Gateway::new(&object.metadata, &object.data);
+        let unsupported = if spec.has_parameters() {
             Some("spec.infrastructure.parametersRef: svcnet has no parameters")
         } else {
             None
         };
-        let assigned: Vec<String> = given.status().addresses().map(str::to_string).collect();
+        let assigned: Vec<String> = spec.status().addresses().map(str::to_string).collect();
 
         let gateway = Gateway {
-            class: given.class_name().to_string(),
-            listeners: given.listeners().map(Listener::of).collect(),
-            addresses: given
+            class: spec.class_name().to_string(),
+            listeners: spec.listeners().map(Listener::of).collect(),
+            addresses: spec
                 .requested_addresses()
                 .filter(|address| !address.value.is_empty())
                 .map(|address| address.value.to_string())
                 .collect(),
             unsupported,
-            allowed_listeners: given.allowed_listeners(),
-            tls: GatewayTls::of(given),
+            allowed_listeners: spec.allowed_listeners(),
+            tls: GatewayTls::of(spec),
             uid: object.metadata.uid.clone().unwrap_or_default(),
-            has_unknown_address: given.requested_addresses().any(|address| !address.is_ip),
+            has_unknown_address: spec.requested_addresses().any(|address| !address.is_ip),
             has_address: !assigned.is_empty(),
             assigned,
-            labels: to_map(given.infrastructure_labels()),
-            annotations: to_map(given.infrastructure_annotations()),
+            labels: to_map(spec.infrastructure_labels()),
+            annotations: to_map(spec.infrastructure_annotations()),
         };
 
         Self::new(object, keep_status, gateway)
@@ -401,10 +404,10 @@ fn key_of_kind(reference: ObjectRef<'_>, resource: ResourceName) -> Option<Objec
 }
 
 /// Parses an entry of `allowedRoutes.kinds`.
-fn route_kind(given: ObjectRef<'_>) -> Option<RouteKind> {
+fn route_kind(spec: ObjectRef<'_>) -> Option<RouteKind> {
     RouteKind::ALL
         .into_iter()
-        .find(|known| given.is(GROUP, known.name()))
+        .find(|known| spec.is(GROUP, known.name()))
 }
 
 impl Listener {
@@ -453,15 +456,14 @@ impl Listener {
 
 impl Object<Route> {
     pub fn route(kind: RouteKind, object: &DynamicObject, keep_status: bool) -> Self {
-        let given = read::Route::new(&object.metadata, &object.data);
+        let spec = read::Route::new(&object.metadata, &object.data);
         let own = object.metadata.namespace.as_deref().unwrap_or_default();
 
         let route = Route {
-            hostnames: given.hostnames().map(str::to_ascii_lowercase).collect(),
-            parents: given.parents().map(Parent::of).collect(),
+            hostnames: spec.hostnames().map(str::to_ascii_lowercase).collect(),
+            parents: spec.parents().map(Parent::of).collect(),
             rules: budget::for_object(|| {
-                given
-                    .rules()
+                spec.rules()
                     .iter()
                     .map(|rule| Rule::of(kind, rule, own))
                     .collect()

@@ -3,21 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use http::StatusCode;
 use serde_json::Value;
 use svcnet_api::Fields;
 use svcnet_api::gateway::duration;
 
 use super::RouteKind;
-use super::backend_ref::{BackendRef, HeaderChanges, MirrorRef};
+use super::backend_ref::{BackendRef, Filter, MirrorRef};
 use super::cors::Cors;
 use super::redirect::{PathChange, Redirect};
 use crate::routing::defaults::Defaults;
 use crate::routing::gateway::fields::OptionalFields as _;
 use crate::routing::path::PathMatch;
 use crate::routing::settings::{BackendProtocol, Retries, RetryOn, Settings};
-use crate::routing::template::Template;
 
 pub use crate::routing::gateway::matches::{Match, TextMatch};
 
@@ -42,6 +41,14 @@ pub struct Rule {
     pub mirrors: Vec<MirrorRef>,
     /// Why the rule cannot be served. Requests that match it get an error: a filter must not be skipped.
     pub unsupported: Option<String>,
+}
+
+/// The `timeouts` of a rule. A zero duration disables a timeout.
+struct RuleTimeouts {
+    /// The timeout for all attempts together.
+    request: Option<Duration>,
+    /// The timeout for each attempt.
+    backend_request: Option<Duration>,
 }
 
 impl Rule {
@@ -74,9 +81,11 @@ impl Rule {
             found.unsupported = Some(error.to_string());
         }
 
-        set_timeouts(rule.child("timeouts"), &mut settings);
-        if rule.child("retry").is_object() {
-            settings.retries = retries(rule.child("retry"), rule.child("timeouts"));
+        let timeouts = RuleTimeouts::of(rule.child("timeouts"));
+        set_timeouts(&timeouts, &mut settings);
+        let retry = rule.child("retry");
+        if retry.is_object() {
+            settings.retries = retries(retry, &timeouts);
         }
 
         found.settings = Arc::new(settings);
@@ -94,22 +103,22 @@ impl Rule {
         self.read_filters(rule, namespace, settings)?;
 
         let prefix = self.prefix();
-        for (backend, given) in self.backends.iter_mut().zip(rule.list("backendRefs")) {
-            backend.read_filters(given, &prefix, namespace)?;
+        for (backend, spec) in self.backends.iter_mut().zip(rule.list("backendRefs")) {
+            backend.read_filters(spec, &prefix, namespace)?;
         }
         Ok(())
     }
 
     fn read_matches(&mut self, kind: RouteKind, rule: &Value) -> Result<()> {
-        let of = if kind == RouteKind::Grpc {
+        let parse = if kind == RouteKind::Grpc {
             Match::grpc
         } else {
             Match::http
         };
         let mut outcome = Ok(());
-        for given in rule.list("matches") {
-            match of(given) {
-                Ok(one) => self.matches.push(one),
+        for spec in rule.list("matches") {
+            match parse(spec) {
+                Ok(parsed) => self.matches.push(parsed),
                 Err(reason) => outcome = Err(reason),
             }
         }
@@ -123,7 +132,7 @@ impl Rule {
 
     /// The matched prefix, which filters may replace.
     fn prefix(&self) -> String {
-        match self.matches.first().map(|one| &one.matcher) {
+        match self.matches.first().map(|first| &first.matcher) {
             Some(PathMatch::Prefix(prefix)) => prefix.clone(),
             _ => String::new(),
         }
@@ -131,43 +140,45 @@ impl Rule {
 
     fn read_filters(&mut self, rule: &Value, namespace: &str, settings: &mut Settings) -> Result<()> {
         let prefix = self.prefix();
-        let mut changes = HeaderChanges::default();
+        let mut request_headers = Vec::new();
+        let mut response_headers = Vec::new();
 
         for filter in rule.list("filters") {
-            if changes.read(filter)? {
-                continue;
-            }
-            match filter.text("type") {
-                "RequestRedirect" => {
-                    let redirect = Redirect::of(filter.child("requestRedirect"), &prefix)?;
-                    self.redirect = Some(Arc::new(redirect));
+            match Filter::parse(filter, &prefix, namespace)? {
+                Filter::RequestHeaders(headers) => request_headers = headers,
+                Filter::ResponseHeaders(headers) => response_headers = headers,
+                Filter::Redirect(redirect) => self.redirect = Some(Arc::new(redirect)),
+                Filter::Rewrite { host, path } => {
+                    settings.host_header = host;
+                    self.rewrite = path;
                 }
-                "URLRewrite" => {
-                    let rewrite = filter.child("urlRewrite");
-                    settings.host_header = rewrite.optional_text("hostname").map(Template::literal);
-                    self.rewrite = PathChange::of(rewrite.child("path"), &prefix);
-                }
-                "RequestMirror" => self
-                    .mirrors
-                    .push(MirrorRef::of(filter.child("requestMirror"), namespace)),
-                "CORS" => self.cors = Some(Arc::new(Cors::of(filter.child("cors"))?)),
-                other => bail!("the filter {other} is not supported"),
+                Filter::Mirror(mirror) => self.mirrors.push(mirror),
+                Filter::Cors(cors) => self.cors = Some(Arc::new(cors)),
             }
         }
 
-        settings.request_headers = changes.request;
-        settings.response_headers = changes.response;
+        settings.request_headers = request_headers;
+        settings.response_headers = response_headers;
         Ok(())
+    }
+}
+
+impl RuleTimeouts {
+    fn of(timeouts: &Value) -> Self {
+        Self {
+            request: duration(timeouts.text("request")),
+            backend_request: duration(timeouts.text("backendRequest")),
+        }
     }
 }
 
 /// Applies `timeouts.request` and `timeouts.backendRequest`; the former includes the latter. Without `retry`,
 /// a request that timed out is not retried.
-fn set_timeouts(timeouts: &Value, settings: &mut Settings) {
-    let limit = ["request", "backendRequest"]
+fn set_timeouts(timeouts: &RuleTimeouts, settings: &mut Settings) {
+    let limit = timeouts
+        .request
         .into_iter()
-        .filter_map(|name| duration(timeouts.text(name)))
-        // Zero means unlimited.
+        .chain(timeouts.backend_request)
         .map(|limit| if limit.is_zero() { UNLIMITED } else { limit })
         .min();
 
@@ -180,9 +191,8 @@ fn set_timeouts(timeouts: &Value, settings: &mut Settings) {
     });
 }
 
-/// `timeouts.backendRequest` limits each attempt, and `timeouts.request` all of them.
-fn retries(retry: &Value, timeouts: &Value) -> Retries {
-    let attempt_timeout = duration(timeouts.text("backendRequest"));
+/// Parses the `retry` field of a rule.
+fn retries(retry: &Value, timeouts: &RuleTimeouts) -> Retries {
     let codes = retry.list("codes").iter().filter_map(Value::as_u64);
     let attempts = retry
         .optional_u64("attempts")
@@ -191,14 +201,14 @@ fn retries(retry: &Value, timeouts: &Value) -> Retries {
     Retries {
         on: Some(RetryOn {
             error: true,
-            timeout: attempt_timeout.is_some_and(|limit| !limit.is_zero()),
+            timeout: timeouts.backend_request.is_some_and(|limit| !limit.is_zero()),
             non_idempotent: false,
             statuses: codes
                 .filter_map(|code| StatusCode::from_u16(code.try_into().ok()?).ok())
                 .collect(),
         }),
         tries: Some(1 + attempts.unwrap_or(RETRIES).min(RETRIES_MAX)),
-        timeout: duration(timeouts.text("request")).filter(|limit| !limit.is_zero()),
+        timeout: timeouts.request.filter(|limit| !limit.is_zero()),
         backoff: Some(duration(retry.text("backoff")).unwrap_or(BACKOFF)),
     }
 }

@@ -28,27 +28,17 @@ impl Object<TlsPolicy> {
     pub fn tls_policy(object: &DynamicObject, keep_status: bool) -> Self {
         let spec = spec(object);
         let validation = spec.child("validation");
-        let targets = spec
-            .list("targetRefs")
-            .iter()
-            .filter(|target| target.text("group").is_empty() && target.text("kind") == "Service");
-        let has_authorities = !validation.list("caCertificateRefs").is_empty()
-            || validation.text("wellKnownCACertificates") == "System";
+        let ca_references = validation.list("caCertificateRefs");
+        let has_authorities =
+            !ca_references.is_empty() || validation.text("wellKnownCACertificates") == "System";
 
         let policy = TlsPolicy {
-            targets: targets
-                .map(|target| {
-                    (
-                        target.text("name").to_string(),
-                        target.text("sectionName").to_string(),
-                    )
-                })
-                .collect(),
-            authorities: validation
-                .list("caCertificateRefs")
+            targets: spec
+                .list("targetRefs")
                 .iter()
-                .map(authority)
+                .filter_map(service_target)
                 .collect(),
+            authorities: ca_references.iter().map(authority).collect(),
             hostname: validation.text("hostname").to_string(),
             names: validation.list("subjectAltNames").iter().map(alt_name).collect(),
             unsupported: if has_authorities {
@@ -60,6 +50,17 @@ impl Object<TlsPolicy> {
 
         Self::new(object, keep_status, policy)
     }
+}
+
+/// The Service and the port name of an entry of `targetRefs`. `None` for another kind.
+fn service_target(target: &Value) -> Option<(String, String)> {
+    if !target.text("group").is_empty() || target.text("kind") != "Service" {
+        return None;
+    }
+
+    let name = target.text("name");
+    let section = target.text("sectionName");
+    Some((name.to_string(), section.to_string()))
 }
 
 /// The name of a ConfigMap, or the kind of another object.

@@ -27,7 +27,8 @@ use crate::view::{self, View};
 const QUEUE_LENGTH: usize = 64;
 const CACHED_KINDS: [SecretKind; 2] = [SecretKind::IngressSecret, SecretKind::IngressConfigMap];
 
-/// All objects arrive at once when a process starts, and each write takes a thread.
+/// Limits concurrent cache writes: all objects arrive at once when a process starts, and each write takes a
+/// thread.
 static WRITES: Semaphore = Semaphore::const_new(4);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,7 +38,7 @@ pub(crate) enum Name {
 }
 
 /// A state of an object; `None` while it does not exist.
-type Found = (Name, Result<Option<DynamicObject>, Unavailable>);
+type ObjectState = (Name, Result<Option<DynamicObject>, Unavailable>);
 
 /// Why this node does not have the state of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,8 +56,8 @@ enum Unavailable {
 pub(crate) struct ReferencedObjects {
     client: kube::Client,
     cache: Option<Cache>,
-    sender: mpsc::Sender<Found>,
-    receiver: mpsc::Receiver<Found>,
+    sender: mpsc::Sender<ObjectState>,
+    receiver: mpsc::Receiver<ObjectState>,
     watches: HashMap<Name, AbortOnDropHandle<()>>,
     unavailable: HashMap<Name, Unavailable>,
     /// The objects that were needed at startup and have been unknown since. `None` before the first
@@ -93,7 +94,7 @@ impl ReferencedObjects {
         for name in &needed {
             if !self.watches.contains_key(name) {
                 let file = self.cache.as_ref().map(|cache| name.file(cache));
-                let watch = follow(self.client.clone(), name.clone(), file, self.sender.clone());
+                let watch = watch_object(self.client.clone(), name.clone(), file, self.sender.clone());
                 self.watches.insert(
                     name.clone(),
                     AbortOnDropHandle::new(svcnet_runtime::task::spawn(watch)),
@@ -119,8 +120,12 @@ impl ReferencedObjects {
             }
 
             match name {
-                Name::Secret(key) => _ = view.secrets.set(key, None),
-                Name::ConfigMap(key) => _ = view.config_maps.set(key, None),
+                Name::Secret(key) => {
+                    view.secrets.set(key, None);
+                }
+                Name::ConfigMap(key) => {
+                    view.config_maps.set(key, None);
+                }
             }
         }
 
@@ -133,7 +138,7 @@ impl ReferencedObjects {
     pub(crate) fn awaited(&self) -> Option<&Name> {
         self.unavailable
             .iter()
-            .find(|(_, why)| **why == Unavailable::Awaited)
+            .find(|(_, reason)| **reason == Unavailable::Awaited)
             .map(|(name, _)| name)
     }
 
@@ -141,7 +146,7 @@ impl ReferencedObjects {
     pub(crate) fn unknown(&self) -> impl Iterator<Item = &Name> {
         self.unavailable
             .iter()
-            .filter(|(_, why)| matches!(why, Unavailable::Awaited | Unavailable::Unknown))
+            .filter(|(_, reason)| matches!(reason, Unavailable::Awaited | Unavailable::Unknown))
             .map(|(name, _)| name)
     }
 
@@ -156,7 +161,7 @@ impl ReferencedObjects {
     pub(crate) fn is_node_excluded(&self) -> bool {
         self.unavailable
             .values()
-            .any(|why| *why == Unavailable::NodeExcluded)
+            .any(|reason| *reason == Unavailable::NodeExcluded)
     }
 
     /// The Secrets that may exist, although the view lacks them.
@@ -178,14 +183,14 @@ impl ReferencedObjects {
     /// Waits for the next state of an object. Cancel-safe.
     pub(crate) async fn next(&mut self) -> (Name, Option<DynamicObject>) {
         loop {
-            let Some((name, found)) = self.receiver.recv().await else {
+            let Some((name, state)) = self.receiver.recv().await else {
                 // `self` holds a sender.
                 return std::future::pending().await;
             };
             // The queue may hold a state from a watch that has been stopped since.
             if self.watches.contains_key(&name) {
-                self.record(&name, found.as_ref().err().copied());
-                return (name, found.unwrap_or_default());
+                self.record(&name, state.as_ref().err().copied());
+                return (name, state.unwrap_or_default());
             }
         }
     }
@@ -197,12 +202,12 @@ impl ReferencedObjects {
             unknown.remove(name);
         }
 
-        let Some(why) = unavailable else {
+        let Some(reason) = unavailable else {
             self.unavailable.remove(name);
             return;
         };
-        self.unavailable.insert(name.clone(), why);
-        if matches!(name, Name::Secret(_)) && why != Unavailable::Unknown {
+        self.unavailable.insert(name.clone(), reason);
+        if matches!(name, Name::Secret(_)) && reason != Unavailable::Unknown {
             tracing::warn!(object.name = %name, "this node may not read a Secret of an Ingress or Gateway, \
                 and does not serve the hosts that need it");
         }
@@ -271,7 +276,12 @@ impl fmt::Display for Name {
 }
 
 /// Sends each state of an object.
-async fn follow(client: kube::Client, name: Name, file: Option<CacheFile>, sender: mpsc::Sender<Found>) {
+async fn watch_object(
+    client: kube::Client,
+    name: Name,
+    file: Option<CacheFile>,
+    sender: mpsc::Sender<ObjectState>,
+) {
     if !name.is_valid() {
         _ = sender.send((name, Ok(None))).await;
         return;
@@ -297,7 +307,7 @@ async fn follow(client: kube::Client, name: Name, file: Option<CacheFile>, sende
 
     let mut listed = None;
     while let Some(event) = events.next().await {
-        let found = match event {
+        let state = match event {
             Ok(Event::Init) => {
                 listed = None;
                 continue;
@@ -312,7 +322,7 @@ async fn follow(client: kube::Client, name: Name, file: Option<CacheFile>, sende
             Err(error) => {
                 tracing::debug!(object.name = %name, %error, "cannot watch an object that an Ingress refers to");
                 match denial(&name, &error) {
-                    Some(why) if unavailable != Some(why) => Err(why),
+                    Some(reason) if unavailable != Some(reason) => Err(reason),
                     None if unavailable == Some(Unavailable::Awaited) => Err(Unavailable::Unknown),
                     // Keep the last known state while the server is down.
                     _ => continue,
@@ -322,14 +332,14 @@ async fn follow(client: kube::Client, name: Name, file: Option<CacheFile>, sende
 
         // After a denial, the watcher would resume without a list, and never deliver the unchanged object
         // again.
-        let is_revoked = unavailable.is_none() && found.is_err();
-        unavailable = found.as_ref().err().copied();
+        let is_revoked = unavailable.is_none() && state.is_err();
+        unavailable = state.as_ref().err().copied();
         if let Some(file) = &file {
             let _permit = WRITES.acquire().await;
-            save(file, found.as_ref().ok());
+            save(file, state.as_ref().ok());
         }
 
-        if sender.send((name.clone(), found)).await.is_err() {
+        if sender.send((name.clone(), state)).await.is_err() {
             return;
         }
         if is_revoked {

@@ -18,7 +18,7 @@ pub(super) fn restricts(directive: &Directive) -> bool {
     match &directive.block {
         // Other code does not restrict access, unless it terminates the request.
         Some(Block::Code(code)) => {
-            name.starts_with("access_by_lua") && !only_sets_headers(code) || code.contains("ngx.exit")
+            (name.starts_with("access_by_lua") && !only_sets_headers(code)) || code.contains("ngx.exit")
         }
         Some(Block::Directives(_)) if answers_preflights(directive) => false,
         Some(Block::Directives(inner)) => name == "limit_except" || inner.iter().any(restricts),
@@ -55,10 +55,9 @@ fn is_harmless_word(word: &str) -> bool {
 /// Detects manual CORS handling: `if ($request_method = OPTIONS) { add_header …; return 204; }`
 fn answers_preflights(directive: &Directive) -> bool {
     directive.words == ["if", "$request_method", "=", "OPTIONS"]
-        && directive
-            .inner()
-            .iter()
-            .all(|one| one.words == ["return", "204"] || one.words == ["return", "200"] || !restricts(one))
+        && directive.inner().iter().all(|nested| {
+            nested.words == ["return", "204"] || nested.words == ["return", "200"] || !restricts(nested)
+        })
 }
 
 /// Whether a snippet with a syntax error may contain a restriction.
@@ -87,11 +86,11 @@ pub(crate) fn blocks_attacks(rules: &str) -> bool {
 }
 
 /// Parses `allow` or `deny`. Returns `None` for Unix socket clients, which cannot exist here.
-pub(super) fn rule(allows: bool, who: &str) -> Result<Option<AccessRule>> {
-    let network = match who {
+pub(super) fn rule(allows: bool, source: &str) -> Result<Option<AccessRule>> {
+    let network = match source {
         "all" => None,
         "unix:" => return Ok(None),
-        who => Some(networks(who)?.pop().context("no network is specified")?),
+        source => Some(networks(source)?.pop().context("no network is specified")?),
     };
     Ok(Some(AccessRule { allows, network }))
 }
@@ -151,14 +150,11 @@ fn reply(words: &[String]) -> Result<Reply> {
 
 fn condition(words: &[String]) -> Result<Condition> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let (value, operator, wanted) = match words.as_slice() {
-        [value] => (*value, "", ""),
-        [value, operator, wanted] => (*value, *operator, *wanted),
-        _ => ("", "", ""),
+    let (value, operator, operand) = match words.as_slice() {
+        [value] if value.starts_with('$') => (*value, "", ""),
+        [value, operator, operand] if value.starts_with('$') => (*value, *operator, *operand),
+        _ => bail!("the condition `{}` is not supported", words.join(" ")),
     };
-    if !value.starts_with('$') {
-        bail!("the condition `{}` is not supported", words.join(" "));
-    }
 
     let (negated, operator) = match operator.strip_prefix('!') {
         Some(operator) => (true, operator),
@@ -167,8 +163,8 @@ fn condition(words: &[String]) -> Result<Condition> {
 
     let test = match operator {
         "" => Test::IsSet,
-        "=" => Test::Equals(template(wanted)?),
-        "~" | "~*" => Test::Matches(Regex::parse(wanted, operator == "~*")?),
+        "=" => Test::Equals(template(operand)?),
+        "~" | "~*" => Test::Matches(Regex::parse(operand, operator == "~*")?),
         _ => bail!("the condition `{}` is not supported", words.join(" ")),
     };
 
