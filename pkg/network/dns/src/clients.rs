@@ -99,8 +99,8 @@ impl Clients {
     }
 
     /// Watches the cluster's nodes until shutdown.
-    pub(crate) async fn follow(&self, mut changes: Receiver<Change<Node>>, shutdown: CancellationToken) {
-        let mut index: Index<(Vec<IpAddr>, Vec<PodCidr>)> = Index::default();
+    pub(crate) async fn watch(&self, mut changes: Receiver<Change<Node>>, shutdown: CancellationToken) {
+        let mut index: Index<NodeNetworks> = Index::default();
         while let Some(Some(change)) = shutdown.run_until_cancelled(changes.recv()).await {
             // Most changes are heartbeats.
             if index.take(change, node_networks).is_empty() {
@@ -108,17 +108,26 @@ impl Clients {
             }
 
             let mut nodes = Nodes::default();
-            for (_, (addresses, networks)) in index.iter() {
-                nodes.addresses.extend(addresses);
-                nodes.pod_networks.extend(networks);
+            for (_, node) in index.iter() {
+                nodes.addresses.extend(&node.addresses);
+                nodes.pod_networks.extend(&node.pod_cidrs);
             }
             self.nodes.store(nodes.into());
         }
     }
 }
 
-fn node_networks(node: &Node) -> Option<(Vec<IpAddr>, Vec<PodCidr>)> {
-    Some((node::addresses(node).collect(), node::pod_cidrs(node)))
+#[derive(PartialEq)]
+struct NodeNetworks {
+    addresses: Vec<IpAddr>,
+    pod_cidrs: Vec<PodCidr>,
+}
+
+fn node_networks(node: &Node) -> Option<NodeNetworks> {
+    Some(NodeNetworks {
+        addresses: node::addresses(node).collect(),
+        pod_cidrs: node::pod_cidrs(node),
+    })
 }
 
 /// Classifies clients by the kernel's routes and links.

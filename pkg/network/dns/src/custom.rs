@@ -1,4 +1,4 @@
-//! Follows the ConfigMap `kube-system/coredns-custom`, and reports what is wrong with it.
+//! Watches the ConfigMap `kube-system/coredns-custom`, applies it, and reports its errors.
 //!
 //! The last valid content is saved. It stays in effect while the ConfigMap is invalid, also across restarts,
 //! and applies before the first query after a start, so that private names never reach public resolvers.
@@ -76,9 +76,11 @@ impl CustomEntries {
     /// Applies the saved entries of the previous process.
     pub(crate) async fn restore(&mut self) {
         let saved = self.saved.read();
-        if let Some(files) = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok())
-            && let Err(error) = self.apply(files).await
-        {
+        let Some(files) = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()) else {
+            return;
+        };
+
+        if let Err(error) = self.apply(files).await {
             tracing::warn!(
                 reason = error.to_string(),
                 "cannot use the saved custom DNS entries"
@@ -87,7 +89,7 @@ impl CustomEntries {
     }
 
     /// Runs until the watch is closed.
-    pub(crate) async fn follow(mut self) {
+    pub(crate) async fn watch(mut self) {
         let key = ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP_CUSTOM_DNS);
         let mut index = Index::default();
         let mut recorder = None;
@@ -95,7 +97,7 @@ impl CustomEntries {
         while let Some(change) = self.changes.recv().await {
             let was_synced = index.is_synced();
             let is_changed = !index.take(change, |map| Some(Source::of(map))).is_empty();
-            if was_synced && !is_changed || index.is_unknown(&key) {
+            if (was_synced && !is_changed) || index.is_unknown(&key) {
                 continue;
             }
 
@@ -144,7 +146,8 @@ impl CustomEntries {
         self.summary = entries.as_ref().map(Entries::summary);
         tracing::info!(entries = self.summary, "applied the custom DNS entries");
 
-        std::mem::replace(&mut self.health_checks, self.context.shutdown.child_token()).cancel();
+        self.health_checks.cancel();
+        self.health_checks = self.context.shutdown.child_token();
         self.publisher.publish_entries(entries, &self.health_checks);
         self.in_effect = files;
         self.ignored = ignored;
@@ -191,9 +194,9 @@ impl CustomEntries {
     }
 
     fn start_recorder(&self) -> Recorder {
-        let (recorder, notices) = Recorder::new("svcnet-dns");
+        let (recorder, event_queue) = Recorder::new("svcnet-dns");
         let node = Some(self.context.node_name.clone());
-        svcnet_runtime::task::spawn(notices.write(self.context.client.clone(), node));
+        svcnet_runtime::task::spawn(event_queue.write(self.context.client.clone(), node));
         recorder
     }
 }
@@ -210,7 +213,8 @@ fn problem(id: ProblemId, key: &ObjectKey, text: &str, suffix: &str) -> Problem 
 }
 
 impl Source {
-    /// `kubectl create configmap --from-file` puts files that are not UTF-8 into `binaryData`.
+    /// Reads both `data` and `binaryData`, into which `kubectl create configmap --from-file` puts files that
+    /// are not UTF-8.
     fn of(map: &ConfigMap) -> Self {
         let text = map
             .data

@@ -20,14 +20,14 @@ use crate::zone::View;
 /// The maximum number of events for one change of the zone, so that a flood of events cannot delay the change
 /// forever.
 const BATCH_MAX: usize = 4096;
-const PROGRESS: &str = "listing Services and endpoints";
+const READINESS_STEP: &str = "listing Services and endpoints";
 
-pub(crate) struct Feed {
+pub(crate) struct Watches {
     services: Receiver<Change<Service>>,
     slices: Receiver<Change<EndpointSlice>>,
     namespaces: Receiver<Change<Namespace>>,
     pods: Option<Receiver<Change<Pod>>>,
-    listed: SyncedWatches,
+    synced_watches: SyncedWatches,
 }
 
 /// The watches that have delivered their first list.
@@ -39,7 +39,13 @@ struct SyncedWatches {
     pods: bool,
 }
 
-impl Feed {
+impl SyncedWatches {
+    fn all(&self) -> bool {
+        self.services && self.slices && self.namespaces && self.pods
+    }
+}
+
+impl Watches {
     pub(crate) fn subscribe(informers: &Informers, pods: PodRecords) -> Self {
         Self {
             services: informers.subscribe(Scope::default()),
@@ -50,7 +56,7 @@ impl Feed {
                 PodRecords::Disabled => None,
                 PodRecords::Verified | PodRecords::Insecure => Some(informers.subscribe(Scope::default())),
             },
-            listed: SyncedWatches {
+            synced_watches: SyncedWatches {
                 pods: pods == PodRecords::Disabled,
                 ..SyncedWatches::default()
             },
@@ -65,7 +71,7 @@ impl Feed {
         shutdown: CancellationToken,
     ) {
         let mut view = View::default();
-        readiness.waiting(PROGRESS.to_string());
+        readiness.waiting(READINESS_STEP.to_string());
 
         loop {
             let is_open = tokio::select! {
@@ -88,7 +94,7 @@ impl Feed {
                 }
             }
 
-            publish(&mut view, &self.listed, &publisher, &readiness, started);
+            publish(&mut view, &self.synced_watches, &publisher, &readiness, started);
         }
 
         shutdown.cancelled().await;
@@ -106,7 +112,7 @@ impl Feed {
         tokio::select! {
             Some(change) = self.services.recv() => match change {
                 Change::Reset(list) => {
-                    self.listed.services = true;
+                    self.synced_watches.services = true;
                     view.reset_services(list.iter().map(Arc::as_ref));
                 }
                 Change::Apply(service) => view.apply_service(&service),
@@ -114,7 +120,7 @@ impl Feed {
             },
             Some(change) = self.slices.recv() => match change {
                 Change::Reset(list) => {
-                    self.listed.slices = true;
+                    self.synced_watches.slices = true;
                     view.reset_slices(list.iter().map(Arc::as_ref));
                 }
                 Change::Apply(slice) => view.apply_slice(&slice),
@@ -122,7 +128,7 @@ impl Feed {
             },
             Some(change) = self.namespaces.recv() => match change {
                 Change::Reset(list) => {
-                    self.listed.namespaces = true;
+                    self.synced_watches.namespaces = true;
                     view.reset_namespaces(list.iter().map(Arc::as_ref));
                 }
                 Change::Apply(namespace) => view.apply_namespace(&namespace),
@@ -130,7 +136,7 @@ impl Feed {
             },
             Some(change) = pods => match change {
                 Change::Reset(list) => {
-                    self.listed.pods = true;
+                    self.synced_watches.pods = true;
                     view.reset_pods(list.iter().map(Arc::as_ref));
                 }
                 Change::Apply(pod) => view.apply_pod(&pod),
@@ -145,22 +151,22 @@ impl Feed {
 
 fn publish(
     view: &mut View,
-    listed: &SyncedWatches,
+    synced_watches: &SyncedWatches,
     publisher: &Publisher,
     readiness: &Readiness,
     started: Instant,
 ) {
-    let held: Arc<_> = publisher.current();
-    let plan = view.plan(&held);
-    let synced = listed.services && listed.slices && listed.namespaces && listed.pods;
-    let newly_synced = synced && !held.is_synced();
+    let current: Arc<_> = publisher.current();
+    let plan = view.plan(&current);
+    let synced = synced_watches.all();
+    let newly_synced = synced && !current.is_synced();
     if plan.is_empty() && !newly_synced {
         return;
     }
 
     let operations = plan.len();
     tracing::trace!(%plan, "planned");
-    let mut zone = held.with(plan, serial());
+    let mut zone = current.with(plan, serial());
     if synced {
         zone = zone.into_synced();
     }
@@ -171,7 +177,7 @@ fn publish(
     publisher.publish(zone);
 
     if newly_synced {
-        readiness.done(PROGRESS);
+        readiness.done(READINESS_STEP);
         tracing::info!(services, "cluster zone complete");
     }
 
@@ -242,12 +248,12 @@ mod tests {
         let (slice_sender, slices): (Sender<Change<EndpointSlice>>, _) = channel(8);
         let (namespace_sender, namespaces) = channel(8);
         let (pod_sender, pods): (Sender<Change<Pod>>, _) = channel(8);
-        let feed = Feed {
+        let feed = Watches {
             services,
             slices,
             namespaces,
             pods: Some(pods),
-            listed: SyncedWatches::default(),
+            synced_watches: SyncedWatches::default(),
         };
         let publisher = Server::new(Config::default()).publisher();
         let health = svcnet_runtime::Health::default();

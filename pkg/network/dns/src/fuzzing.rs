@@ -125,9 +125,9 @@ pub fn upstream(data: &[u8]) {
     let outcome = Ok(response.into());
     for (protocol, limit) in [(Protocol::Udp, query.udp_limit()), (Protocol::Tcp, TCP_MAX)] {
         for aliases in [None, Some(answer.clone())] {
-            let client = (([10, 244, 1, 2], 40000).into(), protocol);
+            let client = ([10, 244, 1, 2], 40000).into();
             let source = Source::Known(outcome.clone());
-            let external = External::new(&query, client, aliases, source).expect("a question");
+            let external = External::new(&query, client, protocol, aliases, source).expect("a question");
             let (reply, rcode) = external.reply().now_or_never().flatten().expect("a reply");
             assert!(reply.len() <= limit);
             let again = Response::parse(reply, Instant::now()).expect("a valid reply");

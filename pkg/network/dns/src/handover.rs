@@ -1,5 +1,5 @@
-//! Passes the sockets to the next process, so that a restart loses no query. `svcnet_handover` describes the
-//! mechanism.
+//! Passes the sockets to the next process, so that a restart loses no query. The *keeper* is the process that
+//! holds them in between; `svcnet_handover` describes the mechanism.
 
 use std::ffi::OsString;
 use std::io;
@@ -17,7 +17,7 @@ use svcnet_netlink::descriptors;
 use svcnet_sync::Mutex;
 
 /// Timeouts for a process without a [`Keeper`]. Resolvers give up after two attempts of 5 s.
-const HOLD: Timeouts = Timeouts {
+const HOLDER_TIMEOUTS: Timeouts = Timeouts {
     grace: Duration::from_secs(5),
     drain: Duration::ZERO,
 };
@@ -48,7 +48,7 @@ impl Handover {
     /// run directory.
     pub fn new(run_dir: &Path, args: impl IntoIterator<Item = OsString>) -> Self {
         Self {
-            part: Keeper::new(run_dir, HOLD).handover(Part::Dns),
+            part: Keeper::new(run_dir, HOLDER_TIMEOUTS).handover(Part::Dns),
             holder_args: Some(args.into_iter().collect()),
         }
     }
@@ -68,8 +68,8 @@ impl Handover {
 
     fn start_holder(&self, args: &[OsString], sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
         let listener = self.part.listen()?;
-        let (here, there) = UnixStream::pair()?;
-        descriptors::send(&here, &[&[listener.as_fd()], sockets].concat())?;
+        let (parent_end, child_end) = UnixStream::pair()?;
+        descriptors::send(&parent_end, &[&[listener.as_fd()], sockets].concat())?;
 
         Command::new(THIS_PROGRAM)
             // The name in `ps`, by which the next process recognizes the holder.
@@ -77,10 +77,10 @@ impl Handover {
             .args(args)
             .env_clear()
             .current_dir("/")
-            .stdin(OwnedFd::from(there))
+            .stdin(OwnedFd::from(child_end))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Ctrl-C must not reach it.
+            // A separate process group keeps the terminal's SIGINT from reaching the holder.
             .process_group(0)
             .spawn()?;
         Ok(())
@@ -89,7 +89,7 @@ impl Handover {
 
 /// Closes the sockets that a stopped process still holds: another DNS server could not listen otherwise.
 pub fn close_kept(run_dir: &Path) {
-    if let Some(inherited) = Keeper::new(run_dir, HOLD).handover(Part::Dns).take() {
+    if let Some(inherited) = Keeper::new(run_dir, HOLDER_TIMEOUTS).handover(Part::Dns).take() {
         inherited.wait_until_stopped();
     }
 }
@@ -111,7 +111,7 @@ fn hold(source: &UnixStream) -> io::Result<()> {
     };
 
     // The listener is already bound, so the run directory is not used.
-    let keeper = Keeper::new(Path::new("/"), HOLD);
+    let keeper = Keeper::new(Path::new("/"), HOLDER_TIMEOUTS);
     let part = keeper.handover(Part::Dns);
     part.offer_on(listener.into(), sockets.collect())?;
     keeper.serve()
@@ -139,20 +139,20 @@ impl Inherited {
             .is_some_and(|handover| handover.part.has_predecessor())
     }
 
-    /// The sockets of an address that `fits` accepts.
-    pub(crate) fn claim(&self, fits: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
+    /// The sockets of an address that `is_wanted` accepts.
+    pub(crate) fn claim(&self, is_wanted: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
         let mut held = self.held.lock();
         if let Some(taken) = self.handover.as_ref().and_then(|handover| handover.part.take()) {
             *held = taken;
         }
         drop(held);
-        self.claim_taken(fits)
+        self.claim_taken(is_wanted)
     }
 
     /// Like [`claim`](Self::claim), but only among the sockets that have already been taken.
-    pub(crate) fn claim_taken(&self, fits: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
+    pub(crate) fn claim_taken(&self, is_wanted: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
         let mut held = self.held.lock();
-        let address = held.addresses().find(fits)?;
+        let address = held.addresses().find(is_wanted)?;
         Sockets::claim(&mut held, address)
     }
 }
@@ -166,10 +166,10 @@ mod tests {
 
     /// Holds the sockets in a thread instead of a process.
     fn hold_in_thread(handover: &Handover, sockets: &[BorrowedFd<'_>]) -> std::thread::JoinHandle<()> {
-        let (here, there) = UnixStream::pair().unwrap();
+        let (parent_end, child_end) = UnixStream::pair().unwrap();
         let listener = handover.part.listen().unwrap();
-        descriptors::send(&here, &[&[listener.as_fd()], sockets].concat()).unwrap();
-        std::thread::spawn(move || hold(&there).unwrap())
+        descriptors::send(&parent_end, &[&[listener.as_fd()], sockets].concat()).unwrap();
+        std::thread::spawn(move || hold(&child_end).unwrap())
     }
 
     #[test]

@@ -34,7 +34,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
 
 use custom::CustomEntries;
-use feed::Feed;
+use feed::Watches;
 use readiness::Readiness;
 
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub struct ConfigError(String);
 /// The DNS role of a node.
 pub struct Dns {
     server: Server,
-    feed: Feed,
+    watches: Watches,
     custom: CustomEntries,
     /// Nodes may send queries even if the configuration restricts clients.
     nodes: Option<Receiver<Change<Node>>>,
@@ -62,7 +62,7 @@ impl Dns {
     pub fn new(config: Config, ctx: &Context) -> Result<Self, ConfigError> {
         config.check()?;
 
-        let feed = Feed::subscribe(&ctx.informers, config.pods);
+        let watches = Watches::subscribe(&ctx.informers, config.pods);
         let nodes = if config.clients.is_some() {
             Some(ctx.informers.subscribe(Scope::default()))
         } else {
@@ -79,7 +79,7 @@ impl Dns {
         Ok(Self {
             custom: CustomEntries::subscribe(&config, ctx, server.publisher()),
             server,
-            feed,
+            watches,
             nodes,
             readiness: Readiness::new(component),
             shutdown: ctx.shutdown.clone(),
@@ -91,16 +91,16 @@ impl Dns {
         self.custom.restore().await;
         let clients = self.server.clients();
 
-        let following = async {
+        let watching_nodes = async {
             if let Some(nodes) = self.nodes {
-                clients.follow(nodes, self.shutdown.clone()).await;
+                clients.watch(nodes, self.shutdown.clone()).await;
             }
         };
 
         tokio::join!(
-            following,
-            self.shutdown.run_until_cancelled(self.custom.follow()),
-            self.feed.run(
+            watching_nodes,
+            self.shutdown.run_until_cancelled(self.custom.watch()),
+            self.watches.run(
                 self.server.publisher(),
                 self.readiness.clone(),
                 self.shutdown.clone()

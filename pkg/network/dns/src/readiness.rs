@@ -23,16 +23,22 @@ impl Readiness {
     }
 
     pub(crate) fn waiting(&self, step: String) {
-        self.update(|missing| _ = missing.insert(step, "pending".to_string()));
+        self.update(|missing| {
+            missing.insert(step, "pending".to_string());
+        });
     }
 
     /// Records that a step failed and is being retried.
     pub(crate) fn failed(&self, step: &str, reason: String) {
-        self.update(|missing| _ = missing.insert(step.to_string(), reason));
+        self.update(|missing| {
+            missing.insert(step.to_string(), reason);
+        });
     }
 
     pub(crate) fn done(&self, step: &str) {
-        self.update(|missing| _ = missing.remove(step));
+        self.update(|missing| {
+            missing.remove(step);
+        });
     }
 
     fn update(&self, change: impl FnOnce(&mut BTreeMap<String, String>)) {

@@ -13,7 +13,7 @@ use crate::wire::{Rcode, RecordType};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Domain {
     Cluster,
-    Rest,
+    Other,
 }
 
 /// Kind of a cached answer, in CoreDNS's terms.
@@ -39,12 +39,12 @@ const TYPES: [RecordType; 11] = [
     RecordType::ANY,
 ];
 /// CoreDNS's buckets for durations, in seconds.
-pub(crate) const TIMES: &[f64] = &[
+pub(crate) const DURATION_BUCKETS: &[f64] = &[
     0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048,
     4.096, 8.192,
 ];
 /// CoreDNS's buckets for message sizes, in bytes.
-const SIZES: &[f64] = &[
+const SIZE_BUCKETS: &[f64] = &[
     0.0, 100.0, 200.0, 300.0, 400.0, 511.0, 1023.0, 2047.0, 4095.0, 8291.0, 16e3, 32e3, 48e3, 64e3,
 ];
 const RCODES: [Rcode; 7] = [
@@ -57,17 +57,19 @@ const RCODES: [Rcode; 7] = [
     Rcode::BadVers,
 ];
 
-/// Counts the answers of one thread in plain integers, and adds them to the metrics once per batch.
+/// Counts the answers of one thread in plain integers, and adds them to the metrics once per batch. Arrays of
+/// two are indexed by [`Domain`], unless noted otherwise.
 pub(crate) struct Counters {
     server: String,
     cluster: String,
     protocol: Protocol,
     family: &'static str,
-    requests: [[Line; TYPES.len() + 1]; 2],
-    responses: [[Line; RCODES.len()]; 2],
-    dropped: Line,
-    /// Cache hits by [`Cached`], followed by misses.
-    cache: [Line; 3],
+    requests: [[BufferedCounter; TYPES.len() + 1]; 2],
+    responses: [[BufferedCounter; RCODES.len()]; 2],
+    dropped: BufferedCounter,
+    /// Cache hits, indexed by [`Cached`].
+    cache_hits: [BufferedCounter; 2],
+    cache_misses: BufferedCounter,
     /// The zone of the last response.
     last: Domain,
     /// Responses whose duration is not recorded yet.
@@ -78,12 +80,12 @@ pub(crate) struct Counters {
 }
 
 #[derive(Default)]
-struct Line {
+struct BufferedCounter {
     pending: u64,
     counter: Option<Counter>,
 }
 
-impl Line {
+impl BufferedCounter {
     fn flush(&mut self, register: impl FnOnce() -> Counter) {
         if self.pending > 0 {
             self.counter.get_or_insert_with(register).increment(self.pending);
@@ -101,13 +103,14 @@ impl Counters {
             family: if address.is_ipv4() { "1" } else { "2" },
             requests: Default::default(),
             responses: Default::default(),
-            dropped: Line::default(),
-            cache: Default::default(),
-            last: Domain::Rest,
+            dropped: BufferedCounter::default(),
+            cache_hits: Default::default(),
+            cache_misses: BufferedCounter::default(),
+            last: Domain::Other,
             untimed: [0; 2],
-            times: [TIMES, TIMES].map(Pending::new),
-            request_sizes: [SIZES, SIZES].map(Pending::new),
-            response_sizes: [SIZES, SIZES].map(Pending::new),
+            times: [DURATION_BUCKETS, DURATION_BUCKETS].map(Pending::new),
+            request_sizes: [SIZE_BUCKETS, SIZE_BUCKETS].map(Pending::new),
+            response_sizes: [SIZE_BUCKETS, SIZE_BUCKETS].map(Pending::new),
         }
     }
 
@@ -157,7 +160,10 @@ impl Counters {
 
     /// Records a cache hit or miss.
     pub(crate) fn cache(&mut self, found: Option<Cached>) {
-        self.cache[found.map_or(2, |cached| cached as usize)].pending += 1;
+        match found {
+            Some(cached) => self.cache_hits[cached as usize].pending += 1,
+            None => self.cache_misses.pending += 1,
+        }
     }
 
     pub(crate) fn dropped(&mut self) {
@@ -166,9 +172,9 @@ impl Counters {
 
     pub(crate) fn flush(&mut self) {
         let proto = self.protocol.as_str();
-        for (domain, lines) in self.requests.iter_mut().enumerate() {
-            for (at, line) in lines.iter_mut().enumerate() {
-                line.flush(|| {
+        for (domain, counters) in self.requests.iter_mut().enumerate() {
+            for (at, buffered) in counters.iter_mut().enumerate() {
+                buffered.flush(|| {
                     let kind = TYPES.get(at).and_then(|t| t.mnemonic()).unwrap_or("other");
                     let zone = zone(domain, &self.cluster);
                     counter!("coredns_dns_requests_total", "server" => self.server.clone(), "zone" => zone, "proto" => proto,
@@ -177,9 +183,9 @@ impl Counters {
             }
         }
 
-        for (domain, lines) in self.responses.iter_mut().enumerate() {
-            for (at, line) in lines.iter_mut().enumerate() {
-                line.flush(|| {
+        for (domain, counters) in self.responses.iter_mut().enumerate() {
+            for (at, buffered) in counters.iter_mut().enumerate() {
+                buffered.flush(|| {
                     let rcode = RCODES.get(at).map_or("", |r| r.as_str());
                     let zone = zone(domain, &self.cluster);
                     counter!("coredns_dns_responses_total", "server" => self.server.clone(), "zone" => zone, "rcode" => rcode)
@@ -210,12 +216,12 @@ impl Counters {
             }
         }
 
-        for (line, kind) in self.cache.iter_mut().zip(["success", "denial"]) {
-            line.flush(|| {
+        for (buffered, kind) in self.cache_hits.iter_mut().zip(["success", "denial"]) {
+            buffered.flush(|| {
                 counter!("coredns_cache_hits_total", "server" => server.clone(), "type" => kind, "zones" => ".")
             });
         }
-        self.cache[2]
+        self.cache_misses
             .flush(|| counter!("coredns_cache_misses_total", "server" => server.clone(), "zones" => "."));
         self.dropped
             .flush(|| counter!("svcnet_dns_dropped_total", "server" => server.clone(), "proto" => proto));

@@ -27,7 +27,7 @@ pub(crate) struct Vip {
     /// The link for the addresses; `None` if something else manages them.
     link: Option<String>,
     addresses: Vec<IpAddr>,
-    placed: watch::Sender<bool>,
+    assigned: watch::Sender<bool>,
 }
 
 impl Vip {
@@ -37,38 +37,38 @@ impl Vip {
         Self {
             link,
             addresses: config.addresses.clone(),
-            placed: watch::Sender::new(nothing_to_do),
+            assigned: watch::Sender::new(nothing_to_do),
         }
     }
 
     /// Waits until the node has a cluster DNS address. Returns at once for other addresses.
-    pub(crate) async fn placed(&self, address: IpAddr) {
+    pub(crate) async fn assigned(&self, address: IpAddr) {
         if self.addresses.contains(&address) {
             // Fails only without a sender, which `self` holds.
-            _ = self.placed.subscribe().wait_for(|placed| *placed).await;
+            _ = self.assigned.subscribe().wait_for(|assigned| *assigned).await;
         }
     }
 
     /// Adds the addresses, and restores them whenever they are removed, until shutdown. They stay for the
     /// next process: until then, the node refuses queries at once instead of routing them elsewhere.
-    pub(crate) async fn keep(&self, readiness: Readiness, shutdown: CancellationToken) {
+    pub(crate) async fn maintain(&self, readiness: Readiness, shutdown: CancellationToken) {
         let Some(link) = &self.link else { return };
-        let what = format!("the cluster DNS address on {link}");
-        readiness.waiting(what.clone());
+        let step = format!("the cluster DNS address on {link}");
+        readiness.waiting(step.clone());
         let mut backoff = Backoff::default();
 
         loop {
-            let placing = async {
+            let assigning = async {
                 // Subscribe first, to notice a removal right after the check.
                 let monitor =
                     ChangeMonitor::open(&[Group::Address, Group::Link, Group::Route].map(Topic::Of))?;
-                place(link, &self.addresses).await?;
+                assign(link, &self.addresses).await?;
                 anyhow::Ok(monitor)
             };
-            let delay = match placing.await {
+            let delay = match assigning.await {
                 Ok(monitor) => {
-                    self.placed.send_replace(true);
-                    readiness.done(&what);
+                    self.assigned.send_replace(true);
+                    readiness.done(&step);
                     backoff.reset();
                     tokio::select! {
                         () = shutdown.cancelled() => return,
@@ -80,7 +80,7 @@ impl Vip {
                 Err(error) => {
                     let reason = error.to_string();
                     let delay = backoff.failed("cannot add the cluster DNS address, retrying", &reason);
-                    readiness.failed(&what, reason);
+                    readiness.failed(&step, reason);
                     delay
                 }
             };
@@ -116,7 +116,7 @@ impl Vip {
 }
 
 /// Adds missing addresses to the link.
-async fn place(link: &str, addresses: &[IpAddr]) -> anyhow::Result<()> {
+async fn assign(link: &str, addresses: &[IpAddr]) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::shared()?;
     let found = rtnl
         .link(link)

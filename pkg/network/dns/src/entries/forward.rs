@@ -2,13 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::syntax::{Directive, Remark};
+use super::syntax::{Diagnostic, Directive};
 use super::zones;
 use crate::config::UPSTREAMS_MAX;
 use crate::name::Name;
 
 const PORT: u16 = 53;
-/// Options that only tune what the forwarder does by itself.
+/// Tuning options, which are accepted and ignored because the forwarder manages these aspects itself.
 const TUNING: [&str; 5] = [
     "expire",
     "health_check",
@@ -31,17 +31,18 @@ pub(super) enum Target {
     /// This server: the cluster zone, and the node's resolvers for other names.
     Own,
     Resolvers(Vec<SocketAddr>),
-    /// Queries fail. They must not reach other resolvers, or leave unencrypted.
+    /// An unsupported target, such as DNS over TLS. Queries fail rather than go to other resolvers or leave
+    /// unencrypted.
     Unsupported,
 }
 
 impl Forward {
-    /// `own` are this server's addresses.
+    /// Parses the directive. `own` holds this server's addresses.
     pub(super) fn parse(
         directive: &Directive,
         own: &[SocketAddr],
-        ignored: &mut Vec<Remark>,
-    ) -> Result<Self, Remark> {
+        ignored: &mut Vec<Diagnostic>,
+    ) -> Result<Self, Diagnostic> {
         let [from, targets @ ..] = &directive.args[..] else {
             return Err(usage(directive));
         };
@@ -60,7 +61,7 @@ impl Forward {
         if to == Target::Unsupported {
             let text =
                 "only plain DNS to addresses or to /etc/resolv.conf is supported, so these queries fail";
-            ignored.push(directive.remark(text));
+            ignored.push(directive.diagnostic(text));
         }
         let from = zones::parse(directive, [from.as_str()])?;
         Ok(Self { from, except, to })
@@ -71,13 +72,13 @@ impl Forward {
     }
 }
 
-fn usage(directive: &Directive) -> Remark {
-    directive.remark(format_args!(
+fn usage(directive: &Directive) -> Diagnostic {
+    directive.diagnostic(format_args!(
         "expected ZONE and 1 to {UPSTREAMS_MAX} addresses, as in . 192.168.1.1"
     ))
 }
 
-fn target(directive: &Directive, words: &[String], own: &[SocketAddr]) -> Result<Target, Remark> {
+fn target(directive: &Directive, words: &[String], own: &[SocketAddr]) -> Result<Target, Diagnostic> {
     if words.is_empty() || words.len() > UPSTREAMS_MAX {
         return Err(usage(directive));
     }
@@ -95,7 +96,7 @@ fn target(directive: &Directive, words: &[String], own: &[SocketAddr]) -> Result
         let address = match text.parse::<IpAddr>() {
             Ok(ip) => SocketAddr::new(ip, PORT),
             Err(_) => text.parse().map_err(|_| {
-                directive.remark(format_args!(
+                directive.diagnostic(format_args!(
                     "{word:?} is not an ADDRESS or ADDRESS:PORT, as in 192.168.1.1"
                 ))
             })?,

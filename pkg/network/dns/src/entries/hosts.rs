@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
-use super::syntax::{self, Directive, Remark};
+use super::syntax::{self, Diagnostic, Directive};
 use super::zones;
 use crate::name::Name;
 use crate::wire::{Answer, Data, Owner, Rcode, Record, RecordType};
@@ -16,10 +16,22 @@ const DIRECTORY: &str = "/etc/coredns/custom/";
 #[derive(Debug, Default)]
 pub(super) struct Hosts {
     /// Records by name in wire format.
-    records: HashMap<Box<[u8]>, Vec<(u32, Data)>>,
+    records: HashMap<Box<[u8]>, Vec<HostRecord>>,
     /// Zones in which an unknown name gets SERVFAIL, except those in `fallthrough`.
     zones: Vec<Name>,
     fallthrough: Vec<Name>,
+}
+
+#[derive(Debug)]
+struct HostRecord {
+    ttl: u32,
+    data: Data,
+}
+
+/// A line of a hosts file.
+struct HostEntry {
+    address: IpAddr,
+    names: Vec<Name>,
 }
 
 /// The key of the ConfigMap that a `hosts` directive reads.
@@ -34,8 +46,8 @@ impl Hosts {
         directive: &Directive,
         block_zones: &[Name],
         files: &BTreeMap<String, String>,
-        ignored: &mut Vec<Remark>,
-    ) -> Result<(), Remark> {
+        ignored: &mut Vec<Diagnostic>,
+    ) -> Result<(), Diagnostic> {
         let mut ttl = DEFAULT_TTL;
         let mut has_reverse = true;
         let mut entries = Vec::new();
@@ -46,7 +58,7 @@ impl Hosts {
                 ("reload", _) => {}
                 ("ttl", [seconds]) => match seconds.parse::<u16>() {
                     Ok(seconds) if seconds > 0 => ttl = seconds.into(),
-                    _ => return Err(option.remark("must be from 1 to 65535 seconds")),
+                    _ => return Err(option.diagnostic("must be from 1 to 65535 seconds")),
                 },
                 _ => entries.push(entry(option)?),
             }
@@ -54,16 +66,16 @@ impl Hosts {
 
         if let Some(key) = file_key(directive) {
             let Some(text) = files.get(key) else {
-                return Err(directive.remark(format_args!("the ConfigMap has no key {key:?}: add it")));
+                return Err(directive.diagnostic(format_args!("the ConfigMap has no key {key:?}: add it")));
             };
-            let from_file =
-                file_entries(text).map_err(|remark| directive.remark(format_args!("{key}, {remark}")))?;
+            let from_file = file_entries(text)
+                .map_err(|diagnostic| directive.diagnostic(format_args!("{key}, {diagnostic}")))?;
             entries.extend(from_file);
         } else if let Some(path) = directive.args.first() {
             let text = format_args!(
                 "the file {path:?} is not read: only keys of this ConfigMap are, as {DIRECTORY}KEY"
             );
-            ignored.push(directive.remark(text));
+            ignored.push(directive.diagnostic(text));
         }
 
         let own_zones = zones::parse(directive, directive.args.iter().skip(1).map(String::as_str))?;
@@ -73,26 +85,22 @@ impl Hosts {
             &own_zones
         };
 
-        for (address, name) in entries
-            .iter()
-            .flat_map(|(ip, names)| names.iter().map(move |name| (ip, name)))
-        {
-            if !served.is_empty() && zones::containing(served, name.wire()).is_none() {
-                continue;
-            }
+        for HostEntry { address, names } in &entries {
+            for name in names {
+                if !served.is_empty() && zones::containing(served, name.wire()).is_none() {
+                    continue;
+                }
 
-            let data = match address {
-                IpAddr::V4(ip) => Data::A(*ip),
-                IpAddr::V6(ip) => Data::Aaaa(*ip),
-            };
-            self.insert(name, ttl, data);
+                let data = match address {
+                    IpAddr::V4(ip) => Data::A(*ip),
+                    IpAddr::V6(ip) => Data::Aaaa(*ip),
+                };
+                self.insert(name, ttl, data);
 
-            if has_reverse {
-                self.insert(
-                    &zones::reverse(*address, usize::MAX),
-                    ttl,
-                    Data::Ptr(name.clone()),
-                );
+                if has_reverse {
+                    let reverse_name = zones::reverse(*address, usize::MAX);
+                    self.insert(&reverse_name, ttl, Data::Ptr(name.clone()));
+                }
             }
         }
 
@@ -106,14 +114,22 @@ impl Hosts {
         self.records
             .entry(name.wire().into())
             .or_default()
-            .push((ttl, data));
+            .push(HostRecord { ttl, data });
     }
 
     /// The number of names, without reverse names.
     pub(super) fn count(&self) -> usize {
         self.records
             .values()
-            .filter(|records| !matches!(records.first(), Some((_, Data::Ptr(_)))))
+            .filter(|records| {
+                !matches!(
+                    records.first(),
+                    Some(HostRecord {
+                        data: Data::Ptr(_),
+                        ..
+                    })
+                )
+            })
             .count()
     }
 
@@ -127,11 +143,11 @@ impl Hosts {
         let records: Vec<Record> = known
             .into_iter()
             .flatten()
-            .filter(|(_, data)| data.record_type() == record_type)
-            .map(|(ttl, data)| Record {
+            .filter(|record| record.data.record_type() == record_type)
+            .map(|record| Record {
                 owner: Owner::Question,
-                ttl: *ttl,
-                data: data.clone(),
+                ttl: record.ttl,
+                data: record.data.clone(),
             })
             .collect();
 
@@ -144,7 +160,7 @@ impl Hosts {
             return Some(Answer { records, ..answer });
         }
 
-        // Like CoreDNS, which has no SOA record for an NXDOMAIN here.
+        // Like CoreDNS, return SERVFAIL, because there is no SOA record to send with an NXDOMAIN.
         if zones::containing(&self.zones, name).is_some()
             && zones::containing(&self.fallthrough, name).is_none()
         {
@@ -154,14 +170,14 @@ impl Hosts {
     }
 }
 
-fn file_entries(text: &str) -> Result<Vec<(IpAddr, Vec<Name>)>, Remark> {
+fn file_entries(text: &str) -> Result<Vec<HostEntry>, Diagnostic> {
     syntax::parse(text)?.iter().map(entry).collect()
 }
 
-fn entry(line: &Directive) -> Result<(IpAddr, Vec<Name>), Remark> {
+fn entry(line: &Directive) -> Result<HostEntry, Diagnostic> {
     let address = match line.name.parse() {
         Ok(address) if !line.args.is_empty() => address,
-        _ => return Err(line.remark("expected ADDRESS NAME..., as in 192.168.1.20 nas.example.com")),
+        _ => return Err(line.diagnostic("expected ADDRESS NAME..., as in 192.168.1.20 nas.example.com")),
     };
 
     let names = line
@@ -169,5 +185,5 @@ fn entry(line: &Directive) -> Result<(IpAddr, Vec<Name>), Remark> {
         .iter()
         .map(|word| zones::name(line, word))
         .collect::<Result<_, _>>()?;
-    Ok((address, names))
+    Ok(HostEntry { address, names })
 }

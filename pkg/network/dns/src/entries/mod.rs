@@ -1,4 +1,4 @@
-//! Custom entries: the common forms of k3s's ConfigMap `coredns-custom`. Pure.
+//! Parses and evaluates custom entries: the common forms of k3s's ConfigMap `coredns-custom`. No I/O.
 //!
 //! Keys that end in `.server` contain server blocks, and those that end in `.override` contain directives of
 //! the default block. A query belongs to the block with the longest matching zone. There it passes `rewrite`,
@@ -29,7 +29,7 @@ use self::hosts::Hosts;
 use self::patterns::Patterns;
 pub(crate) use self::resolve::{Resolution, Resolvers};
 use self::rewrite::Rewrite;
-use self::syntax::{Directive, Remark};
+use self::syntax::{Diagnostic, Directive};
 use self::template::Template;
 use self::zones::Text;
 use crate::name::Name;
@@ -38,8 +38,8 @@ use crate::name::Name;
 const RULES_MAX: usize = 2000;
 /// The limit on different lists of resolvers, each of which has a task for health checks.
 const RESOLVER_LISTS_MAX: usize = 256;
-/// Directives for what the server always does.
-const BUILT_IN: [&str; 8] = [
+/// Directives that are accepted and ignored, because the server always provides these features.
+const BUILT_IN_DIRECTIVES: [&str; 8] = [
     "cache",
     "errors",
     "health",
@@ -82,7 +82,7 @@ enum Affected {
 struct Parser<'a> {
     files: &'a BTreeMap<String, String>,
     own: &'a [SocketAddr],
-    ignored: Vec<Remark>,
+    ignored: Vec<Diagnostic>,
     /// The keys that were read.
     used: BTreeSet<String>,
     rules: usize,
@@ -119,8 +119,13 @@ impl Entries {
         for (key, text) in files {
             entries
                 .add_file(key, text, &mut parser)
-                .map_err(|remark| anyhow!("{key}, {remark}"))?;
-            ignored.extend(parser.ignored.drain(..).map(|remark| format!("{key}, {remark}")));
+                .map_err(|diagnostic| anyhow!("{key}, {diagnostic}"))?;
+            ignored.extend(
+                parser
+                    .ignored
+                    .drain(..)
+                    .map(|diagnostic| format!("{key}, {diagnostic}")),
+            );
         }
         for key in files.keys() {
             if !parser.used.contains(key) {
@@ -135,9 +140,9 @@ impl Entries {
         Ok((entries, ignored))
     }
 
-    fn add_file(&mut self, key: &str, text: &str, parser: &mut Parser<'_>) -> Result<(), Remark> {
+    fn add_file(&mut self, key: &str, text: &str, parser: &mut Parser<'_>) -> Result<(), Diagnostic> {
         if key.ends_with(".override") {
-            parser.fill(&mut self.default, &syntax::parse(text)?, &[])?;
+            parser.add_directives(&mut self.default, &syntax::parse(text)?, &[])?;
         } else if key.ends_with(".server") {
             for server in syntax::parse(text)? {
                 self.add_block(&server, parser)?;
@@ -150,11 +155,10 @@ impl Entries {
         Ok(())
     }
 
-    fn add_block(&mut self, server: &Directive, parser: &mut Parser<'_>) -> Result<(), Remark> {
+    fn add_block(&mut self, server: &Directive, parser: &mut Parser<'_>) -> Result<(), Diagnostic> {
         if server.block.is_empty() || ["forward", "hosts", "rewrite", "template"].contains(&&*server.name) {
-            return Err(
-                server.remark("expected ZONE { ... }; directives without a zone belong in a key *.override")
-            );
+            return Err(server
+                .diagnostic("expected ZONE { ... }; directives without a zone belong in a key *.override"));
         }
 
         let words: Vec<&str> = server
@@ -169,27 +173,25 @@ impl Entries {
         {
             parser
                 .ignored
-                .push(server.remark("the block has no effect: only plain DNS on port 53 is served"));
+                .push(server.diagnostic("the block has no effect: only plain DNS on port 53 is served"));
             return Ok(());
         }
 
         let zones = zones::parse(server, words)?;
         for zone in &zones {
             if *zone == Name::root() {
-                return Err(server
-                    .remark("the root zone is the default block: move its directives to a key *.override"));
+                return Err(server.diagnostic(
+                    "the root zone is the default block: move its directives to a key *.override",
+                ));
             }
-            if self
-                .by_zone
-                .insert(zone.wire().into(), self.blocks.len())
-                .is_some()
-            {
-                return Err(server.remark(format_args!("the zone {zone} has two blocks: merge them")));
+            let previous = self.by_zone.insert(zone.wire().into(), self.blocks.len());
+            if previous.is_some() {
+                return Err(server.diagnostic(format_args!("the zone {zone} has two blocks: merge them")));
             }
         }
 
         let mut block = Block::default();
-        parser.fill(&mut block, &server.block, &zones)?;
+        parser.add_directives(&mut block, &server.block, &zones)?;
         self.blocks.push(block);
         Ok(())
     }
@@ -250,7 +252,7 @@ impl Entries {
         }
     }
 
-    /// Whether the cluster zone's own answer for a name may be wrong.
+    /// Whether an entry may override the cluster zone's answer for a name.
     pub(crate) fn may_apply(&self, name: &[u8]) -> bool {
         if !zones::is_within(name, &self.apex) {
             return true;
@@ -284,8 +286,13 @@ impl Entries {
 }
 
 impl Parser<'_> {
-    /// `zones` is empty for the default block.
-    fn fill(&mut self, block: &mut Block, directives: &[Directive], zones: &[Name]) -> Result<(), Remark> {
+    /// Adds directives to a block. `zones` is empty for the default block.
+    fn add_directives(
+        &mut self,
+        block: &mut Block,
+        directives: &[Directive],
+        zones: &[Name],
+    ) -> Result<(), Diagnostic> {
         let root = [Name::root()];
         let ignored = &mut self.ignored;
         let patterns = &mut self.patterns;
@@ -295,7 +302,7 @@ impl Parser<'_> {
                 self.rules += 1;
             }
             if self.rules > RULES_MAX {
-                return Err(directive.remark(format_args!(
+                return Err(directive.diagnostic(format_args!(
                     "there are more than {RULES_MAX} rules: use `hosts` for single names"
                 )));
             }
@@ -320,7 +327,7 @@ impl Parser<'_> {
                 }
                 "forward" => block.forwards.push(Forward::parse(directive, self.own, ignored)?),
                 "kubernetes" if !zones.is_empty() => block.serves_cluster = true,
-                name if BUILT_IN.contains(&name) => {}
+                name if BUILT_IN_DIRECTIVES.contains(&name) => {}
                 _ => ignored.push(directive.ignored()),
             }
         }

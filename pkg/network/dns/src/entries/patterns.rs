@@ -2,7 +2,7 @@
 
 use svcnet_regex::{ByteSyntax, Regex};
 
-use super::syntax::{Directive, Remark};
+use super::syntax::{Diagnostic, Directive};
 
 /// The compiled size of one pattern, which bounds the work for each query. `[\w-]{1,63}` takes 1.5 kB.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
@@ -15,16 +15,16 @@ pub(super) struct Patterns {
 }
 
 impl Patterns {
-    pub(super) fn compile(&mut self, of: &Directive, pattern: &str) -> Result<Regex, Remark> {
+    pub(super) fn compile(&mut self, directive: &Directive, pattern: &str) -> Result<Regex, Diagnostic> {
         let regex = Regex::new(pattern).map_err(|reason| {
-            of.remark(format_args!(
+            directive.diagnostic(format_args!(
                 "{pattern:?} is not a valid regular expression: {reason}"
             ))
         })?;
 
         self.total_bytes += regex.bytes();
         if regex.bytes() > PATTERN_BYTES_MAX || self.total_bytes > TOTAL_BYTES_MAX {
-            return Err(of.remark(format_args!(
+            return Err(directive.diagnostic(format_args!(
                 "a regular expression may compile to {} KiB, and all together to {} MiB: use smaller \
                  repetition counts",
                 PATTERN_BYTES_MAX >> 10,
@@ -38,6 +38,7 @@ impl Patterns {
 /// The pattern for the crate `regex`, which combines many of them into one automaton. Names are ASCII, so
 /// nothing is lost.
 pub(super) fn combinable(regex: &Regex) -> String {
-    // The pattern has been parsed before. The empty one would match all names.
+    // The translation cannot fail, because the pattern has been parsed before. An empty pattern is a safe
+    // fallback: it matches all names.
     ByteSyntax::without_groups(regex.as_str()).map_or_else(|_| String::new(), |syntax| syntax.text)
 }

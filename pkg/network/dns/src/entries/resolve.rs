@@ -29,14 +29,26 @@ pub(crate) enum Resolvers {
 }
 
 enum Step {
-    /// An answer, and the target of its last alias if that remains to be resolved.
-    Answer(Answer, Reason, Option<Name>),
+    Answer {
+        answer: Answer,
+        reason: Reason,
+        /// The target of the answer's last alias, if it still has to be resolved.
+        next: Option<Name>,
+    },
     Forward(Name, Resolvers),
 }
 
 impl Step {
     fn failure() -> Self {
-        Self::Answer(Answer::empty(Rcode::ServFail, false), Reason::Found, None)
+        Self::found(Answer::empty(Rcode::ServFail, false), None)
+    }
+
+    fn found(answer: Answer, next: Option<Name>) -> Self {
+        Self::Answer {
+            answer,
+            reason: Reason::Found,
+            next,
+        }
     }
 }
 
@@ -46,7 +58,7 @@ impl Entries {
         for _ in 0..=ALIASES_MAX {
             let name = chain.as_ref().map_or(question.name, |(_, target)| target.wire());
             let (mut answer, reason, next) = match self.step(zone, Question { name, ..question }) {
-                Step::Answer(answer, reason, next) => (answer, reason, next),
+                Step::Answer { answer, reason, next } => (answer, reason, next),
                 Step::Forward(name, resolvers) => {
                     let aliases = chain.map(|(aliases, _)| aliases);
                     return Resolution::Forward {
@@ -104,7 +116,7 @@ impl Entries {
                         Some(Data::Cname(target)) if wants_address => Some(target.clone()),
                         _ => None,
                     };
-                    return Step::Answer(answer, Reason::Found, alias);
+                    return Step::found(answer, alias);
                 }
                 Outcome::NoMatch if !zones::is_within(name, &self.apex) => return Step::failure(),
                 Outcome::NoMatch | Outcome::Continue => {}
@@ -112,7 +124,7 @@ impl Entries {
         }
 
         if let Some(answer) = block.hosts.answer(name, record_type) {
-            return Step::Answer(answer, Reason::Found, None);
+            return Step::found(answer, None);
         }
 
         let forward = block.forwards.iter().find(|forward| forward.matches(name));
@@ -124,7 +136,11 @@ impl Entries {
                 chase,
             } = zone.answer(Question { name, ..question })
         {
-            return Step::Answer(answer, reason, chase);
+            return Step::Answer {
+                answer,
+                reason,
+                next: chase,
+            };
         }
 
         let resolvers = match target {

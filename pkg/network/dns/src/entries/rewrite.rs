@@ -4,7 +4,7 @@
 use svcnet_regex::Regex;
 
 use super::patterns::{Patterns, combinable};
-use super::syntax::{Directive, Remark};
+use super::syntax::{Diagnostic, Directive};
 use super::zones::{self, Text};
 use crate::name::{Name, NameError};
 
@@ -31,8 +31,8 @@ impl Rewrite {
     pub(super) fn parse(
         directive: &Directive,
         patterns: &mut Patterns,
-        ignored: &mut Vec<Remark>,
-    ) -> Result<Option<Self>, Remark> {
+        ignored: &mut Vec<Diagnostic>,
+    ) -> Result<Option<Self>, Diagnostic> {
         // The block form spreads the same words over several lines.
         let in_block = directive.block.iter().flat_map(Directive::words);
         let words: Vec<&str> = directive
@@ -57,7 +57,9 @@ impl Rewrite {
             ] => (*kind, *from, *to, rest),
             ["name", from, to] => ("exact", *from, *to, &[][..]),
             ["name", ..] | [] => {
-                return Err(directive.remark("expected name [exact|prefix|suffix|substring|regex] FROM TO"));
+                return Err(
+                    directive.diagnostic("expected name [exact|prefix|suffix|substring|regex] FROM TO")
+                );
             }
             _ => {
                 ignored.push(directive.ignored());
@@ -67,7 +69,8 @@ impl Rewrite {
 
         if !matches!(options, [] | ["answer", "auto"] | ["answer", "name", _, _]) {
             let options = options.join(" ");
-            ignored.push(directive.remark(format_args!("{options:?} is not supported and has no effect")));
+            ignored
+                .push(directive.diagnostic(format_args!("{options:?} is not supported and has no effect")));
         }
 
         let (from, to) = match kind {
@@ -131,7 +134,9 @@ pub(super) fn apply(rules: &[Rewrite], name: &[u8]) -> Result<Option<Name>, Name
         let Some(new) = rule.apply(text.as_str()) else {
             continue;
         };
-        text = Text::of(rewritten.insert(new.parse()?).wire());
+        let new: Name = new.parse()?;
+        text = Text::of(new.wire());
+        rewritten = Some(new);
         if !rule.continues {
             break;
         }

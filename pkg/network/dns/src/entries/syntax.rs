@@ -13,14 +13,14 @@ pub(super) struct Directive {
     pub(super) block: Vec<Directive>,
 }
 
-/// An error or a remark about one line.
+/// An error or a note about one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Remark {
+pub(super) struct Diagnostic {
     pub(super) line: usize,
     pub(super) text: String,
 }
 
-impl fmt::Display for Remark {
+impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "line {}: {}", self.line, self.text)
     }
@@ -35,17 +35,17 @@ enum Token {
 }
 
 impl Directive {
-    /// A remark that starts with the directive's name.
-    pub(super) fn remark(&self, text: impl fmt::Display) -> Remark {
-        Remark {
+    /// A note that starts with the directive's name.
+    pub(super) fn diagnostic(&self, text: impl fmt::Display) -> Diagnostic {
+        Diagnostic {
             line: self.line,
             text: format!("{}: {text}", self.name),
         }
     }
 
-    pub(super) fn ignored(&self) -> Remark {
+    pub(super) fn ignored(&self) -> Diagnostic {
         let words: Vec<&str> = self.words().collect();
-        Remark {
+        Diagnostic {
             line: self.line,
             text: format!("{:?} is not supported and has no effect", words.join(" ")),
         }
@@ -56,7 +56,7 @@ impl Directive {
     }
 }
 
-pub(super) fn parse(text: &str) -> Result<Vec<Directive>, Remark> {
+pub(super) fn parse(text: &str) -> Result<Vec<Directive>, Diagnostic> {
     let mut tokens = Vec::new();
     // A lone CR would count as a space, and let a comment swallow the rest of the file.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
@@ -67,14 +67,14 @@ pub(super) fn parse(text: &str) -> Result<Vec<Directive>, Remark> {
     block(&mut tokens.into_iter(), None, 0)
 }
 
-fn error(line: usize, text: &str) -> Remark {
-    Remark {
+fn error(line: usize, text: &str) -> Diagnostic {
+    Diagnostic {
         line,
         text: text.to_string(),
     }
 }
 
-fn tokenize(mut rest: &str, line: usize, tokens: &mut Vec<(usize, Token)>) -> Result<(), Remark> {
+fn tokenize(mut rest: &str, line: usize, tokens: &mut Vec<(usize, Token)>) -> Result<(), Diagnostic> {
     loop {
         rest = rest.trim_start();
         if rest.is_empty() || rest.starts_with('#') {
@@ -112,7 +112,7 @@ fn block(
     tokens: &mut impl Iterator<Item = (usize, Token)>,
     opened: Option<usize>,
     depth: usize,
-) -> Result<Vec<Directive>, Remark> {
+) -> Result<Vec<Directive>, Diagnostic> {
     let mut directives: Vec<Directive> = Vec::new();
     let mut is_new_line = true;
     while let Some((line, token)) = tokens.next() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use svcnet_regex::{Captures, Regex};
 
 use super::patterns::{Patterns, combinable};
-use super::syntax::{Directive, Remark};
+use super::syntax::{Diagnostic, Directive};
 use super::zones::{self, Text};
 use crate::name::Name;
 use crate::wire::{Answer, Data, Owner, Rcode, Record, RecordType, Soa};
@@ -56,10 +56,10 @@ impl Template {
         directive: &Directive,
         block_zones: &[Name],
         patterns: &mut Patterns,
-        ignored: &mut Vec<Remark>,
-    ) -> Result<Option<Self>, Remark> {
+        ignored: &mut Vec<Diagnostic>,
+    ) -> Result<Option<Self>, Diagnostic> {
         let [class, record_type, own_zones @ ..] = &directive.args[..] else {
-            return Err(directive.remark("expected CLASS TYPE [ZONE...], as in IN A example.com"));
+            return Err(directive.diagnostic("expected CLASS TYPE [ZONE...], as in IN A example.com"));
         };
 
         let is_internet = matches!(class.to_uppercase().as_str(), "IN" | "ANY");
@@ -91,7 +91,7 @@ impl Template {
 
         for option in &directive.block {
             if !template.add_option(option, patterns, ignored)? {
-                ignored.push(option.remark(format_args!(
+                ignored.push(option.diagnostic(format_args!(
                     "the template is not used: records must be of the types {}, and may contain .Name, .Zone, .Class, \
                      .Type, .Group.NAME and index .Match N",
                     RECORD_TYPES.join(", ")
@@ -103,34 +103,34 @@ impl Template {
         Ok(Some(template))
     }
 
-    /// Returns false for an unsupported record.
+    /// Applies an option. Returns false if it contains an unsupported record.
     fn add_option(
         &mut self,
         option: &Directive,
         patterns: &mut Patterns,
-        ignored: &mut Vec<Remark>,
-    ) -> Result<bool, Remark> {
-        let section = match option.name.as_str() {
-            "answer" => Section::Answer,
-            "authority" => Section::Authority,
-            "additional" => Section::Additional,
-            name => {
-                match name {
-                    "match" => {
-                        for pattern in &option.args {
-                            self.patterns.push(patterns.compile(option, pattern)?);
-                        }
-                    }
-                    "rcode" => self.rcode = rcode(option)?,
-                    "fallthrough" => self.fallthrough = zones::fallthrough(option)?,
-                    // Aliases are always resolved, as in current versions of CoreDNS.
-                    "upstream" => {}
-                    _ => ignored.push(option.ignored()),
+        ignored: &mut Vec<Diagnostic>,
+    ) -> Result<bool, Diagnostic> {
+        match option.name.as_str() {
+            "answer" => return self.add_records(Section::Answer, option),
+            "authority" => return self.add_records(Section::Authority, option),
+            "additional" => return self.add_records(Section::Additional, option),
+            "match" => {
+                for pattern in &option.args {
+                    self.patterns.push(patterns.compile(option, pattern)?);
                 }
-                return Ok(true);
             }
-        };
+            "rcode" => self.rcode = rcode(option)?,
+            "fallthrough" => self.fallthrough = zones::fallthrough(option)?,
+            // Aliases are always resolved, as in current versions of CoreDNS.
+            "upstream" => {}
+            _ => ignored.push(option.ignored()),
+        }
 
+        Ok(true)
+    }
+
+    /// Adds the records of an option to a section. Returns false if one of them is not supported.
+    fn add_records(&mut self, section: Section, option: &Directive) -> Result<bool, Diagnostic> {
         for text in &option.args {
             let is_supported = text.split_whitespace().any(|word| RECORD_TYPES.contains(&word));
             if !is_supported && !text.contains(".Type") {
@@ -146,7 +146,9 @@ impl Template {
                 .all(|part| matches!(part, Part::Text(_) | Part::Name | Part::Zone));
             if is_fixed && record(&render(&parts, "a.test.", "test.", RecordType::A, None), &[]).is_none() {
                 let example = "\"{{ .Name }} 60 IN A 192.168.1.20\"";
-                return Err(option.remark(format_args!("{text:?} is not a valid record, such as {example}")));
+                return Err(
+                    option.diagnostic(format_args!("{text:?} is not a valid record, such as {example}"))
+                );
             }
 
             self.records.push((section, parts));
@@ -216,7 +218,7 @@ impl Template {
     }
 }
 
-fn rcode(option: &Directive) -> Result<Rcode, Remark> {
+fn rcode(option: &Directive) -> Result<Rcode, Diagnostic> {
     let known = [
         Rcode::NoError,
         Rcode::NxDomain,
@@ -230,7 +232,7 @@ fn rcode(option: &Directive) -> Result<Rcode, Remark> {
         .into_iter()
         .find(|code| option.args == [code.as_str()])
         .ok_or_else(|| {
-            option.remark(format_args!(
+            option.diagnostic(format_args!(
                 "must be one of {}",
                 known.map(Rcode::as_str).join(", ")
             ))

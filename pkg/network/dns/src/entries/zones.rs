@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::syntax::{Directive, Remark};
+use super::syntax::{Diagnostic, Directive};
 use crate::name::{Labels, NAME_MAX, Name};
 
 /// The name and all its ancestors, in wire format, ending with the root.
@@ -27,16 +27,16 @@ pub(super) fn containing<'a>(zones: &'a [Name], name: &[u8]) -> Option<&'a Name>
         .max_by_key(|zone| zone.wire().len())
 }
 
-/// Parses names and networks. A network stands for its reverse zones.
+/// Parses names and networks. A network is converted to its reverse zones.
 pub(super) fn parse<'a>(
-    of: &Directive,
+    directive: &Directive,
     words: impl IntoIterator<Item = &'a str>,
-) -> Result<Vec<Name>, Remark> {
+) -> Result<Vec<Name>, Diagnostic> {
     let mut zones = Vec::new();
     for word in words {
         match word.parse::<IpNet>() {
             Ok(network) => zones.extend(reverse_zones(network)),
-            Err(_) => zones.push(name(of, word)?),
+            Err(_) => zones.push(name(directive, word)?),
         }
     }
 
@@ -44,16 +44,16 @@ pub(super) fn parse<'a>(
 }
 
 /// The zones of a `fallthrough` option. Without any, it applies to all names.
-pub(super) fn fallthrough(option: &Directive) -> Result<Vec<Name>, Remark> {
+pub(super) fn fallthrough(option: &Directive) -> Result<Vec<Name>, Diagnostic> {
     if option.args.is_empty() {
         return Ok(vec![Name::root()]);
     }
     parse(option, option.args.iter().map(String::as_str))
 }
 
-pub(super) fn name(of: &Directive, word: &str) -> Result<Name, Remark> {
+pub(super) fn name(directive: &Directive, word: &str) -> Result<Name, Diagnostic> {
     if word.contains('*') {
-        return Err(of.remark(format_args!(
+        return Err(directive.diagnostic(format_args!(
             "{word:?}: wildcards are not supported here; use `template` for all names of a zone"
         )));
     }
@@ -62,12 +62,12 @@ pub(super) fn name(of: &Directive, word: &str) -> Result<Name, Remark> {
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
     {
-        return Err(of.remark(format_args!(
+        return Err(directive.diagnostic(format_args!(
             "{word:?} is not a domain name: use letters, digits, hyphens and dots"
         )));
     }
 
-    word.parse().map_err(|error| of.remark(error))
+    word.parse().map_err(|error| directive.diagnostic(error))
 }
 
 fn reverse_zones(network: IpNet) -> Vec<Name> {
@@ -101,7 +101,8 @@ pub(super) struct Text {
 }
 
 impl Text {
-    /// Replaces bytes that could change the structure of a rendered record or name with `?`.
+    /// Converts a wire-format name. Bytes that could change the structure of a rendered record or name are
+    /// replaced with `?`.
     pub(super) fn of(name: &[u8]) -> Self {
         let mut text = Self {
             bytes: [b'.'; NAME_MAX],

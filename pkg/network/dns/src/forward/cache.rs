@@ -28,7 +28,7 @@ struct Entries {
 #[derive(Debug)]
 struct Entry {
     response: Arc<Response>,
-    until: Instant,
+    expires: Instant,
     used: bool,
 }
 
@@ -38,7 +38,7 @@ impl Cache {
         let entry = entries
             .by_lookup
             .get_mut(lookup)
-            .filter(|entry| entry.until > now)?;
+            .filter(|entry| entry.expires > now)?;
         entry.used = true;
         Some(entry.response.clone())
     }
@@ -49,13 +49,14 @@ impl Cache {
         }
 
         let entry = Entry {
-            until: now + response.lifetime,
+            expires: now + response.lifetime,
             response,
             used: false,
         };
 
         let mut entries = self.0.lock();
-        if entries.by_lookup.insert(lookup.clone(), entry).is_none() {
+        let previous = entries.by_lookup.insert(lookup.clone(), entry);
+        if previous.is_none() {
             entries.order.push_back(lookup);
             entries.evict(now);
         }
@@ -72,15 +73,16 @@ impl Cache {
         (entries.by_lookup.len() - negative, negative)
     }
 
-    /// Frees the expired responses once they are a quarter of the cache, because queries wait meanwhile.
+    /// Frees expired responses, but only once they make up a quarter of the cache, because queries block on
+    /// the lock meanwhile.
     pub(crate) fn remove_expired(&self, now: Instant) {
         let Entries { by_lookup, order } = &mut *self.0.lock();
-        let expired = by_lookup.values().filter(|entry| entry.until <= now).count();
+        let expired = by_lookup.values().filter(|entry| entry.expires <= now).count();
         if expired <= by_lookup.len() / 4 {
             return;
         }
 
-        by_lookup.retain(|_, entry| entry.until > now);
+        by_lookup.retain(|_, entry| entry.expires > now);
         by_lookup.shrink_if_sparse();
         order.retain(|lookup| by_lookup.contains_key(lookup));
         order.shrink_to_fit();
@@ -95,11 +97,13 @@ impl Entries {
             && let Some(oldest) = self.order.pop_front()
         {
             match self.by_lookup.get_mut(&oldest) {
-                Some(entry) if entry.used && entry.until > now => {
+                Some(entry) if entry.used && entry.expires > now => {
                     entry.used = false;
                     self.order.push_back(oldest);
                 }
-                _ => drop(self.by_lookup.remove(&oldest)),
+                _ => {
+                    self.by_lookup.remove(&oldest);
+                }
             }
         }
     }

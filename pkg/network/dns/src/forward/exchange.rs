@@ -13,13 +13,16 @@ use super::upstream::Upstream;
 use crate::wire::{HEADER, TC, u16_at};
 
 /// The timeout of one attempt over one transport.
-const TRY_TIMEOUT: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The receive buffer size. It exceeds the advertised payload size, for upstreams that ignore that.
 const DATAGRAM_MAX: usize = 4096;
+// Response codes (RFC 1035, section 4.1.1).
+const FORMERR: u8 = 1;
+const NOTIMP: u8 = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExchangeError {
-    #[error("no response within {} s", TRY_TIMEOUT.as_secs())]
+    #[error("no response within {} s", ATTEMPT_TIMEOUT.as_secs())]
     Timeout,
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -42,7 +45,9 @@ impl ExchangeError {
 pub(crate) async fn exchange(upstream: &Upstream, lookup: &Lookup) -> Result<Vec<u8>, ExchangeError> {
     let answer = query(upstream, lookup, true).await?;
     // A server that predates EDNS answers FORMERR or NOTIMP without an OPT record (RFC 6891, 7).
-    if matches!(answer.get(3).map(|flags| flags & 0xf), Some(1 | 4)) && u16_at(&answer, 10) == Some(0) {
+    let rcode = answer.get(3).map(|flags| flags & 0xf);
+    let additional_count = u16_at(&answer, 10);
+    if matches!(rcode, Some(FORMERR | NOTIMP)) && additional_count == Some(0) {
         return query(upstream, lookup, false).await;
     }
 
@@ -66,7 +71,7 @@ async fn query(upstream: &Upstream, lookup: &Lookup, edns: bool) -> Result<Vec<u
 }
 
 async fn with_timeout<T>(work: impl Future<Output = Result<T, ExchangeError>>) -> Result<T, ExchangeError> {
-    tokio::time::timeout(TRY_TIMEOUT, work)
+    tokio::time::timeout(ATTEMPT_TIMEOUT, work)
         .await
         .unwrap_or(Err(ExchangeError::Timeout))
 }
@@ -114,9 +119,14 @@ async fn over_tcp(upstream: &Upstream, message: &[u8], question: usize) -> Resul
 /// Whether a message is a response with the ID and the question of `query`, whose question section ends at
 /// `question`.
 fn is_response_to(answer: &[u8], query: &[u8], question: usize) -> bool {
-    answer.len() >= question
-        && answer[..2] == query[..2]
-        && answer[2] & 0xf8 == 0x80
-        && answer[4..6] == query[4..6]
-        && answer[HEADER..question].eq_ignore_ascii_case(&query[HEADER..question])
+    if answer.len() < question {
+        return false;
+    }
+
+    let has_same_id = answer[..2] == query[..2];
+    // QR is set, and the opcode is QUERY.
+    let is_response = answer[2] & 0xf8 == 0x80;
+    let has_same_question = answer[4..6] == query[4..6]
+        && answer[HEADER..question].eq_ignore_ascii_case(&query[HEADER..question]);
+    has_same_id && is_response && has_same_question
 }

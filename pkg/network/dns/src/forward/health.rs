@@ -28,7 +28,9 @@ const LOOP_INTERVAL: Duration = Duration::from_secs(30);
 /// The result of reading the list of upstreams.
 #[derive(Default)]
 pub(crate) struct UpstreamListStatus {
-    once: bool,
+    /// Whether a list has been loaded before.
+    has_loaded: bool,
+    /// The last error, so that each one is logged only once.
     error: Option<std::io::ErrorKind>,
 }
 
@@ -52,7 +54,7 @@ impl Forwarder {
             let down = self.0.upstreams.load().iter().any(|upstream| upstream.is_down());
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                _ = reread.tick(), if self.0.id == 0 => self.load(&mut loaded),
+                _ = reread.tick(), if self.is_default() => self.load(&mut loaded),
                 _ = loops.tick() => self.probe(Upstream::is_looping, Self::probe_loop),
                 () = self.0.upstream_failed.notified() => {
                     self.probe(Upstream::is_down, Self::probe_loop);
@@ -65,12 +67,17 @@ impl Forwarder {
                 }
             }
 
-            if self.0.id == 0 {
+            if self.is_default() {
                 self.0.cache.remove_expired(std::time::Instant::now());
                 let (positive, negative) = self.0.cache.count();
                 stats::cache_entries(positive, negative);
             }
         }
+    }
+
+    /// Whether this is the forwarder for the node's resolvers, which also maintains the shared cache.
+    fn is_default(&self) -> bool {
+        self.0.id == 0
     }
 
     fn load(&self, loaded: &mut UpstreamListStatus) {
@@ -79,11 +86,12 @@ impl Forwarder {
             None => match ResolvConf::read(&self.0.resolv_conf) {
                 Ok(conf) => resolv_conf::upstreams(&conf, &self.0.own_addresses, link_index),
                 Err(error) => {
-                    if loaded.error.replace(error.kind()) != Some(error.kind()) {
+                    if loaded.error != Some(error.kind()) {
+                        loaded.error = Some(error.kind());
                         let path = self.0.resolv_conf.display();
                         tracing::warn!(%path, %error, "cannot read the node's resolvers");
                     }
-                    if loaded.once {
+                    if loaded.has_loaded {
                         // The file may be in the middle of a rewrite: keep the last list.
                         return;
                     }
@@ -93,10 +101,10 @@ impl Forwarder {
         };
 
         let current = self.0.upstreams.load_full();
-        if loaded.once && current.iter().map(|upstream| &upstream.address).eq(&desired) {
+        if loaded.has_loaded && current.iter().map(|upstream| &upstream.address).eq(&desired) {
             return;
         }
-        loaded.once = true;
+        loaded.has_loaded = true;
 
         if desired.is_empty() {
             tracing::warn!(
@@ -134,14 +142,14 @@ impl Forwarder {
     /// Probes an upstream. Any response shows that it has recovered.
     async fn probe_health(self, upstream: Arc<Upstream>) {
         match exchange(&upstream, &Lookup::plain(&[0], RecordType::NS)).await {
-            Ok(_) => upstream.answered(),
+            Ok(_) => upstream.record_success(),
             Err(_) => upstream.metrics.probe_failed(),
         }
     }
 
     /// Queries a random name. If the query arrives here, [`Forwarder::is_loop_probe`] marks the upstream.
     async fn probe_loop(self, upstream: Arc<Upstream>) {
-        let was_looping = upstream.forget_loop();
+        let was_looping = upstream.clear_looping();
         let lookup = Lookup::plain(upstream.probe_name().wire(), RecordType::HINFO);
         let answer = exchange(&upstream, &lookup).await;
         if !was_looping || upstream.is_looping() {
@@ -151,7 +159,7 @@ impl Forwarder {
             tracing::info!(dst.addr = %upstream.address, "upstream resolver no longer forwards to this server");
         } else {
             // A timeout does not prove that the loop is gone.
-            upstream.found_looping();
+            upstream.mark_looping();
         }
     }
 }

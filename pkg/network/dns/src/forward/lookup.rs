@@ -2,64 +2,79 @@
 
 use crate::wire::{CLASS_IN, Query, RecordType, UDP_MAX};
 
-const DNSSEC_OK: u8 = 1;
-const CHECKING_DISABLED: u8 = 2;
+// Bits in the third and fourth byte of the header.
+const RECURSION_DESIRED: u8 = 0x01;
+const CHECKING_DISABLED: u8 = 0x10;
+/// The DO bit, in the first flags byte of the OPT record.
+const DNSSEC_OK: u8 = 0x80;
 
-/// Name, type and class in wire format, then a byte with the two flags that change the answer; and
-/// the forwarder.
+/// Everything that an upstream's response depends on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Lookup(Box<[u8]>, u64);
+pub(crate) struct Lookup {
+    /// Name, type and class in wire format.
+    question: Box<[u8]>,
+    dnssec_ok: bool,
+    checking_disabled: bool,
+    /// The ID of the forwarder, because all forwarders share one cache.
+    forwarder: u64,
+}
 
 impl Lookup {
     /// A client's query for `name`: the queried name, or the target of an alias.
     pub(crate) fn new(query: &Query<'_>, name: &[u8]) -> Self {
-        let mut flags = 0;
-        if query.edns.is_some_and(|edns| edns.dnssec_ok) {
-            flags |= DNSSEC_OK;
+        Self {
+            dnssec_ok: query.edns.is_some_and(|edns| edns.dnssec_ok),
+            checking_disabled: query.checking_disabled(),
+            ..Self::from_parts(name, query.record_type, query.class)
         }
-        if query.checking_disabled() {
-            flags |= CHECKING_DISABLED;
-        }
-
-        Self::from_parts(name, query.record_type, query.class, flags)
     }
 
     /// A query that originates from this server.
     pub(crate) fn plain(name: &[u8], record_type: RecordType) -> Self {
-        Self::from_parts(name, record_type, CLASS_IN, 0)
+        Self::from_parts(name, record_type, CLASS_IN)
     }
 
-    fn from_parts(name: &[u8], record_type: RecordType, class: u16, flags: u8) -> Self {
-        let numbers = [record_type.0.to_be_bytes(), class.to_be_bytes()].concat();
-        Self([name, &numbers, &[flags]].concat().into(), 0)
+    fn from_parts(name: &[u8], record_type: RecordType, class: u16) -> Self {
+        Self {
+            question: [name, &record_type.0.to_be_bytes(), &class.to_be_bytes()]
+                .concat()
+                .into(),
+            dnssec_ok: false,
+            checking_disabled: false,
+            forwarder: 0,
+        }
     }
 
     pub(super) fn via(self, forwarder: u64) -> Self {
-        Self(self.0, forwarder)
+        Self { forwarder, ..self }
     }
 
     /// The question section.
     pub(crate) fn question(&self) -> &[u8] {
-        &self.0[..self.0.len() - 1]
+        &self.question
     }
 
     /// The message to send to an upstream.
     pub(crate) fn message(&self, id: u16, edns: bool) -> Vec<u8> {
-        let flags = self.0.last().copied().unwrap_or_default();
-        let checking_disabled = u8::from(flags & CHECKING_DISABLED != 0);
-        let dnssec_ok = u8::from(flags & DNSSEC_OK != 0);
-        let recursion_desired = 1;
+        let flags = if self.checking_disabled {
+            CHECKING_DISABLED
+        } else {
+            0
+        };
+        let additional_count = if edns { 1 } else { 0 };
 
         let mut message = Vec::with_capacity(64);
         message.extend(id.to_be_bytes());
-        message.extend([recursion_desired, checking_disabled << 4]);
-        message.extend([0, 1, 0, 0, 0, 0, 0, u8::from(edns)]);
+        message.extend([RECURSION_DESIRED, flags]);
+        // One question, and no answer or authority records.
+        message.extend([0, 1, 0, 0, 0, 0, 0, additional_count]);
         message.extend(self.question());
 
         if edns {
+            let edns_flags = if self.dnssec_ok { DNSSEC_OK } else { 0 };
             message.extend([0, 0, RecordType::OPT.0 as u8]);
             message.extend((UDP_MAX as u16).to_be_bytes());
-            message.extend([0, 0, dnssec_ok << 7, 0, 0, 0]);
+            message.extend([0, 0, edns_flags, 0, 0, 0]);
         }
 
         message

@@ -53,11 +53,14 @@ impl Failure {
     /// An extended DNS error (RFC 8914).
     fn option(self) -> EdnsOption {
         let (code, text) = match self {
-            Self::NoUpstream => (22, "no upstream resolver is configured"),
-            Self::Loop => (22, "the upstream resolvers forward to this server"),
-            Self::AllDown => (22, "all upstream resolvers are down"),
-            Self::NoAnswer => (22, "no upstream resolver responded"),
-            Self::Busy => (0, "too many queries are waiting for upstream resolvers"),
+            Self::NoUpstream => (NO_REACHABLE_AUTHORITY, "no upstream resolver is configured"),
+            Self::Loop => (
+                NO_REACHABLE_AUTHORITY,
+                "the upstream resolvers forward to this server",
+            ),
+            Self::AllDown => (NO_REACHABLE_AUTHORITY, "all upstream resolvers are down"),
+            Self::NoAnswer => (NO_REACHABLE_AUTHORITY, "no upstream resolver responded"),
+            Self::Busy => (OTHER_ERROR, "too many queries are waiting for upstream resolvers"),
         };
 
         EdnsOption::Unknown(
@@ -69,6 +72,9 @@ impl Failure {
 
 /// Code of the EDNS option.
 const EXTENDED_ERROR: u16 = 15;
+// Codes of extended errors (RFC 8914).
+const OTHER_ERROR: u16 = 0;
+const NO_REACHABLE_AUTHORITY: u16 = 22;
 /// No further upstream is tried after this timeout: clients give up after five seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -162,7 +168,7 @@ impl Forwarder {
         }
 
         for upstream in self.0.upstreams.load().iter() {
-            if upstream.is_probe(query.name()) && upstream.found_looping() {
+            if upstream.is_probe(query.name()) && upstream.mark_looping() {
                 tracing::warn!(
                     dst.addr = %upstream.address,
                     "upstream resolver forwards to this server and is not used until it stops; set others with --upstream-dns"
@@ -179,7 +185,7 @@ impl Forwarder {
             return Ok(response);
         }
 
-        let mut pending = self.share(lookup);
+        let mut pending = self.join_or_start(lookup);
         pending
             .wait_for(Option::is_some)
             .await
@@ -190,7 +196,7 @@ impl Forwarder {
 
     /// Joins the query in flight, or starts one. It runs in its own task, so that a client that disconnects
     /// does not cancel it for the others.
-    fn share(&self, lookup: Lookup) -> watch::Receiver<Option<Outcome>> {
+    fn join_or_start(&self, lookup: Lookup) -> watch::Receiver<Option<Outcome>> {
         let mut in_flight = self.0.in_flight.lock();
         if let Some(receiver) = in_flight.get(&lookup) {
             return receiver.clone();
@@ -228,12 +234,12 @@ impl Forwarder {
             if started.elapsed() >= QUERY_TIMEOUT {
                 break;
             }
-            if !upstream.begin_try(all_down) {
+            if !upstream.begin_attempt(all_down) {
                 continue;
             }
 
             let response = self.query_upstream(upstream, lookup).await;
-            upstream.end_try();
+            upstream.end_attempt();
             match response {
                 Some(response) if response.is_conclusive() => return Ok(response),
                 Some(response) => last = Ok(response),
@@ -254,7 +260,7 @@ impl Forwarder {
 
         match answer {
             Ok(bytes) => {
-                upstream.answered();
+                upstream.record_success();
                 let response = Response::parse(bytes, Instant::now());
                 let rcode = response
                     .as_ref()
@@ -266,7 +272,7 @@ impl Forwarder {
                 upstream.metrics.forwarded(error.as_str(), elapsed);
 
                 tracing::debug!(dst.addr = %upstream.address, %error, "no response from an upstream resolver");
-                if upstream.failed() {
+                if upstream.record_failure() {
                     tracing::warn!(
                         dst.addr = %upstream.address, %error,
                         "upstream resolver does not respond and is skipped until it recovers"

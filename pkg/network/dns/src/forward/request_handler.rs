@@ -34,7 +34,7 @@ pub(crate) enum Source {
 /// One query for a name outside the cluster.
 pub(crate) struct External {
     request: Request,
-    /// What this server adds to the answer: EDNS, and the ExternalName Services that point to the name.
+    /// The start of the reply: EDNS, and the CNAME records of ExternalName Services that point to the name.
     reply: Message,
     limit: usize,
     source: Source,
@@ -43,7 +43,8 @@ pub(crate) struct External {
 impl External {
     pub(crate) fn new(
         query: &Query<'_>,
-        (client, protocol): (SocketAddr, Protocol),
+        client: SocketAddr,
+        protocol: Protocol,
         aliases: Option<Answer>,
         source: Source,
     ) -> Result<Self, ProtoError> {
@@ -114,7 +115,7 @@ impl RequestHandler for External {
             }
         }
 
-        fit(request, &mut reply, self.limit);
+        truncate(request, &mut reply, self.limit);
         client
             .send_response(response(request, &reply, reply.edns.as_ref()))
             .await
@@ -128,10 +129,10 @@ impl RequestHandler for External {
     }
 }
 
-/// Removes the records that do not fit into `limit` bytes: old clients use the others and never retry over
-/// TCP. hickory would leave out the OPT record first, and report missing additional records as a truncated
-/// answer (RFC 2181, 9).
-fn fit(request: &Request, reply: &mut Message, limit: usize) {
+/// Removes the records that exceed `limit` bytes, and keeps the rest for old clients that never retry over
+/// TCP. hickory's own truncation would drop the OPT record first, and set TC for missing additional records
+/// (RFC 2181, 9).
+fn truncate(request: &Request, reply: &mut Message, limit: usize) {
     let opt = reply.edns.as_ref().and_then(|edns| edns.to_bytes().ok());
     let mut bytes = Vec::new();
     let mut encoder = BinEncoder::new(&mut bytes);

@@ -129,11 +129,11 @@ fn lifetime(message: &Message) -> u32 {
     }
 
     let positive = message.answers.iter().map(ttl).min();
-    let of_soa = message.authorities.iter().find_map(|record| match &record.data {
+    let soa_ttl = message.authorities.iter().find_map(|record| match &record.data {
         RData::SOA(soa) => Some(ttl(record).min(soa.minimum)),
         _ => None,
     });
-    let negative = of_soa.unwrap_or(NEGATIVE_DEFAULT).min(NEGATIVE_MAX);
+    let negative = soa_ttl.unwrap_or(NEGATIVE_DEFAULT).min(NEGATIVE_MAX);
 
     match (message.metadata.response_code, positive) {
         (ResponseCode::NoError, Some(ttl)) => ttl.min(POSITIVE_MAX),
@@ -204,8 +204,9 @@ mod tests {
                 version: 0,
             });
             let answer = response(ResponseCode::NoError, &vec![60; count], None);
-            let client = (([10, 244, 1, 2], 40000).into(), protocol);
-            let external = External::new(&query, client, None, Source::Known(Ok(answer.into()))).unwrap();
+            let client = ([10, 244, 1, 2], 40000).into();
+            let external =
+                External::new(&query, client, protocol, None, Source::Known(Ok(answer.into()))).unwrap();
             let (bytes, _) = external.reply().now_or_never().unwrap().unwrap();
             assert!(protocol == Protocol::Tcp || bytes.len() <= query.udp_limit());
             let message = Message::from_vec(&bytes).unwrap();

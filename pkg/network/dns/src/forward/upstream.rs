@@ -25,6 +25,7 @@ pub(crate) struct Upstream {
     pub(super) metrics: Arc<UpstreamMetrics>,
     failures: AtomicU32,
     looping: AtomicBool,
+    /// Whether a query is in flight while all upstreams are down.
     trying: AtomicBool,
     /// The first label of this upstream's loop probes.
     nonce: [u8; 16],
@@ -51,34 +52,45 @@ impl Upstream {
         self.looping.load(Relaxed)
     }
 
-    /// Whether to send a query to this upstream. If so, call [`end_try`](Self::end_try) afterwards. While all
-    /// upstreams are down, each is tried by one query at a time.
-    pub(crate) fn begin_try(&self, all_down: bool) -> bool {
-        !self.is_looping() && (!self.is_down() || all_down && !self.trying.swap(true, Relaxed))
+    /// Whether to send a query to this upstream. If so, call [`end_attempt`](Self::end_attempt) afterwards.
+    /// While all upstreams are down, each is tried by one query at a time.
+    pub(crate) fn begin_attempt(&self, all_down: bool) -> bool {
+        if self.is_looping() {
+            return false;
+        }
+        if !self.is_down() {
+            return true;
+        }
+        if !all_down {
+            return false;
+        }
+
+        let is_being_tried = self.trying.swap(true, Relaxed);
+        !is_being_tried
     }
 
-    pub(crate) fn end_try(&self) {
+    pub(crate) fn end_attempt(&self) {
         self.trying.store(false, Relaxed);
     }
 
-    pub(crate) fn answered(&self) {
+    pub(crate) fn record_success(&self) {
         if self.failures.swap(0, Relaxed) >= FAILURES_MAX {
             tracing::info!(dst.addr = %self.address, "upstream resolver recovered");
         }
     }
 
     /// Records a failure. Returns whether it marked the upstream as down.
-    pub(crate) fn failed(&self) -> bool {
+    pub(crate) fn record_failure(&self) -> bool {
         self.failures.fetch_add(1, Relaxed) + 1 == FAILURES_MAX
     }
 
     /// Records that a loop probe arrived here. Returns whether the loop is newly detected.
-    pub(crate) fn found_looping(&self) -> bool {
+    pub(crate) fn mark_looping(&self) -> bool {
         !self.looping.swap(true, Relaxed)
     }
 
     /// Assumes that the loop is gone until the next probe arrives. Returns the previous state.
-    pub(crate) fn forget_loop(&self) -> bool {
+    pub(crate) fn clear_looping(&self) -> bool {
         self.looping.swap(false, Relaxed)
     }
 
@@ -106,16 +118,16 @@ mod tests {
     #[test]
     fn an_upstream_is_unused_from_its_second_failure_to_the_next_answer() {
         let upstream = Upstream::new("192.0.2.1:53".parse().unwrap());
-        assert!(!upstream.failed());
-        assert!(upstream.begin_try(false));
-        assert!(upstream.failed());
-        assert!(!upstream.failed(), "reported once");
-        assert!(!upstream.begin_try(false));
-        assert!(upstream.begin_try(true));
-        assert!(!upstream.begin_try(true), "one try at a time");
-        upstream.end_try();
-        upstream.answered();
-        assert!(upstream.begin_try(false));
+        assert!(!upstream.record_failure());
+        assert!(upstream.begin_attempt(false));
+        assert!(upstream.record_failure());
+        assert!(!upstream.record_failure(), "reported once");
+        assert!(!upstream.begin_attempt(false));
+        assert!(upstream.begin_attempt(true));
+        assert!(!upstream.begin_attempt(true), "one try at a time");
+        upstream.end_attempt();
+        upstream.record_success();
+        assert!(upstream.begin_attempt(false));
     }
 
     #[test]
@@ -123,8 +135,8 @@ mod tests {
         let [a, b] = ["192.0.2.1:53", "192.0.2.2:53"].map(|address| Upstream::new(address.parse().unwrap()));
         let name = a.probe_name();
         assert!(is_loop_probe(name.wire()) && a.is_probe(name.wire()) && !b.is_probe(name.wire()));
-        assert!(a.found_looping() && !a.found_looping());
-        assert!(!a.begin_try(true));
-        assert!(a.forget_loop());
+        assert!(a.mark_looping() && !a.mark_looping());
+        assert!(!a.begin_attempt(true));
+        assert!(a.clear_looping());
     }
 }

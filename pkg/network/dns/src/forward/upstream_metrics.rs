@@ -10,15 +10,16 @@ use svcnet_runtime::histogram::Histogram;
 use svcnet_runtime::ops::series::{Counter, Labels};
 use svcnet_sync::Mutex;
 
-use crate::stats::TIMES;
+use crate::stats::DURATION_BUCKETS;
 
 /// The label that names CoreDNS's plugin for upstreams.
 const PROXY_NAME: (&str, &str) = ("proxy_name", "forward");
 
-/// Every change of the custom entries replaces all their forwarders, which must not reset the counters.
+/// The metrics of all upstreams. They are shared, so that the counters survive when a change of the custom
+/// entries replaces their forwarders.
 static BY_ADDRESS: Mutex<BTreeMap<SocketAddr, Weak<UpstreamMetrics>>> = Mutex::new(BTreeMap::new());
 
-/// Each series is opened by its first event.
+/// The series of one upstream. Each is registered on first use.
 #[derive(Debug, Default)]
 pub(super) struct UpstreamMetrics {
     to: String,
@@ -58,7 +59,11 @@ impl UpstreamMetrics {
             let labels = Labels::new(&[PROXY_NAME, to, ("rcode", rcode)]);
             (
                 counter("coredns_forward_responses_total", &[to, ("rcode", rcode)]),
-                Histogram::open("coredns_proxy_request_duration_seconds", &labels, TIMES),
+                Histogram::open(
+                    "coredns_proxy_request_duration_seconds",
+                    &labels,
+                    DURATION_BUCKETS,
+                ),
             )
         });
         responses.increment(1);

@@ -33,7 +33,7 @@ impl Binder {
             let tried = tokio::task::spawn_blocking(move || this.try_listen(address)).await;
             let reason = match tried {
                 Ok(Ok(sockets)) => {
-                    self.keep_redirect(address, &sockets);
+                    self.maintain_redirect(address, &sockets);
                     return Some(sockets);
                 }
                 Ok(Err(error)) => error.to_string(),
@@ -49,7 +49,7 @@ impl Binder {
         }
     }
 
-    /// The sockets of an address that were taken over together with those of another one.
+    /// Claims the sockets of an address if they were inherited along with those of another address.
     pub(super) fn unclaimed(&self, address: SocketAddr) -> Option<Sockets> {
         self.inherited.claim_taken(|held| *held == address).or_else(|| {
             // The port may be redirected.
@@ -59,7 +59,7 @@ impl Binder {
 
     /// Maintains the redirect until shutdown, if the sockets are bound to a different port than the address
     /// has.
-    fn keep_redirect(&self, address: SocketAddr, sockets: &Sockets) {
+    fn maintain_redirect(&self, address: SocketAddr, sockets: &Sockets) {
         let port = sockets
             .tcp
             .local_addr()
@@ -68,7 +68,7 @@ impl Binder {
             tokio::spawn(
                 self.shutdown
                     .clone()
-                    .run_until_cancelled_owned(redirect::keep(address, port)),
+                    .run_until_cancelled_owned(redirect::maintain(address, port)),
             );
         }
     }
@@ -92,11 +92,11 @@ impl Binder {
 
         match &error {
             BindError::Busy { processes, .. }
-                if is_cluster && !processes.iter().any(|h| h.is_this_program()) =>
+                if is_cluster && !processes.iter().any(|process| process.is_this_program()) =>
             {
-                let (sockets, port) = self.listen_redirected(address).map_err(|why| {
+                let (sockets, port) = self.listen_redirected(address).map_err(|reason| {
                     anyhow!(
-                        "{error}; port {} cannot be redirected either: {why}",
+                        "{error}; port {} cannot be redirected either: {reason}",
                         address.port()
                     )
                 })?;
@@ -130,7 +130,7 @@ impl Binder {
 /// Deletes stale conntrack entries, so that clients that kept their socket while this server was down reach
 /// it again.
 fn clear_stale_connections(address: SocketAddr, port: u16) {
-    match redirect::forget(address, port) {
+    match redirect::delete_conntrack_entries(address, port) {
         Ok(0) => {}
         Ok(count) => {
             tracing::info!(src.addr = %address, count, "deleted conntrack entries that pointed to another program or port")

@@ -109,7 +109,7 @@ impl Server {
         background.spawn({
             let vip = vip.clone();
             let shutdown = shutdown.clone();
-            async move { vip.keep(readiness, shutdown).await }
+            async move { vip.maintain(readiness, shutdown).await }
         });
         background.spawn({
             let forwarder = forwarder.clone();
@@ -125,13 +125,16 @@ impl Server {
             servers.spawn(async move {
                 tokio::select! {
                     () = binder.shutdown.cancelled() => return None,
-                    () = vip.placed(address.ip()) => {}
+                    () = vip.assigned(address.ip()) => {}
                 }
 
                 if binder.inherited.is_offered() {
                     // Until the zone is complete, the previous process keeps serving; this one would return
                     // SERVFAIL.
-                    binder.shutdown.run_until_cancelled(handler.complete()).await?;
+                    binder
+                        .shutdown
+                        .run_until_cancelled(handler.wait_until_synced())
+                        .await?;
                 }
 
                 let sockets = binder.listen(address).await?;
@@ -143,7 +146,8 @@ impl Server {
 
         let mut stopped: Vec<ReleasedSockets> = servers.join_all().await.into_iter().flatten().collect();
 
-        // The first address takes the sockets of all. After a stop in between, the others are passed on too.
+        // The first address to listen inherits the sockets of all addresses. If shutdown came before the
+        // others claimed theirs, pass those on too.
         for address in self.config.listen() {
             let is_served = stopped.iter().any(|sockets| sockets.address == address);
             if !is_served && let Some(sockets) = binder.unclaimed(address) {
@@ -183,9 +187,11 @@ impl Publisher {
     pub fn publish(&self, zone: Zone) {
         let synced = zone.is_synced();
         self.0.zone.store(Arc::new(zone));
-        self.0
-            .synced
-            .send_if_modified(|known| std::mem::replace(known, synced) != synced);
+        self.0.synced.send_if_modified(|current| {
+            let differs = *current != synced;
+            *current = synced;
+            differs
+        });
     }
 }
 

@@ -5,7 +5,8 @@
 //! the remaining addresses.
 //!
 //! The kernel evaluates NAT rules only for the first packet of a connection. Clients that keep their socket
-//! would therefore keep reaching the previous target of port 53; [`forget`] deletes their conntrack entries.
+//! would therefore keep reaching the previous target of port 53; [`delete_conntrack_entries`] deletes their
+//! conntrack entries.
 //!
 //! The chains of `svcnet-dns` run before the proxy's, so they translate a connection first.
 
@@ -53,7 +54,7 @@ fn contents(from: SocketAddr, to: u16) -> Contents {
 }
 
 /// Installs the redirect again whenever another program changes it. Never returns.
-pub(super) async fn keep(from: SocketAddr, to: u16) {
+pub(super) async fn maintain(from: SocketAddr, to: u16) {
     let mut monitor = match TableMonitor::open(TABLE) {
         Ok(monitor) => monitor,
         Err(error) => {
@@ -91,7 +92,7 @@ fn restore(from: SocketAddr, to: u16) -> Result<(), Error> {
 
     install(from, to)?;
     tracing::info!(src.addr = %from, "restored the redirect of port 53");
-    forget(from, to).map(drop)
+    delete_conntrack_entries(from, to).map(drop)
 }
 
 /// Removes the redirect of an address. Returns whether there was one.
@@ -102,11 +103,11 @@ pub(super) fn remove(address: IpAddr) -> Result<bool, Error> {
 /// Deletes the conntrack entries of connections to `from` that point anywhere but to the port `to` of the
 /// same address. UDP clients reach this server with their next packet, and TCP clients reconnect. Returns the
 /// number of entries.
-pub(super) fn forget(from: SocketAddr, to: u16) -> Result<usize, Error> {
+pub(super) fn delete_conntrack_entries(from: SocketAddr, to: u16) -> Result<usize, Error> {
     let mut socket = Socket::open()?;
     let expected = SocketAddr::new(from.ip(), to);
 
-    let mut forgotten = 0;
+    let mut deleted = 0;
     for protocol in PROTOCOLS {
         let stale = conntrack::list(
             &mut socket,
@@ -116,12 +117,12 @@ pub(super) fn forget(from: SocketAddr, to: u16) -> Result<usize, Error> {
         )?;
         for entry in stale {
             if conntrack::delete(&mut socket, &entry)? {
-                forgotten += 1;
+                deleted += 1;
             }
         }
     }
 
-    Ok(forgotten)
+    Ok(deleted)
 }
 
 fn ruleset(address: IpAddr) -> Ruleset {

@@ -59,7 +59,7 @@ impl Custom {
 /// A name to query upstream.
 struct Upstream<'a> {
     forwarder: &'a Forwarder,
-    /// The records that lead from the queried name to this one, unless it was rewritten.
+    /// The CNAME records from the queried name to this one. `None` if the name is unchanged or was rewritten.
     aliases: Option<Answer>,
     name: &'a [u8],
 }
@@ -72,7 +72,8 @@ pub(super) struct Client {
 
 pub(super) enum Outcome {
     Reply,
-    Silence,
+    /// The message gets no reply.
+    Drop,
     /// [`Pending::finish`] sends the reply.
     Pending(Box<Pending>),
 }
@@ -100,7 +101,7 @@ impl Pending {
 }
 
 /// Upper bound on the wait for the zone before the first answer on inherited sockets.
-const COMPLETE_MAX: Duration = Duration::from_secs(10);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Handler {
     /// The cluster zone, as a metric label.
@@ -108,10 +109,10 @@ impl Handler {
         self.zone.load().apex().to_string()
     }
 
-    /// Waits until the zone is complete, for at most [`COMPLETE_MAX`].
-    pub(super) async fn complete(&self) {
+    /// Waits until the zone is complete, for at most [`SYNC_TIMEOUT`].
+    pub(super) async fn wait_until_synced(&self) {
         let mut synced = self.synced.subscribe();
-        _ = tokio::time::timeout(COMPLETE_MAX, synced.wait_for(|synced| *synced)).await;
+        _ = tokio::time::timeout(SYNC_TIMEOUT, synced.wait_for(|synced| *synced)).await;
     }
 
     /// Answers a message from the zone or the cache.
@@ -156,14 +157,16 @@ impl Handler {
                 Verdict::Ours {
                     answer,
                     reason,
-                    chase,
-                } => match chase {
-                    Some(name) => Resolution::Forward {
-                        aliases: Some(answer),
-                        name,
-                        resolvers: Resolvers::Default,
-                    },
-                    None => Resolution::Local(answer, reason),
+                    chase: None,
+                } => Resolution::Local(answer, reason),
+                Verdict::Ours {
+                    answer,
+                    chase: Some(name),
+                    ..
+                } => Resolution::Forward {
+                    aliases: Some(answer),
+                    name,
+                    resolvers: Resolvers::Default,
                 },
                 Verdict::Elsewhere => {
                     let upstream = self.upstream(None, Resolvers::Default, None, query.name());
@@ -184,11 +187,11 @@ impl Handler {
             }
         };
 
-        let is_of_cluster = skips_entries || question.name.ends_with(zone.apex().wire());
-        let domain = if is_of_cluster {
+        let is_cluster_name = skips_entries || question.name.ends_with(zone.apex().wire());
+        let domain = if is_cluster_name {
             Domain::Cluster
         } else {
-            Domain::Rest
+            Domain::Other
         };
         counters.request(domain, query.record_type);
         counters.response(domain, answer.rcode);
@@ -203,15 +206,15 @@ impl Handler {
         Outcome::Reply
     }
 
-    /// Writes the response if the client or its query is not served.
+    /// Writes a refusal if the client or its query is not served, and returns whether it did.
     #[inline]
     fn refuses(&self, query: &Query<'_>, client: Client, counters: &mut Counters, out: &mut Vec<u8>) -> bool {
         let Some((rcode, extended)) = self.refusal(query, client.address.ip()) else {
             return false;
         };
 
-        counters.request(Domain::Rest, query.record_type);
-        counters.response(Domain::Rest, rcode);
+        counters.request(Domain::Other, query.record_type);
+        counters.response(Domain::Other, rcode);
 
         let reply = Reply {
             answer: &Answer::empty(rcode, false),
@@ -242,6 +245,7 @@ impl Handler {
     /// Why a query is refused regardless of its name, if it is.
     fn refusal(&self, query: &Query<'_>, client: IpAddr) -> Option<(Rcode, Extended)> {
         let is_loop_probe = self.forwarder.is_loop_probe(query);
+        // Any forwarder may have sent the probe, so let each one check its upstreams.
         if is_loop_probe && let Some(custom) = &*self.custom.load() {
             for forwarder in &custom.forwarders {
                 forwarder.is_loop_probe(query);
@@ -275,22 +279,23 @@ impl Handler {
     fn forward(
         &self,
         query: &Query<'_>,
-        Upstream {
-            forwarder,
-            aliases,
-            name,
-        }: Upstream<'_>,
+        upstream: Upstream<'_>,
         client: Client,
         counters: &mut Counters,
         out: &mut Vec<u8>,
     ) -> Outcome {
+        let Upstream {
+            forwarder,
+            aliases,
+            name,
+        } = upstream;
         let lookup = forwarder.lookup(query, name);
         let cached = forwarder.cached(&lookup);
         // An ExternalName Service counts as a name of the cluster.
         let domain = if aliases.is_some() {
             Domain::Cluster
         } else {
-            Domain::Rest
+            Domain::Other
         };
 
         counters.request(domain, query.record_type);
@@ -308,10 +313,9 @@ impl Handler {
             },
         };
         let is_pending = matches!(source, Source::Upstreams(..));
-        let from = (client.address, client.protocol);
 
-        let Ok(external) = External::new(query, from, aliases, source) else {
-            return Outcome::Silence;
+        let Ok(external) = External::new(query, client.address, client.protocol, aliases, source) else {
+            return Outcome::Drop;
         };
 
         if is_pending {
@@ -325,7 +329,7 @@ impl Handler {
         }
 
         let Some((reply, rcode)) = external.reply().now_or_never().flatten() else {
-            return Outcome::Silence;
+            return Outcome::Drop;
         };
 
         counters.response(domain, rcode);
@@ -360,21 +364,22 @@ fn refuse(refusal: Refusal, message: &[u8], counters: &mut Counters, out: &mut V
     let rcode = match refusal {
         Refusal::Ignore => {
             counters.dropped();
-            return Outcome::Silence;
+            return Outcome::Drop;
         }
         Refusal::Malformed => Rcode::FormErr,
         Refusal::Opcode => Rcode::NotImp,
     };
 
-    counters.request(Domain::Rest, RecordType(0));
-    counters.response(Domain::Rest, rcode);
+    counters.request(Domain::Other, RecordType(0));
+    counters.response(Domain::Other, rcode);
     encode_header_only(message, rcode, out);
     Outcome::Reply
 }
 
 /// Replies to a message that exceeds the receive buffer.
 pub(super) fn too_long(message: &[u8], counters: &mut Counters, out: &mut Vec<u8>) {
-    if message.len() >= wire::HEADER && message[2] & 0x80 == 0 {
+    let is_query = message.len() >= wire::HEADER && message[2] & 0x80 == 0;
+    if is_query {
         refuse(Refusal::Malformed, message, counters, out);
     } else {
         counters.dropped();
@@ -407,7 +412,7 @@ mod tests {
             .respond(&zone, message, client, &mut counters, &mut out)
         {
             Outcome::Reply => Some(out),
-            Outcome::Silence => None,
+            Outcome::Drop => None,
             Outcome::Pending(_) => panic!("there is no upstream"),
         }
     }

@@ -25,6 +25,13 @@ pub(super) struct ReleasedSockets {
     pub(super) tcp: Option<(TcpListener, tcp::Connections)>,
 }
 
+/// The sockets of an address that are served until the next process takes them.
+struct OfferedSockets {
+    address: SocketAddr,
+    udp: Vec<Arc<UdpSocket>>,
+    tcp: Option<TcpListener>,
+}
+
 impl ReleasedSockets {
     fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let udp = self.udp.iter().map(|socket| socket.as_fd());
@@ -35,23 +42,32 @@ impl ReleasedSockets {
 /// Offers the sockets to the next process, and waits for pending queries.
 pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<ReleasedSockets>) {
     let descriptors: Vec<_> = stopped.iter().flat_map(ReleasedSockets::descriptors).collect();
-    let handover = match &config.handover {
-        Some(handover) if !descriptors.is_empty() && handover.offer(&descriptors) => Some(handover),
-        _ => None,
-    };
+    let mut handover = None;
+    if let Some(configured) = &config.handover
+        && !descriptors.is_empty()
+    {
+        let keeps_serving = configured.offer(&descriptors);
+        if keeps_serving {
+            handover = Some(configured);
+        }
+    }
 
     let mut sockets = Vec::new();
     let mut connections = Vec::new();
     for ReleasedSockets { address, udp, tcp } in stopped {
         let (listener, open) = tcp.unzip();
-        sockets.push((address, udp, listener));
+        sockets.push(OfferedSockets {
+            address,
+            udp,
+            tcp: listener,
+        });
         if let Some(open) = open {
             connections.push(open);
         }
     }
 
     if let Some(handover) = handover {
-        // The tasks of the other forwarders stop with this runtime.
+        // Create new forwarders, because the tasks of the existing ones stop with this runtime.
         let forwarder = Forwarder::new(config);
         let custom = handler
             .custom
@@ -77,7 +93,7 @@ pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<Rele
 async fn serve_until_released(
     handover: svcnet_handover::Handover,
     handler: Arc<Handler>,
-    sockets: Vec<(SocketAddr, Vec<Arc<UdpSocket>>, Option<TcpListener>)>,
+    sockets: Vec<OfferedSockets>,
 ) {
     let released = CancellationToken::new();
     let upstreams = handler.forwarder.start();
@@ -86,7 +102,7 @@ async fn serve_until_released(
     }
 
     let mut listeners = JoinSet::new();
-    for (address, udp, tcp) in sockets {
+    for OfferedSockets { address, udp, tcp } in sockets {
         for socket in udp {
             tokio::spawn(udp::serve_in_task(
                 handler.clone(),

@@ -82,7 +82,7 @@ async fn serve_connection(handler: Arc<Handler>, mut connection: Connection, add
         counters.flush();
 
         match outcome {
-            Outcome::Silence => break,
+            Outcome::Drop => break,
             Outcome::Reply => connection.reply(answer),
             Outcome::Pending(question) => {
                 let send = connection.reply_sender();

@@ -47,7 +47,7 @@ pub(super) fn spawn(
     Threads { threads, sockets }
 }
 
-/// Serves in a task instead of a thread, which would prevent the fork of the keeper.
+/// Serves a socket from a task. A process with additional threads could not fork the keeper.
 pub(super) async fn serve_in_task(
     handler: Arc<Handler>,
     socket: Arc<UdpSocket>,
@@ -137,7 +137,7 @@ impl Listener {
                 .respond(&zone, datagram.bytes, client, counters, datagram.reply)
             {
                 Outcome::Reply => counters.sizes(datagram.bytes.len(), datagram.reply.len()),
-                Outcome::Silence => {}
+                Outcome::Drop => {}
                 Outcome::Pending(pending) => self.finish(peer, pending),
             }
         }
@@ -150,7 +150,7 @@ impl Listener {
     /// Replies in a task, once an upstream has responded.
     fn finish(&self, peer: SocketAddr, pending: Box<Pending>) {
         let socket = self.socket.clone();
-        // With a full send buffer the reply is lost. The task does not wait.
+        // The send does not block: if the send buffer is full, the reply is dropped.
         self.runtime
             .spawn(pending.finish(self.handler.clone(), self.address, move |reply| {
                 _ = SockRef::from(&*socket).send_to_with_flags(&reply, &peer.into(), libc::MSG_DONTWAIT);

@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 
 use super::query::flags;
-use super::{Answer, Data, HEADER, Owner, Query, Rcode, Record, RecordType, Soa, UDP_MAX};
+use super::{
+    ANCOUNT, ARCOUNT, Answer, Data, HEADER, NSCOUNT, Owner, Query, Rcode, Record, RecordType, Soa, UDP_MAX,
+};
 use crate::name::Name;
 
 /// An extended DNS error (RFC 8914): the reason for a failure in readable form. Only clients with EDNS
@@ -28,6 +30,7 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
     if answer.authoritative {
         out[2] |= (flags::AA >> 8) as u8;
     }
+    // QDCOUNT
     out[5] = 1;
     out.extend_from_slice(query.raw_question());
 
@@ -43,9 +46,9 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
     };
     let mut full = false;
     let sections = [
-        (6, &answer.records),
-        (8, &answer.authority),
-        (10, &answer.additional),
+        (ANCOUNT, &answer.records),
+        (NSCOUNT, &answer.authority),
+        (ARCOUNT, &answer.additional),
     ];
 
     for (field, records) in sections {
@@ -60,7 +63,7 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
             if writer.out.len() > room || count == u16::MAX - 1 {
                 writer.out.truncate(start);
                 full = true;
-                if field != 10 {
+                if field != ARCOUNT {
                     writer.out[2] |= (flags::TC >> 8) as u8;
                 }
             } else {
@@ -84,15 +87,19 @@ pub fn encode_header_only(message: &[u8], rcode: Rcode, out: &mut Vec<u8>) {
 
 /// The OPT record of a reply.
 fn opt_record(rcode: Rcode, dnssec_ok: bool, extended: Option<&Extended>) -> Vec<u8> {
+    let extended_rcode = (rcode as u8) >> 4;
+    let flags = if dnssec_ok { 0x80 } else { 0 };
+
     let mut opt = vec![0, 0, RecordType::OPT.0 as u8];
     opt.extend_from_slice(&(UDP_MAX as u16).to_be_bytes());
-    opt.extend_from_slice(&[(rcode as u8) >> 4, 0, u8::from(dnssec_ok) << 7, 0]);
+    opt.extend_from_slice(&[extended_rcode, 0, flags, 0]);
 
     match extended {
         None => opt.extend_from_slice(&[0, 0]),
         Some(Extended { code, text }) => {
             let length = text.len() as u16 + 2;
             opt.extend_from_slice(&(length + 4).to_be_bytes());
+            // The option code of extended errors.
             opt.extend_from_slice(&[0, 15]);
             opt.extend_from_slice(&length.to_be_bytes());
             opt.extend_from_slice(&code.to_be_bytes());
@@ -105,8 +112,8 @@ fn opt_record(rcode: Rcode, dnssec_ok: bool, extended: Option<&Extended>) -> Vec
 /// Appends an OPT record to a message.
 fn append_opt(opt: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(opt);
-    let additional = u16::from_be_bytes([out[10], out[11]]) + 1;
-    out[10..12].copy_from_slice(&additional.to_be_bytes());
+    let additional = u16::from_be_bytes([out[ARCOUNT], out[ARCOUNT + 1]]) + 1;
+    out[ARCOUNT..ARCOUNT + 2].copy_from_slice(&additional.to_be_bytes());
 }
 
 /// Starts a reply to a message with this ID and these flags. All counts are zero.
@@ -123,8 +130,8 @@ fn begin(id: u16, query_flags: u16, rcode: Rcode, out: &mut Vec<u8>) {
 struct Writer<'a> {
     out: &'a mut Vec<u8>,
     question: &'a [u8],
-    /// Offsets of names that are not a suffix of the question. Empty for nearly all answers, and then without
-    /// an allocation.
+    /// Offsets of names that are not a suffix of the question. For nearly all answers it stays empty and does
+    /// not allocate.
     written: HashMap<Vec<u8>, u16>,
 }
 
@@ -225,6 +232,10 @@ impl Writer<'_> {
         while at < start {
             at += 1 + usize::from(self.question[at]);
         }
-        (at == start).then_some((HEADER + start) as u16)
+        if at == start {
+            Some((HEADER + start) as u16)
+        } else {
+            None
+        }
     }
 }

@@ -16,6 +16,10 @@ pub use query::{Edns, Query, Refusal};
 pub use record::{Answer, Data, Owner, Rcode, Record, RecordType, Soa};
 
 pub const HEADER: usize = 12;
+// Offsets of the record counts in the header.
+const ANCOUNT: usize = 6;
+const NSCOUNT: usize = 8;
+const ARCOUNT: usize = 10;
 pub(crate) const CLASS_IN: u16 = 1;
 /// The truncation flag, in the third byte of a message.
 pub(crate) const TC: u8 = 0x02;

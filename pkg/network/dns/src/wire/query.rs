@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{HEADER, RecordType, UDP_MAX, UDP_PLAIN, u16_at};
+use super::{ANCOUNT, ARCOUNT, HEADER, NSCOUNT, RecordType, UDP_MAX, UDP_PLAIN, u16_at};
 use crate::name::{LABEL_MAX, NAME_MAX, fmt_wire};
 
 /// Flag bits of the second header word.
@@ -154,7 +154,7 @@ impl fmt::Debug for Query<'_> {
 
 /// Finds the OPT record after the question. Skips other records, such as TSIG.
 fn read_edns(bytes: &[u8], mut at: usize) -> Result<Option<Edns>, Refusal> {
-    let count = [6, 8, 10]
+    let count = [ANCOUNT, NSCOUNT, ARCOUNT]
         .into_iter()
         .map(|field| u16_at(bytes, field).map_or(0, usize::from))
         .sum::<usize>();

@@ -1,5 +1,6 @@
 //! Answers questions from the zone.
 
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use svcnet_model::types::Protocol;
@@ -7,7 +8,7 @@ use svcnet_model::types::Protocol;
 use super::facts::{Key, Kind};
 use super::find::{Missing, Node};
 use super::reverse::AddressName;
-use super::{ServiceEntry, Zone, wide};
+use super::{ServiceEntry, Zone, to_ipv6_octets};
 use crate::name::Name;
 use crate::wire::{Answer, Data, Owner, Rcode, Record, RecordType};
 
@@ -50,6 +51,13 @@ pub enum Reason {
     AliasLoop,
 }
 
+/// The target of an SRV record.
+struct SrvTarget {
+    name: Name,
+    port: u16,
+    addresses: Vec<IpAddr>,
+}
+
 impl Zone {
     pub fn answer(&self, question: Question<'_>) -> Verdict {
         if question.record_type == RecordType::PTR
@@ -70,12 +78,12 @@ impl Zone {
                 .records
                 .push(self.record(owner, Data::Cname(target.clone())));
             if question.record_type == RecordType::CNAME {
-                return ours(answer, Reason::Found);
+                return authoritative(answer, Reason::Found);
             }
 
             aliases += 1;
             if aliases > ALIASES_MAX {
-                return ours(Answer::empty(Rcode::ServFail, false), Reason::AliasLoop);
+                return authoritative(Answer::empty(Rcode::ServFail, false), Reason::AliasLoop);
             }
 
             match self.find(target.wire()) {
@@ -110,7 +118,7 @@ impl Zone {
         let before = answer.records.len();
         match node {
             Node::Apex => self.answer_apex(queried, &owner, &mut answer),
-            Node::Version if wants(queried, RecordType::TXT) => {
+            Node::Version if matches_type(queried, RecordType::TXT) => {
                 answer.records.push(self.record(owner, Data::Txt(SCHEMA)));
             }
             Node::Server => {
@@ -141,14 +149,14 @@ impl Zone {
                     &mut answer.records,
                 );
             }
-            Node::Port(entry, name, protocol) if wants(queried, RecordType::SRV) => {
+            Node::Port(entry, name, protocol) if matches_type(queried, RecordType::SRV) => {
                 self.answer_srv(entry, Some((name, *protocol)), &owner, &mut answer);
             }
             Node::Version | Node::EmptyNonTerminal | Node::Alias(_) | Node::Port(..) => {}
         }
 
         if answer.records.len() > before {
-            return ours(answer, Reason::Found);
+            return authoritative(answer, Reason::Found);
         }
 
         let certain = matches!(
@@ -162,12 +170,12 @@ impl Zone {
     }
 
     fn answer_apex(&self, queried: RecordType, owner: &Owner, answer: &mut Answer) {
-        if wants(queried, RecordType::SOA) {
+        if matches_type(queried, RecordType::SOA) {
             answer
                 .records
                 .push(self.record(owner.clone(), Data::Soa(self.soa.clone())));
         }
-        if wants(queried, RecordType::NS) {
+        if matches_type(queried, RecordType::NS) {
             let server = &self.soa.server;
             answer
                 .records
@@ -186,37 +194,20 @@ impl Zone {
         owner: &Owner,
         answer: &mut Answer,
     ) {
-        // Target, port and addresses of the target, without duplicates, in the order of the slices.
-        let mut found: Vec<(Name, u16, Vec<IpAddr>)> = Vec::new();
-        if matches!(entry.facts.kind, Kind::Headless) {
-            let mut seen = std::collections::HashMap::<(Name, u16), usize>::new();
-            for (endpoint, ports) in entry.published() {
-                for port in ports.iter().filter(|candidate| is_selected(candidate, port)) {
-                    let hostname = endpoint.hostname.as_deref();
-                    let target = self.endpoint_name(&entry.key, endpoint.address, hostname);
-                    let at = *seen.entry((target.clone(), port.number)).or_insert(found.len());
-                    match found.get_mut(at) {
-                        Some((_, _, addresses)) if addresses.contains(&endpoint.address) => {}
-                        Some((_, _, addresses)) => addresses.push(endpoint.address),
-                        None => found.push((target, port.number, vec![endpoint.address])),
-                    }
-                }
-            }
+        let targets = if matches!(entry.facts.kind, Kind::Headless) {
+            self.endpoint_targets(entry, port)
         } else {
-            let target = self.service_name(&entry.key);
-            for port in entry
-                .facts
-                .ports
-                .iter()
-                .filter(|candidate| is_selected(candidate, port))
-            {
-                found.push((target.clone(), port.number, entry.addresses().collect()));
-            }
-        }
+            self.service_targets(entry, port)
+        };
 
-        let weight = (100 / found.len().max(1)).max(1) as u16;
-        let mut added = std::collections::HashSet::new();
-        for (target, port, addresses) in found {
+        let weight = (100 / targets.len().max(1)).max(1) as u16;
+        let mut added = HashSet::new();
+        for SrvTarget {
+            name: target,
+            port,
+            addresses,
+        } in targets
+        {
             let data = Data::Srv {
                 weight,
                 port,
@@ -235,10 +226,52 @@ impl Zone {
         }
     }
 
+    /// The SRV targets of a headless Service, without duplicates and in the order of the slices.
+    fn endpoint_targets(&self, entry: &ServiceEntry, queried: Option<(&str, Protocol)>) -> Vec<SrvTarget> {
+        let mut targets: Vec<SrvTarget> = Vec::new();
+        let mut indexes = HashMap::new();
+
+        for (endpoint, ports) in entry.published() {
+            for port in ports.iter().filter(|port| is_selected(port, queried)) {
+                let name = self.endpoint_name(&entry.key, endpoint.address, endpoint.hostname.as_deref());
+                let index = *indexes
+                    .entry((name.clone(), port.number))
+                    .or_insert(targets.len());
+                match targets.get_mut(index) {
+                    Some(target) if target.addresses.contains(&endpoint.address) => {}
+                    Some(target) => target.addresses.push(endpoint.address),
+                    None => targets.push(SrvTarget {
+                        name,
+                        port: port.number,
+                        addresses: vec![endpoint.address],
+                    }),
+                }
+            }
+        }
+
+        targets
+    }
+
+    /// The SRV targets of a Service with a ClusterIP: the Service itself, once for each port.
+    fn service_targets(&self, entry: &ServiceEntry, queried: Option<(&str, Protocol)>) -> Vec<SrvTarget> {
+        let name = self.service_name(&entry.key);
+        entry
+            .facts
+            .ports
+            .iter()
+            .filter(|port| is_selected(port, queried))
+            .map(|port| SrvTarget {
+                name: name.clone(),
+                port: port.number,
+                addresses: entry.addresses().collect(),
+            })
+            .collect()
+    }
+
     /// PTR records of a Service's address or of an endpoint.
     fn answer_reverse(&self, name: &[u8]) -> Option<Verdict> {
         let address = Self::reverse_address(name)?;
-        let Some(entry) = self.addresses.get(&wide(address)) else {
+        let Some(entry) = self.addresses.get(&to_ipv6_octets(address)) else {
             if self.synced {
                 return None;
             }
@@ -254,7 +287,7 @@ impl Zone {
             };
             answer.records.push(self.record(Owner::Question, Data::Ptr(name)));
         }
-        Some(ours(answer, Reason::Found))
+        Some(authoritative(answer, Reason::Found))
     }
 
     fn push_rotated<T: Copy>(
@@ -266,7 +299,7 @@ impl Zone {
         owner: &Owner,
         records: &mut Vec<Record>,
     ) {
-        if addresses.is_empty() || !wants(question.record_type, record_type) {
+        if addresses.is_empty() || !matches_type(question.record_type, record_type) {
             return;
         }
 
@@ -287,7 +320,7 @@ impl Zone {
         records: &mut Vec<Record>,
     ) {
         for data in addresses.map(address_data) {
-            if wants(queried, data.record_type()) {
+            if matches_type(queried, data.record_type()) {
                 records.push(self.record(owner.clone(), data));
             }
         }
@@ -336,11 +369,11 @@ impl Zone {
         answer
             .authority
             .push(self.record(owner, Data::Soa(self.soa.clone())));
-        ours(answer, reason)
+        authoritative(answer, reason)
     }
 
     fn not_synced(&self) -> Verdict {
-        ours(Answer::empty(Rcode::ServFail, false), Reason::NotSynced)
+        authoritative(Answer::empty(Rcode::ServFail, false), Reason::NotSynced)
     }
 }
 
@@ -350,7 +383,7 @@ impl From<Missing> for Reason {
     }
 }
 
-fn ours(answer: Answer, reason: Reason) -> Verdict {
+fn authoritative(answer: Answer, reason: Reason) -> Verdict {
     Verdict::Ours {
         answer,
         reason,
@@ -360,7 +393,7 @@ fn ours(answer: Answer, reason: Reason) -> Verdict {
 
 /// Whether records of this type answer a question for `queried`. ANY returns all records of the name itself
 /// (RFC 8482, 4.1).
-fn wants(queried: RecordType, record_type: RecordType) -> bool {
+fn matches_type(queried: RecordType, record_type: RecordType) -> bool {
     queried == record_type || queried == RecordType::ANY
 }
 

@@ -17,14 +17,20 @@ pub(super) fn service(
         Kind::ExternalName(_) | Kind::Unusable => [].into(),
     };
     let (v4, v6) = match &facts.kind {
-        Kind::ClusterIp(addresses) => split(addresses.iter().copied(), false),
+        Kind::ClusterIp(addresses) => split(addresses.iter().copied()),
         Kind::Headless => {
             let published = slices
                 .iter()
                 .flat_map(|slice| slice.endpoints.iter())
                 .filter(|endpoint| endpoint.ready || facts.publish_not_ready)
                 .map(|endpoint| endpoint.address);
-            split(published, true)
+            // An endpoint that moves between slices is briefly in both.
+            let (mut v4, mut v6) = split(published);
+            v4.sort_unstable();
+            v4.dedup();
+            v6.sort_unstable();
+            v6.dedup();
+            (v4, v6)
         }
         Kind::ExternalName(_) | Kind::Unusable => (Vec::new(), Vec::new()),
     };
@@ -59,9 +65,8 @@ pub(super) fn alias(key: Key, addresses: impl Iterator<Item = IpAddr>) -> Servic
     service(key, Arc::new(facts), std::iter::once(Arc::new(slice)))
 }
 
-/// Splits addresses by family. `sorted` also removes duplicates: an endpoint that moves between slices is in
-/// both for a moment.
-fn split(addresses: impl Iterator<Item = IpAddr>, sorted: bool) -> (Vec<Ipv4Addr>, Vec<Ipv6Addr>) {
+/// Splits addresses by family.
+fn split(addresses: impl Iterator<Item = IpAddr>) -> (Vec<Ipv4Addr>, Vec<Ipv6Addr>) {
     let mut v4 = Vec::new();
     let mut v6 = Vec::new();
     for address in addresses {
@@ -69,13 +74,6 @@ fn split(addresses: impl Iterator<Item = IpAddr>, sorted: bool) -> (Vec<Ipv4Addr
             IpAddr::V4(ip) => v4.push(ip),
             IpAddr::V6(ip) => v6.push(ip),
         }
-    }
-
-    if sorted {
-        v4.sort_unstable();
-        v4.dedup();
-        v6.sort_unstable();
-        v6.dedup();
     }
 
     (v4, v6)

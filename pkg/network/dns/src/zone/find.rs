@@ -90,7 +90,7 @@ impl Zone {
     }
 
     fn find_service(&self, name: &[u8], labels: &[&[u8]]) -> Result<Node<'_>, Missing> {
-        // Number of labels before the Service's name.
+        // The number of labels in front of the Service's name.
         let before = match labels {
             [] => return Ok(Node::EmptyNonTerminal),
             [namespace] => return self.find_namespace(namespace),
@@ -185,7 +185,8 @@ impl Zone {
         for nibble in (0..32).rev() {
             let [digit] = labels.next()? else { return None };
             let value = char::from(*digit).to_digit(16)? as u8;
-            bytes[nibble / 2] |= value << (4 * (1 - nibble % 2));
+            let shift = if nibble % 2 == 0 { 4 } else { 0 };
+            bytes[nibble / 2] |= value << shift;
         }
         if labels.next().is_some() {
             return None;

@@ -109,7 +109,7 @@ pub(crate) struct PodEntry(Box<[u8]>);
 
 impl PodEntry {
     pub(crate) fn new(namespace: &Key, address: IpAddr) -> Self {
-        Self([&wide(address), namespace.wire()].concat().into())
+        Self([&to_ipv6_octets(address), namespace.wire()].concat().into())
     }
 
     fn from_key(key: &[u8]) -> Self {
@@ -135,7 +135,7 @@ impl fmt::Display for PodEntry {
 }
 
 /// An address of either family in 16 bytes.
-fn wide(address: IpAddr) -> [u8; 16] {
+fn to_ipv6_octets(address: IpAddr) -> [u8; 16] {
     match address {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
         IpAddr::V6(ip) => ip.octets(),

@@ -56,7 +56,7 @@ fn write_changes<V: Entry>(f: &mut fmt::Formatter<'_>, what: &str, changes: &[Ch
 
 pub(super) fn service(key: Key, desired: Option<ServiceEntry>, zone: &Zone) -> Option<Change<ServiceEntry>> {
     match (desired, zone.services.get(key.wire())) {
-        (Some(desired), Some(held)) if desired == **held => None,
+        (Some(desired), Some(observed)) if desired == **observed => None,
         (Some(desired), _) => Some(Change::Put(Arc::new(desired))),
         (None, Some(_)) => Some(Change::Remove(key.wire().into())),
         (None, None) => None,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::facts::{Key, Kind, SliceFacts};
 use super::table::{Change, Entry};
-use super::{ServiceEntry, Zone, wide};
+use super::{ServiceEntry, Zone, to_ipv6_octets};
 
 /// The names of an address.
 #[derive(Debug, PartialEq, Eq)]
@@ -141,11 +141,11 @@ fn names(
         Kind::ClusterIp(addresses) => &addresses[..],
         _ => &[],
     };
-    let of_service = cluster_ips
+    let service_names = cluster_ips
         .iter()
-        .map(|&address| (wide(address), AddressName::Service(entry.key.clone())));
+        .map(|&address| (to_ipv6_octets(address), AddressName::Service(entry.key.clone())));
 
-    let of_endpoints = entry
+    let endpoint_names = entry
         .slices
         .iter()
         .filter(move |slice| is_included(slice))
@@ -157,7 +157,7 @@ fn names(
                 Some(hostname) => AddressName::Hostname(key, hostname.clone()),
                 None => AddressName::Address(key),
             };
-            (wide(endpoint.address), name)
+            (to_ipv6_octets(endpoint.address), name)
         });
-    of_service.chain(of_endpoints)
+    service_names.chain(endpoint_names)
 }

@@ -19,7 +19,8 @@ type Shard<V> = Arc<[Arc<V>]>;
 #[derive(Debug)]
 pub(crate) struct Table<V> {
     shards: Arc<[Shard<V>]>,
-    /// Shared by all empty shards. Separate allocations would keep pages all over the heap resident.
+    /// The allocation that all empty shards share. Separate ones would fragment the heap and keep it
+    /// resident.
     empty: Shard<V>,
     length: usize,
 }
@@ -97,7 +98,9 @@ impl<V: Entry> Table<V> {
                 match (place, change) {
                     (Ok(at), Change::Put(value)) => entries[at] = value.clone(),
                     (Err(at), Change::Put(value)) => entries.insert(at, value.clone()),
-                    (Ok(at), Change::Remove(_)) => drop(entries.remove(at)),
+                    (Ok(at), Change::Remove(_)) => {
+                        entries.remove(at);
+                    }
                     (Err(_), Change::Remove(_)) => {}
                 }
             }

@@ -18,10 +18,21 @@ use super::facts::{Key, ServiceFacts, SliceFacts, pod_aliases};
 use super::plan::{self, Plan};
 use super::{PodEntry, ServiceEntry, Zone, desired};
 
-/// Namespace and name.
-type Id = (Box<str>, Box<str>);
-/// The EndpointSlices of a Service, by name.
-type Slices = Vec<(Box<str>, Arc<SliceFacts>)>;
+/// The namespace and name of a Pod or an EndpointSlice.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Id {
+    namespace: Box<str>,
+    name: Box<str>,
+}
+
+/// The EndpointSlices of a Service, sorted by name.
+type Slices = Vec<NamedSlice>;
+
+#[derive(Debug)]
+struct NamedSlice {
+    name: Box<str>,
+    facts: Arc<SliceFacts>,
+}
 
 #[derive(Debug, Default)]
 pub struct View {
@@ -69,7 +80,8 @@ impl View {
         };
 
         let facts = Arc::new(ServiceFacts::read(service));
-        if self.services.insert(key.clone(), facts).is_none() {
+        let previous = self.services.insert(key.clone(), facts);
+        if previous.is_none() {
             let namespace = key.parent();
             *self.services_in.entry(namespace.clone()).or_default() += 1;
             self.dirty.namespaces.insert(namespace);
@@ -110,14 +122,20 @@ impl View {
         }
 
         // Nearly all Services have one slice.
-        let of_service = self
+        let service_slices = self
             .slices
             .entry(key.clone())
             .or_insert_with(|| Vec::with_capacity(1));
         let facts = Arc::new(facts);
-        match of_service.binary_search_by(|(name, _)| name.cmp(&id.1)) {
-            Ok(at) => of_service[at].1 = facts,
-            Err(at) => of_service.insert(at, (id.1.clone(), facts)),
+        match service_slices.binary_search_by(|slice| slice.name.cmp(&id.name)) {
+            Ok(at) => service_slices[at].facts = facts,
+            Err(at) => service_slices.insert(
+                at,
+                NamedSlice {
+                    name: id.name.clone(),
+                    facts,
+                },
+            ),
         }
 
         self.slice_owner.insert(id, key.clone());
@@ -130,9 +148,9 @@ impl View {
             return;
         };
 
-        if let Some(of_service) = self.slices.get_mut(&key) {
-            of_service.retain(|(name, _)| *name != id.1);
-            if of_service.is_empty() {
+        if let Some(service_slices) = self.slices.get_mut(&key) {
+            service_slices.retain(|slice| slice.name != id.name);
+            if service_slices.is_empty() {
                 self.slices.remove(&key);
             }
         }
@@ -217,7 +235,7 @@ impl View {
 
     fn set_pod(&mut self, pod: &Pod, addresses: Box<[IpAddr]>) {
         let Some(id) = id(&pod.metadata) else { return };
-        let Some(namespace) = Key::namespace(&id.0) else {
+        let Some(namespace) = Key::namespace(&id.namespace) else {
             return;
         };
 
@@ -255,9 +273,10 @@ impl View {
             let desired = self.namespaces.contains(&key) || self.services_in.contains_key(&key);
             plan::namespace(key, desired, zone)
         });
-        let pods = dirty.pods.into_iter().filter_map(|at| {
-            let desired = self.pods_at.contains_key(&at);
-            plan::pod(PodEntry::new(&at.0, at.1), desired, zone)
+        let pods = dirty.pods.into_iter().filter_map(|pod| {
+            let desired = self.pods_at.contains_key(&pod);
+            let (namespace, address) = pod;
+            plan::pod(PodEntry::new(&namespace, address), desired, zone)
         });
 
         Plan {
@@ -289,16 +308,16 @@ impl View {
         Some(desired::service(
             key.clone(),
             facts.clone(),
-            slices.iter().map(|(_, slice)| slice.clone()),
+            slices.iter().map(|slice| slice.facts.clone()),
         ))
     }
 }
 
 fn id(metadata: &ObjectMeta) -> Option<Id> {
-    Some((
-        metadata.namespace.as_deref()?.into(),
-        metadata.name.as_deref()?.into(),
-    ))
+    Some(Id {
+        namespace: metadata.namespace.as_deref()?.into(),
+        name: metadata.name.as_deref()?.into(),
+    })
 }
 
 fn service_key(metadata: &ObjectMeta) -> Option<Key> {
