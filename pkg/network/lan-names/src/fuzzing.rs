@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::Message;
 
 use crate::mdns::responder::{Addresses, PORT, Responder};
-use crate::view::{Entry, Names};
+use crate::view::{Entry, Names, Owner};
 use crate::zone::answer::Zone;
 
 /// A packet from the LAN, for the zone and for the responder in each of its phases. Replies must parse.
@@ -14,7 +14,10 @@ pub fn lan_names(data: &[u8]) {
     let addresses = Addresses::from([[10, 0, 0, 1].into(), [0xfd00, 0, 0, 0, 0, 0, 0, 1].into()]);
     let entry = Entry {
         addresses: addresses.clone(),
-        owner: ("Ingress", String::new()),
+        owner: Owner {
+            kind: "Ingress",
+            key: String::new(),
+        },
     };
     let names = Names {
         entries: [("*.apps.lab.test".to_string(), entry)].into(),

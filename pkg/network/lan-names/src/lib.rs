@@ -52,7 +52,8 @@ impl LanNames {
         }
     }
 
-    /// After shutdown the keeper answers queries for the zone, until the next process takes its sockets.
+    /// Sets the handover. After shutdown, the keeper (the process that holds the sockets during a restart)
+    /// answers queries for the zone until the next process takes over.
     #[must_use]
     pub fn with_handover(self, handover: Handover) -> Self {
         Self { handover, ..self }
@@ -69,19 +70,21 @@ impl LanNames {
 
         let mut server = zone::Server::new(handover);
         let names = watch::Sender::new(None);
-        let (recorder, notices) = Recorder::new("svcnet-lan-names");
+        let (recorder, event_queue) = Recorder::new("svcnet-lan-names");
 
-        let mdns = config
-            .mdns
-            .then(|| mdns::run(&context, names.subscribe(), config.announced.clone()));
+        let mdns = if config.mdns {
+            Some(mdns::run(&context, names.subscribe(), config.announced.clone()))
+        } else {
+            None
+        };
         let zone = config
             .zone
             .clone()
             .map(|zone| zone::run(&context, &mut server, zone, names.subscribe()));
         let all = async {
             tokio::join!(
-                follow(events, &config, &context.node_name, &recorder, &names),
-                notices.write(context.client.clone(), Some(context.node_name.clone())),
+                watch_names(events, &config, &context.node_name, &recorder, &names),
+                event_queue.write(context.client.clone(), Some(context.node_name.clone())),
                 if_any(mdns),
                 if_any(zone)
             )
@@ -105,7 +108,7 @@ impl Config {
     }
 }
 
-async fn follow(
+async fn watch_names(
     mut events: Events<Event>,
     config: &Config,
     node: &str,
@@ -124,7 +127,11 @@ async fn follow(
             let new = view.names(|name| config.service_of(name));
             reported = record_refusals(&new, &reported, recorder);
             let new = Some(Arc::new(new));
-            names.send_if_modified(|old| std::mem::replace(old, new) != *old);
+            names.send_if_modified(|current| {
+                let differs = *current != new;
+                *current = new;
+                differs
+            });
         }
     }
 }
@@ -136,7 +143,7 @@ fn record_refusals(names: &Names, reported: &BTreeSet<String>, recorder: &Record
         let problem = &refused.problem;
         if !reported.contains(&problem.cause) {
             let message = format!("{}; {}", problem.cause, problem.remedy);
-            recorder.warning(refused.about.clone(), "NameNotPublished", message);
+            recorder.warning(refused.object.clone(), "NameNotPublished", message);
         }
         causes.insert(problem.cause.clone());
     }

@@ -1,4 +1,5 @@
-//! What both servers need: conversions between the view and DNS records, and the report of refused names.
+//! Conversions between the view and DNS records, and the report of refused names. The mDNS responder and the
+//! zone server both use them.
 
 use std::net::IpAddr;
 
@@ -10,7 +11,7 @@ use crate::view::{NameService, Names};
 /// The limit on the problems of one kind in a report.
 pub(crate) const PROBLEMS_MAX: usize = 20;
 
-/// A name as the view has it.
+/// Converts a name to its key in the view: lowercase, and without a trailing dot.
 pub(crate) fn key(name: &Name) -> String {
     name.to_lowercase().to_ascii().trim_end_matches('.').to_string()
 }

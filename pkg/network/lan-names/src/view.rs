@@ -13,7 +13,7 @@ use svcnet_runtime::{Change, Informers, Scope, one_node};
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Names {
-    /// By name in lower case, without a trailing dot. The first label may be `*`.
+    /// The published names, which are lowercase, have no trailing dot, and may start with `*`.
     pub(crate) entries: BTreeMap<String, Entry>,
     /// The names whose holders have no address. They exist nevertheless, so that no wildcard applies to them.
     pub(crate) without_addresses: Vec<String>,
@@ -29,14 +29,19 @@ pub(crate) struct Entry {
     pub(crate) owner: Owner,
 }
 
-/// A kind, and `namespace/name`.
-pub(crate) type Owner = (&'static str, String);
+/// The object that a name resolves to.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Owner {
+    pub(crate) kind: &'static str,
+    /// `NAMESPACE/NAME`
+    pub(crate) key: String,
+}
 
 /// A name that does not resolve to an object that requests it.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Refused {
     pub(crate) service: NameService,
-    pub(crate) about: ObjectReference,
+    pub(crate) object: ObjectReference,
     pub(crate) problem: Problem,
 }
 
@@ -73,22 +78,31 @@ impl View {
     /// Returns whether the names may have changed.
     pub(crate) fn observe(&mut self, event: Event, node: &str) -> bool {
         match event {
-            Event::Node(change) => match one_node(&change, node) {
-                Some(Some(own)) => self.own.replace(node::internal_ips(own).collect()) != self.own,
-                _ => false,
-            },
+            Event::Node(change) => {
+                let Some(Some(own_node)) = one_node(&change, node) else {
+                    return false;
+                };
+
+                let addresses = Some(node::internal_ips(own_node).collect());
+                let differs = self.own != addresses;
+                self.own = addresses;
+                differs
+            }
             Event::Names(event) => self.tracker.observe(event),
         }
     }
 
-    /// `service_of` returns how this node publishes a name, if it does.
+    /// Computes the names to publish. `service_of` returns how this node publishes a name, if it does.
     pub(crate) fn names(&mut self, service_of: impl Fn(&str) -> Option<NameService>) -> Names {
         let holders = self.tracker.update();
         let mut entries = BTreeMap::new();
         for (name, claimant, addresses) in holders.published() {
             let entry = Entry {
                 addresses: addresses.clone(),
-                owner: (claimant.kind.name(), claimant.key.to_string()),
+                owner: Owner {
+                    kind: claimant.kind.name(),
+                    key: claimant.key.to_string(),
+                },
             };
             entries.insert(name.to_string(), entry);
         }
@@ -116,10 +130,10 @@ fn refused(holders: &Holders, service_of: impl Fn(&str) -> Option<NameService>) 
                 .filter(|(name, addresses)| !addresses.is_empty() && service_of(name) == Some(service))
                 .find_map(|(name, _)| problem(name, claimant, holders.check_address(name, claimant).err()?));
             if let Some(problem) = problem {
-                let about = request.reference(claimant);
+                let object = request.reference(claimant);
                 refused.push(Refused {
                     service,
-                    about,
+                    object,
                     problem,
                 });
             }

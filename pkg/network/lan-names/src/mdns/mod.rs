@@ -21,19 +21,30 @@ use tokio::sync::{mpsc, watch};
 use self::responder::{Addresses, Responder};
 use self::socket::{Received, Sockets};
 use crate::records::{PROBLEMS_MAX, refusals};
-use crate::view::{Entry, NameService, Names};
+use crate::view::{Entry, NameService, Names, Owner};
 
 const QUEUE_LENGTH: usize = 64;
-/// The minimum interval between unicast replies, whose recipient a query can forge.
+/// The minimum average interval between unicast replies, because a query can spoof their recipient.
 const UNICAST_INTERVAL: Duration = Duration::from_millis(1);
+/// The number of unicast replies that may be sent in a burst.
+const UNICAST_BURST: u32 = 100;
 
-/// An index and a name.
-type LinkId = (u32, String);
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct LinkId {
+    index: u32,
+    name: String,
+}
+
+/// A link on which names are published.
+struct ServedLink {
+    responder: Responder,
+    sockets: Sockets,
+}
 
 struct Mdns<'a> {
     context: &'a Context,
     names: Arc<Names>,
-    links: BTreeMap<LinkId, (Responder, Sockets)>,
+    links: BTreeMap<LinkId, ServedLink>,
     received: mpsc::Sender<Received>,
     error: Option<String>,
     reported: Feature,
@@ -44,7 +55,7 @@ pub(crate) async fn run(
     mut names: watch::Receiver<Option<Arc<Names>>>,
     announced: Option<watch::Receiver<BTreeSet<IpAddr>>>,
 ) {
-    let mut announced = announced.unwrap_or_else(|| watch::channel(BTreeSet::new()).1);
+    let mut announced = announced.unwrap_or_else(|| watch::Sender::new(BTreeSet::new()).subscribe());
     let (sender, mut received) = mpsc::channel(QUEUE_LENGTH);
     let mut mdns = Mdns {
         context,
@@ -64,20 +75,20 @@ pub(crate) async fn run(
         let deadline = mdns
             .links
             .values()
-            .filter_map(|(responder, _)| responder.deadline())
+            .filter_map(|link| link.responder.deadline())
             .min();
         tokio::select! {
-            Some((message, link, from)) = received.recv() => {
+            Some(Received { message, link_index, from }) = received.recv() => {
                 let now = Instant::now();
-                let found = mdns.links.iter_mut().find(|((index, _), _)| *index == link);
-                let Some((_, (responder, sockets))) = found else {
+                let found = mdns.links.iter_mut().find(|(id, _)| id.index == link_index);
+                let Some((_, ServedLink { responder, sockets })) = found else {
                     continue;
                 };
 
                 if let Some(reply) = responder.receive(&message, from, now)
                     && now >= unicast_at
                 {
-                    unicast_at = unicast_at.max(now - 100 * UNICAST_INTERVAL) + UNICAST_INTERVAL;
+                    unicast_at = unicast_at.max(now - UNICAST_BURST * UNICAST_INTERVAL) + UNICAST_INTERVAL;
                     sockets.send(&reply, Some(from));
                 }
                 if responder.deadline() > deadline {
@@ -86,14 +97,14 @@ pub(crate) async fn run(
                 }
                 continue;
             }
-            () = until(deadline) => {
+            () = sleep_until_deadline(deadline) => {
                 mdns.send_due();
                 continue;
             }
             Ok(()) = names.changed() => mdns.names = names.borrow_and_update().clone().unwrap_or_default(),
             Ok(()) = announced.changed() => {}
             () = if_any(monitor.as_mut().map(links_changed)) => {}
-            () = until(retry_at) => {}
+            () = sleep_until_deadline(retry_at) => {}
         }
 
         let held = announced.borrow_and_update().clone();
@@ -107,27 +118,27 @@ pub(crate) async fn run(
 }
 
 /// Sleeps until the deadline, or forever.
-async fn until(deadline: Option<Instant>) {
+async fn sleep_until_deadline(deadline: Option<Instant>) {
     if_any(deadline.map(|at| tokio::time::sleep_until(at.into()))).await;
 }
 
-/// The links of pods are ports of a bridge.
-fn is_about_port(event: &Event) -> bool {
+/// Whether an event is about a bridge port, such as the link of a pod.
+fn is_bridge_port_event(event: &Event) -> bool {
     matches!(event, Event::Link(_, link) if link.master.is_some())
 }
 
-/// Ignores the links of pods.
+/// Waits for a change of links or addresses. Ignores the links of pods.
 async fn links_changed(monitor: &mut Monitor) {
     loop {
         match monitor.next().await {
-            Ok(events) if events.iter().all(is_about_port) => {}
+            Ok(events) if events.iter().all(is_bridge_port_event) => {}
             Ok(_) => return,
             Err(_) => return tokio::time::sleep(Duration::from_secs(1)).await,
         }
     }
 }
 
-/// mDNS has no wildcards.
+/// Whether mDNS can publish a name. It does not support wildcards.
 pub(crate) fn is_local(name: &str) -> bool {
     name.ends_with(".local") && !name.starts_with('*')
 }
@@ -136,8 +147,8 @@ fn local_names(names: &Names) -> impl Iterator<Item = (&String, &Entry)> {
     names.entries.iter().filter(|(name, _)| is_local(name))
 }
 
-/// The names for each link: those with a held address in its network. Routed addresses belong to the links
-/// with the node's own addresses.
+/// Assigns each name to the links whose networks contain one of its addresses that this node holds. An
+/// address outside all networks is routed, and is assigned to the links with the node's own addresses.
 fn desired(
     names: &Names,
     held: &Addresses,
@@ -184,14 +195,20 @@ impl Mdns<'_> {
         let mut networks = Vec::new();
         for address in rtnl.addresses(None).await? {
             if let Some(link) = links.iter().find(|link| link.index == address.link) {
-                networks.push(((link.index, link.name.clone()), address));
+                networks.push((
+                    LinkId {
+                        index: link.index,
+                        name: link.name.clone(),
+                    },
+                    address,
+                ));
             }
         }
         let mut desired = desired(&self.names, &held, &networks);
 
         let now = Instant::now();
         let entries = &self.names.entries;
-        self.links.retain(|link, (responder, sockets)| {
+        self.links.retain(|link, ServedLink { responder, sockets }| {
             let names = desired.remove(link);
             let is_needed = names.is_some();
             let goodbyes =
@@ -202,19 +219,19 @@ impl Mdns<'_> {
             is_needed
         });
 
-        for ((index, name), names) in desired {
-            let sockets = Sockets::open(index, &name, &self.received)
-                .with_context(|| format!("UDP port 5353 on {name}"))?;
+        for (link, names) in desired {
+            let sockets = Sockets::open(link.index, &link.name, &self.received)
+                .with_context(|| format!("UDP port 5353 on {}", link.name))?;
             let mut responder = Responder::default();
             responder.set_names(names, |name| entries.contains_key(name), now);
-            self.links.insert((index, name), (responder, sockets));
+            self.links.insert(link, ServedLink { responder, sockets });
         }
 
         Ok(())
     }
 
     fn send_due(&mut self) {
-        for (responder, sockets) in self.links.values_mut() {
+        for ServedLink { responder, sockets } in self.links.values_mut() {
             for message in responder.poll(Instant::now()) {
                 sockets.send(&message, None);
             }
@@ -226,13 +243,14 @@ impl Mdns<'_> {
     fn report(&mut self) {
         let node = &self.context.node_name;
         let mut feature = Feature::new(Vec::new(), refusals(&self.names, NameService::Mdns));
-        for ((_, link), (responder, _)) in &self.links {
+        for (link, ServedLink { responder, .. }) in &self.links {
             feature.states.push(format!(
-                "{node}: names published by mDNS on {link}: {}",
+                "{node}: names published by mDNS on {}: {}",
+                link.name,
                 responder.published().count()
             ));
             for (name, host) in responder.conflicts().take(PROBLEMS_MAX) {
-                let Some((kind, key)) = self.names.entries.get(name).map(|entry| &entry.owner) else {
+                let Some(Owner { kind, key }) = self.names.entries.get(name).map(|entry| &entry.owner) else {
                     continue;
                 };
                 let cause =

@@ -15,7 +15,7 @@ use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
 use crate::records::{self, address_record};
 
 pub(crate) const PORT: u16 = 5353;
-/// In seconds (section 10).
+/// The TTL of records, in seconds (section 10).
 const TTL: u32 = 120;
 /// The TTL for resolvers that do not implement mDNS, and so miss changes (section 6.7).
 const LEGACY_TTL: u32 = 10;
@@ -55,8 +55,8 @@ enum Phase {
 }
 
 impl Responder {
-    /// Replaces the names. Returns goodbyes for those that no longer `exist` anywhere; others have moved to
-    /// another node.
+    /// Replaces the names. Returns goodbye messages for the removed names, except for those that still exist
+    /// and have only moved to another node.
     pub(crate) fn set_names(
         &mut self,
         names: BTreeMap<String, Addresses>,
@@ -118,7 +118,7 @@ impl Responder {
             .collect()
     }
 
-    /// Returns the unicast reply to a resolver that does not implement mDNS.
+    /// Handles a message. Returns the unicast reply if it came from a resolver that does not implement mDNS.
     pub(crate) fn receive(&mut self, message: &Message, from: SocketAddr, now: Instant) -> Option<Message> {
         let metadata = &message.metadata;
         if metadata.op_code != OpCode::Query || metadata.response_code != ResponseCode::NoError {
@@ -228,7 +228,7 @@ impl Published {
         self.addresses
             .iter()
             .copied()
-            .filter(|address| is_asked(question, *address))
+            .filter(|address| is_queried(question, *address))
     }
 
     /// Whether the question has answers, and the querier knows all of them (section 7.1).
@@ -254,11 +254,17 @@ impl Published {
 
     fn advance(&mut self, name: &str, now: Instant) -> Message {
         self.last_sent = Some(now);
-        (self.phase, self.due) = match self.phase {
-            Phase::Probing(sent) if sent < PROBES => (Phase::Probing(sent + 1), Some(now + PROBE_INTERVAL)),
-            Phase::Probing(_) | Phase::Announcing => (Phase::Established, Some(now + RESPONSE_INTERVAL)),
-            Phase::Established => (Phase::Established, None),
-        };
+        match self.phase {
+            Phase::Probing(sent) if sent < PROBES => {
+                self.phase = Phase::Probing(sent + 1);
+                self.due = Some(now + PROBE_INTERVAL);
+            }
+            Phase::Probing(_) | Phase::Announcing => {
+                self.phase = Phase::Established;
+                self.due = Some(now + RESPONSE_INTERVAL);
+            }
+            Phase::Established => self.due = None,
+        }
 
         if self.is_usable() {
             self.conflict = None;
@@ -315,7 +321,7 @@ impl Published {
     }
 }
 
-fn is_asked(question: &Query, address: IpAddr) -> bool {
+fn is_queried(question: &Query, address: IpAddr) -> bool {
     let own = if address.is_ipv4() {
         RecordType::A
     } else {

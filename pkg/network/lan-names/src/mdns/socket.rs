@@ -18,12 +18,16 @@ use super::responder::PORT;
 
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
-/// RFC 6762, sections 11 and 17.
+/// The IP TTL of all packets (RFC 6762, section 11).
 const HOP_LIMIT: u32 = 255;
+/// The maximum length of a message (RFC 6762, section 17).
 const LENGTH_MAX: usize = 9000;
 
-/// A message, the index of its link, and its sender.
-pub(super) type Received = (Message, u32, SocketAddr);
+pub(super) struct Received {
+    pub(super) message: Message,
+    pub(super) link_index: u32,
+    pub(super) from: SocketAddr,
+}
 
 pub(super) struct Sockets {
     /// Each socket with its group.
@@ -33,7 +37,7 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
-    /// One family is enough: the link may lack the other.
+    /// Joins the groups of both address families. One is enough, because the link may lack the other.
     pub(super) fn open(index: u32, name: &str, received: &mpsc::Sender<Received>) -> io::Result<Self> {
         let groups = [
             SocketAddr::from((GROUP_V4, PORT)),
@@ -87,17 +91,24 @@ fn join(group: SocketAddr, index: u32, name: &str) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket.into())
 }
 
-/// While the queue is full, the kernel drops packets.
-async fn read(socket: Arc<UdpSocket>, link: u32, received: mpsc::Sender<Received>) {
+/// Forwards the messages of a socket to the queue. While the queue is full, the kernel drops packets.
+async fn read(socket: Arc<UdpSocket>, link_index: u32, queue: mpsc::Sender<Received>) {
     let mut buffer = vec![0; LENGTH_MAX];
     loop {
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         };
-        if let Ok(message) = Message::from_vec(&buffer[..length])
-            && received.send((message, link, from)).await.is_err()
-        {
+        let Ok(message) = Message::from_vec(&buffer[..length]) else {
+            continue;
+        };
+
+        let received = Received {
+            message,
+            link_index,
+            from,
+        };
+        if queue.send(received).await.is_err() {
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! Answers for the zone. Pure. There is no recursion: other names are refused.
+//! Computes the responses of the zone, without I/O. There is no recursion: other names are refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,9 +10,9 @@ use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
 use crate::records::{self, address_record};
 use crate::view::Names;
 
-/// In seconds, also for negative answers.
+/// The TTL of all answers, including negative ones, in seconds.
 const TTL: u32 = 30;
-/// Never fragmented.
+/// The maximum size of a UDP reply. It is small enough to avoid fragmentation.
 const UDP_MAX: u16 = 1232;
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl Zone {
         }
     }
 
-    /// Returns `None` for anything but a query.
+    /// Encodes the reply to a message. Returns `None` if the message is not a query.
     pub(crate) fn respond(&self, bytes: &[u8], is_udp: bool) -> Option<Vec<u8>> {
         let query = Message::from_vec(bytes).ok()?;
         if query.metadata.message_type != MessageType::Query {
@@ -131,7 +131,7 @@ impl Zone {
         }
     }
 
-    /// Without zone transfers, only the TTL matters.
+    /// The SOA record. There are no zone transfers, so only its TTL matters.
     fn soa(&self) -> Record {
         let apex = records::name(&self.apex);
         let mailbox = records::name(&format!("hostmaster.{}", self.apex));
@@ -146,13 +146,16 @@ impl Zone {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::Entry;
+    use crate::view::{Entry, Owner};
 
     #[test]
     fn names_exist_as_in_a_zone_file() {
         let entry = |count: u8| Entry {
             addresses: (1..=count).map(|last| [10, 0, 0, last].into()).collect(),
-            owner: ("Ingress", String::new()),
+            owner: Owner {
+                kind: "Ingress",
+                key: String::new(),
+            },
         };
         let entries = [
             ("a.b.lab.test", 1),

@@ -1,5 +1,5 @@
-//! The sockets of the zone. They are served on a thread that continues in the keeper, and passed on to the next
-//! process, so that a restart loses no query.
+//! Serves the sockets of the zone. During a restart they stay served in the keeper process, which passes them
+//! on to the next process, so that no query is lost.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,14 +19,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::answer::Zone;
 
-/// Queries are far shorter.
+/// The receive buffer size. Real queries are far shorter.
 const QUERY_LENGTH_MAX: usize = 1024;
 const CONNECTIONS_MAX: usize = 64;
 /// Bounds how long a client can occupy a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const ERROR_DELAY: Duration = Duration::from_millis(100);
 
-/// Each address is bound separately, because a wildcard socket may reply from another one.
+/// The sockets by address. Each address is bound separately, because a wildcard socket may reply from the
+/// wrong source address.
 type Bound = BTreeMap<IpAddr, Arc<Sockets>>;
 
 pub(crate) struct Server {
@@ -71,7 +72,9 @@ impl Server {
                 continue;
             }
             match open(SocketAddr::new(*address, LAN_ZONE_PORT), &mut inherited) {
-                Ok(sockets) => _ = bound.insert(*address, Arc::new(sockets)),
+                Ok(sockets) => {
+                    bound.insert(*address, Arc::new(sockets));
+                }
                 Err(error) => result = Err(error),
             }
         }
@@ -103,7 +106,7 @@ fn open(address: SocketAddr, inherited: &mut Inherited) -> io::Result<Sockets> {
         None => Sockets::bind_exclusive(address)?,
     };
 
-    // With a full send buffer the reply is lost. The thread does not wait.
+    // Sends must not block the thread: if the send buffer is full, the reply is dropped.
     for socket in &sockets.udp {
         socket.set_nonblocking(true)?;
     }
@@ -156,8 +159,8 @@ async fn serve_udp(socket: &UdpSocket, zone: &watch::Receiver<Zone>, stop: &Canc
     .await;
 }
 
-/// At the limit, new connections wait in the backlog. There is no quota per client, because a router may forward
-/// the queries of the whole network.
+/// Accepts connections. At the limit, new ones wait in the backlog. There is no quota per client, because a
+/// router may forward the queries of the whole network.
 async fn serve_tcp(listener: &net::TcpListener, zone: &watch::Receiver<Zone>, connections: &mut JoinSet<()>) {
     let listener = loop {
         match listener.try_clone().and_then(TcpListener::from_std) {
@@ -185,10 +188,13 @@ async fn serve_tcp(listener: &net::TcpListener, zone: &watch::Receiver<Zone>, co
 }
 
 async fn serve_connection(mut connection: Connection, zone: watch::Receiver<Zone>) {
-    while let Some(query) = connection.next_query().await
-        && query.len() <= QUERY_LENGTH_MAX
-        && let Some(reply) = zone.borrow().respond(&query, false)
-    {
+    while let Some(query) = connection.next_query().await {
+        if query.len() > QUERY_LENGTH_MAX {
+            return;
+        }
+        let Some(reply) = zone.borrow().respond(&query, false) else {
+            return;
+        };
         connection.reply(reply);
     }
 }
