@@ -66,25 +66,32 @@ impl Directive {
 pub fn parse(text: &str) -> Result<Vec<Directive>> {
     Reader {
         rest: text,
-        unescapes: false,
+        escapes: Escapes::QuotesOnly,
     }
     .directives(0)
 }
 
 /// Like [`parse`], but resolves every escape in quotes: `\n` and `\t` become a newline and a tab, and any other
-/// character stands for itself.
+/// escaped character is taken literally.
 pub fn parse_unescaped(text: &str) -> Result<Vec<Directive>> {
     Reader {
         rest: text,
-        unescapes: true,
+        escapes: Escapes::All,
     }
     .directives(0)
 }
 
 struct Reader<'t> {
     rest: &'t str,
-    /// Whether every escape in quotes is resolved.
-    unescapes: bool,
+    escapes: Escapes,
+}
+
+/// The escape sequences that are resolved in quoted words.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Escapes {
+    /// Only an escaped quote or backslash.
+    QuotesOnly,
+    All,
 }
 
 impl Reader<'_> {
@@ -100,11 +107,13 @@ impl Reader<'_> {
         loop {
             self.rest = self.rest.trim_start();
             let Some(first) = self.rest.chars().next() else {
-                return match (words.is_empty(), depth) {
-                    (false, _) => Err(SyntaxError::MissingSemicolon(words.join(" "))),
-                    (true, 0) => Ok(directives),
-                    (true, _) => Err(SyntaxError::UnclosedBlock),
-                };
+                if !words.is_empty() {
+                    return Err(SyntaxError::MissingSemicolon(words.join(" ")));
+                }
+                if depth > 0 {
+                    return Err(SyntaxError::UnclosedBlock);
+                }
+                return Ok(directives);
             };
 
             let after = &self.rest[first.len_utf8()..];
@@ -140,9 +149,9 @@ impl Reader<'_> {
                     words.extend(self.condition()?);
                 }
                 '"' | '\'' => {
-                    let (word, behind) = quoted(after, first, self.unescapes)?;
+                    let (word, remainder) = quoted(after, first, self.escapes)?;
                     words.push(word);
-                    self.rest = behind;
+                    self.rest = remainder;
                 }
                 _ => words.push(self.word()),
             }
@@ -150,40 +159,38 @@ impl Reader<'_> {
     }
 
     fn word(&mut self) -> String {
-        // A brace is part of a word only in `${name}`.
-        let mut before = ' ';
+        let mut end = self.rest.len();
+        let mut previous = ' ';
         let mut in_variable = false;
-        let end = self.rest.find(|c: char| {
-            in_variable |= before == '$' && c == '{';
-            let ends = !in_variable && before != '\\' && (c.is_whitespace() || matches!(c, ';' | '{' | '}'));
-            in_variable &= c != '}';
-            before = c;
-            ends
-        });
+        for (index, c) in self.rest.char_indices() {
+            // A brace is part of a word only in `${name}`.
+            if previous == '$' && c == '{' {
+                in_variable = true;
+            }
 
-        let (word, behind) = self.rest.split_at(end.unwrap_or(self.rest.len()));
-        self.rest = behind;
+            let is_delimiter = c.is_whitespace() || matches!(c, ';' | '{' | '}');
+            if is_delimiter && !in_variable && previous != '\\' {
+                end = index;
+                break;
+            }
+
+            if c == '}' {
+                in_variable = false;
+            }
+            previous = c;
+        }
+
+        let (word, remainder) = self.rest.split_at(end);
+        self.rest = remainder;
         word.to_string()
     }
 
     /// The words in the parentheses of an `if`. The last one may be a regular expression that contains
     /// parentheses.
     fn condition(&mut self) -> Result<Vec<String>> {
-        let mut quote = None;
-        let mut before = ' ';
-        let end = self.rest.find(|c: char| {
-            match quote {
-                Some(open) if c == open && before != '\\' => quote = None,
-                None if matches!(c, '"' | '\'') && before.is_whitespace() => quote = Some(c),
-                _ => {}
-            }
-            let ends = quote.is_none() && c == '{' && before != '$';
-            before = c;
-            ends
-        });
-
-        let (condition, behind) = self.rest.split_at(end.ok_or(SyntaxError::IfWithoutBlock)?);
-        self.rest = behind;
+        let end = block_start(self.rest).ok_or(SyntaxError::IfWithoutBlock)?;
+        let (condition, remainder) = self.rest.split_at(end);
+        self.rest = remainder;
 
         let mut rest = condition
             .trim_end()
@@ -194,8 +201,8 @@ impl Reader<'_> {
         while !rest.is_empty() {
             let word = match rest.chars().next() {
                 Some(quote @ ('"' | '\'')) => {
-                    let (word, behind) = quoted(&rest[1..], quote, self.unescapes)?;
-                    rest = behind;
+                    let (word, remainder) = quoted(&rest[1..], quote, self.escapes)?;
+                    rest = remainder;
                     word
                 }
                 // The third word is the rest of the condition.
@@ -205,8 +212,8 @@ impl Reader<'_> {
                     } else {
                         None
                     };
-                    let (word, behind) = rest.split_at(end.unwrap_or(rest.len()));
-                    rest = behind;
+                    let (word, remainder) = rest.split_at(end.unwrap_or(rest.len()));
+                    rest = remainder;
                     word.to_string()
                 }
             };
@@ -217,33 +224,57 @@ impl Reader<'_> {
         Ok(words)
     }
 
-    /// Code up to the brace that closes its block.
+    /// Reads Lua code up to the brace that closes its block.
     fn code(&mut self) -> Result<String> {
-        let mut open = 1;
-        let end = self.rest.find(|c: char| {
+        let mut depth = 1;
+        for (index, c) in self.rest.char_indices() {
             match c {
-                '{' => open += 1,
-                '}' => open -= 1,
+                '{' => depth += 1,
+                '}' => depth -= 1,
                 _ => {}
             }
-            open == 0
-        });
 
-        let (code, behind) = self.rest.split_at(end.ok_or(SyntaxError::UnclosedBlock)?);
-        self.rest = &behind[1..];
-        Ok(code.to_string())
+            if depth == 0 {
+                let code = self.rest[..index].to_string();
+                self.rest = &self.rest[index + 1..];
+                return Ok(code);
+            }
+        }
+
+        Err(SyntaxError::UnclosedBlock)
     }
 }
 
-fn quoted(text: &str, quote: char, unescapes: bool) -> Result<(String, &str)> {
+/// The position of the first opening brace that is neither quoted nor part of `${name}`.
+fn block_start(text: &str) -> Option<usize> {
+    let mut quote = None;
+    let mut previous = ' ';
+    for (index, c) in text.char_indices() {
+        match quote {
+            Some(open) if c == open && previous != '\\' => quote = None,
+            None if matches!(c, '"' | '\'') && previous.is_whitespace() => quote = Some(c),
+            None if c == '{' && previous != '$' => return Some(index),
+            _ => {}
+        }
+        previous = c;
+    }
+
+    None
+}
+
+/// Reads a word up to the closing `quote`, and returns it with the remaining text.
+fn quoted(text: &str, quote: char, escapes: Escapes) -> Result<(String, &str)> {
+    let resolves_all = escapes == Escapes::All;
     let mut word = String::new();
     let mut characters = text.char_indices();
     while let Some((at, character)) = characters.next() {
         match character {
             '\\' => match characters.next() {
-                Some((_, 'n')) if unescapes => word.push('\n'),
-                Some((_, 't')) if unescapes => word.push('\t'),
-                Some((_, escaped)) if unescapes || escaped == quote || escaped == '\\' => word.push(escaped),
+                Some((_, 'n')) if resolves_all => word.push('\n'),
+                Some((_, 't')) if resolves_all => word.push('\t'),
+                Some((_, escaped)) if resolves_all || escaped == quote || escaped == '\\' => {
+                    word.push(escaped)
+                }
                 Some((_, escaped)) => word.extend(['\\', escaped]),
                 None => break,
             },
