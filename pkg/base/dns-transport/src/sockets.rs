@@ -14,7 +14,7 @@ const BACKLOG: i32 = 1024;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Sockets {
-    /// At least one. The kernel spreads clients over them (`SO_REUSEPORT`).
+    /// The UDP sockets, at least one. The kernel distributes clients among them (`SO_REUSEPORT`).
     pub udp: Vec<UdpSocket>,
     pub tcp: TcpListener,
 }

@@ -130,7 +130,7 @@ impl Connection {
 
     /// Sends the replies of the remaining tasks. The connection is closed when it is dropped.
     pub async fn drain(&mut self) {
-        // The stream sends only while it is read.
+        // hickory's stream writes queued replies only while it is polled for reading.
         while self.pending.join_next().await.is_some() {
             self.messages.next().await;
         }

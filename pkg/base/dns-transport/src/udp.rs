@@ -1,4 +1,4 @@
-//! UDP in a task. A thread that may block uses [`Batch`] directly.
+//! Serves UDP from an async task. A thread that may block uses [`Batch`] directly instead.
 
 use std::net::UdpSocket;
 use std::os::fd::AsFd as _;
