@@ -32,12 +32,12 @@ pub struct Claimant {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) claimant: Claimant,
-    pub(crate) standing: Standing,
+    pub(crate) certificate_status: CertificateStatus,
 }
 
 /// What a claim implies for certificates. It is decided when the claim is made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum CertificateStatus {
     Plain,
     /// The object got certificates for the name before claims were recorded. It keeps getting them, even if
     /// another namespace holds the name.
@@ -46,7 +46,7 @@ pub(crate) enum Standing {
     BelowWildcard,
 }
 
-/// By name. No list is empty.
+/// The claims to each name, the holder first. No list is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Claims(pub(crate) BTreeMap<String, Vec<Claim>>);
 
@@ -83,7 +83,7 @@ impl Claimant {
     pub(crate) fn stored_bytes(&self, name: &str) -> usize {
         const SEPARATORS: usize = 4;
         let object = self.kind.name().len() + self.key.namespace.len() + self.key.name.len();
-        name.len() + object + SEPARATORS + Standing::Certified.suffix().len()
+        name.len() + object + SEPARATORS + CertificateStatus::Certified.suffix().len()
     }
 }
 
@@ -93,7 +93,7 @@ impl fmt::Display for Claimant {
     }
 }
 
-impl Standing {
+impl CertificateStatus {
     const ALL: [Self; 3] = [Self::Plain, Self::Certified, Self::BelowWildcard];
 
     fn suffix(self) -> &'static str {
@@ -108,20 +108,22 @@ impl Standing {
 impl Claim {
     fn parse(word: &str) -> Option<Self> {
         let (object, suffix) = word.split_at(word.find('+').unwrap_or(word.len()));
-        let standing = Standing::ALL.into_iter().find(|known| known.suffix() == suffix);
+        let certificate_status = CertificateStatus::ALL
+            .into_iter()
+            .find(|known| known.suffix() == suffix);
         let (kind, key) = object.split_once('/')?;
         let (namespace, name) = key.split_once('/')?;
         let kind = Kind::ALL.into_iter().find(|known| known.name() == kind)?;
 
         Some(Self {
             claimant: Claimant::new(kind, ObjectKey::new(namespace, name)),
-            standing: standing.unwrap_or(Standing::Plain),
+            certificate_status: certificate_status.unwrap_or(CertificateStatus::Plain),
         })
     }
 }
 
 impl Claims {
-    /// Skips invalid words, so that a typing error affects only one claim.
+    /// Parses the stored form. Skips invalid words, so that a typo affects only one claim.
     pub(crate) fn parse(text: &str) -> Self {
         let mut claims = Self::default();
 
@@ -140,7 +142,7 @@ impl Claims {
         self.0.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The holder of the wildcard directly above a name. One for a whole top-level domain does not count.
+    /// The holder of the wildcard directly above a name. A wildcard for a top-level domain does not count.
     pub(crate) fn wildcard_holder(&self, name: &str) -> Option<&Claimant> {
         let (_, parent) = name.split_once('.')?;
         if !parent.contains('.') {
@@ -177,8 +179,12 @@ impl fmt::Display for Claims {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, claims) in &self.0 {
             f.write_str(name)?;
-            for Claim { claimant, standing } in claims {
-                let suffix = standing.suffix();
+            for Claim {
+                claimant,
+                certificate_status,
+            } in claims
+            {
+                let suffix = certificate_status.suffix();
                 write!(f, " {}/{}{suffix}", claimant.kind.name(), claimant.key)?;
             }
             f.write_str("\n")?;

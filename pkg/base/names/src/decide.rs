@@ -5,16 +5,17 @@ use std::fmt;
 
 use svcnet_sort::CompactSort as _;
 
-use crate::claims::{Claim, Claimant, Claims, Standing};
+use crate::claims::{CertificateStatus, Claim, Claimant, Claims};
 use crate::view::{Request, Requests};
 
 /// Bounds the multicast traffic that one namespace causes when a link comes up.
 const LOCAL_NAMES_PER_NAMESPACE_MAX: usize = 1000;
-/// About 1500 claims.
+/// The stored size of one namespace's claims, enough for about 1500.
 const NAMESPACE_BYTES_MAX: usize = 100_000;
 /// Keeps the ConfigMap within its limit of 1 MiB.
 const TOTAL_BYTES_MAX: usize = 900_000;
-/// The first decision ignores the size of a namespace up to this total, which leaves room for later claims.
+/// The first decision ignores the per-namespace limit until this total is reached, which leaves room for
+/// later claims.
 const FIRST_BYTES_MAX: usize = 700_000;
 
 /// Why a claim is not accepted.
@@ -26,10 +27,11 @@ pub enum Limit {
     Cluster,
 }
 
-/// What precedes a decision.
+/// The state that a decision starts from.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Past<'a> {
-    /// The names in use go to the objects that had them without claims: the oldest ones with an address.
+pub(crate) enum History<'a> {
+    /// No claims are recorded yet. Each name goes to the object that already serves it: the oldest one with
+    /// an address.
     Unrecorded {
         has_certificates: bool,
     },
@@ -39,7 +41,7 @@ pub(crate) enum Past<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Decision {
     pub(crate) claims: Claims,
-    /// By object, then by name.
+    /// The limit that each rejected request exceeded, by object and name.
     pub(crate) refused: BTreeMap<Claimant, BTreeMap<String, Limit>>,
 }
 
@@ -64,15 +66,16 @@ struct NamespaceUsage {
     bytes: usize,
 }
 
-/// `is_unknown` is true for an object that cannot be decoded, whose claims stay.
+/// Computes the next claims. `is_unknown` is true for an object that cannot be decoded, which keeps its
+/// claims.
 pub(crate) fn decide(
-    past: Past<'_>,
+    history: History<'_>,
     requests: &Requests,
     is_unknown: impl Fn(&Claimant) -> bool,
 ) -> Decision {
     let mut decision = Decision::default();
     let mut usage = Usage::default();
-    if let Past::Claims(previous) = past {
+    if let History::Claims(previous) = history {
         for (name, claim) in previous.iter() {
             let request = requests.get(&claim.claimant);
             if request.is_some_and(|request| request.keeps(name)) || is_unknown(&claim.claimant) {
@@ -84,7 +87,7 @@ pub(crate) fn decide(
 
     let mut candidates = candidates(requests, &decision.claims);
     usage.admit(&mut candidates, NAMESPACE_BYTES_MAX, TOTAL_BYTES_MAX);
-    if matches!(past, Past::Unrecorded { .. }) {
+    if matches!(history, History::Unrecorded { .. }) {
         usage.admit(&mut candidates, usize::MAX, FIRST_BYTES_MAX);
     }
 
@@ -96,22 +99,28 @@ pub(crate) fn decide(
             continue;
         }
 
-        let standing = standing(&candidate, past, &decision.claims);
-        decision.claims.push(name, Claim { claimant, standing });
+        let certificate_status = certificate_status(&candidate, history, &decision.claims);
+        decision.claims.push(
+            name,
+            Claim {
+                claimant,
+                certificate_status,
+            },
+        );
     }
 
-    if let Past::Claims(previous) = past {
+    if let History::Claims(previous) = history {
         for (name, claims) in &mut decision.claims.0 {
-            pass_on_positions(previous.of(name), claims);
+            inherit_positions(previous.of(name), claims);
         }
     }
 
     decision
 }
 
-/// Gives the position of each ended claim to the next claim of its namespace. An object can then be replaced by
-/// another one, although other namespaces are waiting.
-fn pass_on_positions(previous: &[Claim], claims: &mut [Claim]) {
+/// Gives the position of each released claim to the next claim of the same namespace, so that a namespace can
+/// replace an object without losing the name to other namespaces that are waiting for it.
+fn inherit_positions(previous: &[Claim], claims: &mut [Claim]) {
     let mut position = 0;
     for claim in previous {
         let namespace = &claim.claimant.key.namespace;
@@ -126,31 +135,37 @@ fn pass_on_positions(previous: &[Claim], claims: &mut [Claim]) {
     }
 }
 
-/// `earlier` are the claims that precede the candidate's.
-fn standing(candidate: &Candidate<'_>, past: Past<'_>, earlier: &Claims) -> Standing {
+/// Classifies a new claim for certificates. `earlier` holds the claims that precede it.
+fn certificate_status(
+    candidate: &Candidate<'_>,
+    history: History<'_>,
+    earlier: &Claims,
+) -> CertificateStatus {
     let name = candidate.name;
     let namespace = &candidate.claimant.key.namespace;
-    let previous = match past {
-        Past::Unrecorded { has_certificates } => {
+    let previous = match history {
+        History::Unrecorded { has_certificates } => {
             if has_certificates && candidate.has_address && candidate.request.certified.contains(name) {
-                return Standing::Certified;
+                return CertificateStatus::Certified;
             }
             earlier
         }
-        Past::Claims(previous) => previous,
+        History::Claims(previous) => previous,
     };
 
-    let precedes_wildcard = previous
-        .of(name)
-        .iter()
-        .any(|claim| claim.claimant.key.namespace == *namespace && claim.standing != Standing::BelowWildcard);
+    let precedes_wildcard = previous.of(name).iter().any(|claim| {
+        claim.claimant.key.namespace == *namespace
+            && claim.certificate_status != CertificateStatus::BelowWildcard
+    });
     match earlier.wildcard_holder(name) {
-        Some(holder) if holder.key.namespace != *namespace && !precedes_wildcard => Standing::BelowWildcard,
-        _ => Standing::Plain,
+        Some(holder) if holder.key.namespace != *namespace && !precedes_wildcard => {
+            CertificateStatus::BelowWildcard
+        }
+        _ => CertificateStatus::Plain,
     }
 }
 
-/// Requests that appear together have no order of their own, so the age of their objects decides.
+/// Collects the requests that have no claim yet. Those with an address come first, then the oldest.
 fn candidates<'a>(requests: &'a Requests, claims: &Claims) -> Vec<Candidate<'a>> {
     let mut candidates = Vec::new();
 
@@ -185,12 +200,14 @@ impl Usage {
             .entry(claimant.key.namespace.clone())
             .or_default();
 
-        namespace.local_names += usize::from(is_local(name));
+        if is_local(name) {
+            namespace.local_names += 1;
+        }
         namespace.bytes += bytes;
         self.bytes += bytes;
     }
 
-    /// Accepts the remaining candidates that fit.
+    /// Accepts the remaining candidates that stay within the limits.
     fn admit(
         &mut self,
         candidates: &mut [Candidate<'_>],

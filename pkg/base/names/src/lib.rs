@@ -7,7 +7,7 @@
 //! | `claims` | the claims to each name in their order, and their stored form |
 //! | `decide` | the next claims, from the previous ones and the requests. Pure |
 //! | `order` | reads the stored claims, for the ingress, which has its own view of the objects |
-//! | `tracker` | follows the watches, and tells LAN names and ACME who holds a name |
+//! | `tracker` | consumes the watches, and reports the holder of a name to LAN names and ACME |
 //! | `recorder` | stores the claims; it runs with the controllers |
 //!
 //! Objects do not show when they began to request a name, and their authors could forge anything written

@@ -17,8 +17,8 @@ pub(crate) const KEY: &str = "claims";
 pub struct ClaimOrder(pub(crate) Claims);
 
 impl ClaimOrder {
-    /// The watch of the ConfigMap. Without a type, a watch that an earlier server or RBAC role forbids is an
-    /// empty list.
+    /// The scope for watching the ConfigMap. It is a dynamic watch, so that it yields an empty list if an
+    /// earlier server or RBAC role forbids it.
     pub fn scope() -> Scope {
         Scope {
             namespace: Some(NAMESPACE_SYSTEM.to_string()),

@@ -35,7 +35,7 @@ struct Recorder {
 /// Records the claims until shutdown. It starts its own watches, so it can be called at any time.
 pub async fn record(context: &Context, orders_certificates: bool) {
     let mut tracker = Tracker::default();
-    // In another Kubernetes cluster, svcnet orders none, and may not read ACME's ConfigMap.
+    // In other Kubernetes clusters, svcnet orders no certificates, and may not read ACME's ConfigMap.
     if orders_certificates {
         let lookup = has_certificates(&context.client);
         let Some(has_certificates) = context.shutdown.run_until_cancelled(lookup).await else {
@@ -60,7 +60,8 @@ pub async fn record(context: &Context, orders_certificates: bool) {
     reconcile(&mut recorder, &component, &context.shutdown).await;
 }
 
-/// ACME creates its ConfigMap with the first order. Secrets are no evidence, because tenants can forge them.
+/// Whether ACME has ever ordered a certificate. It checks for the ConfigMap that ACME creates with the first
+/// order, and not for Secrets, which tenants can forge.
 async fn has_certificates(client: &kube::Client) -> bool {
     let maps = Api::<ConfigMap>::namespaced(client.clone(), ingress_names::NAMESPACE);
     let mut backoff = Backoff::default();
@@ -87,12 +88,14 @@ impl Reconciler for Recorder {
         Some(Trigger::Nothing)
     }
 
-    /// Also runs while writes fail, so that the claims of that time keep their order.
+    /// Updates the decision. This also runs while writes fail, so that claims made meanwhile keep their
+    /// order.
     async fn apply_pending(&mut self) -> Trigger {
-        if !self.tracker.is_synced() || !std::mem::take(&mut self.is_changed) {
+        if !self.tracker.is_synced() || !self.is_changed {
             return Trigger::Nothing;
         }
 
+        self.is_changed = false;
         self.holders = self.tracker.update();
         Trigger::SyncWithin(WRITE_DELAY)
     }
@@ -150,7 +153,7 @@ impl Recorder {
     }
 }
 
-/// A process that loses the controllers' Lease reports no problem any more.
+/// Clears the reported problem when this process loses the controllers' Lease.
 impl Drop for Recorder {
     fn drop(&mut self) {
         Feature::default().report(&self.health, COMPONENT);

@@ -1,4 +1,4 @@
-//! Follows the requests and the recorded claims, and answers who holds a name.
+//! Tracks the requests and the recorded claims, and determines the holder of each name.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,8 +10,8 @@ use svcnet_model::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 use svcnet_runtime::controller::changes;
 use svcnet_runtime::{Change, Index, Informers};
 
-use crate::claims::{Claimant, Claims, Kind, Standing};
-use crate::decide::{Decision, Limit, Past, decide};
+use crate::claims::{CertificateStatus, Claimant, Claims, Kind};
+use crate::decide::{Decision, History, Limit, decide};
 use crate::order::ClaimOrder;
 use crate::view::{self, Request, Requests, View};
 
@@ -40,7 +40,7 @@ pub(crate) struct Record {
     pub(crate) claims: Claims,
 }
 
-/// Who holds which name at one moment.
+/// A snapshot of the holders of all names.
 #[derive(Debug, Default)]
 pub struct Holders {
     requests: Requests,
@@ -98,13 +98,13 @@ impl Tracker {
             (None, decided) => decided,
         };
 
-        let unrecorded = Past::Unrecorded {
+        let unrecorded = History::Unrecorded {
             has_certificates: self.has_certificates,
         };
-        let past = previous.as_ref().map_or(unrecorded, Past::Claims);
+        let history = previous.as_ref().map_or(unrecorded, History::Claims);
 
         let requests = self.view.requests();
-        let decision = decide(past, &requests, |claimant| self.view.is_unknown(claimant));
+        let decision = decide(history, &requests, |claimant| self.view.is_unknown(claimant));
         self.decided = Some(decision.claims.clone());
 
         Holders {
@@ -125,7 +125,8 @@ impl Record {
 }
 
 impl Holders {
-    /// Whether a controller records the claims. Otherwise, they are those that this process has seen.
+    /// Whether a controller records the claims. If not, the order is that in which this process saw the
+    /// requests.
     pub fn is_recorded(&self) -> bool {
         self.record.is_some()
     }
@@ -168,14 +169,14 @@ impl Holders {
         let claims = self.claims();
         if claims
             .find(name, holder)
-            .is_some_and(|claim| claim.standing == Standing::BelowWildcard)
+            .is_some_and(|claim| claim.certificate_status == CertificateStatus::BelowWildcard)
         {
             holder = claims.wildcard_holder(name).unwrap_or(holder);
         }
 
         let may_renew = claims
             .find(name, claimant)
-            .is_some_and(|claim| claim.standing == Standing::Certified);
+            .is_some_and(|claim| claim.certificate_status == CertificateStatus::Certified);
         // A route leaves TLS to its Gateway, which may be in another namespace.
         let serves_holder = claimant.kind == Kind::Gateway
             && self

@@ -38,6 +38,14 @@ pub(super) struct Parents<'a> {
     pub(super) listener_sets: &'a Index<ListenerSet>,
 }
 
+/// The properties of a Gateway or ListenerSet that its routes depend on.
+struct ResolvedParent<'a> {
+    listeners: &'a [Listener],
+    addresses: &'a [IpAddr],
+    /// The creation time, in seconds since the epoch.
+    created: i64,
+}
+
 #[derive(Debug, PartialEq)]
 struct Listener {
     name: String,
@@ -149,14 +157,21 @@ impl ListenerSet {
 }
 
 impl<'a> Parents<'a> {
-    /// The listeners of a parent, their addresses, and the parent's creation time.
-    fn get(self, parent: &Parent) -> Option<(&'a [Listener], &'a [IpAddr], i64)> {
+    fn get(self, parent: &Parent) -> Option<ResolvedParent<'a>> {
         if parent.kind == Kind::ListenerSet {
             let set = self.listener_sets.get(&parent.key)?;
-            Some((&set.listeners, set.addresses(self.gateways), set.request.created))
+            Some(ResolvedParent {
+                listeners: &set.listeners,
+                addresses: set.addresses(self.gateways),
+                created: set.request.created,
+            })
         } else {
             let gateway = self.gateways.get(&parent.key)?;
-            Some((&gateway.listeners, &gateway.addresses, gateway.request.created))
+            Some(ResolvedParent {
+                listeners: &gateway.listeners,
+                addresses: &gateway.addresses,
+                created: gateway.request.created,
+            })
         }
     }
 }
@@ -220,12 +235,12 @@ impl Route {
         })
     }
 
-    /// `labels` are those of the route's namespace.
+    /// Computes the names that the route requests. `labels` are the labels of the route's namespace.
     pub(super) fn request(&self, route: &Claimant, labels: Option<&Labels>, parents: Parents<'_>) -> Request {
         let mut request = self.request.clone();
 
         for reference in &self.references {
-            let Some((listeners, ..)) = parents.get(reference) else {
+            let Some(ResolvedParent { listeners, .. }) = parents.get(reference) else {
                 continue;
             };
             for listener in listeners {
@@ -236,7 +251,12 @@ impl Route {
         }
 
         for parent in &self.parents {
-            let Some((listeners, addresses, created)) = parents.get(parent) else {
+            let Some(ResolvedParent {
+                listeners,
+                addresses,
+                created,
+            }) = parents.get(parent)
+            else {
                 continue;
             };
 

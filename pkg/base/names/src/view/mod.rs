@@ -23,9 +23,9 @@ use crate::claims::{Claimant, Kind};
 const ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
 const ANNOTATION_ALIASES: &str = "nginx.ingress.kubernetes.io/server-alias";
 const ANNOTATION_WWW: &str = "nginx.ingress.kubernetes.io/from-to-www-redirect";
-/// More addresses would not fit into one packet.
+/// The maximum number of addresses per name. More would not fit into one packet.
 const ADDRESSES_MAX: usize = 32;
-/// Bounds the work for one object. A whole cluster has no room for more claims.
+/// The maximum number of names per object, which bounds the work. The ConfigMap cannot store more anyway.
 const NAMES_MAX: usize = 12_000;
 const ROUTES: [(Kind, &str); 3] = [
     (Kind::HttpRoute, "httproutes"),
@@ -39,13 +39,13 @@ pub(crate) type Requests = BTreeMap<Claimant, Request>;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Request {
     uid: Option<String>,
-    /// Seconds since the epoch.
+    /// The creation time, in seconds since the epoch.
     created: i64,
-    /// By name in lower case, without a trailing dot. The first label may be `*`. A name without addresses is
-    /// claimed, but not published.
+    /// The addresses of each name. Names are lowercase, have no trailing dot, and may start with `*`. A name
+    /// without addresses is claimed, but not published.
     pub(crate) names: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// The names of a route's spec, and of the listeners that it refers to. A claim to one of them outlasts a
-    /// time in which no Gateway accepts the route, which another tenant may be able to cause.
+    /// The names in a route's spec and in the listeners that it refers to. Claims to them are kept while no
+    /// Gateway accepts the route, because another tenant may be able to cause that.
     listed: BTreeSet<String>,
     /// The names that a route has from a listener, each with the creation time of the listener's object.
     inherited: BTreeMap<String, i64>,
@@ -143,7 +143,8 @@ impl View {
         updates > 0
     }
 
-    /// Whether the object exists, but cannot be decoded. The other kinds have no fixed types.
+    /// Whether the object exists, but cannot be decoded. Gateway API objects are untyped, so they always
+    /// decode.
     pub(crate) fn is_unknown(&self, claimant: &Claimant) -> bool {
         match claimant.kind {
             Kind::Service => self.services.is_unknown(&claimant.key),
@@ -224,7 +225,7 @@ impl Request {
             .map_or(self.created, |created| self.created.max(*created))
     }
 
-    /// Whether an existing claim to the name stays.
+    /// Whether the object keeps an existing claim to the name.
     pub(crate) fn keeps(&self, name: &str) -> bool {
         self.names.contains_key(name) || self.listed.contains(name)
     }
@@ -244,13 +245,13 @@ impl Request {
         }
     }
 
-    /// Ignores a text that is not a host name.
+    /// Adds a name with its addresses. Ignores invalid host names.
     fn add(&mut self, host: &str, addresses: &[IpAddr]) {
         let name = host.trim().trim_end_matches('.').to_ascii_lowercase();
         if self.names.len() < NAMES_MAX && is_host(name.strip_prefix("*.").unwrap_or(&name)) {
             let known = self.names.entry(name).or_default();
-            let room = ADDRESSES_MAX - known.len();
-            known.extend(addresses.iter().take(room));
+            let capacity = ADDRESSES_MAX - known.len();
+            known.extend(addresses.iter().take(capacity));
         }
     }
 
