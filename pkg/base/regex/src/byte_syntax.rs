@@ -10,8 +10,8 @@ use crate::tree::{Assertion, Node, Tree};
 /// A class without members.
 const NOTHING: &str = r"[^\x00-\xff]";
 
-/// A pattern over bytes that matches the same ASCII texts as the original. Of other bytes, only classes
-/// such as `.`, `\W` and `[^/]` match each one.
+/// A pattern over bytes that matches the same ASCII texts as the original. Non-ASCII bytes are matched only
+/// by classes such as `.`, `\W` and `[^/]`, one byte at a time.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ByteSyntax {
@@ -31,7 +31,7 @@ impl ByteSyntax {
         Self::translate(source, true)
     }
 
-    /// No group of the result captures, so that several results can be combined.
+    /// Translates a pattern and makes all groups non-capturing, so that several results can be combined.
     pub fn without_groups(source: &str) -> Result<Self, String> {
         Self::translate(source, false)
     }
@@ -57,7 +57,9 @@ impl ByteSyntax {
 impl Writer<'_> {
     fn node(&mut self, node: &Node) {
         match node {
-            Node::Literal(code @ ..0x80) => _ = write!(self.text, r"\x{code:02x}"),
+            Node::Literal(code @ ..0x80) => {
+                _ = write!(self.text, r"\x{code:02x}");
+            }
             Node::Literal(_) => self.text.push_str(NOTHING),
             Node::Class(index) => self.class(&self.tree.classes[*index as usize]),
             Node::Assertion(assertion) => self.text.push_str(match assertion {
@@ -103,7 +105,7 @@ impl Writer<'_> {
     }
 
     fn class(&mut self, class: &Class) {
-        // U+0080 stands for all characters outside of ASCII.
+        // U+0080 represents all non-ASCII characters.
         let members: Vec<u8> = (0..=u8::MAX)
             .filter(|byte| class.contains((*byte).min(0x80).into()))
             .collect();

@@ -15,7 +15,7 @@ pub struct Allowance {
 /// A value that can be computed again. Dropping it returns its memory to the allowance.
 #[derive(Debug)]
 pub struct Cached<T> {
-    kept: OnceLock<(T, Reservation)>,
+    value: OnceLock<(T, Reservation)>,
     allowance: &'static Allowance,
     bytes: usize,
 }
@@ -53,37 +53,37 @@ impl Drop for Reservation {
 }
 
 impl<T> Cached<T> {
-    /// `bytes` is what the value counts as.
+    /// Caches a value. `bytes` is the size that is charged to the allowance.
     pub fn new(value: T, bytes: usize, allowance: &'static Allowance) -> Self {
         let cached = Self {
-            kept: OnceLock::new(),
+            value: OnceLock::new(),
             allowance,
             bytes,
         };
-        cached.offer(value);
+        cached.try_store(value);
         cached
     }
 
     pub fn is_kept(&self) -> bool {
-        self.kept.get().is_some()
+        self.value.get().is_some()
     }
 
     /// Passes the value to `read`. Calls `compute` first if the value is not kept.
     pub fn with<R>(&self, compute: impl FnOnce() -> Option<T>, read: impl FnOnce(&T) -> R) -> Option<R> {
-        if let Some((value, _)) = self.kept.get() {
+        if let Some((value, _)) = self.value.get() {
             return Some(read(value));
         }
 
         let value = compute()?;
         let result = read(&value);
-        self.offer(value);
+        self.try_store(value);
         Some(result)
     }
 
-    fn offer(&self, value: T) {
+    fn try_store(&self, value: T) {
         if let Some(reservation) = self.allowance.reserve(self.bytes) {
-            // Another thread may have been faster.
-            _ = self.kept.set((value, reservation));
+            // This fails if another thread has cached the value in the meantime.
+            _ = self.value.set((value, reservation));
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use regex_syntax::hir::{self, ClassUnicode, ClassUnicodeRange, HirKind};
 use svcnet_sync::Mutex;
 
-/// No later character has another case.
+/// The upper bound of the code points that have case variants.
 const LAST_CASED: u32 = 0x1_ffff;
 
 /// Sorted, disjoint ranges.
@@ -18,17 +18,23 @@ static TABLES: Mutex<BTreeMap<(String, bool), Table>> = Mutex::new(BTreeMap::new
 
 #[derive(Debug)]
 pub(crate) struct Class {
-    /// The result for each ASCII character, as a bit.
+    /// A bitmap of the matching ASCII characters.
     ascii: u128,
     ranges: Box<[ClassUnicodeRange]>,
-    /// Each with whether it is negated.
-    tables: Box<[(Table, bool)]>,
+    tables: Box<[TableRef]>,
+    is_negated: bool,
+}
+
+/// A Unicode class that is part of a [`Class`].
+#[derive(Debug)]
+struct TableRef {
+    table: Table,
     is_negated: bool,
 }
 
 pub(crate) struct ClassBuilder {
     ranges: Vec<ClassUnicodeRange>,
-    tables: Vec<(Table, bool)>,
+    tables: Vec<TableRef>,
     ignores_case: bool,
     /// The characters that case folding has visited.
     pub(crate) folded: usize,
@@ -37,14 +43,14 @@ pub(crate) struct ClassBuilder {
 impl Class {
     pub(crate) fn contains(&self, character: char) -> bool {
         if character.is_ascii() {
-            return self.ascii >> u32::from(character) & 1 == 1;
+            return (self.ascii >> u32::from(character)) & 1 == 1;
         }
 
         let is_listed = is_in(&self.ranges, character)
             || self
                 .tables
                 .iter()
-                .any(|(table, is_negated)| is_in(table, character) != *is_negated);
+                .any(|part| is_in(&part.table, character) != part.is_negated);
 
         is_listed != self.is_negated
     }
@@ -120,9 +126,9 @@ impl ClassBuilder {
         let is_known = self
             .tables
             .iter()
-            .any(|(other, negated)| Arc::ptr_eq(other, &table) && *negated == is_negated);
+            .any(|known| Arc::ptr_eq(&known.table, &table) && known.is_negated == is_negated);
         if !is_known {
-            self.tables.push((table, is_negated));
+            self.tables.push(TableRef { table, is_negated });
         }
 
         true
@@ -131,7 +137,7 @@ impl ClassBuilder {
     pub(crate) fn build(self, is_negated: bool) -> Class {
         let own = ClassUnicode::new(self.ranges);
         let mut ascii = ascii_bits(own.ranges());
-        for (table, is_negated) in &self.tables {
+        for TableRef { table, is_negated } in &self.tables {
             let bits = ascii_bits(table);
             ascii |= if *is_negated { !bits } else { bits };
         }
@@ -163,7 +169,8 @@ fn ascii_bits(ranges: &[ClassUnicodeRange]) -> u128 {
     bits
 }
 
-/// As in Go 1.25, case, spaces, hyphens and underscores in the name are ignored.
+/// Looks up or builds the table of a Unicode class. As in Go 1.25, case, spaces, hyphens and underscores in
+/// the name are ignored.
 fn shared_table(name: &str, ignores_case: bool) -> Option<Table> {
     let name = name.replace([' ', '-', '_'], "").to_ascii_lowercase();
     if !name.bytes().all(|byte| byte.is_ascii_lowercase()) {
@@ -176,7 +183,8 @@ fn shared_table(name: &str, ignores_case: bool) -> Option<Table> {
         return Some(table.clone());
     }
 
-    let mut class = unicode_class(&key.0)?;
+    let (name, _) = &key;
+    let mut class = unicode_class(name)?;
     if ignores_case {
         class.case_fold_simple();
     }
@@ -186,7 +194,7 @@ fn shared_table(name: &str, ignores_case: bool) -> Option<Table> {
     Some(table)
 }
 
-/// Go has general categories and scripts, but no other properties.
+/// Looks up a general category or a script. Go supports no other Unicode properties.
 fn unicode_class(name: &str) -> Option<ClassUnicode> {
     if matches!(name, "cs" | "surrogate") {
         return Some(ClassUnicode::empty());

@@ -8,7 +8,7 @@ use crate::parse::parse;
 use crate::program::Program;
 use crate::search::{Goal, OutOfSteps, Steps, search};
 
-/// For all patterns of the process. A typical one takes less than a kilobyte.
+/// The allowance for all patterns of the process. A typical program takes less than a kilobyte.
 static PROGRAMS: Allowance = Allowance::new(16 << 20);
 
 /// The work of compiling that takes as long as one step of a search.
@@ -28,7 +28,8 @@ struct Shared {
 impl Pattern {
     /// The error is Go's, such as ``error parsing regexp: missing closing ): `(a` ``.
     pub fn new(source: &str) -> Result<Self, String> {
-        Self::compile(source).0
+        let (pattern, _) = Self::compile(source);
+        pattern
     }
 
     /// Also returns [`Pattern::compiled_bytes`], whether or not the pattern is valid.
@@ -89,7 +90,8 @@ impl Pattern {
             let mut previous_end = None;
             while let Some(found) = search(program, text, from, Goal::Range, steps)? {
                 let range = found.range;
-                let is_skipped = previous_end.replace(range.end) == Some(range.end);
+                let is_skipped = previous_end == Some(range.end);
+                previous_end = Some(range.end);
                 if !is_skipped && !visit(range.clone()) {
                     break;
                 }
@@ -116,10 +118,13 @@ impl Pattern {
         }
 
         let result = shared.program.with(
-            || parse(&shared.source).0.ok().map(Program::compile),
+            || {
+                let (parsed, _) = parse(&shared.source);
+                parsed.ok().map(Program::compile)
+            },
             |program| run(program, steps),
         );
-        // The source has compiled before.
+        // Recompiling cannot fail, because the source has compiled before.
         result.unwrap_or(Err(OutOfSteps))
     }
 }

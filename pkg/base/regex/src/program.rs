@@ -8,7 +8,7 @@ pub(crate) struct Program {
     pub(crate) instructions: Vec<Instruction>,
     pub(crate) classes: Box<[Class]>,
     pub(crate) is_anchored: bool,
-    /// Each match contains this, so most texts that do not match need no search.
+    /// A literal that every match contains. Texts without it are rejected without a search.
     pub(crate) required_text: String,
 }
 

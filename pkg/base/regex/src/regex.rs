@@ -4,7 +4,8 @@ use crate::parse::parse;
 use crate::program::Program;
 use crate::search::{Found, Goal, Steps, search};
 
-/// For short texts, and for callers that limit the size of their patterns with [`Regex::bytes`].
+/// A regular expression for short texts, and for callers that limit the size of their patterns with
+/// [`Regex::bytes`].
 #[derive(Debug)]
 pub struct Regex {
     source: Box<str>,
@@ -36,7 +37,7 @@ impl Regex {
         &self.source
     }
 
-    /// The memory that it retains.
+    /// The memory that the expression retains, in bytes.
     pub fn bytes(&self) -> usize {
         self.program.bytes() + self.source.len() + size_of_val(&*self.group_names)
     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use crate::program::{Instruction, Program};
 use crate::tree::Assertion;
 
-/// Searching for a text and clearing memory are vectorized.
+/// The bytes that a substring search or a memory fill processes in one step. Both are vectorized.
 const BYTES_PER_STEP: usize = 16;
 
 /// Counts the work of searches. A step takes a few nanoseconds.
@@ -23,7 +23,7 @@ pub struct Steps {
 #[non_exhaustive]
 pub struct OutOfSteps;
 
-/// How much the caller needs to know.
+/// The level of detail that a search must produce.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Goal {
     /// Any match.
@@ -48,7 +48,7 @@ struct Thread {
     start: usize,
 }
 
-/// Threads share the records of their common ancestors.
+/// A recorded capture position. The records form linked lists, which threads share with their ancestors.
 struct Save {
     slot: u32,
     position: usize,
@@ -74,7 +74,7 @@ impl Steps {
         Self { taken: 0, limit }
     }
 
-    /// It exceeds the limit after [`OutOfSteps`].
+    /// The number of steps taken. After [`OutOfSteps`], it exceeds the limit.
     pub fn taken(&self) -> usize {
         self.taken
     }
@@ -140,11 +140,11 @@ impl Search<'_> {
             }
             steps.take(std::mem::take(&mut self.steps))?;
 
-            let is_settled = self.waiting.is_empty() && (best.is_some() || self.program.is_anchored);
-            let is_enough = best.is_some() && self.goal == Goal::Existence;
+            let is_finished = self.waiting.is_empty() && (best.is_some() || self.program.is_anchored);
+            let has_answer = best.is_some() && self.goal == Goal::Existence;
 
             match character {
-                Some(character) if !is_settled && !is_enough => position += character.len_utf8(),
+                Some(character) if !is_finished && !has_answer => position += character.len_utf8(),
                 _ => return Ok(best),
             }
         }
@@ -190,9 +190,10 @@ impl Search<'_> {
     /// Executes one instruction. Returns the thread if it can continue at this position.
     fn execute(&mut self, mut thread: Thread, position: usize) -> Option<Thread> {
         let index = thread.instruction as usize;
-        if std::mem::replace(&mut self.reached[index], position + 1) == position + 1 {
+        if self.reached[index] == position + 1 {
             return None;
         }
+        self.reached[index] = position + 1;
 
         match self.program.instructions[index] {
             Instruction::Literal(_) | Instruction::Class(_) | Instruction::Match => {

@@ -1,6 +1,6 @@
-//! Parses what matches one character: literals, escapes and classes.
+//! Parses the elements that match a single character: literals, escapes and classes.
 
-use super::{Parser, SyntaxError, problem};
+use super::{Parser, SyntaxError, syntax_error};
 use crate::class::ClassBuilder;
 use crate::tree::Node;
 
@@ -53,7 +53,8 @@ impl<'s> Parser<'s> {
     pub(super) fn literal(&mut self, code: u32) -> Result<Node, SyntaxError<'s>> {
         let is_ascii = code < 0x80;
         self.uses_unicode |= !is_ascii;
-        if !self.flags.ignores_case || is_ascii && !(code as u8).is_ascii_alphabetic() {
+        let has_no_case = is_ascii && !(code as u8).is_ascii_alphabetic();
+        if !self.flags.ignores_case || has_no_case {
             return Ok(Node::Literal(code));
         }
 
@@ -73,7 +74,7 @@ impl<'s> Parser<'s> {
         while is_first || !self.accept("]") {
             is_first = false;
             if self.rest.is_empty() {
-                return problem("missing closing ]", start);
+                return syntax_error("missing closing ]", start);
             }
             self.check_work(&class)?;
             if self.posix_class(&mut class)? || self.named_class(&mut class)? {
@@ -85,7 +86,7 @@ impl<'s> Parser<'s> {
             let is_range = self.rest.len() > 1 && !self.rest.starts_with("-]") && self.accept("-");
             let high = if is_range { self.character()? } else { low };
             if high < low {
-                return problem(INVALID_RANGE, self.since(range));
+                return syntax_error(INVALID_RANGE, self.since(range));
             }
             self.uses_unicode |= high >= 0x80;
             class.add_range(low, high);
@@ -101,7 +102,7 @@ impl<'s> Parser<'s> {
             return Ok(false);
         };
         let Some((name, rest)) = after.split_once(":]") else {
-            // The search has read the rest of the pattern.
+            // Charge for the search, which has scanned the rest of the pattern.
             self.work += after.len() / 4;
             return Ok(false);
         };
@@ -110,7 +111,7 @@ impl<'s> Parser<'s> {
         let is_negated = name.starts_with('^');
         let name = name.strip_prefix('^').unwrap_or(name);
         let Some((_, bounds)) = POSIX_CLASSES.iter().find(|(known, _)| *known == name) else {
-            return problem(INVALID_RANGE, self.since(start));
+            return syntax_error(INVALID_RANGE, self.since(start));
         };
 
         class.add_ascii(bounds, is_negated);
@@ -144,7 +145,7 @@ impl<'s> Parser<'s> {
         self.rest = &start[2..];
         let name = if self.accept("{") {
             let Some((name, rest)) = self.rest.split_once('}') else {
-                return problem(INVALID_RANGE, start);
+                return syntax_error(INVALID_RANGE, start);
             };
             self.rest = rest;
             name
@@ -155,7 +156,7 @@ impl<'s> Parser<'s> {
 
         let is_negated = is_negated != name.starts_with('^');
         if !class.add_unicode(name.strip_prefix('^').unwrap_or(name), is_negated) {
-            return problem(INVALID_RANGE, self.since(start));
+            return syntax_error(INVALID_RANGE, self.since(start));
         }
 
         self.uses_unicode = true;
@@ -170,7 +171,7 @@ impl<'s> Parser<'s> {
         }
 
         let code = match self.next() {
-            None => return problem("trailing backslash at end of expression", ""),
+            None => return syntax_error("trailing backslash at end of expression", ""),
             Some(first @ '0'..='7') => self.octal(first),
             Some('x') => self.hexadecimal(),
             Some(symbol) if symbol.is_ascii() && !symbol.is_ascii_alphanumeric() => Some(symbol.into()),
@@ -185,7 +186,7 @@ impl<'s> Parser<'s> {
 
         match code {
             Some(code) => Ok(code),
-            None => problem("invalid escape sequence", self.since(start)),
+            None => syntax_error("invalid escape sequence", self.since(start)),
         }
     }
 

@@ -7,27 +7,27 @@ use std::fmt;
 use crate::class::{Class, ClassBuilder};
 use crate::tree::{Assertion, Node, Repetition, Tree};
 
-/// As in Go, also for the product of nested counts.
+/// The maximum repetition count. As in Go, it also limits the product of nested counts.
 const REPEAT_MAX: usize = 1000;
-/// Nested groups. Parsing and compiling recurse.
+/// The maximum nesting of groups, because parsing and compiling are recursive.
 const GROUP_DEPTH_MAX: usize = 100;
-/// Nested groups and repetitions.
+/// The maximum height of the tree, counting groups and repetitions.
 const HEIGHT_MAX: usize = 2 * GROUP_DEPTH_MAX + 1;
 const SOURCE_BYTES_MAX: usize = 128 << 10;
 const INSTRUCTIONS_MAX: usize = 400_000;
 /// The work for each byte of a pattern, in the unit of [`parse`].
 const WORK_PER_BYTE: usize = 64;
-/// Case folding can exceed this: it visits each character of a range.
+/// The work limit. Only case folding can exceed it, because it visits each character of a range.
 const WORK_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
 pub(crate) struct SyntaxError<'s> {
-    what: &'static str,
+    message: &'static str,
     /// The part of the pattern that the message quotes.
     text: &'s str,
 }
 
-/// A parser of what remains of the pattern.
+/// A recursive descent parser. `rest` is the unparsed part of `source`.
 struct Parser<'s> {
     source: &'s str,
     rest: &'s str,
@@ -46,7 +46,7 @@ struct Flags {
     swaps_greed: bool,
 }
 
-/// A node with the measures that are limited.
+/// A node, with the size metrics that the limits apply to.
 struct Part {
     node: Node,
     instructions: usize,
@@ -55,11 +55,11 @@ struct Part {
     height: usize,
 }
 
-/// Also returns the work, as the number of bytes that take as long to allocate, whether or not the pattern is
-/// valid.
+/// Parses a pattern. Also returns the work that this took, even for an invalid pattern. The unit of work is
+/// the time needed to allocate one byte.
 pub(crate) fn parse(source: &str) -> (Result<Tree, SyntaxError<'_>>, usize) {
     if source.len() > SOURCE_BYTES_MAX {
-        return (problem("expression too large", source), source.len());
+        return (syntax_error("expression too large", source), source.len());
     }
 
     let mut parser = Parser {
@@ -83,13 +83,13 @@ pub(crate) fn parse(source: &str) -> (Result<Tree, SyntaxError<'_>>, usize) {
     (tree, parser.work)
 }
 
-fn problem<'s, T>(what: &'static str, text: &'s str) -> Result<T, SyntaxError<'s>> {
-    Err(SyntaxError { what, text })
+fn syntax_error<'s, T>(message: &'static str, text: &'s str) -> Result<T, SyntaxError<'s>> {
+    Err(SyntaxError { message, text })
 }
 
 impl fmt::Display for SyntaxError<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "error parsing regexp: {}: `{}`", self.what, self.text)
+        write!(f, "error parsing regexp: {}: `{}`", self.message, self.text)
     }
 }
 
@@ -97,19 +97,19 @@ impl<'s> Parser<'s> {
     fn whole(&mut self) -> Result<Part, SyntaxError<'s>> {
         let root = self.alternatives(0)?;
         if !self.rest.is_empty() {
-            return problem("unexpected )", self.source);
+            return syntax_error("unexpected )", self.source);
         }
         if root.instructions > INSTRUCTIONS_MAX {
-            return problem("expression too large", self.source);
+            return syntax_error("expression too large", self.source);
         }
 
         Ok(root)
     }
 
-    /// Stops before a closing parenthesis.
+    /// Parses alternatives, up to a closing parenthesis or the end of the pattern.
     fn alternatives(&mut self, depth: usize) -> Result<Part, SyntaxError<'s>> {
         if depth > GROUP_DEPTH_MAX {
-            return problem("expression nests too deeply", self.source);
+            return syntax_error("expression nests too deeply", self.source);
         }
 
         let mut branches = vec![self.sequence(depth)?];
@@ -135,19 +135,21 @@ impl<'s> Parser<'s> {
                 continue;
             };
 
-            if let Some(previous) = previous_operator.replace(start) {
-                return problem("invalid nested repetition operator", self.since(previous));
+            if let Some(previous) = previous_operator {
+                return syntax_error("invalid nested repetition operator", self.since(previous));
             }
+            previous_operator = Some(start);
+
             let Some(operand) = parts.pop() else {
-                return problem("missing argument to repetition operator", self.since(start));
+                return syntax_error("missing argument to repetition operator", self.since(start));
             };
 
             let repeated = operand.repeat(repetition);
             if repeated.repeats > REPEAT_MAX {
-                return problem("invalid repeat count", self.since(start));
+                return syntax_error("invalid repeat count", self.since(start));
             }
             if repeated.height > HEIGHT_MAX {
-                return problem("expression nests too deeply", self.source);
+                return syntax_error("expression nests too deeply", self.source);
             }
 
             parts.push(repeated);
@@ -174,7 +176,7 @@ impl<'s> Parser<'s> {
 
         let largest = max.unwrap_or(min);
         if min > largest || largest as usize > REPEAT_MAX {
-            return problem("invalid repeat count", self.since(start));
+            return syntax_error("invalid repeat count", self.since(start));
         }
 
         let is_lazy = self.accept("?") != self.flags.swaps_greed;
@@ -220,7 +222,7 @@ impl<'s> Parser<'s> {
         Some(assertion)
     }
 
-    /// `None` for `(?flags)`, which applies to the rest of the enclosing group.
+    /// Parses a group. Returns `None` for `(?flags)`, which applies to the rest of the enclosing group.
     fn group(&mut self, depth: usize) -> Result<Option<Part>, SyntaxError<'s>> {
         let start = self.rest;
         let outer_flags = self.flags;
@@ -245,7 +247,7 @@ impl<'s> Parser<'s> {
 
         let mut part = self.alternatives(depth + 1)?;
         if !self.accept(")") {
-            return problem("missing closing )", self.source);
+            return syntax_error("missing closing )", self.source);
         }
         self.flags = outer_flags;
 
@@ -259,7 +261,7 @@ impl<'s> Parser<'s> {
 
     fn group_name(&mut self, start: &'s str) -> Result<&'s str, SyntaxError<'s>> {
         let Some((name, rest)) = self.rest.split_once('>') else {
-            return problem("invalid named capture", start);
+            return syntax_error("invalid named capture", start);
         };
         self.rest = rest;
 
@@ -267,7 +269,7 @@ impl<'s> Parser<'s> {
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         if name.is_empty() || !is_word {
-            return problem("invalid named capture", self.since(start));
+            return syntax_error("invalid named capture", self.since(start));
         }
 
         Ok(name)
@@ -285,14 +287,14 @@ impl<'s> Parser<'s> {
                 Some('U') => self.flags.swaps_greed = value,
                 Some('-') if value => value = false,
                 Some(':' | ')') if !follows_minus => return Ok(()),
-                _ => return problem("invalid or unsupported Perl syntax", self.since(start)),
+                _ => return syntax_error("invalid or unsupported Perl syntax", self.since(start)),
             }
         }
     }
 
     fn check_work(&self, class: &ClassBuilder) -> Result<(), SyntaxError<'s>> {
         if self.work + class.folded > WORK_MAX {
-            return problem("expression too large", self.source);
+            return syntax_error("expression too large", self.source);
         }
         Ok(())
     }
@@ -318,7 +320,7 @@ impl<'s> Parser<'s> {
         true
     }
 
-    /// What has been read since `rest` was `start`.
+    /// The text that was consumed since `rest` was `start`.
     fn since(&self, start: &'s str) -> &'s str {
         &start[..start.len() - self.rest.len()]
     }
