@@ -22,7 +22,7 @@ use crate::memory::Shared;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// How long a record outlives its server, in seconds. Pods are routed to a failed server for that long, so it
 /// equals a node's Lease.
-const PRESENCE_TTL_SECS: i64 = 6;
+pub(super) const PRESENCE_TTL_SECS: i64 = 6;
 const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Leaves time to register at another member before the record expires.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::channel::{CallError, Channel};
 use super::codec::Codec;
 use super::config::EtcdConfig;
+use super::maintenance::PRESENCE_TTL_SECS;
 use super::revisions::{self, Revisions};
 use super::wire::{
     DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
@@ -71,7 +72,7 @@ pub async fn restore_etcd(
         // The objects of running servers would vanish.
         ExistingData::Servers => {
             bail!(
-                "servers are running on this etcd: stop all of them first (the record of a killed server expires after 15 seconds)"
+                "servers are running on this etcd: stop all of them first (the record of a killed server expires after {PRESENCE_TTL_SECS} seconds)"
             )
         }
         ExistingData::Objects if !force => bail!(
