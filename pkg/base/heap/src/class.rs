@@ -2,7 +2,7 @@
 
 use std::alloc::Layout;
 
-/// The alignment of every block. It is also that of malloc(3) on 64-bit targets.
+/// The alignment of every block.
 pub(crate) const ALIGNMENT: usize = 16;
 
 /// Above 256 bytes, each size is the largest of which a certain number fits into a slab of 4 KiB.
