@@ -245,7 +245,7 @@ mod tests {
             path: "/inspect/half",
             body: None,
         };
-        let handle = exchange(TcpStream::connect(address).await.unwrap(), &get).await;
-        assert_eq!(handle.unwrap().status, StatusCode::BAD_REQUEST);
+        let response = exchange(TcpStream::connect(address).await.unwrap(), &get).await;
+        assert_eq!(response.unwrap().status, StatusCode::BAD_REQUEST);
     }
 }

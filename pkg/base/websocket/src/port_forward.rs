@@ -147,7 +147,7 @@ mod tests {
     #[tokio::test]
     async fn bytes_pass_in_both_directions() {
         // Small buffers split the frames anywhere.
-        let ((mut client, near), (remaining, right), (far, mut server)) = (duplex(64), duplex(3), duplex(64));
+        let ((mut client, near), (left, right), (far, mut server)) = (duplex(64), duplex(3), duplex(64));
         let sent: Vec<u8> = (0..=250).cycle().take(5000).collect();
         let echo = async {
             let mut got = vec![0; sent.len()];
@@ -162,19 +162,19 @@ mod tests {
             got
         };
         let serving = relay(right, far, Side::Server { port: 10261 });
-        let (asked, served, (), got) = tokio::join!(relay(remaining, near, Side::Client), serving, echo, ask);
+        let (asked, served, (), got) = tokio::join!(relay(left, near, Side::Client), serving, echo, ask);
         assert!(asked.is_ok() && served.is_ok());
         assert_eq!(got, sent);
     }
 
     #[tokio::test]
     async fn the_servers_reason_becomes_the_error() {
-        let ((_client, near), (remaining, mut right)) = (duplex(64), duplex(256));
+        let ((_client, near), (left, mut right)) = (duplex(64), duplex(256));
         for message in [&b"\x00\x15\x28"[..], b"\x01\x15\x28", b"\x01connection refused"] {
             write(&mut right, Frame::Binary, message).await.unwrap();
         }
         drop(right);
-        let error = relay(remaining, near, Side::Client).await.unwrap_err();
+        let error = relay(left, near, Side::Client).await.unwrap_err();
         assert_eq!(error.to_string(), "connection refused");
     }
 }

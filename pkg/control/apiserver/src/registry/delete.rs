@@ -408,27 +408,18 @@ mod tests {
             dying["metadata"],
             json!({"name": "p", "deletionTimestamp": "2026-11-27T00:00:30Z", "deletionGracePeriodSeconds": 30})
         );
-        let saturating_add = now + SignedDuration::from_secs(10);
+        let later = now + SignedDuration::from_secs(10);
+        assert_eq!(grace(pods, &dying, None, None, later), GracePeriod::Pending);
+        assert_eq!(grace(pods, &dying, None, Some(60), later), GracePeriod::Pending);
+        assert_eq!(grace(pods, &dying, None, Some(0), later), GracePeriod::Over);
         assert_eq!(
-            grace(pods, &dying, None, None, saturating_add),
-            GracePeriod::Pending
-        );
-        assert_eq!(
-            grace(pods, &dying, None, Some(60), saturating_add),
-            GracePeriod::Pending
-        );
-        assert_eq!(
-            grace(pods, &dying, None, Some(0), saturating_add),
-            GracePeriod::Over
-        );
-        assert_eq!(
-            grace(pods, &dying, None, Some(20), saturating_add),
+            grace(pods, &dying, None, Some(20), later),
             until(20),
             "counted from the first deletion"
         );
         assert_eq!(
-            grace(pods, &dying, None, Some(5), saturating_add),
-            GracePeriod::Until(saturating_add, 1)
+            grace(pods, &dying, None, Some(5), later),
+            GracePeriod::Until(later, 1)
         );
         assert_eq!(
             grace(pods, &bound, None, Some(i64::MAX), now),
@@ -484,9 +475,9 @@ mod tests {
                 "deletionTimestamp": "2026-11-27T00:00:00Z", "deletionGracePeriodSeconds": 0,
             })
         );
-        let saturating_add = now + SignedDuration::from_secs(10);
+        let later = now + SignedDuration::from_secs(10);
         assert_eq!(
-            marked(dying.clone(), kind, &GracePeriod::Over, saturating_add),
+            marked(dying.clone(), kind, &GracePeriod::Over, later),
             dying,
             "marked once"
         );

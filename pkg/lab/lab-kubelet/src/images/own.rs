@@ -123,7 +123,7 @@ fn is_same_image(one: &str, other: &str) -> bool {
 }
 
 impl OwnImage {
-    /// Validates the program and finds the files that it needs. `here` is the current directory.
+    /// Validates the program and finds the files that it needs. `current_dir` is the current directory.
     pub fn of(image: &str, command: &[String], current_dir: &Path) -> Result<Self, OwnImageError> {
         image.parse::<Reference>()?;
         let mut command = command.to_vec();

@@ -194,14 +194,14 @@ async fn both_types_of_pods_come_from_one_watch() {
         }
     });
     let informers = Informers::new(kube::Client::new(server, "ns"), None, CancellationToken::new());
-    let mut into_pod = informers.subscribe::<Pod>(Scope::default());
+    let mut plain = informers.subscribe::<Pod>(Scope::default());
     let mut with_requests = informers.subscribe::<PodWithRequests>(Scope::default());
 
     informers.start();
 
     let received = async {
-        assert!(matches!(into_pod.recv().await, Some(Change::Reset(pods)) if pods.len() == 1));
-        assert!(matches!(into_pod.recv().await, Some(Change::Delete(pod)) if pod.name_any() == "a"));
+        assert!(matches!(plain.recv().await, Some(Change::Reset(pods)) if pods.len() == 1));
+        assert!(matches!(plain.recv().await, Some(Change::Delete(pod)) if pod.name_any() == "a"));
         assert!(matches!(with_requests.recv().await, Some(Change::Reset(pods)) if pods.len() == 1));
         assert!(matches!(with_requests.recv().await, Some(Change::Delete(_))));
     };
