@@ -3,13 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use serde_json::Value;
-use svcnet_model::types::pod::Amounts;
-
 use super::error::PodError;
 use super::services::ServiceTable;
 use super::sources::{Content, SourceState, Sources};
-use super::view::{Container, FieldRef, KeyRef, PodView, ResourceFieldRef, Source, ValueFrom};
+use super::view::{Container, FieldRef, KeyRef, PodView, Quantity, ResourceFieldRef, Source, ValueFrom};
 
 /// The allocatable resources of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -18,6 +15,95 @@ pub struct Capacity {
     pub cpu: u64,
     /// Memory in bytes.
     pub memory: u64,
+}
+
+impl Capacity {
+    fn amount(self, resource: Resource<'_>) -> u64 {
+        match resource {
+            Resource::Cpu => self.cpu,
+            Resource::Memory => self.memory,
+            Resource::Other(_) => 0,
+        }
+    }
+}
+
+/// A compute resource. CPU is measured in millicores, and all other resources in whole units such as bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Resource<'a> {
+    Cpu,
+    Memory,
+    Other(&'a str),
+}
+
+impl<'a> Resource<'a> {
+    fn from_name(name: &'a str) -> Self {
+        match name {
+            "cpu" => Self::Cpu,
+            "memory" => Self::Memory,
+            other => Self::Other(other),
+        }
+    }
+
+    pub(crate) fn name(self) -> &'a str {
+        match self {
+            Self::Cpu => "cpu",
+            Self::Memory => "memory",
+            Self::Other(name) => name,
+        }
+    }
+
+    /// Converts a quantity to the unit in which this resource is measured.
+    pub(crate) fn amount(self, quantity: Quantity) -> u64 {
+        match self {
+            Self::Cpu => quantity.millis,
+            Self::Memory | Self::Other(_) => quantity.units,
+        }
+    }
+
+    /// The divisor of a `resourceFieldRef` that specifies none: one core or one byte.
+    fn default_divisor(self) -> u64 {
+        match self {
+            Self::Cpu => 1000,
+            Self::Memory | Self::Other(_) => 1,
+        }
+    }
+}
+
+/// The field that a `resourceFieldRef` selects, such as `limits.cpu`.
+#[derive(Debug, Clone, Copy)]
+enum ResourceField<'a> {
+    Limit(Resource<'a>),
+    Request(Resource<'a>),
+}
+
+impl<'a> ResourceField<'a> {
+    fn parse(path: &'a str) -> Result<Self, PodError> {
+        match path.split_once('.') {
+            Some(("limits", name)) => Ok(Self::Limit(Resource::from_name(name))),
+            Some(("requests", name)) => Ok(Self::Request(Resource::from_name(name))),
+            _ => Err(PodError::new(format!("unsupported container resource: {path}"))),
+        }
+    }
+
+    fn resource(self) -> Resource<'a> {
+        match self {
+            Self::Limit(resource) | Self::Request(resource) => resource,
+        }
+    }
+
+    /// Reads the field. A missing limit defaults to the node's capacity, and a missing request to zero.
+    fn amount(self, container: &Container, capacity: Capacity) -> u64 {
+        match self {
+            Self::Limit(resource) => match container.resources.limits.get(resource.name()) {
+                Some(limit) => resource.amount(*limit),
+                None => capacity.amount(resource),
+            },
+            Self::Request(resource) => match container.resources.requests.get(resource.name()) {
+                Some(request) => resource.amount(*request),
+                None => 0,
+            },
+        }
+    }
 }
 
 /// The data that the downward API and variables need besides the pod's object.
@@ -42,13 +128,15 @@ pub(crate) fn variables(
 
     let mut variables = Variables::default();
     for from in &container.env_from {
-        if let Some(of) = &from.config_map_ref
-            && let Some(content) = context.content(&Source::ConfigMap(of.name.clone()), of.optional)?
+        if let Some(reference) = &from.config_map_ref
+            && let Some(content) =
+                context.content(&Source::ConfigMap(reference.name.clone()), reference.optional)?
         {
             variables.set_all(&from.prefix, content);
         }
-        if let Some(of) = &from.secret_ref
-            && let Some(content) = context.content(&Source::Secret(of.name.clone()), of.optional)?
+        if let Some(reference) = &from.secret_ref
+            && let Some(content) =
+                context.content(&Source::Secret(reference.name.clone()), reference.optional)?
         {
             variables.set_all(&from.prefix, content);
         }
@@ -168,12 +256,12 @@ impl PodContext<'_> {
             ));
         }
 
-        let (source, of, kind) = match (&from.config_map_key_ref, &from.secret_key_ref) {
-            (Some(of), _) => (Source::ConfigMap(of.name.clone()), of, "ConfigMap"),
-            (None, Some(of)) => (Source::Secret(of.name.clone()), of, "Secret"),
+        let (source, reference, kind) = match (&from.config_map_key_ref, &from.secret_key_ref) {
+            (Some(reference), _) => (Source::ConfigMap(reference.name.clone()), reference, "ConfigMap"),
+            (None, Some(reference)) => (Source::Secret(reference.name.clone()), reference, "Secret"),
             (None, None) => return Ok(None),
         };
-        let KeyRef { key, name, optional } = of;
+        let KeyRef { key, name, optional } = reference;
         let Some(content) = self.content(&source, *optional)? else {
             return Ok(None);
         };
@@ -217,47 +305,29 @@ impl PodContext<'_> {
         })
     }
 
-    /// Resolves a limit or request of a container. A missing limit defaults to the node's capacity.
-    pub(crate) fn resource(&self, own: &Container, of: &ResourceFieldRef) -> Result<String, PodError> {
-        let container = match of.container_name.as_str() {
-            "" => own,
+    /// Resolves a `resourceFieldRef`. A selector without a container name refers to `default_container`.
+    pub(crate) fn resource(
+        &self,
+        default_container: &Container,
+        selector: &ResourceFieldRef,
+    ) -> Result<String, PodError> {
+        let container = match selector.container_name.as_str() {
+            "" => default_container,
             name => match self.view.spec.container(name) {
                 Some((_, container)) => container,
                 None => return Err(PodError::new(format!("container {name} not found"))),
             },
         };
 
-        let Some((bound @ ("limits" | "requests"), resource)) = of.resource.split_once('.') else {
-            return Err(PodError::new(format!(
-                "unsupported container resource: {}",
-                of.resource
-            )));
-        };
-        let is_limit = bound == "limits";
-        let quantities = if is_limit {
-            &container.resources.limits
-        } else {
-            &container.resources.requests
+        let field = ResourceField::parse(&selector.resource)?;
+        let resource = field.resource();
+        let divisor = match resource.amount(selector.divisor) {
+            0 => resource.default_divisor(),
+            divisor => divisor,
         };
 
-        let capacity = match resource {
-            "cpu" => self.capacity.cpu,
-            "memory" => self.capacity.memory,
-            _ => 0,
-        };
-        let value = match quantities.get(resource) {
-            Some(quantity) => amount(resource, quantity),
-            None if is_limit => capacity,
-            None => 0,
-        };
-
-        let divisor = match &of.divisor {
-            Value::Null => 0,
-            divisor => amount(resource, divisor),
-        };
-        let unit = if resource == "cpu" { 1000 } else { 1 };
-        let divisor = if divisor == 0 { unit } else { divisor };
-        Ok(value.div_ceil(divisor).to_string())
+        let amount = field.amount(container, self.capacity);
+        Ok(amount.div_ceil(divisor).to_string())
     }
 }
 
@@ -274,19 +344,6 @@ fn subscript<'a>(path: &'a str, field: &str) -> Option<&'a str> {
     path.strip_prefix(field)?.strip_prefix("['")?.strip_suffix("']")
 }
 
-/// Converts a quantity to millicores or bytes.
-pub(crate) fn amount(resource: &str, quantity: &Value) -> u64 {
-    let text = match quantity {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
-    if resource == "cpu" {
-        Amounts::of([("cpu", text.as_str())]).cpu_milli
-    } else {
-        Amounts::of([("memory", text.as_str())]).memory
-    }
-}
-
 /// `KEY="VALUE"` on lines of their own, as the downward API writes labels.
 fn lines(map: &BTreeMap<String, String>) -> String {
     let lines: Vec<String> = map
@@ -298,7 +355,7 @@ fn lines(map: &BTreeMap<String, String>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::super::view::tests::view;
     use super::*;
@@ -373,8 +430,8 @@ mod tests {
         .into();
         let sources: Sources = [(Source::Secret("login".to_string()), SourceState::Content(content))].into();
         let key = |name: &str, key: &str, optional: bool| {
-            let of = json!({"name": name, "key": key, "optional": optional});
-            json!([{"name": "V", "valueFrom": {"secretKeyRef": of}}])
+            let reference = json!({"name": name, "key": key, "optional": optional});
+            json!([{"name": "V", "valueFrom": {"secretKeyRef": reference}}])
         };
         let all = json!([{"prefix": "DB_", "secretRef": {"name": "login"}}, {"configMapRef": {"name": "none", "optional": true}}]);
         let found = |env, from| resolved(container(env, from), &sources);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use svcnet_runtime::resolv_conf::ResolvConf;
 use svcnet_sort::CompactSort as _;
 
-use super::environment::{amount, expand, variables};
+use super::environment::{Resource, expand, variables};
 use super::error::PodError;
 use super::executor::{Executor, blocking};
 use super::files::write_shared;
@@ -143,8 +143,8 @@ impl Executor {
             stdin: container.stdin,
             stdin_once: container.stdin_once,
             limits: Limits {
-                memory: limit(container, "memory"),
-                cpu: limit(container, "cpu"),
+                memory: limit(container, Resource::Memory),
+                cpu: limit(container, Resource::Cpu),
                 processes: None,
             },
             ..ContainerSpec::default()
@@ -438,8 +438,9 @@ impl Executor {
 }
 
 /// A container's limit in millicores or bytes. Zero means unlimited.
-fn limit(container: &ContainerView, resource: &str) -> Option<u64> {
-    match amount(resource, container.resources.limits.get(resource)?) {
+fn limit(container: &ContainerView, resource: Resource<'_>) -> Option<u64> {
+    let quantity = container.resources.limits.get(resource.name())?;
+    match resource.amount(*quantity) {
         0 => None,
         limit => Some(limit),
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 use serde_json::Value;
+use svcnet_model::types::pod::Amounts;
 
 use super::RestartPolicy;
 
@@ -112,7 +113,7 @@ pub(crate) struct FieldRef {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ResourceFieldRef {
     pub(crate) container_name: String,
-    pub(crate) divisor: Value,
+    pub(crate) divisor: Quantity,
     pub(crate) resource: String,
 }
 
@@ -247,8 +248,34 @@ pub(crate) struct Port {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(crate) struct Resources {
-    pub(crate) limits: BTreeMap<String, Value>,
-    pub(crate) requests: BTreeMap<String, Value>,
+    pub(crate) limits: BTreeMap<String, Quantity>,
+    pub(crate) requests: BTreeMap<String, Quantity>,
+}
+
+/// A parsed resource quantity, rounded up. An invalid quantity is zero.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
+#[serde(from = "Value")]
+pub(crate) struct Quantity {
+    /// The value in thousandths, such as millicores.
+    pub(crate) millis: u64,
+    /// The value in whole units, such as bytes.
+    pub(crate) units: u64,
+}
+
+impl From<Value> for Quantity {
+    fn from(value: Value) -> Self {
+        let text = match value {
+            Value::String(text) => text,
+            other => other.to_string(),
+        };
+
+        // `Amounts` parses CPU in thousandths and memory in whole units.
+        let amounts = Amounts::of([("cpu", text.as_str()), ("memory", text.as_str())]);
+        Self {
+            millis: amounts.cpu_milli,
+            units: amounts.memory,
+        }
+    }
 }
 
 /// The security context of a pod or a container. The container's takes precedence.
