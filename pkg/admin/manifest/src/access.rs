@@ -13,103 +13,241 @@ use crate::role::Role::{self, Announcer, Cni, Dns, Ingress, Overlay, Policy, Pro
 use crate::role::Roles;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
-const COORDINATION: &str = "coordination.k8s.io";
 
-/// A permission for objects of a kind.
-struct Permission {
-    group: &'static str,
-    resources: &'static [&'static str],
-    /// Only objects with these names; empty for all.
-    names: &'static [&'static str],
-    verbs: &'static [&'static str],
+const CORE: &str = "";
+const APPS: &str = "apps";
+const BATCH: &str = "batch";
+const COORDINATION: &str = "coordination.k8s.io";
+const DISCOVERY: &str = "discovery.k8s.io";
+const METALLB: &str = "metallb.io";
+const NETWORKING: &str = "networking.k8s.io";
+
+const LIST_WATCH: &[&str] = &["list", "watch"];
+const LIST: &[&str] = &["list"];
+
+const ALL_ROLES: &[Role] = &[Overlay, Policy, Cni, Proxy, Dns, Announcer, Ingress];
+
+/// A builder for a [`PolicyRule`].
+struct Rule<'a> {
+    verbs: &'a [&'a str],
+    group: &'a str,
+    resources: &'a [&'a str],
+    names: Option<&'a [&'a str]>,
 }
 
-const fn allow(
-    group: &'static str,
-    resources: &'static [&'static str],
-    names: &'static [&'static str],
-    verbs: &'static [&'static str],
-) -> Permission {
-    Permission {
-        group,
-        resources,
-        names,
-        verbs,
+impl<'a> Rule<'a> {
+    const fn allow(verbs: &'a [&'a str]) -> Self {
+        Self {
+            verbs,
+            group: CORE,
+            resources: &[],
+            names: None,
+        }
+    }
+
+    const fn resources(mut self, group: &'a str, resources: &'a [&'a str]) -> Self {
+        self.group = group;
+        self.resources = resources;
+        self
+    }
+
+    /// Restricts the rule to the objects with these names.
+    const fn names(mut self, names: &'a [&'a str]) -> Self {
+        self.names = Some(names);
+        self
+    }
+
+    fn build(&self) -> PolicyRule {
+        PolicyRule {
+            api_groups: Some(strings(&[self.group])),
+            resources: Some(strings(self.resources)),
+            resource_names: self.names.map(strings),
+            verbs: strings(self.verbs),
+            ..PolicyRule::default()
+        }
     }
 }
 
-const WATCH: &[&str] = &["list", "watch"];
-const LIST: &[&str] = &["list"];
-const ALL: &[Role] = &[Overlay, Policy, Cni, Proxy, Dns, Announcer, Ingress];
+/// Rules that the agent is granted if it runs any of the roles in `needed_by`.
+struct RoleRules {
+    needed_by: &'static [Role],
+    rules: &'static [Rule<'static>],
+}
 
-/// The permissions of the agent, with the roles that need them.
-#[rustfmt::skip]
-const AGENT: [(&[Role], Permission); 35] = [
-    (ALL, allow("", &["nodes"], &[], WATCH)),
-    // The conditions PodNetworkReady and ProxyMode.
-    (ALL, allow("", &["nodes/status"], &[], &["patch"])),
-    (&[Overlay, Proxy, Dns, Announcer, Ingress], allow("", &["services"], &[], WATCH)),
-    // The proxy is ready when this address routes to the API server.
-    (&[Proxy], allow("", &["services"], &["kubernetes"], &["get"])),
-    (&[Proxy, Dns, Announcer, Ingress], allow("discovery.k8s.io", &["endpointslices"], &[], WATCH)),
-    (&[Policy, Dns, Announcer, Ingress], allow("", &["namespaces"], &[], WATCH)),
-    (&[Policy, Dns], allow("", &["pods"], &[], WATCH)),
-    // With the pods, `svcnet status` and `svcnet why` explain why a Service has no endpoints.
-    (&[Policy, Dns], allow("", &["events", "persistentvolumeclaims", "replicationcontrollers"], &[], LIST)),
-    (&[Policy, Dns], allow("apps", &["daemonsets", "deployments", "replicasets", "statefulsets"], &[], LIST)),
-    (&[Policy, Dns], allow("batch", &["jobs"], &[], LIST)),
-    (&[Policy], allow("networking.k8s.io", &["networkpolicies"], &[], WATCH)),
-    (&[Cni], allow("", &["pods"], &[], &["get", "list"])),
-    (&[Cni], allow("", &["pods/status"], &[], &["patch"])),
-    (&[Overlay], allow("networking.k8s.io", &["servicecidrs"], &[], WATCH)),
-    (&[Proxy], allow("", &["configmaps"], &["kube-proxy"], WATCH)),
-    (&[Dns], allow("", &["configmaps"], &["coredns-custom"], WATCH)),
-    (&[Announcer], allow("", &["configmaps"], &["config"], WATCH)),
-    // A repeated Event increments the count of the first one.
-    (&[Proxy, Dns, Announcer, Ingress], allow("", &["events"], &[], &["create", "patch"])),
-    (&[Announcer], allow("metallb.io", &["ipaddresspools", "l2advertisements"], &[], WATCH)),
-    (&[Announcer], allow("metallb.io", &["bgpadvertisements", "bgppeers", "communities"], &[], WATCH)),
-    (&[Announcer], allow("metallb.io", &["servicel2statuses"], &[], &["list", "create", "delete"])),
-    (&[Announcer], allow("metallb.io", &["servicel2statuses/status"], &[], &["patch"])),
-    // The host names that `--mdns` and `--lan-zone` publish, and their holders.
-    (&[Announcer], allow("", &["configmaps"], &[CONFIG_MAP_NAMES], WATCH)),
-    (&[Announcer], allow("networking.k8s.io", &["ingresses"], &[], WATCH)),
-    (&[Announcer], allow(GATEWAY, &["gateways", "grpcroutes", "httproutes", "listenersets", "tlsroutes"], &[], WATCH)),
-    (&[Ingress], allow("networking.k8s.io", &["ingresses", "ingressclasses"], &[], WATCH)),
-    (&[Ingress], allow("networking.k8s.io", &["ingresses/status"], &[], &["patch"])),
-    // The ConfigMaps and Secrets that Ingresses and Gateways refer to may be in any namespace.
-    (&[Ingress], allow("", &["configmaps", "secrets"], &[], WATCH)),
-    (&[Ingress], allow(GATEWAY, &["gatewayclasses"], &[], &["create"])),
-    (&[Ingress], allow(GATEWAY, &["backendtlspolicies", "gatewayclasses", "gateways", "listenersets", "referencegrants"], &[], WATCH)),
-    (&[Ingress], allow(GATEWAY, &["grpcroutes", "httproutes", "tcproutes", "tlsroutes", "udproutes"], &[], WATCH)),
-    (&[Ingress], allow(GATEWAY, &["backendtlspolicies/status", "gatewayclasses/status", "gateways/status", "listenersets/status"], &[], &["patch"])),
-    (&[Ingress], allow(GATEWAY, &["grpcroutes/status", "httproutes/status", "tcproutes/status", "tlsroutes/status", "udproutes/status"], &[], &["patch"])),
-    // The Service behind each Gateway, in its namespace.
-    (&[Ingress], allow("", &["services"], &[], &["get", "create", "patch", "delete"])),
-    (&[Ingress], allow("discovery.k8s.io", &["endpointslices"], &[], &["create", "patch", "delete"])),
+/// The rules of the agent, in the order in which they appear in the manifest.
+const AGENT_RULES: &[RoleRules] = &[
+    RoleRules {
+        needed_by: ALL_ROLES,
+        rules: &[
+            Rule::allow(LIST_WATCH).resources(CORE, &["nodes"]),
+            // The agent sets the conditions PodNetworkReady and ProxyMode.
+            Rule::allow(&["patch"]).resources(CORE, &["nodes/status"]),
+        ],
+    },
+    RoleRules {
+        needed_by: &[Overlay, Proxy, Dns, Announcer, Ingress],
+        rules: &[Rule::allow(LIST_WATCH).resources(CORE, &["services"])],
+    },
+    RoleRules {
+        needed_by: &[Proxy],
+        rules: &[
+            // The proxy is ready when this address routes to the API server.
+            Rule::allow(&["get"])
+                .resources(CORE, &["services"])
+                .names(&["kubernetes"]),
+        ],
+    },
+    RoleRules {
+        needed_by: &[Proxy, Dns, Announcer, Ingress],
+        rules: &[Rule::allow(LIST_WATCH).resources(DISCOVERY, &["endpointslices"])],
+    },
+    RoleRules {
+        needed_by: &[Policy, Dns, Announcer, Ingress],
+        rules: &[Rule::allow(LIST_WATCH).resources(CORE, &["namespaces"])],
+    },
+    RoleRules {
+        needed_by: &[Policy, Dns],
+        rules: &[
+            Rule::allow(LIST_WATCH).resources(CORE, &["pods"]),
+            // `svcnet status` and `svcnet why` use these and the pods to explain missing endpoints.
+            Rule::allow(LIST).resources(
+                CORE,
+                &["events", "persistentvolumeclaims", "replicationcontrollers"],
+            ),
+            Rule::allow(LIST).resources(
+                APPS,
+                &["daemonsets", "deployments", "replicasets", "statefulsets"],
+            ),
+            Rule::allow(LIST).resources(BATCH, &["jobs"]),
+        ],
+    },
+    RoleRules {
+        needed_by: &[Policy],
+        rules: &[Rule::allow(LIST_WATCH).resources(NETWORKING, &["networkpolicies"])],
+    },
+    RoleRules {
+        needed_by: &[Cni],
+        rules: &[
+            Rule::allow(&["get", "list"]).resources(CORE, &["pods"]),
+            Rule::allow(&["patch"]).resources(CORE, &["pods/status"]),
+        ],
+    },
+    RoleRules {
+        needed_by: &[Overlay],
+        rules: &[Rule::allow(LIST_WATCH).resources(NETWORKING, &["servicecidrs"])],
+    },
+    RoleRules {
+        needed_by: &[Proxy],
+        rules: &[Rule::allow(LIST_WATCH)
+            .resources(CORE, &["configmaps"])
+            .names(&["kube-proxy"])],
+    },
+    RoleRules {
+        needed_by: &[Dns],
+        rules: &[Rule::allow(LIST_WATCH)
+            .resources(CORE, &["configmaps"])
+            .names(&["coredns-custom"])],
+    },
+    RoleRules {
+        needed_by: &[Announcer],
+        rules: &[Rule::allow(LIST_WATCH)
+            .resources(CORE, &["configmaps"])
+            .names(&["config"])],
+    },
+    RoleRules {
+        needed_by: &[Proxy, Dns, Announcer, Ingress],
+        rules: &[
+            // A repeated Event increments the count of the first one.
+            Rule::allow(&["create", "patch"]).resources(CORE, &["events"]),
+        ],
+    },
+    RoleRules {
+        needed_by: &[Announcer],
+        rules: &[
+            Rule::allow(LIST_WATCH).resources(METALLB, &["ipaddresspools", "l2advertisements"]),
+            Rule::allow(LIST_WATCH).resources(METALLB, &["bgpadvertisements", "bgppeers", "communities"]),
+            Rule::allow(&["list", "create", "delete"]).resources(METALLB, &["servicel2statuses"]),
+            Rule::allow(&["patch"]).resources(METALLB, &["servicel2statuses/status"]),
+            // `--mdns` and `--lan-zone` read the host names to publish, and their holders, from these.
+            Rule::allow(LIST_WATCH)
+                .resources(CORE, &["configmaps"])
+                .names(&[CONFIG_MAP_NAMES]),
+            Rule::allow(LIST_WATCH).resources(NETWORKING, &["ingresses"]),
+            Rule::allow(LIST_WATCH).resources(
+                GATEWAY,
+                &[
+                    "gateways",
+                    "grpcroutes",
+                    "httproutes",
+                    "listenersets",
+                    "tlsroutes",
+                ],
+            ),
+        ],
+    },
+    RoleRules {
+        needed_by: &[Ingress],
+        rules: &[
+            Rule::allow(LIST_WATCH).resources(NETWORKING, &["ingresses", "ingressclasses"]),
+            Rule::allow(&["patch"]).resources(NETWORKING, &["ingresses/status"]),
+            // The ConfigMaps and Secrets that Ingresses and Gateways refer to may be in any namespace.
+            Rule::allow(LIST_WATCH).resources(CORE, &["configmaps", "secrets"]),
+            Rule::allow(&["create"]).resources(GATEWAY, &["gatewayclasses"]),
+            Rule::allow(LIST_WATCH).resources(
+                GATEWAY,
+                &[
+                    "backendtlspolicies",
+                    "gatewayclasses",
+                    "gateways",
+                    "listenersets",
+                    "referencegrants",
+                ],
+            ),
+            Rule::allow(LIST_WATCH).resources(
+                GATEWAY,
+                &["grpcroutes", "httproutes", "tcproutes", "tlsroutes", "udproutes"],
+            ),
+            Rule::allow(&["patch"]).resources(
+                GATEWAY,
+                &[
+                    "backendtlspolicies/status",
+                    "gatewayclasses/status",
+                    "gateways/status",
+                    "listenersets/status",
+                ],
+            ),
+            Rule::allow(&["patch"]).resources(
+                GATEWAY,
+                &[
+                    "grpcroutes/status",
+                    "httproutes/status",
+                    "tcproutes/status",
+                    "tlsroutes/status",
+                    "udproutes/status",
+                ],
+            ),
+            // The ingress manages a Service for each Gateway, in the Gateway's namespace.
+            Rule::allow(&["get", "create", "patch", "delete"]).resources(CORE, &["services"]),
+            Rule::allow(&["create", "patch", "delete"]).resources(DISCOVERY, &["endpointslices"]),
+        ],
+    },
 ];
 
-const CONTROLLER: [Permission; 9] = [
-    allow("", &["namespaces", "nodes", "services"], &[], WATCH),
-    allow("", &["services/status"], &[], &["patch"]),
-    allow(
-        "",
-        &["configmaps"],
-        &["config", reserved_addresses::CONFIG_MAP],
-        WATCH,
-    ),
-    allow("", &["events"], &[], &["create", "patch"]),
-    allow("metallb.io", &["ipaddresspools"], &[], WATCH),
-    allow("metallb.io", &["ipaddresspools/status"], &[], &["patch"]),
-    // The claims to host names.
-    allow(
-        "",
-        &["configmaps"],
-        &[CONFIG_MAP_NAMES],
-        &["list", "watch", "create", "patch"],
-    ),
-    allow("networking.k8s.io", &["ingresses"], &[], WATCH),
-    allow(
+const CONTROLLER_RULES: &[Rule<'_>] = &[
+    Rule::allow(LIST_WATCH).resources(CORE, &["namespaces", "nodes", "services"]),
+    Rule::allow(&["patch"]).resources(CORE, &["services/status"]),
+    Rule::allow(LIST_WATCH)
+        .resources(CORE, &["configmaps"])
+        .names(&["config", reserved_addresses::CONFIG_MAP]),
+    Rule::allow(&["create", "patch"]).resources(CORE, &["events"]),
+    Rule::allow(LIST_WATCH).resources(METALLB, &["ipaddresspools"]),
+    Rule::allow(&["patch"]).resources(METALLB, &["ipaddresspools/status"]),
+    // The controller records the claims to host names in this ConfigMap.
+    Rule::allow(&["list", "watch", "create", "patch"])
+        .resources(CORE, &["configmaps"])
+        .names(&[CONFIG_MAP_NAMES]),
+    Rule::allow(LIST_WATCH).resources(NETWORKING, &["ingresses"]),
+    Rule::allow(LIST_WATCH).resources(
         GATEWAY,
         &[
             "gateways",
@@ -118,49 +256,28 @@ const CONTROLLER: [Permission; 9] = [
             "listenersets",
             "tlsroutes",
         ],
-        &[],
-        WATCH,
     ),
 ];
 
-fn strings(all: &[&str]) -> Vec<String> {
-    all.iter().map(ToString::to_string).collect()
+fn strings(values: &[&str]) -> Vec<String> {
+    values.iter().map(ToString::to_string).collect()
 }
 
-impl Permission {
-    fn rule(&self) -> PolicyRule {
-        policy_rule(self.group, self.resources, self.names, self.verbs)
-    }
-}
-
-fn policy_rule(group: &str, resources: &[&str], names: &[&str], verbs: &[&str]) -> PolicyRule {
-    PolicyRule {
-        api_groups: Some(strings(&[group])),
-        resources: Some(strings(resources)),
-        resource_names: if names.is_empty() {
-            None
-        } else {
-            Some(strings(names))
-        },
-        verbs: strings(verbs),
-        ..PolicyRule::default()
-    }
-}
-
-pub(crate) fn of_agent(account: &str, roles: &Roles) -> (ClusterRole, ClusterRoleBinding) {
-    let rules = AGENT
+pub(crate) fn agent_cluster_role(account: &str, roles: &Roles) -> (ClusterRole, ClusterRoleBinding) {
+    let rules = AGENT_RULES
         .iter()
-        .filter(|(needed_by, _)| roles.has_any(needed_by))
-        .map(|(_, permission)| permission.rule())
+        .filter(|entry| roles.has_any(entry.needed_by))
+        .flat_map(|entry| entry.rules)
+        .map(Rule::build)
         .collect();
-    cluster_wide(account, rules)
+    cluster_role_with_binding(account, rules)
 }
 
-pub(crate) fn of_controller(account: &str) -> (ClusterRole, ClusterRoleBinding) {
-    cluster_wide(account, CONTROLLER.iter().map(Permission::rule).collect())
+pub(crate) fn controller_cluster_role(account: &str) -> (ClusterRole, ClusterRoleBinding) {
+    cluster_role_with_binding(account, CONTROLLER_RULES.iter().map(Rule::build).collect())
 }
 
-fn cluster_wide(account: &str, rules: Vec<PolicyRule>) -> (ClusterRole, ClusterRoleBinding) {
+fn cluster_role_with_binding(account: &str, rules: Vec<PolicyRule>) -> (ClusterRole, ClusterRoleBinding) {
     let role = ClusterRole {
         metadata: named(account, None),
         rules: Some(rules),
@@ -178,23 +295,29 @@ fn cluster_wide(account: &str, rules: Vec<PolicyRule>) -> (ClusterRole, ClusterR
 pub(crate) fn lease_role(account: &str, namespace: &str, lease: &str) -> (NamespacedRole, RoleBinding) {
     let rules = vec![
         // A create request has no object name in its URL.
-        policy_rule(COORDINATION, &["leases"], &[], &["create"]),
-        policy_rule(COORDINATION, &["leases"], &[lease], &["get", "update"]),
+        Rule::allow(&["create"])
+            .resources(COORDINATION, &["leases"])
+            .build(),
+        Rule::allow(&["get", "update"])
+            .resources(COORDINATION, &["leases"])
+            .names(&[lease])
+            .build(),
     ];
-    in_namespace(account, namespace, rules)
+    role_with_binding(account, namespace, rules)
 }
 
 /// Grants permission to delete the Pod objects that earlier releases created for the ingress, which kubelets
 /// try to start.
 pub(crate) fn legacy_pod_role(account: &str, namespace: &str) -> (NamespacedRole, RoleBinding) {
-    in_namespace(
-        account,
-        namespace,
-        vec![allow("", &["pods"], &[], &["get", "delete"]).rule()],
-    )
+    let rule = Rule::allow(&["get", "delete"]).resources(CORE, &["pods"]);
+    role_with_binding(account, namespace, vec![rule.build()])
 }
 
-fn in_namespace(account: &str, namespace: &str, rules: Vec<PolicyRule>) -> (NamespacedRole, RoleBinding) {
+fn role_with_binding(
+    account: &str,
+    namespace: &str,
+    rules: Vec<PolicyRule>,
+) -> (NamespacedRole, RoleBinding) {
     let role = NamespacedRole {
         metadata: named(account, Some(namespace)),
         rules: Some(rules),

@@ -93,7 +93,7 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
     documents.add(&pods::config_map(settings)?)?;
 
     if settings.roles.has_agent() {
-        let (role, binding) = access::of_agent(agent::NAME, &settings.roles);
+        let (role, binding) = access::agent_cluster_role(agent::NAME, &settings.roles);
         documents.add_account(agent::NAME)?;
         documents.add(&role)?;
         documents.add(&binding)?;
@@ -110,7 +110,7 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
     }
 
     if settings.roles.has(Role::Controller) {
-        let (role, binding) = access::of_controller(controller::NAME);
+        let (role, binding) = access::controller_cluster_role(controller::NAME);
         documents.add_account(controller::NAME)?;
         documents.add(&role)?;
         documents.add(&binding)?;
