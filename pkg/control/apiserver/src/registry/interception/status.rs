@@ -14,10 +14,12 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::object::meta_text;
-use crate::reconcile::{RETRY_MAX, RETRY_MIN};
 use crate::registry::definitions::ignore_missing;
 use crate::registry::{Registry, WriteRequest};
 
+/// Bounds of the delay after a failed write.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Minimum interval between passes, each of which reads all policies.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 
