@@ -1,4 +1,7 @@
-//! The memory of responses, which the server holds for as long as their clients take to read them.
+//! Memory accounting for response bodies.
+//!
+//! A response stays in memory until the client has read it. A [`Download`] reserves that memory from a shared
+//! budget. When the budget is exhausted, clients that have held a reservation for too long are disconnected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +18,14 @@ use super::memory::{Grant, Memory, Reservation};
 use super::pool::{Capacity, Pool};
 use super::{Allowance, ClientClass};
 
-/// The maximum number of a response's bytes in the buffers of its connection.
+/// The maximum number of response bytes that a connection buffers.
 const BUFFER_BYTES: usize = 512 << 10;
 
+/// The memory budget for responses, and the downloads that currently use it.
 #[derive(Debug)]
 pub(super) struct Downloads {
     pub(super) memory: Memory,
-    /// How long a download may hold memory that others wait for.
+    /// The age at which a download is aborted if another request has to wait for memory.
     age_max: Duration,
     next_id: AtomicU64,
     /// The downloads that hold memory, oldest first.
@@ -35,16 +39,16 @@ struct Started {
     abort: CancellationToken,
 }
 
-/// The memory of one response, or of some events of a watch.
+/// The memory reservation for one response, or for one batch of watch events.
 #[derive(Debug)]
 pub struct Download {
     allowance: Allowance,
     reservation: Reservation,
-    /// The key in [`Downloads::started`].
+    /// This download's key in [`Downloads::started`], or `None` if it holds no reservation.
     id: Option<u64>,
 }
 
-/// A part of a response, which keeps its download alive until the connection has written it.
+/// A chunk of a response body. It keeps the reservation alive until the connection has written the chunk.
 struct Part {
     bytes: Bytes,
     _download: Arc<Download>,
@@ -60,8 +64,10 @@ impl Downloads {
         }
     }
 
-    /// Disconnects the clients that have held memory for too long. The write timeout of a connection does not
-    /// notice an HTTP/2 stream that stalls, or a client that reads very slowly.
+    /// Disconnects clients that have held a reservation for at least `age_max`.
+    ///
+    /// The connection's write timeout is not sufficient, because it detects neither a stalled HTTP/2 stream
+    /// nor a client that reads very slowly.
     fn evict(&self) {
         for Started { since, abort } in self.started.lock().values() {
             if since.elapsed() < self.age_max {
@@ -85,9 +91,12 @@ impl Download {
         }
     }
 
-    /// The bytes to reserve for sending stored objects of this size without copying them. They count in full,
-    /// because a slow reader keeps them alive after they were replaced. Nodes and controllers are trusted not
-    /// to exploit that, so that a node on a slow link does not delay the lists of other nodes.
+    /// Returns the number of bytes to reserve for sending `bytes` of stored objects without copying them.
+    ///
+    /// The full size is normally charged, because a slow reader keeps the objects in memory after the store
+    /// has replaced them. System clients (nodes and controllers) are trusted not to abuse this and are
+    /// charged at most the size of the connection's buffers. Otherwise, a node on a slow link would delay the
+    /// list requests of other nodes.
     pub fn cost_of_stored(&self, bytes: usize) -> usize {
         if self.allowance.level.class == ClientClass::System {
             bytes.min(BUFFER_BYTES)
@@ -96,7 +105,7 @@ impl Download {
         }
     }
 
-    /// Reserves a total of `bytes` if there is room now.
+    /// Tries to reserve a total of `bytes` without waiting. On failure, the previous reservation is released.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
         if self.reservation.missing(bytes) == 0 {
             return true;
@@ -112,7 +121,10 @@ impl Download {
         true
     }
 
-    /// Waits until a total of `bytes` is reserved. The caller should hold no stored objects meanwhile.
+    /// Reserves a total of `bytes`, waiting for memory if necessary.
+    ///
+    /// The caller should not hold references to stored objects while waiting, because no reservation covers
+    /// them.
     pub async fn reserve(&mut self, bytes: usize) -> Result<(), ApiError> {
         if self.try_reserve(bytes) {
             return Ok(());
@@ -125,7 +137,7 @@ impl Download {
         Ok(())
     }
 
-    /// Replaces the reservation with the size of the response that has been built.
+    /// Adjusts the reservation to the actual size of the response, once the response has been built.
     pub fn resize(&mut self, bytes: usize) {
         let pool = &self.allowance.level.downloads.memory.pool;
         if self.reservation.has_overflow_slot() && bytes > pool.amount_max() {
@@ -137,7 +149,7 @@ impl Download {
         self.hold(Grant::Bytes(bytes, share));
     }
 
-    /// Keeps the reservation for as long as the returned bytes exist.
+    /// Wraps `bytes` so that the reservation is held until the returned buffer is dropped.
     pub fn attach(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Part {
             bytes,
