@@ -1,8 +1,8 @@
 //! A revisioned key-value store for API objects, with compare-and-swap writes, consistent lists and watches.
 //!
 //! # Layout
-//! All objects are on disk in sled, for persistence, and in memory as bytes, for reads. Reads never touch the
-//! disk.
+//! Every object is persisted in sled and also held in memory as bytes. Reads are served from memory and never
+//! access the disk.
 //!
 //! | sled key | value |
 //! |---|---|
@@ -12,61 +12,69 @@
 //! | `m` `count` | the number of objects, the number of the batch that wrote this, and a checksum of all revisions |
 //!
 //! # Update protocol
-//! One thread writes. It takes all queued writes, checks each against memory and the earlier ones of the same
-//! round, gives each the next revision, puts them into one sled batch (all or nothing), and flushes once.
-//! Only then does it update memory, wake watchers and respond. So a response means *on disk*, readers never
-//! see anything that a crash could undo, and sixteen writers share one flush. sled's own flush only waits for
-//! the data pages (`sync_file_range`). The store adds `fdatasync` on sled's file, which also makes the disk
-//! flush its cache. Large items are files outside the log, which sled does not sync at all. The store syncs
-//! them before the log refers to them (`blobs`).
+//! A single writer thread commits writes in groups. It drains the queue, validates each write against the
+//! in-memory state and the earlier writes of the group, assigns each the next revision, applies them as one
+//! atomic sled batch, and flushes once. Only after the flush does it update memory, notify watchers and
+//! respond. As a result, an acknowledged write is durable, readers never observe state that a crash could
+//! roll back, and sixteen concurrent writers share one flush.
 //!
-//! Objects of *encrypted* collections are encrypted on the disk, but not in memory (`keyring`).
+//! sled's flush waits only for the data pages (`sync_file_range`). The store also calls `fdatasync` on sled's
+//! file, which makes the disk flush its cache. sled keeps large items in files outside the log and never
+//! syncs them, so the store syncs these files before the log references them (`blobs`).
 //!
-//! Collections of heartbeats (Leases) are *volatile*: they have the same checks and revisions, but only
-//! values that request it are written to the disk ([`Template::durable`]).
+//! Objects in *encrypted* collections are encrypted at rest, but not in memory (`keyring`).
+//!
+//! Heartbeat collections (Leases) are *volatile*: their writes are validated and assigned revisions like any
+//! other, but a value is persisted only if it requests durability ([`Template::durable`]).
 //!
 //! # Revisions
-//! There is one counter for all objects, as in etcd. Volatile writes take revisions without writing them to
-//! the disk, so revisions are reserved in blocks: `limit` is on disk before any revision up to it is
-//! assigned, and a restart continues from there. So revisions never decrease, and skip up to a block at each
-//! start.
+//! As in etcd, all objects share one revision counter. Volatile writes consume revisions without persisting
+//! them, so revisions are reserved in blocks: `limit` is persisted before any revision up to it is assigned,
+//! and the counter resumes from `limit` after a restart. Revisions therefore never decrease, but may skip up
+//! to one block at each start.
 //!
 //! # Watches and compaction
-//! Each collection keeps its recent changes, within the limits in `history`. Older changes are compacted. A watch
-//! is not a queue but a position in that history, so a slow reader costs nothing until it falls behind the
-//! history, and then gets [`Compacted`]. The history is not on disk. After a restart it is empty, but the
-//! revision of each collection's last change is known: clients that have seen it continue without a relist,
-//! and others get `Compacted`.
+//! Each collection retains its recent changes, within the limits defined in `history`; older changes are
+//! compacted. A watch is a cursor into that history rather than a queue, so a slow watcher consumes no extra
+//! resources. A watcher that falls behind the retained history receives [`Compacted`].
+//!
+//! The history is not persisted and is empty after a restart, but the revision of each collection's last
+//! change is known. Clients that have observed that revision resume without a relist; all others receive
+//! `Compacted`.
 //!
 //! # Crash recovery
-//! sled finds the end of its log by checksums and drops a torn batch, which was never acknowledged. It does
-//! the same if the disk has lost more than that. So the store compares the loaded objects with `count`, and
-//! the number of the batch with that of the last acknowledged one (`commit_marker`): it reports lost data,
-//! and never serves it. If the disk fails at run time, durable writes are refused from then on, while reads
-//! and volatile writes still work. The next start reads the files from the disk, not from the kernel's cache,
-//! which still has the data that could not be written.
+//! sled uses checksums to find the end of its log and discards a torn batch, which was never acknowledged.
+//! However, it truncates the log in the same way if the disk has lost acknowledged data. To detect this, the
+//! store compares the loaded objects with `count`, and the batch number with that of the last acknowledged
+//! batch (`commit_marker`). On a mismatch, it reports the data loss and does not serve the incomplete data.
 //!
-//! sled's recovery deletes whatever follows damage. So the store reads sled's files itself (`log`), and lets
-//! sled open them only after they have passed these checks (`verified`). A damaged store stays unchanged, and
-//! [`salvage()`] reads what remains of it.
+//! After a disk failure at run time, the store rejects all further durable writes; reads and volatile writes
+//! continue to work. The next start reads the files from the disk, bypassing the kernel's page cache, which
+//! still contains the data that could not be written.
+//!
+//! sled's recovery deletes everything after a corrupt region. To prevent this, the store parses sled's files
+//! itself (`log`) and lets sled open them only after they have passed the checks above (`verified`). A
+//! corrupt store is left unmodified, and [`salvage()`] reads its remaining data.
 //!
 //! # Disk use
-//! When the files are three times as large as the objects, a thread writes a new log from memory
-//! (`compaction`).
+//! When the files reach three times the size of the objects, a background thread writes a new log from the
+//! in-memory state (`compaction`).
 //!
 //! # Memory use
-//! sled's cache shares the values that were written since it was opened (`shared_record`). It has its own copy
-//! of encrypted values, and of the pages that it has read back in order to change them: at most one more copy
-//! of the objects. A compaction frees these, so one also runs when a burst of writes is over.
+//! Values written since sled was opened are shared between the store and sled's cache (`shared_record`). The
+//! cache holds separate copies of encrypted values and of pages that sled has read back in order to modify
+//! them, which amounts to at most one additional copy of the objects. Compaction frees these copies, so it
+//! also runs after a burst of writes.
 //!
 //! # What will not scale
-//! All objects are in memory, and one thread writes. 100,000 objects of 1 KiB take about 150 MB.
+//! All objects are held in memory, and there is a single writer thread. 100,000 objects of 1 KiB use about
+//! 150 MB.
 //!
 //! # Two backends
-//! All readable data is in memory and handled by the same code (`state`, `history`, `watch`). Either sled's
-//! writer thread or etcd's watch ([`etcd`]) fills it. Readers see only one difference: [`Store::sync`] waits
-//! until memory has all writes that other servers have acknowledged. `tests/contract.rs` runs the same cases
-//! against both.
+//! Both backends serve all reads from memory through the same code (`state`, `history`, `watch`). The
+//! in-memory state is populated either by sled's writer thread or by a watch on etcd ([`etcd`]). Only one
+//! difference is visible to readers: [`Store::sync`] waits until the in-memory state includes all writes that
+//! other servers have acknowledged. `tests/contract.rs` runs the same test cases against both backends.
 
 pub mod aead;
 mod blobs;
