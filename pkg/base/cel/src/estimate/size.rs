@@ -28,7 +28,7 @@ pub(super) struct Entries {
 #[derive(Clone, Copy)]
 pub(super) enum Path<'e> {
     None,
-    /// Holds the declared type at the end of the path, or `None` if the path leads to an undeclared field.
+    /// Holds the declared type at the end of the path, or `None` if the path selects an undeclared field.
     To(Option<&'e Type>),
 }
 
