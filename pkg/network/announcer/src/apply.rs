@@ -37,22 +37,23 @@ pub(crate) struct Ports {
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) link: u32,
-    pub(crate) content: Content,
+    pub(crate) payload: Payload,
 }
 
 #[derive(Debug)]
-pub(crate) enum Content {
+pub(crate) enum Payload {
     Arp(Arp),
     Ndp(Ndp),
 }
 
-impl Content {
+impl Payload {
     pub(crate) fn classify(&self) -> ReceivedFrame {
         match self {
             Self::Arp(arp) => {
                 let is_request = arp.operation == arp::Operation::Request;
                 let sender = IpAddr::V4(arp.sender);
                 let target = IpAddr::V4(arp.target);
+
                 let kind = match (is_request, sender.is_unspecified(), target.is_unspecified()) {
                     (true, true, true) => FrameKind::Check,
                     (true, true, false) if arp.destination == BROADCAST => FrameKind::Probe(target),
@@ -66,9 +67,11 @@ impl Content {
                     kind,
                 }
             }
+
             Self::Ndp(ndp) => {
                 let target = IpAddr::V6(ndp.target);
                 let is_multicast = ndp.destination_mac[0] & 1 == 1;
+
                 let kind = match ndp.message {
                     ndp::Message::Advertisement { .. } => FrameKind::Claim(target),
                     ndp::Message::Solicitation if !ndp.source.is_unspecified() => {
@@ -148,14 +151,14 @@ impl Ports {
         }
     }
 
-    /// Answers a request that arrived on the link.
-    pub(crate) fn answer(&self, link: u32, content: &Content) {
+    /// Replies to a request that arrived on the link.
+    pub(crate) fn reply(&self, link: u32, payload: &Payload) {
         let Some(port) = self.ports.get(&link) else { return };
         let mac = port.link.mac;
 
-        let sent = match content {
-            Content::Arp(request) => port.arp.send(&request.answer(mac).encode()),
-            Content::Ndp(solicitation) => match &port.ndp {
+        let sent = match payload {
+            Payload::Arp(request) => port.arp.send(&request.answer(mac).encode()),
+            Payload::Ndp(solicitation) => match &port.ndp {
                 Some(socket) => socket.send(&solicitation.answer(mac).encode()),
                 None => Ok(()),
             },
@@ -199,13 +202,13 @@ impl Port {
         let mut readers = JoinSet::new();
         let arp = Arc::new(LinkSocket::open(link.index, Protocol::Arp)?);
         readers.spawn(read(arp.clone(), sender.clone(), |frame| {
-            Arp::parse(frame).map(Content::Arp)
+            Arp::parse(frame).map(Payload::Arp)
         }));
 
         let ndp = LinkSocket::open(link.index, Protocol::Ndp).ok().map(Arc::new);
         if let Some(ndp) = &ndp {
             readers.spawn(read(ndp.clone(), sender.clone(), |frame| {
-                Ndp::parse(frame).map(Content::Ndp)
+                Ndp::parse(frame).map(Payload::Ndp)
             }));
         }
 
@@ -259,16 +262,16 @@ impl Port {
 async fn read(
     socket: Arc<LinkSocket>,
     sender: mpsc::Sender<Frame>,
-    parse: impl Fn(&[u8]) -> Option<Content>,
+    parse: impl Fn(&[u8]) -> Option<Payload>,
 ) {
     let mut buffer = [0; FRAME_LENGTH_MAX];
     loop {
         match socket.receive(&mut buffer).await {
             Ok(length) => {
-                if let Some(content) = parse(&buffer[..length]) {
+                if let Some(payload) = parse(&buffer[..length]) {
                     let link = socket.index();
                     // If the queue is full, the sender will repeat the request.
-                    _ = sender.try_send(Frame { link, content });
+                    _ = sender.try_send(Frame { link, payload });
                 }
             }
             Err(error) => {

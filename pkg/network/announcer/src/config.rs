@@ -112,15 +112,25 @@ impl fmt::Display for LinkPattern {
 mod tests {
     use super::*;
 
+    fn pattern(text: &str) -> LinkPattern {
+        text.parse::<LinkPattern>().unwrap()
+    }
+
     #[test]
     fn patterns_match_names_and_prefixes() {
-        let pattern = |text: &str| text.parse::<LinkPattern>().unwrap();
         assert!(pattern("eth0").matches("eth0") && !pattern("eth0").matches("eth01"));
         assert!(pattern("veth*").matches("veth12ab") && pattern("*").matches("x"));
         assert!(!pattern("veth*").matches("eth0"));
-        for wrong in ["", "a*b", "et h0", "a-name-that-is-too-long"] {
-            assert!(wrong.parse::<LinkPattern>().is_err(), "{wrong}");
+        for invalid in ["", "a*b", "et h0", "a-name-that-is-too-long"] {
+            assert!(invalid.parse::<LinkPattern>().is_err(), "{invalid}");
         }
+    }
+
+    fn is_excluded(name: &str) -> bool {
+        Config::default()
+            .excluded_interfaces
+            .iter()
+            .any(|pattern| pattern.matches(name))
     }
 
     #[test]
@@ -128,9 +138,8 @@ mod tests {
         for text in DEFAULT_EXCLUDED {
             assert_eq!(text.parse::<LinkPattern>().unwrap().to_string(), text);
         }
-        let config = Config::default();
-        let excluded = |name: &str| config.excluded_interfaces.iter().any(|p| p.matches(name));
-        assert!(excluded("svcnet0") && excluded("svcnet.1") && excluded("kube-ipvs0"));
-        assert!(!excluded("eth0") && !excluded("br0") && !excluded("bond0"));
+
+        assert!(is_excluded("svcnet0") && is_excluded("svcnet.1") && is_excluded("kube-ipvs0"));
+        assert!(!is_excluded("eth0") && !is_excluded("br0") && !is_excluded("bond0"));
     }
 }

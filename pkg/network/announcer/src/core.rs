@@ -16,11 +16,11 @@ use crate::earliest;
 use crate::links::{AnnouncingLink, selected};
 use crate::membership::{Membership, Timing};
 use crate::message::{Message, ReceiverHealth};
+use crate::ownership::{INTERIM_PERIOD, OwnershipState, OwnershipTable, Ranks};
 use crate::plan::{AnnouncedAddresses, Host, Operation, Slot};
-use crate::roles::{Fitness, Roles};
+use crate::roles::{Eligibility, Roles};
 use crate::segments::Segments;
 use crate::standby::Standby;
-use crate::tenure::{INTERIM, Possession, Ranks, Tenures};
 
 /// The maximum number of operations in one step, so that heartbeats and replies are not delayed.
 const OPERATIONS_PER_STEP: usize = 256;
@@ -30,7 +30,7 @@ pub(crate) struct Core {
     membership: Membership,
     announced: AnnouncedAddresses,
     standby: Standby,
-    tenures: Tenures,
+    ownership: OwnershipTable,
     segments: Segments,
     roles: Roles,
     /// Whether to probe for other hosts before claiming an address.
@@ -38,10 +38,10 @@ pub(crate) struct Core {
     desired: Desired,
     links: Vec<AnnouncingLink>,
     /// The addresses whose election this node has won.
-    won: BTreeSet<IpAddr>,
-    /// The subset of `won` for which no other node is eligible.
+    elected: BTreeSet<IpAddr>,
+    /// The subset of `elected` for which no other node is eligible.
     last_resort: BTreeSet<IpAddr>,
-    /// When to re-evaluate standby and tenures.
+    /// When to re-evaluate standby and ownership.
     review_at: Option<Instant>,
     /// The membership's change counter at the last step.
     seen_changes: u64,
@@ -60,19 +60,19 @@ pub(crate) struct CoreOutput {
 }
 
 impl Core {
-    pub(crate) fn new(me: &str, incarnation: u64, timing: Timing, probe: bool, now: Instant) -> Self {
+    pub(crate) fn new(local_node: &str, incarnation: u64, timing: Timing, probe: bool, now: Instant) -> Self {
         Self {
-            membership: Membership::new(me, incarnation, timing, now),
+            membership: Membership::new(local_node, incarnation, timing, now),
             announced: AnnouncedAddresses::new(probe),
             standby: Standby::default(),
-            tenures: Tenures::default(),
+            ownership: OwnershipTable::default(),
             // An outage that is too short to move an address permanently must not mark a link as lost either.
-            segments: Segments::new(timing.timeout + INTERIM),
+            segments: Segments::new(timing.timeout + INTERIM_PERIOD),
             roles: Roles::default(),
             probe,
             desired: Desired::default(),
             links: Vec::new(),
-            won: BTreeSet::new(),
+            elected: BTreeSet::new(),
             last_resort: BTreeSet::new(),
             review_at: None,
             seen_changes: 0,
@@ -81,9 +81,9 @@ impl Core {
         }
     }
 
-    pub(crate) fn set_desired(&mut self, desired: Desired, v6: bool) {
+    pub(crate) fn set_desired(&mut self, desired: Desired, is_ipv6: bool) {
         let peers = desired.peers.iter().map(|(name, addresses)| {
-            let address = addresses.iter().find(|address| address.is_ipv6() == v6);
+            let address = addresses.iter().find(|address| address.is_ipv6() == is_ipv6);
             (name.clone(), address.copied())
         });
         self.membership.set_peers(peers.collect());
@@ -140,7 +140,7 @@ impl Core {
 
     /// Resumes the holdings of the previous process, unless peers have taken them over.
     pub(crate) fn resume(&mut self, now: Instant, ranks: Ranks) {
-        self.tenures.resume(now, ranks);
+        self.ownership.resume(now, ranks);
         self.is_stale = true;
     }
 
@@ -150,7 +150,7 @@ impl Core {
     }
 
     /// Only listens to heartbeats for a while before taking part in elections.
-    pub(crate) fn listen(&mut self, now: Instant) {
+    pub(crate) fn start_settling(&mut self, now: Instant) {
         self.membership.start_settling(now);
     }
 
@@ -179,19 +179,18 @@ impl Core {
             address,
             link: link.index,
         }) {
-            self.is_stale |= self.tenures.record_use(now, address);
+            self.is_stale |= self.ownership.record_use(now, address);
         }
     }
 
     /// Whether [`record_use`](Self::record_use) may decide a conflict soon: a silent peer may hold the same
     /// addresses.
-    pub(crate) fn awaits_use(&self) -> bool {
-        let (peers, alive) = self.membership.counts();
-        alive < peers && self.tenures.has_unused()
+    pub(crate) fn needs_usage(&self) -> bool {
+        self.membership.has_dead_peers() && self.ownership.has_unused()
     }
 
     /// Whether to answer for the address on the link.
-    pub(crate) fn answers(&self, slot: Slot) -> bool {
+    pub(crate) fn should_reply(&self, slot: Slot) -> bool {
         self.announced.owns(slot) && !self.membership.is_settling()
     }
 
@@ -203,7 +202,7 @@ impl Core {
     }
 
     /// Sends a last heartbeat, so that peers wait the full timeout for this node to return.
-    pub(crate) fn last_heartbeat(&mut self) {
+    pub(crate) fn send_last_heartbeat(&mut self) {
         self.membership.send_now();
     }
 
@@ -214,8 +213,10 @@ impl Core {
     }
 
     pub(crate) fn step(&mut self, now: Instant) -> CoreOutput {
-        self.membership
-            .set_idle(now, self.desired.addresses.is_empty() && self.tenures.is_empty());
+        self.membership.set_idle(
+            now,
+            self.desired.addresses.is_empty() && self.ownership.is_empty(),
+        );
         self.detect_stall(now);
         self.membership.tick(now);
 
@@ -257,13 +258,13 @@ impl Core {
             is_changed = true;
         }
         if is_changed {
-            self.update_tenures(now);
+            self.update_ownership(now);
         }
 
         // If a partition has just healed, the real holder must learn immediately that clients were
         // redirected.
-        let (peers, alive) = self.membership.counts();
-        if alive < peers && operations.iter().any(|o| matches!(o, Operation::Announce(_))) {
+        if self.membership.has_dead_peers() && operations.iter().any(|o| matches!(o, Operation::Announce(_)))
+        {
             self.membership.send_now();
         }
 
@@ -280,62 +281,62 @@ impl Core {
         self.membership.set_candidacies(self.candidacies());
         self.seen_changes = self.membership.changes();
 
-        let won: BTreeSet<IpAddr> = self
+        let elected: BTreeSet<IpAddr> = self
             .desired
             .addresses
             .keys()
             .copied()
-            .filter(|address| self.has_won(now, *address))
+            .filter(|address| self.is_elected(now, *address))
             .collect();
-        for &address in won.difference(&self.won) {
+        for &address in elected.difference(&self.elected) {
             if self.membership.has_lost_holder(now, address) {
-                self.tenures.take_over(address);
+                self.ownership.take_over(address);
             }
         }
 
-        self.last_resort = won
+        self.last_resort = elected
             .iter()
             .copied()
-            .filter(|address| self.fitness(*address) != Fitness::Fit)
+            .filter(|address| self.eligibility(*address) != Eligibility::Eligible)
             .collect();
 
-        let slots = won.iter().flat_map(|address| self.slots(*address)).collect();
+        let slots = elected.iter().flat_map(|address| self.slots(*address)).collect();
         self.announced.set_desired(now, &slots);
         self.announced.set_majority(self.membership.has_majority());
-        self.won = won;
+        self.elected = elected;
     }
 
-    fn update_tenures(&mut self, now: Instant) {
-        let mut tenures = std::mem::take(&mut self.tenures);
-        tenures.observe_term(self.membership.term_max());
-        tenures.set_majority(now, self.membership.has_majority());
-        tenures.update(now, &self.won, |address| self.possession(address));
-        self.membership.set_holdings(tenures.holdings());
-        self.tenures = tenures;
+    fn update_ownership(&mut self, now: Instant) {
+        let mut ownership = std::mem::take(&mut self.ownership);
+        ownership.observe_term(self.membership.term_max());
+        ownership.set_majority(now, self.membership.has_majority());
+        ownership.update(now, &self.elected, |address| self.ownership_state(address));
+        self.membership.set_holdings(ownership.holdings());
+        self.ownership = ownership;
 
-        self.segments.watch(now, &self.won, &self.desired.own);
-        self.review_at = earliest(self.standby.deadline(now), self.tenures.deadline());
+        self.segments.update_checks(now, &self.elected, &self.desired.own);
+        self.review_at = earliest(self.standby.deadline(now), self.ownership.deadline());
     }
 
-    fn possession(&self, address: IpAddr) -> Possession {
-        if self.won.contains(&address) {
+    fn ownership_state(&self, address: IpAddr) -> OwnershipState {
+        if self.elected.contains(&address) {
             return if self.owns(address) {
-                Possession::Answering
+                OwnershipState::Active
             } else {
-                Possession::Interrupted
+                OwnershipState::Interrupted
             };
         }
 
         let is_paused = match self.candidacy(address) {
             Ok(_) => self.membership.is_settling(),
-            Err(why) => why == NotAnnounced::NoLink,
+            Err(reason) => reason == NotAnnounced::NoLink,
         };
         if self.membership.is_taken_over(address) {
-            Possession::Yielded
+            OwnershipState::Yielded
         } else if is_paused {
-            Possession::Interrupted
+            OwnershipState::Interrupted
         } else {
-            Possession::Lost
+            OwnershipState::Lost
         }
     }
 
@@ -365,7 +366,7 @@ impl Core {
     /// Whether this node is about to answer again for an address that it held, which takes less than a
     /// second.
     pub(crate) fn is_resuming(&self) -> bool {
-        self.tenures.interrupted().any(|address| {
+        self.ownership.interrupted().any(|address| {
             matches!(
                 self.status(address),
                 Err(NotAnnounced::Settling | NotAnnounced::Probing)
@@ -373,8 +374,8 @@ impl Core {
         })
     }
 
-    pub(crate) fn tenures(&self) -> &Tenures {
-        &self.tenures
+    pub(crate) fn ownership(&self) -> &OwnershipTable {
+        &self.ownership
     }
 
     /// The [status](Self::status) of every address.
@@ -405,7 +406,7 @@ impl Core {
     /// The links that the address is announced on, or why it is not.
     pub(crate) fn status(&self, address: IpAddr) -> Result<&Links, NotAnnounced> {
         let links = self.candidacy(address)?;
-        if self.won.contains(&address) {
+        if self.elected.contains(&address) {
             // A foreign host on any of the links is a fault. Otherwise, one link is enough.
             let best = self
                 .slots(address)
@@ -423,15 +424,15 @@ impl Core {
         if self.membership.is_settling() {
             return Err(NotAnnounced::Settling);
         }
-        if self.segments.is_cut_off(address, links) {
+        if self.segments.is_disconnected(address, links) {
             return Err(NotAnnounced::NoLink);
         }
-        if !self.standby.competes(address) || self.fitness(address) != Fitness::Fit {
+        if !self.standby.competes(address) || self.eligibility(address) != Eligibility::Eligible {
             return Err(NotAnnounced::NodeNotReady);
         }
 
         match self.membership.owner(address) {
-            Some(owner) if owner != self.membership.me() => Err(NotAnnounced::LostElection {
+            Some(owner) if owner != self.membership.local_node() => Err(NotAnnounced::LostElection {
                 owner: owner.to_string(),
             }),
             _ => Err(NotAnnounced::Probing),

@@ -23,12 +23,14 @@ mod standby;
 fn a_cluster_that_starts_agrees_within_moments() {
     let all = addresses(40);
     let mut segment = Segment::new(3, &all);
+
     segment.run(Duration::from_millis(90));
     let mut counts = [0; 3];
     for address in &all {
         counts[segment.owner(*address)] += 1;
     }
     assert!(counts.iter().all(|count| *count > 5), "{counts:?}");
+
     let lost = segment.status((segment.owner(all[0]) + 1) % 3, all[0]);
     assert!(matches!(lost, Err(NotAnnounced::LostElection { .. })), "{lost:?}");
 }
@@ -37,10 +39,12 @@ fn a_cluster_that_starts_agrees_within_moments() {
 fn a_node_alone_listens_before_it_claims() {
     let all = addresses(1);
     let mut segment = Segment::new(3, &all);
+
     segment.kill(1);
     segment.kill(2);
     segment.run(Duration::from_millis(390));
     assert_eq!(segment.status(0, all[0]), Err(NotAnnounced::Settling));
+
     segment.run(Duration::from_millis(150));
     assert_eq!(segment.owner(all[0]), 0);
 }
@@ -49,52 +53,62 @@ fn a_node_alone_listens_before_it_claims() {
 fn a_dead_owner_is_replaced_within_the_timeout_and_takes_nothing_when_it_returns() {
     let all = addresses(20);
     let mut segment = Segment::new(3, &all);
+
     segment.run(Duration::from_secs(10));
-    let died = segment.now - segment.start;
+
+    let killed_at = segment.now - segment.start;
     let lost: Vec<IpAddr> = all.iter().copied().filter(|a| segment.owner(*a) == 1).collect();
     segment.kill(1);
     segment.run(Duration::from_secs(2));
+
     for address in &lost {
         let owner = segment.owner(*address);
-        let took = segment.claimed_at(owner, *address) - died;
+        let elapsed = segment.claimed_at(owner, *address) - killed_at;
         assert!(
-            took <= TIMING.timeout + PROBING + LATENCY,
-            "{address} took {took:?}"
+            elapsed <= TIMING.timeout + PROBING + LATENCY,
+            "{address} took {elapsed:?}"
         );
     }
+
     let after = segment.all_owners(&all);
     segment.restart(1, &all);
     segment.run_in_steps(2000, &all);
     assert_eq!(segment.all_owners(&all), after);
 }
 
+/// Makes the host prefer n2 for all addresses.
+fn prefer_n2(segment: &mut Segment, host: usize, all: &[IpAddr]) {
+    let mut desired = desired(host, 3, all);
+    for address in desired.addresses.values_mut() {
+        address.scores = [(name(1).into(), 100)].into();
+    }
+    segment.hosts[host].core.set_desired(desired, false);
+}
+
 /// Nodes learn of a preference one after the other, and one of an earlier release never does.
 #[test]
 fn a_preferred_node_takes_over_and_no_two_answer_meanwhile() {
-    for unaware in [None, Some(0)] {
+    for legacy_host in [None, Some(0)] {
         let all = addresses(20);
         let mut segment = Segment::new(3, &all);
+
         segment.run(Duration::from_secs(2));
         let before: Vec<usize> = all.iter().map(|a| segment.owner(*a)).collect();
-        let prefer = |segment: &mut Segment, host: usize| {
-            let mut desired = desired(host, 3, &all);
-            for address in desired.addresses.values_mut() {
-                address.scores = [(name(1).into(), 100)].into();
-            }
-            segment.hosts[host].core.set_desired(desired, false);
-        };
-        for host in (0..3).rev().filter(|host| Some(*host) != unaware) {
-            prefer(&mut segment, host);
+
+        for host in (0..3).rev().filter(|host| Some(*host) != legacy_host) {
+            prefer_n2(&mut segment, host, &all);
             for _ in 0..200 {
                 segment.run(Duration::from_millis(1));
                 assert!(all.iter().all(|address| segment.owners(*address).len() <= 1));
             }
         }
+
         segment.run(Duration::from_secs(2));
         for (address, before) in all.iter().zip(before) {
-            let expected = if Some(before) == unaware { before } else { 1 };
-            assert_eq!(segment.owner(*address), expected, "{address}, {unaware:?}");
+            let expected = if Some(before) == legacy_host { before } else { 1 };
+            assert_eq!(segment.owner(*address), expected, "{address}, {legacy_host:?}");
         }
+
         segment.kill(1);
         segment.run(Duration::from_secs(2));
         assert!(all.iter().all(|address| segment.owner(*address) != 1));
@@ -107,26 +121,40 @@ fn nodes_on_the_network_of_an_address_are_preferred() {
     let mut segment = Segment::new(3, &all);
     let settle = |segment: &mut Segment, networks: [&str; 3]| {
         for (host, network) in segment.hosts.iter_mut().zip(networks) {
-            let network = network.parse().map(|network| (ETH0, network));
-            host.core.set_networks(&Vec::from_iter(network));
+            if network.is_empty() {
+                host.core.set_networks(&[]);
+            } else {
+                host.core.set_networks(&[(ETH0, network.parse().unwrap())]);
+            }
         }
         segment.run_in_steps(1500, &all);
         segment.all_owners(&all)
     };
-    let (near, far) = ("172.30.0.0/24", "192.168.1.0/24");
-    // Earlier releases name no networks.
-    let usual = settle(&mut segment, [""; 3]);
-    assert_eq!(settle(&mut segment, [far, far, ""]), usual);
-    assert_eq!(settle(&mut segment, [near; 3]), usual);
-    assert_eq!(settle(&mut segment, [far, near, "fd00::/64"]), [1; 20]);
-    assert!(!settle(&mut segment, [near, "172.16.0.0/12", far]).contains(&2));
 
-    // The others stand in, as they may be on its segment without an address there.
-    settle(&mut segment, [far, near, far]);
+    let on_network = "172.30.0.0/24";
+    let off_network = "192.168.1.0/24";
+
+    // Earlier releases report no networks.
+    let baseline = settle(&mut segment, [""; 3]);
+    assert_eq!(settle(&mut segment, [off_network, off_network, ""]), baseline);
+    assert_eq!(settle(&mut segment, [on_network; 3]), baseline);
+    assert_eq!(
+        settle(&mut segment, [off_network, on_network, "fd00::/64"]),
+        [1; 20]
+    );
+    assert!(!settle(&mut segment, [on_network, "172.16.0.0/12", off_network]).contains(&2));
+
+    // The other nodes take over, as they may be on its segment without an address there.
+    settle(&mut segment, [off_network, on_network, off_network]);
     segment.kill(1);
-    assert!(!settle(&mut segment, [far, near, far]).contains(&1));
+    assert!(!settle(&mut segment, [off_network, on_network, off_network]).contains(&1));
+
     segment.restart(1, &all);
-    assert_eq!(settle(&mut segment, [far, near, far]), [1; 20]);
+    assert_eq!(
+        settle(&mut segment, [off_network, on_network, off_network]),
+        [1; 20]
+    );
+
     segment.report(1, Some(NodeFault::PodNetwork), 0..3);
     for host in &mut segment.hosts {
         let mut desired = host.core.desired().clone();
@@ -136,13 +164,15 @@ fn nodes_on_the_network_of_an_address_are_preferred() {
             .for_each(|address| address.has_alternative = true);
         host.core.set_desired(desired, false);
     }
-    assert!(!settle(&mut segment, [far, near, far]).contains(&1));
+
+    assert!(!settle(&mut segment, [off_network, on_network, off_network]).contains(&1));
 }
 
 #[test]
 fn a_preference_of_the_advertisement_outweighs_the_network() {
     let all = addresses(5);
     let mut segment = Segment::new(2, &all);
+
     for host in &mut segment.hosts {
         let mut desired = host.core.desired().clone();
         desired
@@ -151,6 +181,7 @@ fn a_preference_of_the_advertisement_outweighs_the_network() {
             .for_each(|address| address.scores = [("n2".into(), 1)].into());
         host.core.set_desired(desired, false);
     }
+
     segment.hosts[0]
         .core
         .set_networks(&[(ETH0, "172.30.0.0/24".parse().unwrap())]);
@@ -164,23 +195,29 @@ fn a_restart_within_the_timeout_moves_nothing() {
     for down in [None, Some(0)] {
         let all = addresses(20);
         let mut segment = Segment::new(3, &all);
+
         if let Some(host) = down {
             segment.kill(host);
         }
         segment.run(Duration::from_secs(6));
         let before: Vec<usize> = all.iter().map(|a| segment.owner(*a)).collect();
+
         segment.log.clear();
-        segment.hosts[2].core.last_heartbeat();
+        segment.hosts[2].core.send_last_heartbeat();
         segment.run(Duration::from_millis(1));
         segment.kill(2);
         segment.run(Duration::from_millis(690));
         segment.resume(2, &all);
         segment.run(Duration::from_secs(2));
+
         let after: Vec<usize> = all.iter().map(|a| segment.owner(*a)).collect();
         assert_eq!(after, before);
-        let claims =
-            |(_, host, o): &&(Duration, usize, Operation)| *host != 2 && matches!(o, Operation::Claim(..));
-        assert_eq!(segment.log.iter().filter(claims).count(), 0, "{down:?} down");
+
+        let claims = segment
+            .log
+            .iter()
+            .filter(|entry| entry.host != 2 && matches!(entry.operation, Operation::Claim(..)));
+        assert_eq!(claims.count(), 0, "{down:?} down");
     }
 }
 
@@ -188,17 +225,22 @@ fn a_restart_within_the_timeout_moves_nothing() {
 fn a_new_owner_announces_the_address_several_times() {
     let all = addresses(1);
     let mut segment = Segment::new(2, &all);
+
     segment.run(Duration::from_secs(10));
+
     let owner = segment.owner(all[0]);
     segment.kill(owner);
     segment.run(Duration::from_secs(10));
+
     let next = 1 - owner;
     let claimed = segment.claimed_at(next, all[0]);
     let announced: Vec<u128> = segment
         .log
         .iter()
-        .filter(|(at, h, o)| *h == next && *at >= claimed && matches!(o, Operation::Announce(..)))
-        .map(|(at, ..)| (*at - claimed).as_millis())
+        .filter(|entry| {
+            entry.host == next && entry.at >= claimed && matches!(entry.operation, Operation::Announce(..))
+        })
+        .map(|entry| (entry.at - claimed).as_millis())
         .collect();
     assert_eq!(announced, [0, 1100, 2200, 3300, 4400]);
 }
@@ -207,16 +249,19 @@ fn a_new_owner_announces_the_address_several_times() {
 fn a_node_whose_link_comes_back_listens_before_it_answers() {
     let all = addresses(20);
     let mut segment = Segment::new(3, &all);
+
     segment.run(Duration::from_secs(2));
     segment.cut(0, true);
     segment.run(Duration::from_secs(2));
     assert_eq!(segment.status(0, all[0]), Err(NotAnnounced::NoLink));
     assert!(all.iter().all(|a| segment.owner(*a) != 0));
+
     segment.heal(0);
     for _ in 0..200 {
         segment.run(Duration::from_millis(5));
         assert!(all.iter().all(|a| segment.owners(*a).len() <= 1));
     }
+
     assert!(all.iter().all(|a| segment.owner(*a) != 0));
 }
 
@@ -224,23 +269,26 @@ fn a_node_whose_link_comes_back_listens_before_it_answers() {
 fn after_a_cut_behind_a_switch_owners_announce_again() {
     let all = addresses(20);
     let mut segment = Segment::new(3, &all);
+
     segment.run(Duration::from_secs(2));
     segment.cut(0, false);
     segment.run(Duration::from_secs(20));
+
     // It seems to be alone.
     assert!(all.iter().all(|a| segment.hosts[0].core.status(*a).is_ok()));
+
     segment.heal(0);
     let healed = segment.now - segment.start;
     segment.run(TIMING.interval + PROBING);
+
     for address in &all {
         let owner = segment.owner(*address);
-        let announced = |(at, h, o): &(Duration, usize, Operation)| {
-            *at >= healed && *h == owner && matches!(o, Operation::Announce(slot) if slot.address == *address)
-        };
-        assert!(
-            segment.log.iter().any(announced),
-            "{address} was not announced again"
-        );
+        let is_announced = segment.log.iter().any(|entry| {
+            entry.at >= healed
+                && entry.host == owner
+                && matches!(entry.operation, Operation::Announce(slot) if slot.address == *address)
+        });
+        assert!(is_announced, "{address} was not announced again");
     }
 }
 
@@ -248,19 +296,23 @@ fn after_a_cut_behind_a_switch_owners_announce_again() {
 fn the_address_of_a_foreign_host_is_reported_and_not_claimed() {
     let all = addresses(1);
     let mut segment = Segment::new(1, &all);
+
     segment.foreign = Some(all[0]);
     segment.run(Duration::from_secs(20));
     assert!(segment.owners(all[0]).is_empty());
+
     let status = segment.status(0, all[0]);
     assert!(
         matches!(status, Err(NotAnnounced::AddressInUse { node: None, .. })),
         "{status:?}"
     );
+
     let reports = segment
         .log
         .iter()
-        .filter(|(.., o)| matches!(o, Operation::Report(..)));
+        .filter(|entry| matches!(entry.operation, Operation::Report(..)));
     assert_eq!(reports.count(), 1, "only the first time");
+
     segment.foreign = None;
     segment.run(Duration::from_secs(4));
     assert_eq!(segment.owner(all[0]), 0);
@@ -270,6 +322,7 @@ fn the_address_of_a_foreign_host_is_reported_and_not_claimed() {
 fn nodes_that_do_not_hear_each_other_do_not_both_claim() {
     let all = addresses(10);
     let mut segment = Segment::new(2, &all);
+
     // Neither knows the other, except by ARP.
     for host in 0..2 {
         let alone = Desired {
@@ -278,16 +331,19 @@ fn nodes_that_do_not_hear_each_other_do_not_both_claim() {
         };
         segment.hosts[host].core.set_desired(alone, false);
     }
+
     segment.cut(1, true);
     segment.run(Duration::from_millis(100));
     segment.heal(1);
     segment.run(Duration::from_secs(10));
     assert!(all.iter().all(|a| segment.owner(*a) == 0));
+
     let status = segment.status(1, all[0]);
     assert!(
         matches!(status, Err(NotAnnounced::AddressInUse { node: None, .. })),
         "{status:?}"
     );
+
     segment.kill(0);
     segment.run(Duration::from_secs(4));
     assert!(all.iter().all(|a| segment.owner(*a) == 1));
@@ -298,6 +354,7 @@ fn a_node_with_an_outdated_view_is_not_a_candidate_for_unknown_addresses() {
     let all = addresses(30);
     let mut segment = Segment::new(3, &all);
     let outdated = desired(1, 3, &all[..15]);
+
     segment.hosts[1].core.set_desired(outdated, false);
     segment.run(Duration::from_secs(2));
     assert!(all[..15].iter().any(|a| segment.owner(*a) == 1));
@@ -308,12 +365,14 @@ fn a_node_with_an_outdated_view_is_not_a_candidate_for_unknown_addresses() {
 fn an_address_without_endpoints_is_released_by_all() {
     let all = addresses(2);
     let mut segment = Segment::new(2, &all);
+
     segment.run(Duration::from_secs(1));
     for host in 0..2 {
         let fewer = desired(host, 2, &all[..1]);
         segment.hosts[host].core.set_desired(fewer, false);
         segment.run(Duration::from_millis(30));
     }
+
     assert!(segment.owners(all[1]).is_empty());
     assert_eq!(segment.owners(all[0]).len(), 1);
 }
@@ -325,9 +384,9 @@ enum Disruption {
     Resume(usize),
     Cut(usize, bool),
     Heal(usize),
-    Forget(usize, u8),
+    StaleView(usize, u8),
     Report(usize, Option<NodeFault>),
-    Calm(u16),
+    Wait(u16),
 }
 
 fn disruption() -> impl Strategy<Value = Disruption> {
@@ -336,14 +395,14 @@ fn disruption() -> impl Strategy<Value = Disruption> {
         host.clone().prop_map(Disruption::Kill),
         host.clone().prop_map(Disruption::Restart),
         host.clone().prop_map(Disruption::Resume),
-        (host.clone(), any::<bool>()).prop_map(|(h, noticed)| Disruption::Cut(h, noticed)),
+        (host.clone(), any::<bool>()).prop_map(|(h, loses_carrier)| Disruption::Cut(h, loses_carrier)),
         host.clone().prop_map(Disruption::Heal),
         (host.clone(), 0..3u8).prop_map(|(h, fault)| {
             let faults = [None, Some(NodeFault::PodNetwork), Some(NodeFault::NotReady)];
             Disruption::Report(h, faults[usize::from(fault)])
         }),
-        (host, 0..8u8).prop_map(|(h, known)| Disruption::Forget(h, known)),
-        (0..1500u16).prop_map(Disruption::Calm),
+        (host, 0..8u8).prop_map(|(h, known)| Disruption::StaleView(h, known)),
+        (0..1500u16).prop_map(Disruption::Wait),
     ]
 }
 
@@ -354,15 +413,16 @@ proptest! {
     fn after_any_disruption_each_address_has_exactly_one_owner(disruptions in proptest::collection::vec(disruption(), 0..12)) {
         let all = addresses(8);
         let mut segment = Segment::new(4, &all);
+
         segment.run(Duration::from_millis(150));
         for disruption in disruptions {
             match disruption {
                 Disruption::Kill(host) => segment.kill(host),
                 Disruption::Restart(host) => segment.restart(host, &all),
                 Disruption::Resume(host) => segment.resume(host, &all),
-                Disruption::Cut(host, noticed) => segment.cut(host, noticed),
+                Disruption::Cut(host, loses_carrier) => segment.cut(host, loses_carrier),
                 Disruption::Heal(host) => segment.heal(host),
-                Disruption::Forget(host, known) => {
+                Disruption::StaleView(host, known) => {
                     let outdated = Desired {
                         health: segment.health.clone(),
                         ..desired(host, 4, &all[..usize::from(known)])
@@ -370,15 +430,17 @@ proptest! {
                     segment.hosts[host].core.set_desired(outdated, false);
                 }
                 Disruption::Report(host, fault) => segment.report(host, fault, 0..4),
-                Disruption::Calm(time) => segment.run(Duration::from_millis(time.into())),
+                Disruption::Wait(time) => segment.run(Duration::from_millis(time.into())),
             }
             segment.run(Duration::from_millis(10));
         }
+
         segment.run(Duration::from_secs(30));
         let is_ready = |host: &usize| {
             let health = segment.health.get(name(*host).as_str());
             health.is_none_or(|health| health.fault.is_none())
         };
+
         for address in all {
             let candidates = (0..4).filter(|host| {
                 let h = &segment.hosts[*host];
@@ -387,6 +449,7 @@ proptest! {
             let candidates: Vec<usize> = candidates.collect();
             let owners = segment.owners(address);
             prop_assert_eq!(owners.len(), candidates.len().min(1), "{} {:?}", address, owners);
+
             let ready = candidates.iter().filter(|host| is_ready(host)).count();
             prop_assert!(ready == 0 || owners.iter().all(is_ready), "{} {:?}", address, owners);
         }

@@ -112,7 +112,7 @@ impl Desired {
         for (key, service) in view.services.iter() {
             for &address in &service.addresses {
                 let advertisements = coverage.of(address, &service.labels);
-                let scores = sum(&preferences, advertisements.as_deref().unwrap_or_default());
+                let scores = sum_scores(&preferences, advertisements.as_deref().unwrap_or_default());
                 let endpoints = view.serving_endpoints(key, address);
                 let has_alternative = advertisements
                     .as_ref()
@@ -132,7 +132,7 @@ impl Desired {
                     needs_peers: false,
                 });
                 entry.is_ingress |= service.is_ingress;
-                entry.needs_peers |= service.is_ingress || (endpoints.elsewhere && !service.local);
+                entry.needs_peers |= service.is_ingress || (endpoints.has_remote && !service.local);
                 entry.has_alternative |= has_alternative;
 
                 // One of the Services that share an address is enough to announce it.
@@ -172,7 +172,7 @@ impl Desired {
     }
 
     /// Whether an L2Advertisement selects one of these addresses, in this state or in the newer `view`.
-    pub(crate) fn concerns(&self, view: &View, addresses: &BTreeSet<IpAddr>) -> bool {
+    pub(crate) fn is_affected_by(&self, view: &View, addresses: &BTreeSet<IpAddr>) -> bool {
         let coverage = coverage(view);
         addresses.iter().any(|address| {
             let verdict = self.addresses.get(address).map(|before| &before.verdict);
@@ -218,16 +218,16 @@ fn verdict(
         return Err(NotAnnounced::Excluded);
     }
 
-    let mut here = advertisements?;
-    here.retain(|advertisement| advertisement.takes(&node.labels));
-    if here.is_empty() {
+    let mut selecting = advertisements?;
+    selecting.retain(|advertisement| advertisement.takes(&node.labels));
+    if selecting.is_empty() {
         return Err(NotAnnounced::NodeSelector);
     }
 
-    match (endpoints.anywhere, endpoints.here) {
+    match (endpoints.has_any, endpoints.has_local) {
         (false, _) => Err(NotAnnounced::NoReadyEndpoint),
         (true, false) if service.local => Err(NotAnnounced::LocalPolicyNoLocalEndpoint),
-        _ => Ok(Links::of(&here)),
+        _ => Ok(Links::of(&selecting)),
     }
 }
 
@@ -240,7 +240,7 @@ fn has_alternative(
     endpoints: ServingEndpoints,
 ) -> bool {
     let is_ready = view.own_node().is_none_or(|node| node.health.fault.is_none());
-    if is_ready || service.local || !endpoints.anywhere {
+    if is_ready || service.local || !endpoints.has_any {
         return false;
     }
 
@@ -269,7 +269,7 @@ fn scores(view: &View, advertisement: &Advertisement) -> Scores {
 }
 
 /// The sum of the preferences of an address's advertisements.
-fn sum(preferences: &[(&Advertisement, Scores)], advertisements: &[&Advertisement]) -> Scores {
+fn sum_scores(preferences: &[(&Advertisement, Scores)], advertisements: &[&Advertisement]) -> Scores {
     let mut sum = Scores::new();
     for (advertisement, scores) in preferences {
         if advertisements
@@ -307,8 +307,8 @@ impl Links {
 }
 
 impl From<Unadvertised> for NotAnnounced {
-    fn from(why: Unadvertised) -> Self {
-        match why {
+    fn from(reason: Unadvertised) -> Self {
+        match reason {
             Unadvertised::NoPool => Self::NoPool,
             Unadvertised::NoAdvertisement => Self::NoAdvertisement,
             Unadvertised::ServiceSelector => Self::ServiceSelector,

@@ -8,7 +8,7 @@ use svcnet_model::metallb::{IPAddressPool, L2Advertisement};
 use svcnet_runtime::Change;
 
 use super::*;
-use crate::metrics::{AddressMetrics, Counted};
+use crate::metrics::{AddressEvent, AddressMetrics};
 use crate::view::Event;
 
 fn object<K: DeserializeOwned>(value: Value) -> Change<K> {
@@ -122,6 +122,7 @@ fn services_of_other_classes_are_not_announced() {
         json!({"loadBalancerClass": "example.com/lb"}),
     )));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::OtherClass));
+
     let desired = Desired::new(&view, Some("example.com/lb"));
     assert!(desired.addresses.values().all(|a| a.verdict.is_ok()));
 }
@@ -134,6 +135,7 @@ fn without_pool_or_advertisement_nothing_is_announced() {
         json!({"ipAddressPools": ["second"]}),
     )));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::NoAdvertisement));
+
     view.observe(Event::Pool(Change::Reset(Vec::new())));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::NoPool));
 }
@@ -173,23 +175,34 @@ fn advertisements_select_pools_by_name_and_label_nodes_by_label_and_links_by_nam
     }
 }
 
+fn labelled_service(exposure: &str) -> Change<core::Service> {
+    object(json!({
+        "metadata": {"namespace": "default", "name": "web", "labels": {"exposure": exposure}},
+        "spec": {"type": "LoadBalancer"},
+        "status": {"loadBalancer": {"ingress": [{"ip": "172.30.0.240"}]}},
+    }))
+}
+
 #[test]
 fn a_service_is_announced_where_an_advertisement_selects_it() {
     let mut view = view();
     let public = json!({"serviceSelectors": [{"matchLabels": {"exposure": "public"}}]});
+
     assert!(view.observe(Event::Advertisement(advertisement(public))));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::ServiceSelector));
-    let label = |exposure: &str| {
-        object::<core::Service>(json!({
-            "metadata": {"namespace": "default", "name": "web", "labels": {"exposure": exposure}},
-            "spec": {"type": "LoadBalancer"},
-            "status": {"loadBalancer": {"ingress": [{"ip": "172.30.0.240"}]}},
-        }))
-    };
-    assert!(view.observe(Event::Service(label("public"))));
+    assert!(view.observe(Event::Service(labelled_service("public"))));
     assert_eq!(verdict_of(&view), Ok(Links::All));
-    assert!(view.observe(Event::Service(label("private"))));
+    assert!(view.observe(Event::Service(labelled_service("private"))));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::ServiceSelector));
+}
+
+fn all_scores(view: &View) -> Vec<(Box<str>, i64)> {
+    let desired = Desired::new(view, None);
+    desired
+        .addresses
+        .values()
+        .flat_map(|address| address.scores.clone())
+        .collect()
 }
 
 #[test]
@@ -197,15 +210,11 @@ fn weights_follow_the_labels_of_nodes() {
     let mut view = view();
     let spec =
         json!({"preferredNodeSelectors": [{"weight": 70, "preference": {"matchLabels": {"zone": "a"}}}]});
+
     view.observe(Event::Advertisement(advertisement(spec)));
-    let scores = |view: &View| {
-        let desired = Desired::new(view, None);
-        let scores = desired.addresses.values().map(|a| a.scores.clone());
-        scores.flatten().collect::<Vec<_>>()
-    };
-    assert!(scores(&view).is_empty());
+    assert!(all_scores(&view).is_empty());
     assert!(view.observe(Event::Node(node("n2", "172.30.0.12", json!({"zone": "a"})))));
-    assert_eq!(scores(&view), [("n2".into(), 70)]);
+    assert_eq!(all_scores(&view), [("n2".into(), 70)]);
 }
 
 #[test]
@@ -258,21 +267,22 @@ fn a_shared_address_is_announced_while_any_of_its_services_can_be() {
     assert_eq!(shared.services.len(), 2);
 }
 
+fn config_map(text: &str) -> Change<core::ConfigMap> {
+    object(json!({
+        "metadata": {"namespace": "metallb-system", "name": "config"}, "data": {"config": text},
+    }))
+}
+
 #[test]
 fn the_older_configuration_announces_too_and_an_invalid_one_changes_nothing() {
     let mut view = View::new("n1");
     view.observe(Event::Node(node("n1", "172.30.0.11", json!({}))));
     view.observe(Event::Service(service("web", "172.30.0.240", json!({}))));
     view.observe(Event::Slice(endpoint("web", "n2", json!({}))));
-    let config = |text: &str| {
-        object::<core::ConfigMap>(json!({
-            "metadata": {"namespace": "metallb-system", "name": "config"}, "data": {"config": text},
-        }))
-    };
     let text = "address-pools:\n- {name: old, protocol: layer2, addresses: [172.30.0.240/28]}\n";
-    assert!(view.observe(Event::ConfigMap(config(text))));
+    assert!(view.observe(Event::ConfigMap(config_map(text))));
     assert_eq!(verdict_of(&view), Ok(Links::All));
-    assert!(!view.observe(Event::ConfigMap(config("address-pools: 5"))));
+    assert!(!view.observe(Event::ConfigMap(config_map("address-pools: 5"))));
     assert_eq!(verdict_of(&view), Ok(Links::All));
     assert!(view.observe(Event::ConfigMap(Change::Reset(Vec::new()))));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::NoPool));
@@ -303,22 +313,25 @@ fn reasons_have_a_label_and_a_text() {
     );
 }
 
+/// `own` and `other` are the Ready statuses of n1 and n2; `labels` are those of n2.
+fn has_alternative(own: &str, other: &str, labels: Value, spec: Value) -> bool {
+    let mut view = view();
+    for (name, ready, labels) in [("n1", own, json!({})), ("n2", other, labels)] {
+        view.observe(Event::Node(object(json!({
+            "metadata": {"name": name, "labels": labels},
+            "status": {"conditions": [{"type": "Ready", "status": ready}]},
+        }))));
+    }
+    view.observe(Event::Service(service("web", "172.30.0.240", spec)));
+    let desired = Desired::new(&view, None);
+    desired.addresses[&"172.30.0.240".parse::<IpAddr>().unwrap()].has_alternative
+}
+
 #[test]
 fn a_node_that_is_not_ready_knows_whether_another_one_could_announce_an_address() {
-    let has_alternative = |own: &str, other: &str, labels: Value, spec: Value| {
-        let mut view = view();
-        for (name, ready, labels) in [("n1", own, json!({})), ("n2", other, labels)] {
-            view.observe(Event::Node(object(json!({
-                "metadata": {"name": name, "labels": labels},
-                "status": {"conditions": [{"type": "Ready", "status": ready}]},
-            }))));
-        }
-        view.observe(Event::Service(service("web", "172.30.0.240", spec)));
-        let desired = Desired::new(&view, None);
-        desired.addresses[&"172.30.0.240".parse::<IpAddr>().unwrap()].has_alternative
-    };
     let excluded = json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""});
     let local = json!({"externalTrafficPolicy": "Local"});
+
     assert!(has_alternative("False", "True", json!({}), json!({})));
     assert!(!has_alternative("True", "True", json!({}), json!({})));
     assert!(!has_alternative("False", "Unknown", json!({}), json!({})));
@@ -330,33 +343,41 @@ fn a_node_that_is_not_ready_knows_whether_another_one_could_announce_an_address(
 fn addresses_that_no_advertisement_selects_do_not_concern_layer_2() {
     let mut view = view();
     let before = Desired::new(&view, None);
+
     view.take_changes();
 
-    for (name, address, is_concerned) in [
+    for (name, address, is_affected) in [
         ("routed", "10.1.0.1", false),
         ("new", "172.30.0.241", true),
         ("web", "10.1.0.2", true),
     ] {
         view.observe(Event::Service(service(name, address, json!({}))));
         let changes = view.take_changes();
-        assert_eq!(before.concerns(&view, &changes.addresses), is_concerned, "{name}");
+        assert_eq!(
+            before.is_affected_by(&view, &changes.addresses),
+            is_affected,
+            "{name}"
+        );
     }
+}
+
+/// The rendered metrics of 172.30.0.249.
+fn series() -> Vec<String> {
+    let text = svcnet_runtime::ops::series::render();
+    let lines = text.lines().filter(|line| line.contains("172.30.0.249"));
+    lines.map(str::to_string).collect::<Vec<_>>()
 }
 
 #[test]
 fn the_series_of_an_address_go_with_its_services() {
-    let series = || {
-        let text = svcnet_runtime::ops::series::render();
-        let lines = text.lines().filter(|line| line.contains("172.30.0.249"));
-        lines.map(str::to_string).collect::<Vec<_>>()
-    };
     let address = "172.30.0.249".parse().unwrap();
     let mut view = view();
+
     view.observe(Event::Service(service("web", "172.30.0.249", json!({}))));
     view.observe(Event::Service(service("api", "172.30.0.249", json!({}))));
     let mut metrics = AddressMetrics::new("n1");
     metrics.announce(address, &Desired::new(&view, None).addresses[&address].services);
-    metrics.count(address, Counted::Request);
+    metrics.count(address, AddressEvent::Request);
     assert_eq!(series().len(), 3);
 
     view.observe(Event::Service(service("api", "172.30.0.241", json!({}))));

@@ -91,6 +91,7 @@ mod tests {
             let address = IpAddr::V4(Ipv4Addr::from_bits(0xac1e_0000 + i));
             *counts.entry(elect(address, None, NODES).unwrap()).or_default() += 1;
         }
+
         assert_eq!(counts.len(), NODES.len());
         assert!(
             counts.values().all(|&count| (60..=140).contains(&count)),
@@ -110,6 +111,7 @@ mod tests {
             let scores: Scores = [("n2".into(), 50), ("n5".into(), 110)].into();
             let elected =
                 |candidates: &[&'static str]| elect(address, Some(&scores), candidates.iter().copied());
+
             assert_eq!(elected(&NODES), Some("n5"));
             assert_eq!(elected(&["n1", "n2", "n3"]), Some("n2"));
             assert_eq!(elected(&["n1", "n3"]), elect(address, None, ["n1", "n3"]));
@@ -125,8 +127,10 @@ mod tests {
         ) {
             let address = IpAddr::V4(Ipv4Addr::from_bits(bits));
             let owner = elect(address, None, candidates.iter().copied()).unwrap();
+
             candidates.sort_unstable();
             prop_assert_eq!(elect(address, None, candidates.iter().copied()), Some(owner));
+
             let rest = candidates.iter().copied().filter(|node| *node != NODES[gone]);
             let next = elect(address, None, rest);
             if owner == NODES[gone] {

@@ -28,12 +28,12 @@ use crate::inspect::{Inspections, Request};
 use crate::links::{self, AnnouncingLink};
 use crate::membership::Timing;
 use crate::message::{DATAGRAM_LENGTH_MAX, Message};
-use crate::metrics::{self, AddressMetrics, Counted};
+use crate::metrics::{self, AddressEvent, AddressMetrics};
 use crate::resume::HoldingsFile;
 use crate::roles::Roles;
 use crate::rules::{DesiredRules, ObservedRules};
 use crate::statuses::Statuses;
-use crate::trust::{TrustedKeys, Untrusted};
+use crate::trust::{RejectReason, TrustedKeys};
 
 /// Delay before retrying to open a socket or to list the links.
 const RETRY: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ pub(crate) struct Engine {
     pub(crate) started: CancellationToken,
 }
 
-struct Running {
+struct EventLoop {
     engine: Engine,
     core: Core,
     ports: Ports,
@@ -114,7 +114,7 @@ impl Engine {
             .inspect_err(|error| tracing::warn!(%error, "cannot watch links, polling instead"))
             .ok();
 
-        let mut running = Running {
+        let mut event_loop = EventLoop {
             metrics: AddressMetrics::new(&self.node),
             engine: self,
             core,
@@ -129,8 +129,8 @@ impl Engine {
             inspections: Inspections::default(),
         };
 
-        running.update_desired();
-        running.run(monitor, frames).await;
+        event_loop.update_desired();
+        event_loop.run(monitor, frames).await;
     }
 
     /// Waits for the desired state and the heartbeat key. Returns false on shutdown.
@@ -159,7 +159,7 @@ impl Engine {
     }
 }
 
-impl Running {
+impl EventLoop {
     async fn run(mut self, mut monitor: Option<Monitor>, mut frames: mpsc::Receiver<Frame>) {
         let mut buffer = vec![0; DATAGRAM_LENGTH_MAX + 1];
         loop {
@@ -217,7 +217,7 @@ impl Running {
 
         if step.is_changed {
             // Write the holdings before peers learn of them, so that a killed process never resumes fewer.
-            self.engine.holdings_file.write(self.core.tenures().ranks());
+            self.engine.holdings_file.write(self.core.ownership().ranks());
         }
         self.send(&step.messages).await;
 
@@ -225,7 +225,7 @@ impl Running {
             self.log_peers();
             self.publish();
             self.metrics.retain(self.core.desired());
-            metrics::states(&self.core);
+            metrics::record_states(&self.core);
         }
     }
 
@@ -247,7 +247,7 @@ impl Running {
     /// Stops without releasing addresses or sending a leave message: this node still forwards client traffic,
     /// and peers do not notice a restart within the timeout.
     async fn stop(&mut self) {
-        self.core.last_heartbeat();
+        self.core.send_last_heartbeat();
         self.step().await;
     }
 
@@ -255,7 +255,7 @@ impl Running {
         let key = &self.engine.config.key;
         let message = match Message::decode(data, key) {
             Ok(message) => message,
-            Err(malformed) => return metrics::rejected(malformed.name()),
+            Err(error) => return metrics::record_rejection(error.name()),
         };
 
         let checked = if key.is_empty() {
@@ -266,15 +266,15 @@ impl Running {
         };
         let message = match checked {
             Ok(message) => message,
-            Err((why, message)) => {
-                if why == Untrusted::Signature && self.unsigned.insert(message.node.clone()) {
+            Err((reason, message)) => {
+                if reason == RejectReason::Signature && self.unsigned.insert(message.node.clone()) {
                     tracing::warn!(
                         node = %message.node, src.addr = %from,
                         "dropped an unsigned heartbeat of a node that signs them. If that node now runs an earlier release: \
                          kubectl annotate node {} {ANNOTATION_HEARTBEATS}-", message.node
                     );
                 }
-                return metrics::rejected(why.name());
+                return metrics::record_rejection(reason.name());
             }
         };
 
@@ -282,7 +282,7 @@ impl Running {
         if self.core.receive(Instant::now(), message) {
             self.record_source(node, from);
         } else {
-            metrics::rejected("stale");
+            metrics::record_rejection("stale");
         }
     }
 
@@ -307,7 +307,7 @@ impl Running {
     }
 
     fn receive_frame(&mut self, frame: &Frame) {
-        let received = frame.content.classify();
+        let received = frame.payload.classify();
         let now = Instant::now();
         self.inspections
             .handle_frame(&self.core, now, frame.link, received);
@@ -315,32 +315,32 @@ impl Running {
             return;
         }
 
-        self.ports.answer(frame.link, &frame.content);
+        self.ports.reply(frame.link, &frame.payload);
         if let FrameKind::Request(address, _) | FrameKind::Probe(address) | FrameKind::Challenge(address) =
             received.kind
         {
-            self.metrics.count(address, Counted::Request);
-            self.metrics.count(address, Counted::Response);
+            self.metrics.count(address, AddressEvent::Request);
+            self.metrics.count(address, AddressEvent::Response);
         }
     }
 
     fn inspect(&mut self, request: Request) {
         let now = Instant::now();
         match request {
-            Request::Probe(question) => {
-                for probe in self.inspections.probes(&self.core, now, &question) {
+            Request::Probe(query) => {
+                for probe in self.inspections.probes(&self.core, now, &query) {
                     self.ports.apply(&probe);
                 }
             }
-            Request::Read(question, reply) => {
-                _ = reply.try_send(self.inspections.state(&self.core, now, &question));
+            Request::Read(query, reply) => {
+                _ = reply.try_send(self.inspections.state(&self.core, now, &query));
             }
         }
     }
 
     fn observe_rules(&mut self) {
         let observed = self.engine.observed_rules.borrow_and_update();
-        if observed.takeovers.is_superset(self.core.tenures().takeovers()) {
+        if observed.takeovers.is_superset(self.core.ownership().takeovers()) {
             self.core.delay_claims(None);
         }
 
@@ -357,10 +357,10 @@ impl Running {
 
         let previous = self.engine.address(self.core.desired());
         let address = self.engine.address(&desired);
-        let v6 = address.is_some_and(|a| a.is_ipv6());
-        self.core.set_desired((*desired).clone(), v6);
+        let is_ipv6 = address.is_some_and(|a| a.is_ipv6());
+        self.core.set_desired((*desired).clone(), is_ipv6);
 
-        self.inspections.forget_expired(Instant::now());
+        self.inspections.remove_expired(Instant::now());
         self.unsigned.retain(|node| desired.peers.contains_key(node));
         self.engine.moved.send_if_modified(|moved| {
             let before = moved.len();
@@ -398,9 +398,10 @@ impl Running {
                 if self.socket.is_none() {
                     self.core.resume(now, self.engine.holdings_file.read());
                 }
+
                 self.socket = Some(socket);
                 self.socket_error = None;
-                self.core.listen(now);
+                self.core.start_settling(now);
                 self.engine.health.ready();
             }
             Err(error) => {
@@ -409,6 +410,7 @@ impl Running {
                     tracing::warn!(reason, "cannot exchange heartbeats, retrying");
                     self.socket_error = Some(reason.clone());
                 }
+
                 self.engine.health.not_ready(reason);
                 self.retry_at = Some(now + RETRY * 4);
             }
@@ -437,7 +439,7 @@ impl Running {
 /// The links to announce on, and this node's addresses on them by link index.
 async fn read_links(config: &Config) -> Result<(Vec<AnnouncingLink>, Vec<(u32, IpNet)>), rt::Error> {
     let mut rtnl = Rtnl::shared()?;
-    let links = links::announcing(&rtnl.links().await?, config);
+    let links = links::announcing_links(&rtnl.links().await?, config);
 
     let mut networks = Vec::new();
     for link in &links {

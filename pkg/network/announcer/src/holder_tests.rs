@@ -24,7 +24,7 @@ fn a_holder_that_was_cut_off_briefly_gets_its_addresses_back() {
         segment.run_with_client(outage);
         for (address, _) in all.iter().zip(&before).filter(|(_, owner)| **owner == 1) {
             let interim = &segment.hosts[segment.owner(*address)].core;
-            assert!(interim.tenures().takeovers().contains(address), "{address}");
+            assert!(interim.ownership().takeovers().contains(address), "{address}");
         }
 
         segment.heal(1);
@@ -35,7 +35,7 @@ fn a_holder_that_was_cut_off_briefly_gets_its_addresses_back() {
             segment
                 .hosts
                 .iter()
-                .all(|host| host.core.tenures().takeovers().is_empty())
+                .all(|host| host.core.ownership().takeovers().is_empty())
         );
     }
 }
@@ -53,10 +53,12 @@ fn after_a_long_partition_the_node_that_clients_use_keeps_an_address() {
             segment.log.clear();
             segment.run_with_client(5000);
             assert_eq!(segment.all_owners(&all), during, "n{} of {nodes}", cut + 1);
-            let announces = |(_, host, o): &(Duration, usize, Operation)| {
-                *host == cut && matches!(o, Operation::Announce(_))
-            };
-            assert!(!segment.log.iter().any(announces), "clients were redirected");
+
+            let has_announced = segment
+                .log
+                .iter()
+                .any(|entry| entry.host == cut && matches!(entry.operation, Operation::Announce(_)));
+            assert!(!has_announced, "clients were redirected");
         }
     }
 }
@@ -65,6 +67,7 @@ fn after_a_long_partition_the_node_that_clients_use_keeps_an_address() {
 fn without_clients_the_majority_keeps_an_address_after_a_partition() {
     let all = addresses(12);
     let mut segment = Segment::new(3, &all);
+
     segment.run(Duration::from_secs(3));
     segment.cut(0, false);
     segment.run(Duration::from_secs(10));
@@ -79,6 +82,7 @@ fn a_restart_keeps_addresses_that_the_hash_would_give_to_others() {
     for down in [false, true] {
         let all = addresses(12);
         let mut segment = Segment::new(3, &all);
+
         segment.kill(0);
         segment.kill(2);
         segment.run(Duration::from_secs(1));
@@ -96,7 +100,7 @@ fn a_restart_keeps_addresses_that_the_hash_would_give_to_others() {
         segment.run_in_steps(2000, &all);
         assert_eq!(segment.all_owners(&all), [1; 12]);
         assert!(
-            segment.log.iter().all(|(_, host, _)| *host == 1),
+            segment.log.iter().all(|entry| entry.host == 1),
             "{:?}",
             segment.log
         );
@@ -110,11 +114,13 @@ fn a_restarted_node_does_not_resume_what_a_peer_has_taken_over() {
         segment.kill(1);
         segment.run(Duration::from_secs(1));
         let during = segment.all_owners(&all);
+
         segment.resume(1, &all);
         if is_preferred {
             segment.configure(|address| address.scores = [(name(1).into(), 100)].into());
             segment.hosts[1].core.set_roles(Roles::STARTING);
         }
+
         segment.log.clear();
         segment.run_in_steps(2000, &all);
         assert_eq!(segment.all_owners(&all), during);
@@ -122,7 +128,7 @@ fn a_restarted_node_does_not_resume_what_a_peer_has_taken_over() {
             !segment
                 .log
                 .iter()
-                .any(|(.., o)| matches!(o, Operation::Release(_)))
+                .any(|entry| matches!(entry.operation, Operation::Release(_)))
         );
     }
 }
@@ -140,16 +146,26 @@ fn a_process_that_was_paused_does_not_answer_with_its_old_state() {
         kind: FrameKind::Request(address, Some(CLIENT)),
     };
     assert!(!segment.hosts[1].core.handle_frame(segment.now, ETH0, queued));
+
     segment.hosts[1].running = true;
     segment.run_in_steps(2000, &all);
     assert_eq!(segment.all_owners(&all), during);
+}
+
+/// Whether n1 drops segments of unknown connections to the address.
+fn is_dropping(segment: &Segment, address: IpAddr) -> bool {
+    segment.hosts[0]
+        .core
+        .ownership()
+        .contested()
+        .any(|contested| contested == address)
 }
 
 #[test]
 fn a_node_that_was_cut_off_resets_no_connections_until_clients_have_left() {
     let (mut segment, all, before) = cluster(3);
     let foreign = all[before.iter().position(|owner| *owner != 0).unwrap()];
-    let is_dropping = |segment: &Segment| segment.hosts[0].core.tenures().contested().any(|a| a == foreign);
+
     segment.cut(0, false);
     segment.run(Duration::from_secs(8));
     assert_eq!(segment.status(0, foreign), Ok(()));
@@ -157,11 +173,12 @@ fn a_node_that_was_cut_off_resets_no_connections_until_clients_have_left() {
     segment.heal(0);
     for _ in 0..500 {
         segment.run(Duration::from_millis(10));
-        assert!(is_dropping(&segment));
+        assert!(is_dropping(&segment, foreign));
     }
+
     assert!(!segment.owners(foreign).contains(&0));
     segment.run(Duration::from_secs(2));
-    assert!(!is_dropping(&segment));
+    assert!(!is_dropping(&segment, foreign));
 }
 
 #[test]
@@ -169,39 +186,39 @@ fn an_inspection_probes_for_devices_that_have_a_held_address() {
     use crate::inspect::{Inspections, Question};
 
     let (segment, all, before) = cluster(2);
-    let (address, now) = (all[0], segment.now);
+    let address = all[0];
+    let now = segment.now;
     let [holder, other] = [before[0], 1 - before[0]].map(|host| &segment.hosts[host].core);
-    let question = Question {
+    let query = Question {
         addresses: vec![address],
     };
     let mut inspections = Inspections::default();
-    assert!(inspections.probes(other, now, &question).is_empty());
+    assert!(inspections.probes(other, now, &query).is_empty());
+
     let state = inspections
-        .state(other, now, &question)
+        .state(other, now, &query)
         .addresses
         .remove(&address)
         .unwrap();
     assert_eq!(state.not_announced.unwrap().name, "lost_election");
 
-    assert_eq!(inspections.probes(holder, now, &question).len(), 1);
-    assert!(
-        inspections.probes(holder, now, &question).is_empty(),
-        "rate limit"
-    );
+    assert_eq!(inspections.probes(holder, now, &query).len(), 1);
+    assert!(inspections.probes(holder, now, &query).is_empty(), "rate limit");
+
     let reply = ReceivedFrame {
         mac: CLIENT_MAC,
         kind: FrameKind::ProbeReply(address),
     };
     inspections.handle_frame(holder, now, ETH0, reply);
     let state = inspections
-        .state(holder, now, &question)
+        .state(holder, now, &query)
         .addresses
         .remove(&address)
         .unwrap();
     assert_eq!(state.links, ["eth0"]);
     assert_eq!(state.foreign.unwrap().link, "eth0");
 
-    let later = inspections.state(holder, now + Duration::from_secs(3), &question);
+    let later = inspections.state(holder, now + Duration::from_secs(3), &query);
     assert_eq!(later.addresses[&address].foreign, None);
 }
 
@@ -223,10 +240,12 @@ fn a_short_loss_of_the_carrier_moves_nothing() {
 fn nodes_with_different_timeouts_never_both_answer() {
     let all = addresses(12);
     let mut segment = Segment::new(3, &all);
+
     for (host, timeout) in [(0, 500), (1, 5000)] {
         segment.timeouts.insert(host, Duration::from_millis(timeout));
         segment.restart(host, &all);
     }
+
     segment.run(Duration::from_secs(2));
     for (host, pause) in [(1, 1000), (0, 1000), (2, 6000)] {
         segment.kill(host);
@@ -237,52 +256,58 @@ fn nodes_with_different_timeouts_never_both_answer() {
     }
 }
 
-/// Replaces the nodes one by one, in an order and with pauses that depend on the seed.
-fn roll(seed: u64) {
-    let mut state = seed;
-    // SplitMix64.
-    let mut random = move |limit: u64| {
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+/// A seeded pseudo-random number generator.
+struct SplitMix64(u64);
+
+impl SplitMix64 {
+    fn below(&mut self, limit: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         (mixed ^ (mixed >> 31)) % limit
-    };
+    }
+}
+
+/// Replaces the nodes one by one, in an order and with pauses that depend on the seed.
+fn rolling_update(seed: u64) {
+    let mut random = SplitMix64(seed);
     let all = addresses(6);
     let mut segment = Segment::new(4, &all);
     segment.hosts.iter_mut().for_each(|host| host.is_legacy = true);
     segment.run(Duration::from_secs(1));
 
-    let mut answered = vec![segment.now; all.len()];
+    let mut owned_at = vec![segment.now; all.len()];
     let mut run = |segment: &mut Segment, milliseconds: u64| {
         for _ in 0..milliseconds / 10 {
             segment.run(Duration::from_millis(10));
-            for (address, answered) in all.iter().zip(&mut answered) {
+            for (address, owned_at) in all.iter().zip(&mut owned_at) {
                 match segment.owners(*address).len() {
                     0 => assert!(
-                        segment.now - *answered < Duration::from_millis(1400),
+                        segment.now - *owned_at < Duration::from_millis(1400),
                         "seed {seed}: no holder"
                     ),
-                    1 => *answered = segment.now,
+                    1 => *owned_at = segment.now,
                     _ => panic!("seed {seed}: two holders of {address}"),
                 }
             }
         }
     };
+
     for is_legacy in [false, true] {
         let mut rest: Vec<usize> = (0..4).collect();
         while !rest.is_empty() {
-            let host = rest.remove(usize::try_from(random(rest.len() as u64)).unwrap());
+            let host = rest.remove(usize::try_from(random.below(rest.len() as u64)).unwrap());
             segment.kill(host);
-            run(&mut segment, random(1500));
+            run(&mut segment, random.below(1500));
             segment.hosts[host].is_legacy = is_legacy;
             segment.restart(host, &all);
-            run(&mut segment, 600 + random(600));
+            run(&mut segment, 600 + random.below(600));
             segment.all_owners(&all);
 
             // Another node crashes at this step.
-            let other = usize::try_from(random(4)).unwrap();
+            let other = usize::try_from(random.below(4)).unwrap();
             segment.kill(other);
-            run(&mut segment, random(1500));
+            run(&mut segment, random.below(1500));
             if segment.hosts[other].is_legacy {
                 segment.restart(other, &all);
             } else {
@@ -297,5 +322,5 @@ fn roll(seed: u64) {
 #[test]
 fn rolling_upgrades_and_downgrades_never_have_two_holders() {
     let seeds = std::env::var("SVCNET_SEEDS").map_or(10, |count| count.parse().unwrap());
-    (0..seeds).for_each(roll);
+    (0..seeds).for_each(rolling_update);
 }

@@ -22,7 +22,7 @@ const CHUNK_ENTRIES: usize = 40;
 /// an address, so two holders never both yield, even if each has a stale report from the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Standing {
+pub(crate) enum Priority {
     /// The node held the address before an interruption, such as a restart, and does not answer for it yet.
     Resuming,
     /// The node has just taken over from a silent holder, which gets the address back if it returns now.
@@ -39,7 +39,8 @@ pub(crate) enum Standing {
 /// address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rank {
-    pub(crate) standing: Standing,
+    #[serde(rename = "standing")]
+    pub(crate) priority: Priority,
     /// A logical clock at the time of the claim: greater than all terms that the node had seen.
     pub(crate) term: u32,
 }
@@ -74,7 +75,7 @@ pub(crate) struct PeerHoldings {
     incoming: BTreeMap<u16, HoldingsChunk>,
 }
 
-impl Standing {
+impl Priority {
     const ALL: [Self; 5] = [
         Self::Resuming,
         Self::Interim,
@@ -96,11 +97,11 @@ impl Ord for Rank {
     fn cmp(&self, other: &Self) -> Ordering {
         // Clients follow the latest claim that reaches them. Without evidence that it did, the earlier holder
         // stays.
-        let by_term = match self.standing {
-            Standing::Interim | Standing::Unconfirmed => other.term.cmp(&self.term),
-            Standing::Resuming | Standing::Quorate | Standing::Used => self.term.cmp(&other.term),
+        let by_term = match self.priority {
+            Priority::Interim | Priority::Unconfirmed => other.term.cmp(&self.term),
+            Priority::Resuming | Priority::Quorate | Priority::Used => self.term.cmp(&other.term),
         };
-        self.standing.cmp(&other.standing).then(by_term)
+        self.priority.cmp(&other.priority).then(by_term)
     }
 }
 
@@ -118,7 +119,7 @@ impl Holdings {
                 IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
                 IpAddr::V6(v6) => v6.octets(),
             });
-            digest.update([rank.standing.code()]);
+            digest.update([rank.priority.code()]);
             digest.update(rank.term.to_be_bytes());
         }
 
@@ -201,11 +202,11 @@ impl PeerHoldings {
         }
 
         let empty = Holdings::default();
-        let is_emptied = version.is_none_or(|version| version == empty.version) && self.complete != empty;
-        if is_emptied {
+        let is_cleared = version.is_none_or(|version| version == empty.version) && self.complete != empty;
+        if is_cleared {
             self.complete = empty;
         }
-        is_emptied
+        is_cleared
     }
 
     /// Returns whether the chunk completes new holdings.
@@ -241,35 +242,40 @@ mod tests {
     use crate::message::{Body, DATAGRAM_LENGTH_MAX, Message};
     use crate::signature;
 
+    fn entry(i: u8) -> (IpAddr, Rank) {
+        let priority = Priority::ALL[usize::from(i % 5)];
+        let term = u32::MAX - u32::from(i);
+        (IpAddr::from([i; 16]), Rank { priority, term })
+    }
+
     #[test]
     fn signed_holdings_survive_the_wire_in_any_order() {
-        let entry = |i: u8| {
-            let standing = Standing::ALL[usize::from(i % 5)];
-            let term = u32::MAX - u32::from(i);
-            (IpAddr::from([i; 16]), Rank { standing, term })
-        };
         let holdings = Holdings::new((0..100).map(entry).collect());
         let mut peer = PeerHoldings::default();
+
         for chunk in holdings.chunks().into_iter().rev() {
             assert_eq!(peer.complete, Holdings::default());
             let message = Message {
                 node: "n".repeat(253).into(),
                 incarnation: 1,
-                number: 2,
+                sequence: 2,
                 body: Body::Holdings(chunk),
             };
             let data = signature::sign(message, b"key").encode(&[]);
             assert!(data.len() <= DATAGRAM_LENGTH_MAX, "{} bytes", data.len());
 
             let received = Message::decode(&data, &[]).unwrap();
-            assert!(!signature::verify(received.clone(), &[b"other".to_vec()]).1);
-            let (received, is_valid) = signature::verify(received, &[b"key".to_vec()]);
-            assert!(is_valid);
-            let Body::Holdings(chunk) = received.body else {
+            assert!(!signature::verify(received.clone(), &[b"other".to_vec()]).is_valid);
+
+            let verification = signature::verify(received, &[b"key".to_vec()]);
+            assert!(verification.is_valid);
+
+            let Body::Holdings(chunk) = verification.message.body else {
                 panic!("holdings")
             };
             peer.add(chunk);
         }
+
         assert_eq!(peer.complete, holdings);
     }
 }

@@ -15,7 +15,7 @@ use svcnet_model::types::MacAddr;
 use svcnet_netlink::packet::Mac;
 use tokio::sync::{mpsc, watch};
 
-use crate::bgp::Advertised;
+use crate::bgp::RoutersByAddress;
 use crate::core::{Core, FrameKind, ReceivedFrame};
 use crate::desired::NotAnnounced;
 use crate::plan::{Host, Operation, Slot};
@@ -94,22 +94,22 @@ pub(crate) enum Request {
 #[derive(Debug, Clone)]
 pub struct Inspector {
     requests: mpsc::Sender<Request>,
-    advertised: watch::Receiver<Advertised>,
+    advertised: watch::Receiver<RoutersByAddress>,
 }
 
 impl Inspector {
-    pub(crate) fn new(advertised: watch::Receiver<Advertised>) -> (Self, mpsc::Receiver<Request>) {
+    pub(crate) fn new(advertised: watch::Receiver<RoutersByAddress>) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(QUEUE_LENGTH);
         (Self { requests, advertised }, receiver)
     }
 
     /// Blocks while it waits for replies to the probes.
-    pub fn state(&self, question: Question) -> anyhow::Result<State> {
-        self.send(Request::Probe(question.clone()))?;
+    pub fn state(&self, query: Question) -> anyhow::Result<State> {
+        self.send(Request::Probe(query.clone()))?;
         std::thread::sleep(REPLY_WAIT);
 
         let (reply, state) = sync_channel(1);
-        self.send(Request::Read(question, reply))?;
+        self.send(Request::Read(query, reply))?;
         let mut state = state.recv_timeout(ENGINE_TIMEOUT).ok().context(NO_RESPONSE)?;
 
         self.add_bgp(&mut state);
@@ -123,7 +123,8 @@ impl Inspector {
     /// Adds the routes that this node advertises, and replaces the causes of addresses that are not meant for
     /// layer 2.
     fn add_bgp(&self, state: &mut State) {
-        let unselected = [NotAnnounced::NoAdvertisement, NotAnnounced::ServiceSelector].map(|why| why.name());
+        let unselected =
+            [NotAnnounced::NoAdvertisement, NotAnnounced::ServiceSelector].map(|reason| reason.name());
         for (address, routers) in self.advertised.borrow().iter() {
             let Some(state) = state.addresses.get_mut(address) else {
                 continue;
@@ -136,7 +137,7 @@ impl Inspector {
                     let routers: Vec<String> = routers.iter().map(IpAddr::to_string).collect();
                     (BGP_ADVERTISED, routers.join(", "))
                 }
-                Err(why) if is_unselected => (BGP_NOT_ADVERTISED, why.clone()),
+                Err(reason) if is_unselected => (BGP_NOT_ADVERTISED, reason.clone()),
                 Err(_) => continue,
             };
             state.not_announced = Some(Cause {
@@ -189,19 +190,19 @@ impl Inspections {
         }
     }
 
-    pub(crate) fn forget_expired(&mut self, now: Instant) {
+    pub(crate) fn remove_expired(&mut self, now: Instant) {
         self.probed.retain(|_, at| now < *at + PROBE_INTERVAL);
         self.foreign
             .retain(|_, claim| now < claim.received_at + CLAIM_LIFETIME);
     }
 
-    pub(crate) fn probes(&mut self, core: &Core, now: Instant, question: &Question) -> Vec<Operation> {
-        self.forget_expired(now);
+    pub(crate) fn probes(&mut self, core: &Core, now: Instant, query: &Question) -> Vec<Operation> {
+        self.remove_expired(now);
 
-        let slots: Vec<Slot> = selected(core, question)
+        let slots: Vec<Slot> = queried_addresses(core, query)
             .into_iter()
             .flat_map(|address| core.slots(address))
-            .filter(|slot| core.answers(*slot) && !self.probed.contains_key(slot))
+            .filter(|slot| core.should_reply(*slot) && !self.probed.contains_key(slot))
             .take(PROBES_MAX)
             .collect();
 
@@ -209,12 +210,12 @@ impl Inspections {
         slots.into_iter().map(Operation::Probe).collect()
     }
 
-    pub(crate) fn state(&mut self, core: &Core, now: Instant, question: &Question) -> State {
-        self.forget_expired(now);
+    pub(crate) fn state(&mut self, core: &Core, now: Instant, query: &Question) -> State {
+        self.remove_expired(now);
 
-        let addresses = selected(core, question)
+        let addresses = queried_addresses(core, query)
             .into_iter()
-            .map(|address| (address, self.of_address(core, address)))
+            .map(|address| (address, self.address_state(core, address)))
             .collect();
         State {
             addresses,
@@ -222,7 +223,7 @@ impl Inspections {
         }
     }
 
-    fn of_address(&self, core: &Core, address: IpAddr) -> AddressState {
+    fn address_state(&self, core: &Core, address: IpAddr) -> AddressState {
         let not_announced = core.status(address).err();
 
         let mut links = Vec::new();
@@ -232,7 +233,7 @@ impl Inspections {
                 address,
                 link: link.index,
             };
-            if not_announced.is_none() && core.answers(slot) {
+            if not_announced.is_none() && core.should_reply(slot) {
                 links.push(link.name.clone());
             }
             if foreign.is_none()
@@ -247,9 +248,9 @@ impl Inspections {
 
         AddressState {
             links,
-            not_announced: not_announced.as_ref().map(|why| Cause {
-                name: why.name().to_string(),
-                text: why.to_string(),
+            not_announced: not_announced.as_ref().map(|reason| Cause {
+                name: reason.name().to_string(),
+                text: reason.to_string(),
             }),
             foreign,
             is_requested: core.segments().is_requested(address),
@@ -265,13 +266,13 @@ impl Inspections {
     }
 }
 
-fn selected(core: &Core, question: &Question) -> Vec<IpAddr> {
+fn queried_addresses(core: &Core, query: &Question) -> Vec<IpAddr> {
     let known = &core.desired().addresses;
-    if question.addresses.is_empty() {
+    if query.addresses.is_empty() {
         return known.keys().copied().collect();
     }
 
-    question
+    query
         .addresses
         .iter()
         .copied()

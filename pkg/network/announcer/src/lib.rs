@@ -1,7 +1,7 @@
 //! Announces LoadBalancer addresses on the local network: exactly one node answers ARP and neighbour
 //! solicitations for each address, and another one takes over within a second when it dies.
 //!
-//! - `view`, `follow`: the objects of the API that matter for announcements, and their watches.
+//! - `view`, `watches`: the objects of the API that matter for announcements, and their watches.
 //! - `bgp`: advertises addresses to routers instead, from all nodes at once. The rest concerns layer 2.
 //! - `desired`: the addresses that this node is a candidate for, and why it is not one for others.
 //! - `standby`: leaves the addresses of a node that is not ready to others.
@@ -10,7 +10,7 @@
 //! - `networks`: leaves an address to the nodes on its network.
 //! - `membership`, `election`, `message`: which nodes are alive, which candidate wins, and the heartbeat
 //!   protocol.
-//! - `holdings`, `tenure`, `resume`: which node holds an address, so that it stays there, also across a
+//! - `holdings`, `ownership`, `resume`: which node holds an address, so that it stays there, also across a
 //!   restart.
 //! - `trust`, `signature`: authentication of heartbeats.
 //! - `plan`: probes, claims and announcements for the addresses won, and their timing.
@@ -29,7 +29,6 @@ mod core;
 mod desired;
 mod election;
 mod engine;
-mod follow;
 mod heartbeats;
 mod holdings;
 pub mod inspect;
@@ -38,6 +37,7 @@ mod membership;
 mod message;
 mod metrics;
 mod networks;
+mod ownership;
 mod plan;
 mod restart;
 mod resume;
@@ -47,9 +47,9 @@ mod segments;
 mod signature;
 mod standby;
 mod statuses;
-mod tenure;
 mod trust;
 mod view;
+mod watches;
 
 #[cfg(any(test, fuzzing))]
 pub use bgp::fuzzing;
@@ -77,14 +77,14 @@ use svcnet_runtime::{Change, Context, Scope};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::bgp::{Advertised, Speaker};
+use crate::bgp::{RoutersByAddress, Speaker};
 use crate::engine::Engine;
-use crate::follow::Watches;
 use crate::inspect::{Inspector, Request};
 use crate::restart::EngineThread;
 use crate::resume::HoldingsFile;
 use crate::rules::DesiredRules;
 use crate::trust::TrustedKeys;
+use crate::watches::Watches;
 
 /// The announcer of a node.
 pub struct Announcer {
@@ -97,7 +97,7 @@ pub struct Announcer {
     handover: Handover,
     inspector: Inspector,
     requests: mpsc::Receiver<Request>,
-    advertised: watch::Sender<Advertised>,
+    advertised: watch::Sender<RoutersByAddress>,
     announced: watch::Sender<BTreeSet<IpAddr>>,
 }
 
@@ -198,7 +198,7 @@ impl Announcer {
         // Use separate tasks, so that a slow server delays nothing else.
         let node = Some(context.node_name.clone());
         let event_writer = svcnet_runtime::task::spawn(events.write(context.client.clone(), node));
-        let status_writer = svcnet_runtime::task::spawn(statuses::follow(
+        let status_writer = svcnet_runtime::task::spawn(statuses::run(
             context.client.clone(),
             context.node_name.clone(),
             statuses_receiver,
@@ -209,20 +209,20 @@ impl Announcer {
             self.advertised.subscribe(),
             self.announced,
         );
-        let rules = svcnet_runtime::task::spawn(rules::follow(rules_receiver, observed_rules));
+        let rules = svcnet_runtime::task::spawn(rules::run(rules_receiver, observed_rules));
 
         let routes = Arc::default();
         let speaker = Speaker::new(&context, Arc::clone(&routes), self.advertised);
         let speaker = svcnet_runtime::task::spawn(speaker.run());
 
-        let following = self
+        let watching = self
             .watches
-            .follow(&context.node_name, class.as_deref(), &desired, &routes);
+            .run(&context.node_name, class.as_deref(), &desired, &routes);
         let is_shutdown = tokio::select! {
             biased;
             () = context.shutdown.cancelled() => true,
-            () = trust::follow(&context, has_own_key, self.nodes, &trust) => false,
-            _ = futures::future::join(following, announced) => false,
+            () = trust::run(&context, has_own_key, self.nodes, &trust) => false,
+            _ = futures::future::join(watching, announced) => false,
             () = thread.exited() => false,
         };
 
@@ -244,7 +244,7 @@ impl Announcer {
 /// Publishes the union of the layer 2 and BGP addresses, as long as `announced` has receivers.
 async fn merge(
     mut layer2: watch::Receiver<Option<DesiredRules>>,
-    mut bgp: watch::Receiver<Advertised>,
+    mut bgp: watch::Receiver<RoutersByAddress>,
     announced: watch::Sender<BTreeSet<IpAddr>>,
 ) {
     while !announced.is_closed() {

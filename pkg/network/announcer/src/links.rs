@@ -18,7 +18,7 @@ pub(crate) struct AnnouncingLink {
 
 /// Why a link is not used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unusable {
+pub(crate) enum SkipReason {
     Loopback,
     NotEthernet,
     NoArp,
@@ -30,12 +30,12 @@ pub(crate) enum Unusable {
     Down,
 }
 
-pub(crate) fn announcing(links: &[Link], config: &Config) -> Vec<AnnouncingLink> {
+pub(crate) fn announcing_links(links: &[Link], config: &Config) -> Vec<AnnouncingLink> {
     links
         .iter()
         .filter_map(|link| {
             Some(AnnouncingLink {
-                mac: usable(link, config).ok()?,
+                mac: usable_mac(link, config).ok()?,
                 index: link.index,
                 name: link.name.clone(),
             })
@@ -52,14 +52,14 @@ pub(crate) fn affects(event: &Event, current: &[AnnouncingLink], config: &Config
     };
 
     let known = current.iter().find(|known| known.index == link.index);
-    match (change, usable(link, config)) {
+    match (change, usable_mac(link, config)) {
         (ChangeKind::Set, Ok(mac)) => known.is_none_or(|known| known.name != link.name || known.mac != mac),
         (ChangeKind::Set, Err(_)) | (ChangeKind::Deleted, _) => known.is_some(),
     }
 }
 
 /// The link's MAC address, or why the link cannot be used.
-pub(crate) fn usable(link: &Link, config: &Config) -> Result<Mac, Unusable> {
+pub(crate) fn usable_mac(link: &Link, config: &Config) -> Result<Mac, SkipReason> {
     // Named interfaces override the default exclusions.
     let is_selected = if config.interfaces.is_empty() {
         !matches_any(&config.excluded_interfaces, &link.name)
@@ -68,21 +68,21 @@ pub(crate) fn usable(link: &Link, config: &Config) -> Result<Mac, Unusable> {
     };
 
     if link.loopback {
-        return Err(Unusable::Loopback);
+        return Err(SkipReason::Loopback);
     }
     let mac = link
         .mac
         .filter(|mac| *mac != [0; 6])
-        .ok_or(Unusable::NotEthernet)?;
+        .ok_or(SkipReason::NotEthernet)?;
 
     if link.no_arp {
-        Err(Unusable::NoArp)
+        Err(SkipReason::NoArp)
     } else if link.master.is_some() {
-        Err(Unusable::Enslaved)
+        Err(SkipReason::Enslaved)
     } else if !is_selected {
-        Err(Unusable::Excluded)
+        Err(SkipReason::Excluded)
     } else if !(link.up && link.lower_up) {
-        Err(Unusable::Down)
+        Err(SkipReason::Down)
     } else {
         Ok(mac)
     }
@@ -99,7 +99,7 @@ pub(crate) fn selected<'a>(
     announcing.iter().filter(|link| links.contains(&link.name))
 }
 
-impl fmt::Display for Unusable {
+impl fmt::Display for SkipReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Loopback => "loopback",

@@ -20,45 +20,50 @@ fn link(name: &str) -> Link {
     }
 }
 
+fn unusable(link: &Link) -> SkipReason {
+    usable_mac(link, &Config::default()).unwrap_err()
+}
+
 #[test]
 fn links_that_cannot_be_used_have_a_reason() {
-    let config = Config::default();
     let eth0 = link("eth0");
-    let unusable = |link: &Link| usable(link, &config).unwrap_err();
-    assert!(usable(&eth0, &config).is_ok());
+    assert!(usable_mac(&eth0, &Config::default()).is_ok());
+
     let lo = Link {
         loopback: true,
         ..link("lo")
     };
-    assert_eq!(unusable(&lo), Unusable::Loopback);
+    assert_eq!(unusable(&lo), SkipReason::Loopback);
+
     let tun = Link {
         mac: None,
         ..link("tun0")
     };
-    assert_eq!(unusable(&tun), Unusable::NotEthernet);
+    assert_eq!(unusable(&tun), SkipReason::NotEthernet);
     assert_eq!(
         unusable(&Link {
             no_arp: true,
             ..eth0.clone()
         }),
-        Unusable::NoArp
+        SkipReason::NoArp
     );
     assert_eq!(
         unusable(&Link {
             master: Some(7),
             ..eth0.clone()
         }),
-        Unusable::Enslaved
+        SkipReason::Enslaved
     );
     assert_eq!(
         unusable(&Link {
             lower_up: false,
             ..eth0.clone()
         }),
-        Unusable::Down
+        SkipReason::Down
     );
+
     for name in ["svcnet0", "svcnet.1", "veth1a2b", "docker0", "cni0"] {
-        assert_eq!(unusable(&link(name)), Unusable::Excluded, "{name}");
+        assert_eq!(unusable(&link(name)), SkipReason::Excluded, "{name}");
     }
 }
 
@@ -68,7 +73,8 @@ fn configured_interfaces_are_the_only_ones() {
         interfaces: vec!["veth*".parse().unwrap()],
         ..Config::default()
     };
-    let found = announcing(&[link("eth0"), link("veth7")], &config);
+    let found = announcing_links(&[link("eth0"), link("veth7")], &config);
+
     assert_eq!(
         found.iter().map(|c| c.name.as_str()).collect::<Vec<_>>(),
         ["veth7"]
@@ -79,31 +85,38 @@ fn configured_interfaces_are_the_only_ones() {
     );
 }
 
+fn other_link(name: &str) -> Link {
+    Link {
+        index: 9,
+        ..link(name)
+    }
+}
+
 #[test]
 fn only_changes_of_usable_links_matter() {
     let config = Config::default();
-    let known = announcing(&[link("eth0")], &config);
-    let is_affected = |happened, link: Link| affects(&Event::Link(happened, Box::new(link)), &known, &config);
-    let other = |name: &str| Link {
-        index: 9,
-        ..link(name)
-    };
+    let known = announcing_links(&[link("eth0")], &config);
+    let is_affected = |kind, link: Link| affects(&Event::Link(kind, Box::new(link)), &known, &config);
+
     assert!(!is_affected(ChangeKind::Set, link("eth0")));
     assert!(is_affected(ChangeKind::Deleted, link("eth0")));
     assert!(is_affected(ChangeKind::Set, link("renamed")));
+
     let down = Link {
         up: false,
         ..link("eth0")
     };
     assert!(is_affected(ChangeKind::Set, down));
+
     let another_mac = Link {
         mac: Some([2, 0, 0, 0, 0, 9]),
         ..link("eth0")
     };
     assert!(is_affected(ChangeKind::Set, another_mac));
-    assert!(is_affected(ChangeKind::Set, other("eth1")));
-    // A pod's.
-    assert!(!is_affected(ChangeKind::Set, other("veth0123456789")));
-    assert!(!is_affected(ChangeKind::Deleted, other("veth0123456789")));
+    assert!(is_affected(ChangeKind::Set, other_link("eth1")));
+
+    // Links of pods never matter.
+    assert!(!is_affected(ChangeKind::Set, other_link("veth0123456789")));
+    assert!(!is_affected(ChangeKind::Deleted, other_link("veth0123456789")));
     assert!(affects(&Event::Lost, &known, &config));
 }

@@ -61,10 +61,10 @@ pub(crate) struct Timing {
 
 #[derive(Debug)]
 pub(crate) struct Membership {
-    me: Box<str>,
+    local_node: Box<str>,
     incarnation: u64,
     /// The sequence number of the last heartbeat.
-    number: u64,
+    sequence: u64,
     timing: Timing,
     phase: Phase,
     settling_since: Instant,
@@ -85,17 +85,17 @@ pub(crate) struct Membership {
     /// When this node stopped being idle. Idle peers get the usual timeout from then on.
     busy_since: Instant,
     /// Whether `next_heartbeat` is an idle interval after the last one.
-    is_slow: bool,
+    uses_idle_interval: bool,
     changes: u64,
     arrivals: u64,
 }
 
 impl Membership {
-    pub(crate) fn new(me: &str, incarnation: u64, timing: Timing, now: Instant) -> Self {
+    pub(crate) fn new(local_node: &str, incarnation: u64, timing: Timing, now: Instant) -> Self {
         Self {
-            me: me.into(),
+            local_node: local_node.into(),
             incarnation,
-            number: 0,
+            sequence: 0,
             timing,
             phase: Phase::Settling,
             settling_since: now,
@@ -110,7 +110,7 @@ impl Membership {
             is_urgent: false,
             is_idle: false,
             busy_since: now,
-            is_slow: false,
+            uses_idle_interval: false,
             changes: 0,
             arrivals: 0,
         }
@@ -126,17 +126,24 @@ impl Membership {
         self.arrivals
     }
 
-    pub(crate) fn me(&self) -> &str {
-        &self.me
+    pub(crate) fn local_node(&self) -> &str {
+        &self.local_node
     }
 
     pub(crate) fn is_settling(&self) -> bool {
         self.phase == Phase::Settling
     }
 
-    /// The number of peers, and the number that are up.
-    pub(crate) fn counts(&self) -> (usize, usize) {
-        (self.peers.len(), self.peers.values().filter(|p| p.alive).count())
+    pub(crate) fn peer_count(&self) -> usize {
+        self.peers.len()
+    }
+
+    pub(crate) fn alive_count(&self) -> usize {
+        self.alive().count()
+    }
+
+    pub(crate) fn has_dead_peers(&self) -> bool {
+        self.alive_count() < self.peer_count()
     }
 
     pub(crate) fn alive(&self) -> impl Iterator<Item = &str> {
@@ -148,8 +155,7 @@ impl Membership {
 
     /// Whether this node and the peers that are up are more than half of all nodes.
     pub(crate) fn has_majority(&self) -> bool {
-        let (peers, alive) = self.counts();
-        (alive + 1) * 2 > peers + 1
+        (self.alive_count() + 1) * 2 > self.peer_count() + 1
     }
 
     /// Whether the API reports the peer as ready, or does not report its state.
@@ -162,7 +168,7 @@ impl Membership {
         self.peers
             .values()
             .filter(|peer| peer.alive)
-            .filter_map(Peer::report)
+            .filter_map(Peer::reported_health)
             .max_by_key(|health| health.revision)
     }
 
@@ -202,14 +208,14 @@ impl Membership {
         if *self.list != list {
             self.list = Arc::new(list);
             self.resolve_lists();
-            self.changed();
+            self.mark_changed();
         }
     }
 
     pub(crate) fn set_holdings(&mut self, holdings: Holdings) {
         if self.holdings != holdings {
             self.holdings = holdings;
-            self.changed();
+            self.mark_changed();
         }
     }
 
@@ -224,7 +230,7 @@ impl Membership {
     pub(crate) fn set_health(&mut self, health: BTreeMap<Box<str>, ReceiverHealth>) {
         if self.health != health {
             self.health = health;
-            self.changed();
+            self.mark_changed();
         }
     }
 
@@ -237,7 +243,7 @@ impl Membership {
     }
 
     /// Whether no live peer expects frequent heartbeats.
-    fn may_slow_down(&self) -> bool {
+    fn can_use_idle_interval(&self) -> bool {
         self.is_idle
             && self.phase == Phase::Active
             && self
@@ -265,7 +271,7 @@ impl Membership {
     pub(crate) fn start_settling(&mut self, now: Instant) {
         self.phase = Phase::Settling;
         self.settling_since = now;
-        self.changed();
+        self.mark_changed();
     }
 
     /// Returns to the settling phase if this process has sent no heartbeat for so long that peers may have
@@ -277,7 +283,7 @@ impl Membership {
             .min(DEFAULT_TIMEOUT)
             .max(self.timing.interval * 2);
         let has_stalled =
-            !self.peers.is_empty() && !self.may_slow_down() && now >= self.last_heartbeat + limit;
+            !self.peers.is_empty() && !self.can_use_idle_interval() && now >= self.last_heartbeat + limit;
 
         if has_stalled {
             self.last_heartbeat = now;
@@ -319,7 +325,7 @@ impl Membership {
                     at: now,
                     is_idle,
                     incarnation: message.incarnation,
-                    number: message.number,
+                    sequence: message.sequence,
                     versions: Versions::take(&mut heartbeat.macs),
                     heartbeat,
                 };
@@ -350,32 +356,32 @@ impl Membership {
         };
 
         let was_alive = peer.alive;
-        let was_phase = peer.phase();
+        let previous_phase = peer.phase();
         let had_current_list = peer.has_current_list();
-        let previous_report = peer.report();
+        let previous_report = peer.reported_health();
         let before = peer.state.as_ref();
         let has_other_links = before.is_some_and(|before| before.heartbeat.macs != state.heartbeat.macs);
         let is_restarted = before.is_none_or(|before| before.incarnation != state.incarnation);
 
         peer.grace = match state.heartbeat.phase {
             Phase::Active => None,
-            Phase::Settling if was_alive && was_phase == Some(Phase::Active) => {
+            Phase::Settling if was_alive && previous_phase == Some(Phase::Active) => {
                 Some(state.at + self.timing.interval * GRACE_INTERVALS)
             }
             Phase::Settling => peer.grace,
         };
-        let is_emptied = peer
+        let is_cleared = peer
             .holdings
             .observe_version(state.versions.map(|versions| versions.own));
         peer.is_returning |= !was_alive;
         peer.alive = true;
         peer.state = Some(state);
 
-        let is_changed = peer.phase() != was_phase
+        let is_changed = peer.phase() != previous_phase
             || is_restarted
-            || is_emptied
+            || is_cleared
             || has_other_links
-            || peer.report() != previous_report
+            || peer.reported_health() != previous_report
             || (!is_ready && peer.has_current_list() != had_current_list);
         if !was_alive || is_changed {
             self.changes += 1;
@@ -384,7 +390,7 @@ impl Membership {
         // A peer that has just started waits for this node.
         self.is_urgent |= is_restarted
             || !was_alive
-            || (peer.phase() == Some(Phase::Settling) && was_phase != peer.phase());
+            || (peer.phase() == Some(Phase::Settling) && previous_phase != peer.phase());
         self.resolve_lists();
     }
 
@@ -422,14 +428,14 @@ impl Membership {
             earliest = earliest.min(self.settled_at());
         }
 
-        if self.is_urgent || (self.is_slow && !self.may_slow_down()) {
+        if self.is_urgent || (self.uses_idle_interval && !self.can_use_idle_interval()) {
             earliest.min(self.last_heartbeat)
         } else {
             earliest
         }
     }
 
-    fn changed(&mut self) {
+    fn mark_changed(&mut self) {
         self.changes += 1;
         self.is_urgent = true;
     }
@@ -441,7 +447,7 @@ impl Membership {
     fn end_settling(&mut self, now: Instant) {
         if self.phase == Phase::Settling && (now >= self.settled_at() || self.knows_all_peers()) {
             self.phase = Phase::Active;
-            self.changed();
+            self.mark_changed();
         }
     }
 

@@ -21,6 +21,11 @@ fn list(last: &[u8]) -> CandidateList {
     CandidateList::new(last.iter().map(|l| address(*l)).collect::<BTreeSet<_>>())
 }
 
+/// The number of peers, and the number that are up.
+fn counts(membership: &Membership) -> (usize, usize) {
+    (membership.peer_count(), membership.alive_count())
+}
+
 /// An announcer that has settled, with the peer n2.
 fn settled(now: Instant) -> Membership {
     let mut membership = Membership::new("n1", 1, TIMING, now);
@@ -30,15 +35,15 @@ fn settled(now: Instant) -> Membership {
     membership
 }
 
-fn heartbeat(incarnation: u64, number: u64, phase: Phase, list: &CandidateList) -> Message {
+fn heartbeat(incarnation: u64, sequence: u64, phase: Phase, list: &CandidateList) -> Message {
     Message {
         node: "n2".into(),
         incarnation,
-        number,
+        sequence,
         body: Body::Heartbeat(Heartbeat {
             phase,
             list: list.version(),
-            held: CandidateList::new(BTreeSet::new()).version(),
+            known_list: CandidateList::new(BTreeSet::new()).version(),
             macs: vec![[2; 6]],
             receiver: None,
         }),
@@ -49,11 +54,13 @@ fn heartbeat(incarnation: u64, number: u64, phase: Phase, list: &CandidateList) 
 fn a_silent_peer_is_dead() {
     let start = Instant::now();
     let mut membership = settled(start);
+
     membership.tick(start + ms(699));
-    assert_eq!(membership.counts(), (1, 1));
+    assert_eq!(counts(&membership), (1, 1));
     assert!(membership.deadline() <= start + ms(700));
+
     membership.tick(start + ms(700));
-    assert_eq!(membership.counts(), (1, 0));
+    assert_eq!(counts(&membership), (1, 0));
     assert_eq!(membership.host_with([2; 6]), Host::Silent("n2".to_string()));
 }
 
@@ -61,11 +68,12 @@ fn a_silent_peer_is_dead() {
 fn messages_of_unknown_nodes_and_outdated_ones_are_ignored() {
     let now = Instant::now();
     let mut membership = settled(now);
-    let stranger = Message {
+    let unknown = Message {
         node: "n9".into(),
         ..heartbeat(1, 9, Phase::Active, &list(&[]))
     };
-    assert!(!membership.receive(now, stranger));
+
+    assert!(!membership.receive(now, unknown));
     assert!(membership.receive(now, heartbeat(1, 5, Phase::Active, &list(&[]))));
     assert!(!membership.receive(now, heartbeat(1, 4, Phase::Settling, &list(&[]))));
     assert!(
@@ -88,6 +96,7 @@ fn a_peer_whose_clock_was_set_back_is_heard_again_after_its_death() {
 fn a_deleted_node_is_forgotten_with_its_candidacies() {
     let now = Instant::now();
     let mut membership = settled(now);
+
     membership.set_candidacies(list(&[200]));
     membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&[200])));
     let before = membership.changes();
@@ -102,6 +111,7 @@ fn equal_lists_need_not_be_sent() {
     let now = Instant::now();
     let mut membership = settled(now);
     let candidacies: Vec<u8> = (0..100).collect();
+
     membership.set_candidacies(list(&candidacies));
     membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&candidacies)));
     let owners: BTreeSet<&str> = candidacies
@@ -116,20 +126,24 @@ fn a_list_replaces_the_former_one_when_it_is_complete() {
     let now = Instant::now();
     let mut membership = settled(now);
     let old = list(&[200]);
+
     membership.receive(now, heartbeat(1, 2, Phase::Active, &old));
     for chunk in old.chunks() {
         membership.receive(now, chunk_message(chunk));
     }
     assert_eq!(membership.owner(address(200)), Some("n2"));
+
     let new: Vec<u8> = (0..120).collect();
     let new = list(&new);
     membership.receive(now, heartbeat(1, 3, Phase::Active, &new));
     let chunks = new.chunks();
     assert_eq!(chunks.len(), 3);
+
     for chunk in [&chunks[2], &chunks[0], &chunks[2]] {
         membership.receive(now, chunk_message(chunk.clone()));
         assert_eq!(membership.owner(address(200)), Some("n2"));
     }
+
     membership.receive(now, chunk_message(chunks[1].clone()));
     assert_eq!(membership.owner(address(200)), None);
     assert_eq!(membership.owner(address(119)), Some("n2"));
@@ -139,7 +153,7 @@ fn chunk_message(chunk: CandidateChunk) -> Message {
     Message {
         node: "n2".into(),
         incarnation: 1,
-        number: 3,
+        sequence: 3,
         body: Body::Chunk(chunk),
     }
 }
@@ -148,10 +162,11 @@ fn chunk_message(chunk: CandidateChunk) -> Message {
 fn settling_peers_are_alive_but_not_elected() {
     let now = Instant::now();
     let mut membership = Membership::new("n1", 1, TIMING, now);
+
     membership.set_peers(BTreeMap::from([("n2".into(), Some(address(2)))]));
     membership.set_candidacies(list(&[200]));
     membership.receive(now, heartbeat(1, 2, Phase::Settling, &list(&[200])));
-    assert_eq!(membership.counts(), (1, 1));
+    assert_eq!(counts(&membership), (1, 1));
     assert_eq!(membership.owner(address(200)), Some("n1"));
 }
 
@@ -159,20 +174,33 @@ fn settling_peers_are_alive_but_not_elected() {
 fn an_active_peer_that_settles_again_stays_a_candidate_for_a_while() {
     let now = Instant::now();
     let mut membership = settled(now);
-    let n2s: Vec<u8> = (0..40).collect();
-    membership.set_candidacies(list(&n2s));
-    membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&n2s)));
-    let owned = |m: &Membership| n2s.iter().filter(|l| m.owner(address(**l)) == Some("n2")).count();
+    let hosts: Vec<u8> = (0..40).collect();
+
+    membership.set_candidacies(list(&hosts));
+    membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&hosts)));
+    let owned = |m: &Membership| {
+        hosts
+            .iter()
+            .filter(|l| m.owner(address(**l)) == Some("n2"))
+            .count()
+    };
+
     let before = owned(&membership);
     assert!(before > 0);
-    for (number, at) in [(1, 0), (2, 200), (3, 400)] {
-        membership.receive(now + ms(at), heartbeat(2, number, Phase::Settling, &list(&n2s)));
+
+    for (sequence, at) in [(1, 0), (2, 200), (3, 400)] {
+        membership.receive(
+            now + ms(at),
+            heartbeat(2, sequence, Phase::Settling, &list(&hosts)),
+        );
         assert_eq!(owned(&membership), before);
     }
+
     assert!(membership.deadline() <= now + ms(600));
     membership.tick(now + ms(600));
     assert_eq!(owned(&membership), 0);
-    membership.receive(now + ms(610), heartbeat(2, 4, Phase::Active, &list(&n2s)));
+
+    membership.receive(now + ms(610), heartbeat(2, 4, Phase::Active, &list(&hosts)));
     assert_eq!(owned(&membership), before);
 }
 
@@ -180,12 +208,16 @@ fn an_active_peer_that_settles_again_stays_a_candidate_for_a_while() {
 fn heartbeats_are_sent_each_interval_and_at_once_after_a_change() {
     let start = Instant::now();
     let mut membership = settled(start);
+
     assert_eq!(membership.messages(start).len(), 1);
     assert!(membership.messages(start + ms(199)).is_empty());
+
     let next = membership.messages(start + ms(200));
     assert!(matches!(&next[..], [(to, Message { body: Body::Heartbeat(_), .. })] if *to == address(2)));
+
     membership.set_candidacies(list(&[200]));
     let urgent = membership.messages(start + ms(210));
+
     // The peer has another list, so it gets this one with the heartbeat.
     assert!(matches!(
         &urgent[..],
@@ -212,6 +244,7 @@ fn heartbeats_are_sent_each_interval_and_at_once_after_a_change() {
 fn late_heartbeats_do_not_pile_up() {
     let start = Instant::now();
     let mut membership = settled(start);
+
     membership.messages(start);
     let late = start + ms(5000);
     membership.tick(late);
@@ -219,39 +252,43 @@ fn late_heartbeats_do_not_pile_up() {
     assert!(membership.messages(late + ms(50)).is_empty());
 }
 
-/// Two idle announcers, and the time.
-struct IdlePair([Membership; 2], Instant);
+/// Two idle announcers in simulated time.
+struct IdlePair {
+    nodes: [Membership; 2],
+    now: Instant,
+}
 
 impl IdlePair {
     fn new() -> Self {
         let now = Instant::now();
-        let nodes = [("n1", "n2"), ("n2", "n1")].map(|(me, peer)| {
-            let mut membership = Membership::new(me, 1, TIMING, now);
+        let nodes = [("n1", "n2"), ("n2", "n1")].map(|(local_node, peer)| {
+            let mut membership = Membership::new(local_node, 1, TIMING, now);
             membership.set_peers(BTreeMap::from([(peer.into(), Some(address(2)))]));
             membership.set_idle(now, true);
             membership
         });
-        let mut pair = Self(nodes, now);
+        let mut pair = Self { nodes, now };
         pair.run(ms(1000), 2);
         pair
     }
 
     /// Runs the first `nodes` for a while. Returns the number of heartbeats that each has sent.
     fn run(&mut self, duration: Duration, nodes: usize) -> [usize; 2] {
-        let (end, mut sent) = (self.1 + duration, [0; 2]);
-        while self.1 < end {
+        let end = self.now + duration;
+        let mut sent = [0; 2];
+        while self.now < end {
             for (node, sent) in sent.iter_mut().enumerate().take(nodes) {
-                if self.0[node].deadline() > self.1 {
+                if self.nodes[node].deadline() > self.now {
                     continue;
                 }
-                self.0[node].resettle_after_stall(self.1);
-                self.0[node].tick(self.1);
-                for (_, message) in self.0[node].messages(self.1) {
+                self.nodes[node].resettle_after_stall(self.now);
+                self.nodes[node].tick(self.now);
+                for (_, message) in self.nodes[node].messages(self.now) {
                     *sent += usize::from(matches!(message.body, Body::Heartbeat(_)));
-                    self.0[1 - node].receive(self.1, message);
+                    self.nodes[1 - node].receive(self.now, message);
                 }
             }
-            self.1 += ms(10);
+            self.now += ms(10);
         }
         sent
     }
@@ -260,30 +297,35 @@ impl IdlePair {
 #[test]
 fn idle_nodes_send_few_heartbeats_until_one_has_an_address() {
     let mut pair = IdlePair::new();
-    let changes = pair.0[0].changes();
-    assert_eq!(pair.run(ms(60_000), 2), [12, 12]);
-    assert_eq!((pair.0[0].counts(), pair.0[0].changes()), ((1, 1), changes));
+    let changes = pair.nodes[0].changes();
 
-    pair.0[0].set_idle(pair.1, false);
+    assert_eq!(pair.run(ms(60_000), 2), [12, 12]);
+    assert_eq!(
+        (counts(&pair.nodes[0]), pair.nodes[0].changes()),
+        ((1, 1), changes)
+    );
+
+    pair.nodes[0].set_idle(pair.now, false);
     pair.run(ms(100), 2);
     assert_eq!(pair.run(ms(2000), 2), [10, 10]);
-    assert_eq!(pair.0.each_ref().map(Membership::counts), [(1, 1); 2]);
-    assert!(!pair.0.iter().any(Membership::is_settling));
+    assert_eq!(pair.nodes.each_ref().map(counts), [(1, 1); 2]);
+    assert!(!pair.nodes.iter().any(Membership::is_settling));
 }
 
 #[test]
 fn a_silent_idle_peer_gets_the_usual_timeout_once_there_is_an_address() {
     let mut pair = IdlePair::new();
     pair.run(ms(8000), 1);
-    pair.0[0].set_idle(pair.1, false);
+    pair.nodes[0].set_idle(pair.now, false);
     pair.run(ms(690), 1);
-    assert_eq!(pair.0[0].counts(), (1, 1));
+    assert_eq!(counts(&pair.nodes[0]), (1, 1));
+
     pair.run(ms(20), 1);
-    assert_eq!(pair.0[0].counts(), (1, 0));
+    assert_eq!(counts(&pair.nodes[0]), (1, 0));
 
     let mut pair = IdlePair::new();
     pair.run(IDLE_TIMEOUT, 1);
-    assert_eq!(pair.0[0].counts(), (1, 0));
+    assert_eq!(counts(&pair.nodes[0]), (1, 0));
 }
 
 #[test]

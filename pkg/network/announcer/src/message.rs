@@ -15,7 +15,7 @@ use ring::hmac;
 use sha2::{Digest, Sha256};
 use svcnet_netlink::packet::Mac;
 
-use crate::holdings::{HoldingsChunk, Rank, Standing};
+use crate::holdings::{HoldingsChunk, Priority, Rank};
 
 const MAGIC: &[u8; 4] = b"svca";
 const VERSION: u8 = 1;
@@ -41,7 +41,7 @@ pub(crate) struct Message {
     /// Increases with each restart of the sender.
     pub(crate) incarnation: u64,
     /// Increases with each message of an incarnation.
-    pub(crate) number: u64,
+    pub(crate) sequence: u64,
     pub(crate) body: Body,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Heartbeat {
     /// Version of the list of addresses that the sender is a candidate for.
     pub(crate) list: u64,
     /// Version of the receiver's list that the sender knows.
-    pub(crate) held: u64,
+    pub(crate) known_list: u64,
     /// Link addresses of the sender, to distinguish ARP replies of nodes from those of other hosts.
     pub(crate) macs: Vec<Mac>,
     /// The sender's view of the receiver's Node. Without it, a node that cannot reach the API server would
@@ -98,22 +98,22 @@ pub(crate) struct CandidateList {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Malformed {
+pub(crate) enum DecodeError {
     #[error("unknown protocol")]
-    Foreign,
+    UnknownProtocol,
     #[error("authentication failed")]
-    Tag,
+    Authentication,
     #[error("truncated or malformed")]
-    Content,
+    InvalidContent,
 }
 
-impl Malformed {
+impl DecodeError {
     /// The label in metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Foreign => "foreign",
-            Self::Tag => "authentication",
-            Self::Content => "content",
+            Self::UnknownProtocol => "foreign",
+            Self::Authentication => "authentication",
+            Self::InvalidContent => "content",
         }
     }
 }
@@ -177,13 +177,13 @@ impl Message {
         data.push(u8::try_from(self.node.len()).unwrap_or(u8::MAX));
         data.extend(self.node.bytes().take(usize::from(u8::MAX)));
         data.extend(self.incarnation.to_be_bytes());
-        data.extend(self.number.to_be_bytes());
+        data.extend(self.sequence.to_be_bytes());
 
         match &self.body {
             Body::Heartbeat(heartbeat) => {
                 data.push(heartbeat.phase.code());
                 data.extend(heartbeat.list.to_be_bytes());
-                data.extend(heartbeat.held.to_be_bytes());
+                data.extend(heartbeat.known_list.to_be_bytes());
 
                 let macs: Vec<Mac> = heartbeat
                     .receiver
@@ -195,6 +195,7 @@ impl Message {
                 data.push(u8::try_from(macs.len()).unwrap_or(u8::MAX));
                 data.extend(macs.iter().flatten());
             }
+
             Body::Chunk(chunk) => {
                 data.extend(chunk.version.to_be_bytes());
                 data.extend(chunk.index.to_be_bytes());
@@ -202,6 +203,7 @@ impl Message {
                 data.push(u8::try_from(chunk.addresses.len()).unwrap_or(u8::MAX));
                 data.extend(chunk.addresses.iter().flat_map(|a| address_bytes(*a)));
             }
+
             Body::Holdings(chunk) => {
                 data.extend(chunk.version.to_be_bytes());
                 data.extend(chunk.index.to_be_bytes());
@@ -209,7 +211,7 @@ impl Message {
                 data.push(u8::try_from(chunk.entries.len()).unwrap_or(u8::MAX));
                 for (address, rank) in &chunk.entries {
                     data.extend(address_bytes(*address));
-                    data.push(rank.standing.code());
+                    data.push(rank.priority.code());
                     data.extend(rank.term.to_be_bytes());
                 }
             }
@@ -219,23 +221,26 @@ impl Message {
         data
     }
 
-    pub(crate) fn decode(data: &[u8], key: &[u8]) -> Result<Self, Malformed> {
+    pub(crate) fn decode(data: &[u8], key: &[u8]) -> Result<Self, DecodeError> {
         if !data.starts_with(MAGIC) || data.get(MAGIC.len()) != Some(&VERSION) {
-            return Err(Malformed::Foreign);
+            return Err(DecodeError::UnknownProtocol);
         }
 
-        let end = data.len().checked_sub(TAG_LENGTH).ok_or(Malformed::Content)?;
+        let end = data
+            .len()
+            .checked_sub(TAG_LENGTH)
+            .ok_or(DecodeError::InvalidContent)?;
         let (signed, found) = data.split_at(end);
-        if !is_equal(&tag(key, signed), found) {
-            return Err(Malformed::Tag);
+        if !constant_time_eq(&tag(key, signed), found) {
+            return Err(DecodeError::Authentication);
         }
 
         let mut reader = Reader(&signed[(MAGIC.len() + 1).min(signed.len())..]);
-        let message = reader.message().ok_or(Malformed::Content)?;
+        let message = reader.message().ok_or(DecodeError::InvalidContent)?;
         if reader.0.is_empty() {
             Ok(message)
         } else {
-            Err(Malformed::Content)
+            Err(DecodeError::InvalidContent)
         }
     }
 }
@@ -297,7 +302,7 @@ impl Reader<'_> {
         Some(Message {
             node,
             incarnation: u64::from_be_bytes(self.bytes()?),
-            number: u64::from_be_bytes(self.bytes()?),
+            sequence: u64::from_be_bytes(self.bytes()?),
             body: match kind {
                 KIND_HEARTBEAT => Body::Heartbeat(self.heartbeat()?),
                 KIND_CHUNK => Body::Chunk(self.chunk()?),
@@ -315,14 +320,14 @@ impl Reader<'_> {
         };
 
         let list = u64::from_be_bytes(self.bytes()?);
-        let held = u64::from_be_bytes(self.bytes()?);
+        let known_list = u64::from_be_bytes(self.bytes()?);
         let count = self.byte()?;
         let mut macs: Vec<Mac> = (0..count).map(|_| self.bytes()).collect::<Option<_>>()?;
 
         Some(Heartbeat {
             phase,
             list,
-            held,
+            known_list,
             receiver: ReceiverHealth::take(&mut macs),
             macs,
         })
@@ -358,9 +363,9 @@ impl Reader<'_> {
         let mut entries = Vec::new();
         for _ in 0..self.byte()? {
             let address = self.address()?;
-            let standing = Standing::from_code(self.byte()?)?;
+            let priority = Priority::from_code(self.byte()?)?;
             let term = u32::from_be_bytes(self.bytes()?);
-            entries.push((address, Rank { standing, term }));
+            entries.push((address, Rank { priority, term }));
         }
 
         Some(HoldingsChunk {
@@ -393,8 +398,7 @@ pub(crate) fn tag(key: &[u8], data: &[u8]) -> [u8; TAG_LENGTH] {
     std::array::from_fn(|i| tag.as_ref()[i])
 }
 
-/// Compares in constant time.
-pub(crate) fn is_equal(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
 }
 
@@ -408,7 +412,7 @@ mod tests {
         Message {
             node: "n1".into(),
             incarnation: 7,
-            number: 8,
+            sequence: 8,
             body,
         }
     }
@@ -417,7 +421,7 @@ mod tests {
         message(Body::Heartbeat(Heartbeat {
             phase: Phase::Active,
             list: 3,
-            held: 4,
+            known_list: 4,
             macs: vec![[2, 0, 0, 0, 0, 1]],
             receiver: Some(ReceiverHealth {
                 is_ready: false,
@@ -433,6 +437,7 @@ mod tests {
             0x5b, 0xdc, 0xc1, 0x46, 0xbf, 0x60, 0x75, 0x4e, 0x6a, 0x04, 0x24, 0x26, 0x08, 0x95, 0x75, 0xc7,
         ];
         assert_eq!(tag(b"Jefe", b"what do ya want for nothing?"), expected);
+
         let expected = [
             0x60, 0xe4, 0x31, 0x59, 0x1e, 0xe0, 0xb6, 0x7f, 0x0d, 0x8a, 0x26, 0xaa, 0xcb, 0xf5, 0xb7, 0x7f,
         ];
@@ -444,13 +449,20 @@ mod tests {
     fn foreign_forged_and_damaged_datagrams_are_refused() {
         let data = heartbeat().encode(b"key");
         assert_eq!(Message::decode(&data, b"key"), Ok(heartbeat()));
-        assert_eq!(Message::decode(&data, b"other"), Err(Malformed::Tag));
-        assert_eq!(Message::decode(b"hello", b"key"), Err(Malformed::Foreign));
-        assert_eq!(Message::decode(&data[..10], b"key"), Err(Malformed::Content));
+        assert_eq!(Message::decode(&data, b"other"), Err(DecodeError::Authentication));
+        assert_eq!(
+            Message::decode(b"hello", b"key"),
+            Err(DecodeError::UnknownProtocol)
+        );
+        assert_eq!(
+            Message::decode(&data[..10], b"key"),
+            Err(DecodeError::InvalidContent)
+        );
+
         let mut longer = data[..data.len() - TAG_LENGTH].to_vec();
         longer.push(0);
         longer.extend(tag(b"key", &longer));
-        assert_eq!(Message::decode(&longer, b"key"), Err(Malformed::Content));
+        assert_eq!(Message::decode(&longer, b"key"), Err(DecodeError::InvalidContent));
     }
 
     #[test]
@@ -470,15 +482,19 @@ mod tests {
             let v6 = v6.into_iter().map(|bits| IpAddr::V6(bits.into()));
             let list = CandidateList::new(v4.chain(v6).collect());
             let mut arrived = BTreeSet::new();
+
             for chunk in list.chunks() {
                 let sent = Message { node: "n".repeat(253).into(), ..message(Body::Chunk(chunk)) };
                 let data = sent.encode(b"key");
                 prop_assert!(data.len() <= DATAGRAM_LENGTH_MAX, "{} bytes", data.len());
+
                 let received = Message::decode(&data, b"key").unwrap();
                 prop_assert_eq!(&received, &sent);
+
                 let Body::Chunk(chunk) = received.body else { panic!("a chunk") };
                 arrived.extend(chunk.addresses);
             }
+
             prop_assert_eq!(CandidateList::new(arrived), list);
         }
 

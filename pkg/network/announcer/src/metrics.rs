@@ -12,7 +12,7 @@ use crate::desired::{Desired, NotAnnounced, Target};
 
 /// An event that is counted for each address.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Counted {
+pub(crate) enum AddressEvent {
     Request,
     Response,
     Gratuitous,
@@ -28,13 +28,13 @@ pub(crate) struct AddressMetrics {
 
 #[derive(Default)]
 struct Series {
-    /// Indexed by [`Counted`].
+    /// Indexed by [`AddressEvent`].
     counters: [Option<Counter>; 4],
     /// By Service.
     announced: Vec<(ObjectKey, Gauge)>,
 }
 
-impl Counted {
+impl AddressEvent {
     fn metric(self) -> &'static str {
         match self {
             Self::Request => "metallb_layer2_requests_received",
@@ -53,7 +53,7 @@ impl AddressMetrics {
         }
     }
 
-    pub(crate) fn count(&mut self, address: IpAddr, event: Counted) {
+    pub(crate) fn count(&mut self, address: IpAddr, event: AddressEvent) {
         let counter = &mut self.addresses.entry(address).or_default().counters[event as usize];
         counter
             .get_or_insert_with(|| {
@@ -106,16 +106,16 @@ impl AddressMetrics {
     }
 }
 
-pub(crate) fn takeover() {
+pub(crate) fn record_takeover() {
     counter!("svcnet_announcer_takeovers_total").increment(1);
 }
 
-pub(crate) fn rejected(reason: &'static str) {
+pub(crate) fn record_rejection(reason: &'static str) {
     counter!("svcnet_announcer_heartbeats_rejected_total", "reason" => reason).increment(1);
 }
 
 /// Records the number of addresses and peers in each state.
-pub(crate) fn states(core: &Core) {
+pub(crate) fn record_states(core: &Core) {
     // The series exists before its first event, so that an alert on its rate sees that event.
     counter!("svcnet_announcer_heartbeats_rejected_total", "reason" => "authentication").increment(0);
 
@@ -130,11 +130,12 @@ pub(crate) fn states(core: &Core) {
         gauge!("svcnet_announcer_addresses", "state" => state).set(count);
     }
 
-    let (peers, alive) = core.membership().counts();
-    gauge!("svcnet_announcer_peers", "state" => "alive").set(count(alive));
-    gauge!("svcnet_announcer_peers", "state" => "dead").set(count(peers - alive));
+    let peers = core.membership().peer_count();
+    let alive = core.membership().alive_count();
+    gauge!("svcnet_announcer_peers", "state" => "alive").set(gauge_value(alive));
+    gauge!("svcnet_announcer_peers", "state" => "dead").set(gauge_value(peers - alive));
 }
 
-fn count(number: usize) -> f64 {
+fn gauge_value(number: usize) -> f64 {
     u32::try_from(number).map_or(f64::INFINITY, f64::from)
 }

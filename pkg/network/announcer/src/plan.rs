@@ -108,10 +108,10 @@ pub(crate) struct AnnouncedAddresses {
 
 #[derive(Debug)]
 struct Claim {
-    stage: Stage,
+    state: ClaimState,
     /// The entry in `AnnouncedAddresses::due`.
     due: Option<Instant>,
-    reported: Option<Instant>,
+    reported_at: Option<Instant>,
     dispute: Option<Dispute>,
 }
 
@@ -123,14 +123,15 @@ struct Dispute {
 }
 
 #[derive(Debug)]
-enum Stage {
-    Probing { remaining: u8, blocked: Option<Blocked> },
-    Blocked(Blocked),
+enum ClaimState {
+    Probing { remaining: u8, blocker: Option<Blocker> },
+    Blocked(Blocker),
     Owned { remaining: u8 },
 }
 
+/// The host that prevents a claim.
 #[derive(Debug, Clone)]
-struct Blocked {
+struct Blocker {
     since: Instant,
     mac: Mac,
     host: Host,
@@ -198,48 +199,48 @@ impl AnnouncedAddresses {
     pub(crate) fn owns(&self, slot: Slot) -> bool {
         self.claims
             .get(&slot)
-            .is_some_and(|claim| matches!(claim.stage, Stage::Owned { .. }))
+            .is_some_and(|claim| matches!(claim.state, ClaimState::Owned { .. }))
     }
 
     pub(crate) fn is_probing(&self, slot: Slot) -> bool {
         self.claims
             .get(&slot)
-            .is_some_and(|claim| matches!(claim.stage, Stage::Probing { .. }))
+            .is_some_and(|claim| matches!(claim.state, ClaimState::Probing { .. }))
     }
 
     /// Why the address is not announced on the link yet.
     pub(crate) fn status(&self, slot: Slot) -> Result<(), NotAnnounced> {
         let claim = self.claims.get(&slot).ok_or(NotAnnounced::Probing)?;
-        match &claim.stage {
-            Stage::Owned { .. } => Ok(()),
-            Stage::Probing { blocked: None, .. } => Err(NotAnnounced::Probing),
-            Stage::Blocked(blocked)
-            | Stage::Probing {
-                blocked: Some(blocked),
+        match &claim.state {
+            ClaimState::Owned { .. } => Ok(()),
+            ClaimState::Probing { blocker: None, .. } => Err(NotAnnounced::Probing),
+            ClaimState::Blocked(blocker)
+            | ClaimState::Probing {
+                blocker: Some(blocker),
                 ..
             } => Err(NotAnnounced::AddressInUse {
-                mac: blocked.mac,
-                node: blocked.host.node().map(str::to_string),
+                mac: blocker.mac,
+                node: blocker.host.node().map(str::to_string),
             }),
         }
     }
 
     /// Records that another host claims the address.
-    pub(crate) fn conflict(&mut self, now: Instant, slot: Slot, mac: Mac, host: Host) {
+    pub(crate) fn record_conflict(&mut self, now: Instant, slot: Slot, mac: Mac, host: Host) {
         let Some(claim) = self.claims.get_mut(&slot) else {
             return;
         };
 
-        let next = match &mut claim.stage {
-            Stage::Probing { blocked, .. } => {
-                let since = match blocked {
-                    Some(blocked) if blocked.host == host => blocked.since,
+        let next = match &mut claim.state {
+            ClaimState::Probing { blocker, .. } => {
+                let since = match blocker {
+                    Some(blocker) if blocker.host == host => blocker.since,
                     _ => now,
                 };
                 let is_reported = host == Host::Foreign || now >= since + HANDOVER_MAX;
 
-                if is_reported && claim.reported.is_none() {
-                    claim.reported = Some(now);
+                if is_reported && claim.reported_at.is_none() {
+                    claim.reported_at = Some(now);
                     self.urgent
                         .push(Operation::Report(slot, Conflict::new(mac, &host, false)));
                 }
@@ -249,22 +250,22 @@ impl AnnouncedAddresses {
                     Host::Silent(_) => RETRY_SILENT,
                     Host::Foreign => RETRY_FOREIGN,
                 };
-                claim.stage = Stage::Blocked(Blocked { since, mac, host });
+                claim.state = ClaimState::Blocked(Blocker { since, mac, host });
                 now + retry
             }
-            Stage::Blocked(_) => return,
+            ClaimState::Blocked(_) => return,
             // The other node has just lost the address, or had won it briefly. Announce again afterwards, to
             // update the caches of hosts.
-            Stage::Owned { remaining } if host != Host::Foreign => {
+            ClaimState::Owned { remaining } if host != Host::Foreign => {
                 *remaining = ANNOUNCEMENTS;
                 now + GRACE
             }
-            Stage::Owned { remaining } => {
-                if claim.reported.is_some_and(|at| now < at + DEFENCE_INTERVAL) {
+            ClaimState::Owned { remaining } => {
+                if claim.reported_at.is_some_and(|at| now < at + DEFENCE_INTERVAL) {
                     return;
                 }
 
-                claim.reported = Some(now);
+                claim.reported_at = Some(now);
                 *remaining = (*remaining).max(1);
                 self.urgent
                     .push(Operation::Report(slot, Conflict::new(mac, &host, true)));
@@ -276,7 +277,7 @@ impl AnnouncedAddresses {
     }
 
     /// Records that a silent node claims an owned address, and returns how long it has done so.
-    pub(crate) fn dispute(&mut self, now: Instant, slot: Slot) -> Duration {
+    pub(crate) fn record_dispute(&mut self, now: Instant, slot: Slot) -> Duration {
         let Some(claim) = self.claims.get_mut(&slot) else {
             return Duration::ZERO;
         };
@@ -295,7 +296,7 @@ impl AnnouncedAddresses {
     /// Yields an owned address to another host. Later probes show whether that host answers.
     pub(crate) fn yield_address(&mut self, now: Instant, slot: Slot, mac: Mac, host: Host) {
         if let Some(claim) = self.claims.get_mut(&slot) {
-            claim.stage = Stage::Blocked(Blocked {
+            claim.state = ClaimState::Blocked(Blocker {
                 since: now,
                 mac,
                 host,
@@ -310,7 +311,7 @@ impl AnnouncedAddresses {
     pub(crate) fn announce_again(&mut self, now: Instant) {
         let mut owned = Vec::new();
         for (slot, claim) in &mut self.claims {
-            if let Stage::Owned { remaining } = &mut claim.stage {
+            if let ClaimState::Owned { remaining } = &mut claim.state {
                 *remaining = ANNOUNCEMENTS;
                 owned.push(*slot);
             }
@@ -343,36 +344,39 @@ impl AnnouncedAddresses {
             return;
         };
 
-        let next = match &mut claim.stage {
-            Stage::Blocked(blocked) => {
-                let is_silent = matches!(blocked.host, Host::Silent(_));
-                if is_silent && self.has_majority && now >= blocked.since + CHALLENGE_AFTER {
-                    operations.push(Operation::Challenge(slot, blocked.mac));
+        let next = match &mut claim.state {
+            ClaimState::Blocked(blocker) => {
+                let is_silent = matches!(blocker.host, Host::Silent(_));
+                if is_silent && self.has_majority && now >= blocker.since + CHALLENGE_AFTER {
+                    operations.push(Operation::Challenge(slot, blocker.mac));
                 }
-                let blocked = Some(blocked.clone());
-                claim.stage = Stage::Probing {
+
+                let blocker = Some(blocker.clone());
+                claim.state = ClaimState::Probing {
                     remaining: PROBES,
-                    blocked,
+                    blocker,
                 };
                 Some(now)
             }
-            Stage::Probing { remaining: 0, .. } if self.not_before.is_some_and(|at| now < at) => {
+
+            ClaimState::Probing { remaining: 0, .. } if self.not_before.is_some_and(|at| now < at) => {
                 Some(now + DELAY_STEP)
             }
-            Stage::Probing { remaining: 0, .. } => {
-                claim.stage = Stage::Owned {
+            ClaimState::Probing { remaining: 0, .. } => {
+                claim.state = ClaimState::Owned {
                     remaining: ANNOUNCEMENTS,
                 };
-                claim.reported = None;
+                claim.reported_at = None;
                 operations.push(Operation::Claim(slot));
                 Some(now)
             }
-            Stage::Probing { remaining, .. } => {
+            ClaimState::Probing { remaining, .. } => {
                 *remaining -= 1;
                 operations.push(Operation::Probe(slot));
                 Some(now + PROBE_WAIT)
             }
-            Stage::Owned { remaining } => {
+
+            ClaimState::Owned { remaining } => {
                 *remaining = remaining.saturating_sub(1);
                 operations.push(Operation::Announce(slot));
                 if *remaining > 0 {
@@ -389,12 +393,12 @@ impl AnnouncedAddresses {
     fn start(&mut self, now: Instant, slot: Slot) {
         let remaining = if self.probe { PROBES } else { 0 };
         let claim = Claim {
-            stage: Stage::Probing {
+            state: ClaimState::Probing {
                 remaining,
-                blocked: None,
+                blocker: None,
             },
             due: None,
-            reported: None,
+            reported_at: None,
             dispute: None,
         };
 
@@ -405,7 +409,7 @@ impl AnnouncedAddresses {
     fn release(&mut self, slot: Slot) {
         self.schedule(slot, None);
         if let Some(claim) = self.claims.remove(&slot)
-            && matches!(claim.stage, Stage::Owned { .. })
+            && matches!(claim.state, ClaimState::Owned { .. })
         {
             self.urgent.push(Operation::Release(slot));
         }

@@ -35,8 +35,10 @@ fn run(announced: &mut AnnouncedAddresses, from: Instant, time: Duration) -> Vec
 fn an_address_is_probed_claimed_and_announced() {
     let mut announced = AnnouncedAddresses::new(true);
     let start = Instant::now();
+
     announced.set_desired(start, &desired());
     assert_eq!(announced.status(slot()), Err(NotAnnounced::Probing));
+
     let text = run(&mut announced, start, Duration::from_secs(10));
     assert_eq!(
         text,
@@ -69,12 +71,14 @@ fn the_same_addresses_again_change_nothing() {
 fn an_address_that_is_no_longer_desired_is_released_at_once() {
     let mut announced = AnnouncedAddresses::new(true);
     let start = Instant::now();
+
     announced.set_desired(start, &desired());
     announced.set_desired(start, &BTreeSet::new());
     assert!(
         run(&mut announced, start, Duration::from_secs(1)).is_empty(),
         "it was not claimed yet"
     );
+
     announced.set_desired(start, &desired());
     run(&mut announced, start, Duration::from_secs(1));
     announced.set_desired(start, &BTreeSet::new());
@@ -89,6 +93,7 @@ fn an_address_that_is_no_longer_desired_is_released_at_once() {
 fn other_links_are_probed_before_an_address_moves_there() {
     let mut announced = AnnouncedAddresses::new(true);
     let start = Instant::now();
+
     announced.set_desired(start, &desired());
     run(&mut announced, start, Duration::from_secs(9));
     announced.set_desired(start, &BTreeSet::from([Slot { link: 3, ..slot() }]));
@@ -109,9 +114,10 @@ fn other_links_are_probed_before_an_address_moves_there() {
 fn a_node_may_answer_for_a_moment_without_a_report() {
     let mut announced = AnnouncedAddresses::new(true);
     let start = Instant::now();
+
     announced.set_desired(start, &desired());
     announced.operations(start, 9);
-    announced.conflict(start, slot(), [2; 6], n2());
+    announced.record_conflict(start, slot(), [2; 6], n2());
     let text = run(&mut announced, start, Duration::from_millis(250));
     assert_eq!(text[0], "100 probe 172.30.0.240 on link 2");
     assert_eq!(text[2], "180 claim 172.30.0.240 on link 2");
@@ -121,8 +127,10 @@ fn a_node_may_answer_for_a_moment_without_a_report() {
 fn a_node_that_keeps_answering_is_reported() {
     let mut announced = AnnouncedAddresses::new(true);
     let start = Instant::now();
+
     announced.set_desired(start, &desired());
     let mut reports = Vec::new();
+
     for i in 0..100 {
         let now = start + Duration::from_millis(100 * i);
         let operations = announced.operations(now, 9);
@@ -132,8 +140,9 @@ fn a_node_that_keeps_answering_is_reported() {
                 .filter(|o| matches!(o, Operation::Report(..)))
                 .map(|o| o.to_string()),
         );
-        announced.conflict(now, slot(), [2; 6], n2());
+        announced.record_conflict(now, slot(), [2; 6], n2());
     }
+
     assert_eq!(
         reports,
         ["report 172.30.0.240 on link 2 answered by node n2 (02:02:02:02:02:02), not claimed"]
@@ -144,10 +153,11 @@ fn a_node_that_keeps_answering_is_reported() {
 fn an_owner_defends_its_address_at_intervals() {
     let mut announced = AnnouncedAddresses::new(true);
     let start = Instant::now();
+
     announced.set_desired(start, &desired());
     run(&mut announced, start, Duration::from_secs(9));
     let now = start + Duration::from_secs(20);
-    announced.conflict(now, slot(), FOREIGN, Host::Foreign);
+    announced.record_conflict(now, slot(), FOREIGN, Host::Foreign);
     let text = run(&mut announced, now, Duration::from_secs(1));
     assert_eq!(
         text,
@@ -156,7 +166,8 @@ fn an_owner_defends_its_address_at_intervals() {
             "0 announce 172.30.0.240 on link 2",
         ]
     );
-    announced.conflict(now + Duration::from_secs(9), slot(), FOREIGN, Host::Foreign);
+
+    announced.record_conflict(now + Duration::from_secs(9), slot(), FOREIGN, Host::Foreign);
     assert!(
         run(
             &mut announced,
@@ -177,6 +188,7 @@ fn many_addresses_are_claimed_in_batches() {
             link: 2,
         })
         .collect();
+
     announced.set_desired(start, &many);
     let mut batches = 0;
     while announced.deadline() == Some(start) {
@@ -188,6 +200,7 @@ fn many_addresses_are_claimed_in_batches() {
         run(&mut announced, start, Duration::from_secs(20)).len(),
         1000 * 7
     );
+
     announced.set_desired(start, &BTreeSet::new());
     assert_eq!(
         announced.operations(start, 256).len(),

@@ -9,7 +9,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 use svcnet_runtime::HostId;
 
-use crate::tenure::Ranks;
+use crate::ownership::Ranks;
 
 /// The file in which the announcer keeps its holdings across restarts. It exists while the node holds an
 /// address.
@@ -94,25 +94,28 @@ impl HoldingsFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::holdings::{Rank, Standing};
+    use crate::holdings::{Priority, Rank};
 
     #[test]
     fn holdings_are_resumed_only_in_the_same_boot() {
         let directory = tempfile::tempdir().unwrap();
         let rank = Rank {
-            standing: Standing::Used,
+            priority: Priority::Used,
             term: 3,
         };
         let holdings: Ranks = [("172.30.0.200".parse().unwrap(), rank)].into();
+
         HoldingsFile::new(directory.path()).write(holdings.clone());
 
         let mut next = HoldingsFile::new(directory.path());
         assert_eq!(next.read(), holdings);
+
         next.boot.push('x');
         assert_eq!(next.read(), Ranks::new());
 
         next.write(Ranks::new());
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+
         fs::write(holdings_file(directory.path()), "{\"boot\":").unwrap();
         assert_eq!(next.read(), Ranks::new());
     }

@@ -8,27 +8,27 @@ use svcnet_runtime::Health;
 /// Whether a node may take an address. It always keeps the addresses that it holds: the kernel continues
 /// forwarding while a role restarts or fails to apply a change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fitness {
+pub(crate) enum Eligibility {
     #[default]
-    Fit,
+    Eligible,
     /// The node may take the address only if no other node can: an address that works for some clients is
     /// better than none.
     LastResort,
-    Unfit,
+    Ineligible,
 }
 
-/// The state of the roles. A role that this process does not run counts as fit.
+/// The state of the roles. A role that this process does not run counts as eligible.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Roles {
-    pub(crate) proxy: Fitness,
-    pub(crate) overlay: Fitness,
-    pub(crate) ingress: Fitness,
+    pub(crate) proxy: Eligibility,
+    pub(crate) overlay: Eligibility,
+    pub(crate) ingress: Eligibility,
 }
 
-impl Fitness {
+impl Eligibility {
     fn observe(self, health: &Health, role: &str) -> Self {
         match health.reason(role) {
-            None => Self::Fit,
+            None => Self::Eligible,
             Some(_) => self.max(Self::LastResort),
         }
     }
@@ -36,10 +36,10 @@ impl Fitness {
 
 impl Roles {
     pub(crate) const STARTING: Self = Self {
-        proxy: Fitness::Unfit,
+        proxy: Eligibility::Ineligible,
         // Without the overlay, a node still reaches its own pods.
-        overlay: Fitness::LastResort,
-        ingress: Fitness::Unfit,
+        overlay: Eligibility::LastResort,
+        ingress: Eligibility::Ineligible,
     };
 
     /// The next state. A role that has been ready still has its last good configuration.
@@ -51,8 +51,12 @@ impl Roles {
         }
     }
 
-    pub(crate) fn fitness(self, is_ingress: bool) -> Fitness {
-        let ingress = if is_ingress { self.ingress } else { Fitness::Fit };
+    pub(crate) fn eligibility(self, is_ingress: bool) -> Eligibility {
+        let ingress = if is_ingress {
+            self.ingress
+        } else {
+            Eligibility::Eligible
+        };
         self.proxy.max(self.overlay).max(ingress)
     }
 }
@@ -66,18 +70,22 @@ mod tests {
         let health = Health::default();
         assert_eq!(Roles::STARTING.observe(&health), Roles::default());
 
-        let (proxy, ingress) = (health.component("proxy"), health.component("ingress"));
+        let proxy = health.component("proxy");
+        let ingress = health.component("ingress");
         let mut roles = Roles::STARTING;
         let mut observe = || {
             roles = roles.observe(&health);
-            [false, true].map(|is_ingress| roles.fitness(is_ingress))
+            [false, true].map(|is_ingress| roles.eligibility(is_ingress))
         };
-        assert_eq!(observe(), [Fitness::Unfit; 2]);
+        assert_eq!(observe(), [Eligibility::Ineligible; 2]);
+
         proxy.ready();
-        assert_eq!(observe(), [Fitness::Fit, Fitness::Unfit]);
+        assert_eq!(observe(), [Eligibility::Eligible, Eligibility::Ineligible]);
+
         ingress.ready();
-        assert_eq!(observe(), [Fitness::Fit; 2]);
+        assert_eq!(observe(), [Eligibility::Eligible; 2]);
+
         proxy.not_ready("cannot program services");
-        assert_eq!(observe(), [Fitness::LastResort; 2]);
+        assert_eq!(observe(), [Eligibility::LastResort; 2]);
     }
 }

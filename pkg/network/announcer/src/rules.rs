@@ -49,13 +49,13 @@ pub(crate) struct DesiredRules {
     pub(crate) announced: BTreeMap<IpAddr, String>,
     pub(crate) takeovers: BTreeSet<IpAddr>,
     /// Whether the engine needs to know which addresses clients have contacted.
-    pub(crate) awaits_use: bool,
+    pub(crate) needs_usage: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ObservedRules {
     pub(crate) takeovers: BTreeSet<IpAddr>,
-    /// Empty unless [`DesiredRules::awaits_use`] is set.
+    /// Empty unless [`DesiredRules::needs_usage`] is set.
     pub(crate) used: BTreeSet<Usage>,
 }
 
@@ -85,7 +85,7 @@ impl DesiredRules {
 
 /// Applies the desired rules until the engine stops. The rules are then kept, because the node may keep its
 /// addresses. For the same reason, the previous process's rules are kept while `desired` is `None`.
-pub(crate) async fn follow(
+pub(crate) async fn run(
     mut desired: watch::Receiver<Option<DesiredRules>>,
     observed: watch::Sender<ObservedRules>,
 ) {
@@ -134,7 +134,7 @@ pub(crate) async fn follow(
 fn poll_interval(rules: &DesiredRules, is_monitored: bool) -> Option<Duration> {
     if rules.is_empty() {
         None
-    } else if rules.awaits_use {
+    } else if rules.needs_usage {
         Some(USE_INTERVAL)
     } else if is_monitored {
         None
@@ -165,7 +165,7 @@ fn sync(mut applied: Option<&DesiredRules>, desired: &DesiredRules) -> Result<Ob
     apply(&mut socket, &plan(applied, desired), &used)?;
 
     used.retain(|Usage { address, .. }| {
-        desired.awaits_use
+        desired.needs_usage
             && desired.announced.contains_key(address)
             && applied.is_none_or(|applied| applied.announced.contains_key(address))
     });
@@ -254,18 +254,20 @@ fn apply(socket: &mut Socket, operations: &[Operation], used: &BTreeSet<Usage>) 
                     socket.remove(&Table::new(family, TABLE))?;
                 }
             }
+
             Operation::Add(address, services) => {
                 let (table, key) = element(*address);
                 let element = Element::key(key.as_bytes()).comment(services);
                 batch.add_element(&table, ANNOUNCED, &element);
                 // A client may have arrived just before the address was last removed.
-                forget_use(&mut batch, *address, used);
+                delete_usage(&mut batch, *address, used);
             }
             Operation::Remove(address) => {
                 let (table, key) = element(*address);
                 batch.delete_element(&table, ANNOUNCED, key.as_bytes(), None);
-                forget_use(&mut batch, *address, used);
+                delete_usage(&mut batch, *address, used);
             }
+
             Operation::BeginTakeover(address) => {
                 let (table, key) = element(*address);
                 batch.add_element(&table, TAKEOVERS, &Element::key(key.as_bytes()));
@@ -284,7 +286,7 @@ fn apply(socket: &mut Socket, operations: &[Operation], used: &BTreeSet<Usage>) 
     }
 }
 
-fn forget_use(batch: &mut Batch, address: IpAddr, used: &BTreeSet<Usage>) {
+fn delete_usage(batch: &mut Batch, address: IpAddr, used: &BTreeSet<Usage>) {
     let (table, key) = element(address);
     let first = Usage {
         address,
@@ -364,49 +366,55 @@ mod tests {
     use super::*;
 
     fn announced(last: &[u8]) -> DesiredRules {
-        let address = |l: &u8| (IpAddr::from([172, 30, 0, *l]), "default/web".to_string());
         DesiredRules {
-            announced: last.iter().map(address).collect(),
+            announced: last
+                .iter()
+                .map(|&last| (IpAddr::from([172, 30, 0, last]), "default/web".to_string()))
+                .collect(),
             ..DesiredRules::default()
         }
     }
 
-    fn text(held: Option<&[u8]>, wanted: &[u8]) -> Vec<String> {
-        let held = held.map(announced);
-        let operations = plan(held.as_ref(), &announced(wanted));
+    fn planned(applied: Option<&[u8]>, desired: &[u8]) -> Vec<String> {
+        let applied = applied.map(announced);
+        let operations = plan(applied.as_ref(), &announced(desired));
         operations.iter().map(Operation::to_string).collect()
     }
 
     #[test]
     fn only_changes_are_applied() {
-        assert_eq!(text(Some(&[1, 2]), &[1, 2]), [""; 0]);
+        assert_eq!(planned(Some(&[1, 2]), &[1, 2]), [""; 0]);
         assert_eq!(
-            text(Some(&[1, 2]), &[2, 3]),
+            planned(Some(&[1, 2]), &[2, 3]),
             ["remove 172.30.0.1", "add 172.30.0.3 for default/web"]
         );
+    }
+
+    /// Adds the element that the kernel adds when a client contacts the address through eth0.
+    fn record_client(address: IpAddr) {
+        let (table, key) = element(address);
+        let mut batch = Batch::new();
+        batch.add_element(&table, USED, &Element::key(key.link("eth0").as_bytes()));
+        Socket::open().unwrap().commit(batch).unwrap();
     }
 
     #[test]
     fn a_client_of_an_earlier_tenure_is_no_evidence() {
         let address = IpAddr::from([172, 30, 0, 2]);
-        let arrive = || {
-            let ((table, key), mut batch) = (element(address), Batch::new());
-            batch.add_element(&table, USED, &Element::key(key.link("eth0").as_bytes()));
-            Socket::open().unwrap().commit(batch).unwrap();
-        };
         let without = announced(&[1]);
         let with = DesiredRules {
-            awaits_use: true,
+            needs_usage: true,
             ..announced(&[1, 2])
         };
+
         let test = || {
             sync(None, &without).unwrap();
             // As when a client arrives between the dump of the set and the removal of the address.
-            arrive();
+            record_client(address);
             assert!(sync(Some(&without), &with).unwrap().used.is_empty());
             assert!(sync(Some(&with), &with).unwrap().used.is_empty());
 
-            arrive();
+            record_client(address);
             assert_eq!(
                 sync(Some(&with), &with).unwrap().used,
                 [Usage {
@@ -416,6 +424,7 @@ mod tests {
                 .into()
             );
         };
+
         svcnet_netlink::netns::NetNs::unnamed()
             .unwrap()
             .run(test)
@@ -424,15 +433,15 @@ mod tests {
 
     #[test]
     fn the_tables_exist_while_there_are_addresses() {
-        assert_eq!(text(Some(&[]), &[]), [""; 0]);
+        assert_eq!(planned(Some(&[]), &[]), [""; 0]);
         assert_eq!(
-            text(Some(&[]), &[1]),
+            planned(Some(&[]), &[1]),
             ["replace the tables", "add 172.30.0.1 for default/web"]
         );
-        assert_eq!(text(Some(&[1]), &[]), ["remove the tables"]);
-        assert_eq!(text(None, &[]), ["remove the tables"]);
+        assert_eq!(planned(Some(&[1]), &[]), ["remove the tables"]);
+        assert_eq!(planned(None, &[]), ["remove the tables"]);
         assert_eq!(
-            text(None, &[1]),
+            planned(None, &[1]),
             ["replace the tables", "add 172.30.0.1 for default/web"]
         );
     }

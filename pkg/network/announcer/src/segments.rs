@@ -120,9 +120,12 @@ impl Segments {
     /// Whether the clients of the address may be on the link. True for all links if nothing is known about
     /// them.
     pub(crate) fn has_clients(&self, address: IpAddr, links: &Links, index: u32) -> bool {
-        let serving = self.serving(address, links);
-        let mut up = serving.iter().filter_map(|segment| segment.index).peekable();
-        up.peek().is_none() || up.any(|serving| serving == index)
+        let client_segments = self.client_segments(address, links);
+        let mut up = client_segments
+            .iter()
+            .filter_map(|segment| segment.index)
+            .peekable();
+        up.peek().is_none() || up.any(|link| link == index)
     }
 
     /// Whether a client has requested the address on any link.
@@ -133,13 +136,13 @@ impl Segments {
     }
 
     /// Whether all links with clients of the address are down or lost.
-    pub(crate) fn is_cut_off(&self, address: IpAddr, links: &Links) -> bool {
-        let serving = self.serving(address, links);
-        !serving.is_empty() && serving.iter().all(|segment| !segment.works())
+    pub(crate) fn is_disconnected(&self, address: IpAddr, links: &Links) -> bool {
+        let client_segments = self.client_segments(address, links);
+        !client_segments.is_empty() && client_segments.iter().all(|segment| !segment.is_usable())
     }
 
     /// The links on the address's network, or else the links on which clients have requested it.
-    fn serving(&self, address: IpAddr, links: &Links) -> Vec<&Segment> {
+    fn client_segments(&self, address: IpAddr, links: &Links) -> Vec<&Segment> {
         let selected = self
             .segments
             .iter()
@@ -160,13 +163,13 @@ impl Segments {
     }
 
     /// Checks the links that serve a held address, except for those with an address that heartbeats use.
-    pub(crate) fn watch(&mut self, now: Instant, held: &BTreeSet<IpAddr>, own: &[IpAddr]) {
-        for segment in self.segments.values_mut().filter(|segment| segment.works()) {
+    pub(crate) fn update_checks(&mut self, now: Instant, owned: &BTreeSet<IpAddr>, own: &[IpAddr]) {
+        for segment in self.segments.values_mut().filter(|segment| segment.is_usable()) {
             let has_heartbeats = segment
                 .networks
                 .iter()
                 .any(|network| own.contains(&network.addr()));
-            if has_heartbeats || !held.iter().any(|address| segment.serves(*address)) {
+            if has_heartbeats || !owned.iter().any(|address| segment.serves(*address)) {
                 segment.check = None;
             } else if segment.check.is_none() {
                 segment.check = Some(Check::new(now));
@@ -233,7 +236,7 @@ impl Segments {
         is_live_node: impl Fn(Mac) -> bool,
         operations: &mut Vec<Operation>,
     ) -> bool {
-        let mut has_lost = false;
+        let mut has_lost_link = false;
         for (name, segment) in &mut self.segments {
             let Some(link) = segment.index else { continue };
             let Some(check) = &mut segment.check else { continue };
@@ -263,11 +266,11 @@ impl Segments {
                     "no host responds on this link, leaving its addresses to other nodes"
                 );
                 check.is_lost = true;
-                has_lost = true;
+                has_lost_link = true;
             }
 
-            let is_unanswered = check.probed_at > received_at;
-            if now >= check.next_broadcast || check.is_lost || (is_unanswered && !nodes.is_empty()) {
+            let is_reply_missing = check.probed_at > received_at;
+            if now >= check.next_broadcast || check.is_lost || (is_reply_missing && !nodes.is_empty()) {
                 check.next_broadcast = now + BROADCAST_INTERVAL;
                 operations.push(Operation::Check(link, BROADCAST, Ipv4Addr::UNSPECIFIED));
                 if let Some((mac, address)) = segment.client {
@@ -279,7 +282,7 @@ impl Segments {
             check.probed_at = now;
         }
 
-        has_lost
+        has_lost_link
     }
 
     fn segment(&mut self, index: u32) -> Option<&mut Segment> {
@@ -305,7 +308,7 @@ impl Segment {
             .is_some_and(|check| check.witnesses.contains_key(&mac))
     }
 
-    fn works(&self) -> bool {
+    fn is_usable(&self) -> bool {
         self.index.is_some() && !self.check.as_ref().is_some_and(|check| check.is_lost)
     }
 }

@@ -26,9 +26,12 @@ fn an_answer_on_a_second_network_does_not_block_a_failover() {
     }
 
     segment.run_with_client(20_000);
-    let reports =
-        |(_, host, o): &(Duration, usize, Operation)| *host != 1 && matches!(o, Operation::Report(..));
-    assert!(!segment.log.iter().any(reports));
+    let has_reported = segment
+        .log
+        .iter()
+        .any(|entry| entry.host != 1 && matches!(entry.operation, Operation::Report(..)));
+    assert!(!has_reported);
+
     segment.heal(1);
     segment.run_with_client(1000);
     assert_eq!(segment.all_owners(&all), during);
@@ -47,6 +50,7 @@ fn a_holder_that_loses_the_cluster_network_gives_way_to_the_majority() {
         let during = segment.all_owners(&all);
         assert_eq!(during == before, !needs_peers);
         assert_eq!(during.contains(&1), !needs_peers);
+
         segment.run_with_client(10_000);
         segment.heal(1);
         segment.run_in_steps(2000, &all);
@@ -57,9 +61,12 @@ fn a_holder_that_loses_the_cluster_network_gives_way_to_the_majority() {
 #[test]
 fn without_any_heartbeats_addresses_stay_and_still_fail_over() {
     let (mut segment, all, before) = cluster(3, ETH1);
-    (0..3).for_each(|host| segment.cut(host, false));
+    for host in 0..3 {
+        segment.cut(host, false);
+    }
     segment.run_in_steps(6000, &all);
     assert_eq!(segment.all_owners(&all), before);
+
     segment.kill(1);
     segment.run_in_steps(1000, &all);
     segment.all_owners(&all);
@@ -92,10 +99,12 @@ fn a_holder_that_loses_only_the_network_of_its_clients_is_replaced() {
         segment.run(Duration::from_secs(4));
         let during = segment.all_owners(&all);
         assert_eq!(segment.status(1, all[0]), Err(NotAnnounced::NoLink));
+
         segment.run(Duration::from_secs(20));
         segment.heal(1);
         segment.run_in_steps(1000, &all);
         assert_eq!(segment.all_owners(&all), during);
+
         let status = segment.status(1, all[0]);
         assert!(
             matches!(status, Err(NotAnnounced::LostElection { .. })),
@@ -108,6 +117,7 @@ fn a_holder_that_loses_only_the_network_of_its_clients_is_replaced() {
 fn one_silent_witness_does_not_make_a_link_lost() {
     let all = addresses(8);
     let mut segment = Segment::new(2, &all);
+
     segment.add_eth1(ETH1);
     segment.configure(|address| address.scores = [(name(0).into(), 1)].into());
     segment.run(Duration::from_secs(5));
@@ -134,6 +144,6 @@ fn a_link_that_carries_heartbeats_is_not_checked() {
         !segment
             .log
             .iter()
-            .any(|(.., o)| matches!(o, Operation::Check(..)))
+            .any(|entry| matches!(entry.operation, Operation::Check(..)))
     );
 }

@@ -43,7 +43,7 @@ pub(crate) fn interfaces(links: &Links) -> Vec<String> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Observed {
+struct ObservedStatus {
     name: String,
     service: ObjectKey,
     /// The interfaces in the status; `None` if the object has no status.
@@ -75,9 +75,9 @@ impl fmt::Display for Operation {
     }
 }
 
-fn plan(desired: &Statuses, observed: &[Observed]) -> Vec<Operation> {
+fn plan(desired: &Statuses, observed: &[ObservedStatus]) -> Vec<Operation> {
     let mut operations = Vec::new();
-    let mut kept: BTreeMap<&ObjectKey, &Observed> = BTreeMap::new();
+    let mut kept: BTreeMap<&ObjectKey, &ObservedStatus> = BTreeMap::new();
     for object in observed {
         if !desired.contains_key(&object.service) || kept.contains_key(&object.service) {
             operations.push(Operation::Delete(object.name.clone()));
@@ -107,11 +107,7 @@ fn plan(desired: &Statuses, observed: &[Observed]) -> Vec<Operation> {
 }
 
 /// Writes the statuses until the sender is dropped.
-pub(crate) async fn follow(
-    client: kube::Client,
-    node: String,
-    mut desired: watch::Receiver<Option<Statuses>>,
-) {
+pub(crate) async fn run(client: kube::Client, node: String, mut desired: watch::Receiver<Option<Statuses>>) {
     let kind = ApiResource::from_gvk_with_plural(
         &GroupVersionKind::gvk(GROUP, VERSION, "ServiceL2Status"),
         "servicel2statuses",
@@ -151,7 +147,7 @@ pub(crate) async fn follow(
 async fn reconcile(api: &Api<DynamicObject>, node: &str, desired: &Statuses) -> Result<(), kube::Error> {
     let own = ListParams::default().labels(&format!("{LABEL_L2_STATUS_NODE}={node}"));
     let objects = api.list_leniently(&own).await?;
-    let observed: Vec<Observed> = objects.items.iter().filter_map(observe).collect();
+    let observed: Vec<ObservedStatus> = objects.items.iter().filter_map(observe).collect();
 
     for operation in plan(desired, &observed) {
         tracing::debug!(plan.ops = %operation, "updating the status of announced Services");
@@ -207,9 +203,9 @@ fn status(node: &str, service: &ObjectKey, interfaces: &[String]) -> Value {
     }})
 }
 
-fn observe(object: &DynamicObject) -> Option<Observed> {
+fn observe(object: &DynamicObject) -> Option<ObservedStatus> {
     let labels = object.metadata.labels.as_ref()?;
-    Some(Observed {
+    Some(ObservedStatus {
         name: object.metadata.name.clone()?,
         service: ObjectKey::new(labels.get(LABEL_NAMESPACE)?, labels.get(LABEL_SERVICE)?),
         interfaces: observed_interfaces(&object.data),
@@ -237,12 +233,21 @@ fn observed_interfaces(object: &Value) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    fn observed(name: &str, service: &str, interfaces: Option<&[&str]>) -> Observed {
-        Observed {
+    fn observed(name: &str, service: &str, interfaces: Option<&[&str]>) -> ObservedStatus {
+        ObservedStatus {
             name: name.to_string(),
             service: ObjectKey::new("default", service),
             interfaces: interfaces.map(|all| all.iter().map(ToString::to_string).collect()),
         }
+    }
+
+    fn planned(desired: &Statuses, observed: &[ObservedStatus]) -> String {
+        let operations = plan(desired, observed);
+        operations
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 
     #[test]
@@ -252,30 +257,26 @@ mod tests {
             (ObjectKey::new("default", "b"), vec!["eth0".to_string()]),
         ]
         .into();
-        let text = |observed: &[Observed]| {
-            let operations = plan(&desired, observed);
-            operations
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join("; ")
-        };
         assert_eq!(
-            text(&[]),
+            planned(&desired, &[]),
             "create the status of default/a; create the status of default/b"
         );
-        let right = [
+
+        let up_to_date = [
             observed("l2-1", "a", Some(&[])),
             observed("l2-2", "b", Some(&["eth0"])),
         ];
-        assert_eq!(text(&right), "");
+        assert_eq!(planned(&desired, &up_to_date), "");
         assert_eq!(
-            text(&[
-                observed("l2-1", "a", None),
-                observed("l2-2", "b", Some(&["eth1"])),
-                observed("l2-3", "c", Some(&[])),
-                observed("l2-4", "a", Some(&[])),
-            ]),
+            planned(
+                &desired,
+                &[
+                    observed("l2-1", "a", None),
+                    observed("l2-2", "b", Some(&["eth1"])),
+                    observed("l2-3", "c", Some(&[])),
+                    observed("l2-4", "a", Some(&[])),
+                ]
+            ),
             "delete l2-3; delete l2-4; write the status of default/a into l2-1; write the status of default/b into l2-2"
         );
     }
@@ -283,12 +284,14 @@ mod tests {
     #[test]
     fn objects_have_the_form_of_metallb() {
         let service = ObjectKey::new("default", "web");
-        let mut whole = object("n1", &service);
-        whole["metadata"]["name"] = json!("l2-abcde");
-        whole["status"] = status("n1", &service, &["eth0".to_string()])["status"].clone();
-        assert_eq!(whole["metadata"]["labels"]["metallb.io/node"], "n1");
-        assert_eq!(whole["status"]["interfaces"], json!([{"name": "eth0"}]));
-        let read = observe(&serde_json::from_value(whole).unwrap());
+        let mut complete = object("n1", &service);
+
+        complete["metadata"]["name"] = json!("l2-abcde");
+        complete["status"] = status("n1", &service, &["eth0".to_string()])["status"].clone();
+        assert_eq!(complete["metadata"]["labels"]["metallb.io/node"], "n1");
+        assert_eq!(complete["status"]["interfaces"], json!([{"name": "eth0"}]));
+
+        let read = observe(&serde_json::from_value(complete).unwrap());
         assert_eq!(read, Some(observed("l2-abcde", "web", Some(&["eth0"]))));
         assert_eq!(status("n1", &service, &[])["status"]["interfaces"], Value::Null);
     }

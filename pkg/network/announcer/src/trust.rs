@@ -26,6 +26,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::message::Message;
+use crate::signature::Verification;
 use crate::{publish, signature};
 
 const PATH: &str = "/svcnet/v1/heartbeat-key";
@@ -65,14 +66,14 @@ impl std::fmt::Debug for Secret {
 
 /// Why a heartbeat was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Untrusted {
+pub(crate) enum RejectReason {
     /// The sender's node signs heartbeats, but this one has no valid signature.
     Signature,
     /// The heartbeat does not come from an address of its node.
     Source,
 }
 
-impl Untrusted {
+impl RejectReason {
     /// The label in metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -111,20 +112,20 @@ impl TrustedKeys {
         &self,
         message: Message,
         is_from: impl FnOnce(&str) -> bool,
-    ) -> Result<Message, (Untrusted, Message)> {
-        let (message, is_signed) = signature::verify(message, &self.accepted);
-        if is_signed {
+    ) -> Result<Message, (RejectReason, Message)> {
+        let Verification { message, is_valid } = signature::verify(message, &self.accepted);
+        if is_valid {
             return Ok(message);
         }
 
         // Without a key, signatures cannot be verified.
         if self.signing.is_some() && self.signers.contains(&message.node) {
-            return Err((Untrusted::Signature, message));
+            return Err((RejectReason::Signature, message));
         }
         if is_from(&message.node) {
             Ok(message)
         } else {
-            Err((Untrusted::Source, message))
+            Err((RejectReason::Source, message))
         }
     }
 }
@@ -145,7 +146,7 @@ enum KeySupport {
 }
 
 /// Keeps `trust` up to date, forever. With an operator's key there is nothing to do.
-pub(crate) async fn follow(
+pub(crate) async fn run(
     context: &Context,
     has_own_key: bool,
     nodes: mpsc::Receiver<Change<Node>>,
@@ -359,11 +360,11 @@ mod tests {
         Message {
             node: node.into(),
             incarnation: 1,
-            number: 1,
+            sequence: 1,
             body: Body::Heartbeat(Heartbeat {
                 phase: Phase::Active,
                 list: 0,
-                held: 0,
+                known_list: 0,
                 macs: Vec::new(),
                 receiver: None,
             }),
@@ -383,39 +384,44 @@ mod tests {
     }
 
     /// Checks a heartbeat of n1.
-    fn check(reader: &TrustedKeys, sender: &TrustedKeys, is_from: bool) -> Result<(), Untrusted> {
-        let checked = reader.check(sender.sign(heartbeat("n1")), |_| is_from);
+    fn check(receiver: &TrustedKeys, sender: &TrustedKeys, is_from: bool) -> Result<(), RejectReason> {
+        let checked = receiver.check(sender.sign(heartbeat("n1")), |_| is_from);
         checked
             .map(|read| assert_eq!(read, heartbeat("n1")))
-            .map_err(|(why, _)| why)
+            .map_err(|(reason, _)| reason)
     }
 
     #[test]
     fn nodes_with_and_without_a_key_accept_each_other() {
-        let (without, with) = (node(None, &[], &[]), node(Some("a"), &["a"], &[]));
-        for (reader, sender) in [
-            (&with, &with),
-            (&with, &without),
-            (&without, &with),
-            (&without, &without),
+        let keyless = node(None, &[], &[]);
+        let keyed = node(Some("a"), &["a"], &[]);
+
+        for (receiver, sender) in [
+            (&keyed, &keyed),
+            (&keyed, &keyless),
+            (&keyless, &keyed),
+            (&keyless, &keyless),
         ] {
-            assert_eq!(check(reader, sender, true), Ok(()));
+            assert_eq!(check(receiver, sender, true), Ok(()));
         }
+
         // A node without a key checks the address, even if n1 signs.
-        assert_eq!(check(&node(None, &[], &["n1"]), &with, true), Ok(()));
-        assert_eq!(check(&without, &with, false), Err(Untrusted::Source));
-        assert_eq!(check(&with, &without, false), Err(Untrusted::Source));
+        assert_eq!(check(&node(None, &[], &["n1"]), &keyed, true), Ok(()));
+        assert_eq!(check(&keyless, &keyed, false), Err(RejectReason::Source));
+        assert_eq!(check(&keyed, &keyless, false), Err(RejectReason::Source));
     }
 
     #[test]
     fn unsigned_heartbeats_of_a_node_that_signs_are_dropped() {
-        let (forger, reader) = (node(None, &[], &[]), node(Some("a"), &["a"], &["n1"]));
-        assert_eq!(check(&reader, &forger, true), Err(Untrusted::Signature));
+        let forger = node(None, &[], &[]);
+        let receiver = node(Some("a"), &["a"], &["n1"]);
+
+        assert_eq!(check(&receiver, &forger, true), Err(RejectReason::Signature));
         assert_eq!(
-            check(&reader, &node(Some("b"), &[], &[]), true),
-            Err(Untrusted::Signature)
+            check(&receiver, &node(Some("b"), &[], &[]), true),
+            Err(RejectReason::Signature)
         );
-        assert_eq!(check(&reader, &node(Some("a"), &[], &[]), true), Ok(()));
+        assert_eq!(check(&receiver, &node(Some("a"), &[], &[]), true), Ok(()));
     }
 
     #[test]
@@ -427,8 +433,8 @@ mod tests {
             ("b", &["b"]),
         ];
         let steps = steps.map(|(sign, accept)| node(Some(sign), accept, &["n1"]));
-        for (reader, sender) in steps.iter().zip(&steps[1..]).chain(steps[1..].iter().zip(&steps)) {
-            assert_eq!(check(reader, sender, true), Ok(()));
+        for (receiver, sender) in steps.iter().zip(&steps[1..]).chain(steps[1..].iter().zip(&steps)) {
+            assert_eq!(check(receiver, sender, true), Ok(()));
         }
     }
 }

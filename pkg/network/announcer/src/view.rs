@@ -138,9 +138,9 @@ struct Slice {
 /// Where a Service has usable endpoints of one address family.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ServingEndpoints {
-    pub(crate) anywhere: bool,
-    pub(crate) here: bool,
-    pub(crate) elsewhere: bool,
+    pub(crate) has_any: bool,
+    pub(crate) has_local: bool,
+    pub(crate) has_remote: bool,
 }
 
 impl View {
@@ -283,21 +283,21 @@ impl View {
     /// Where a Service has endpoints in the family of `address`.
     pub(crate) fn serving_endpoints(&self, service: &ObjectKey, address: IpAddr) -> ServingEndpoints {
         let key = SliceGroup {
-            service: qualified(&service.namespace, &service.name),
+            service: qualified_name(&service.namespace, &service.name),
             is_ipv6: address.is_ipv6(),
         };
         match self.slice_counts.get(&key) {
             Some(counts) => ServingEndpoints {
-                anywhere: true,
-                here: counts.local > 0,
-                elsewhere: counts.remote > 0,
+                has_any: true,
+                has_local: counts.local > 0,
+                has_remote: counts.remote > 0,
             },
             None => ServingEndpoints::default(),
         }
     }
 }
 
-fn qualified(namespace: &str, name: &str) -> Arc<str> {
+fn qualified_name(namespace: &str, name: &str) -> Arc<str> {
     [namespace, name].join("/").into()
 }
 
@@ -420,7 +420,7 @@ impl Slice {
         }
 
         Some(Self {
-            service: qualified(slice.metadata.namespace.as_deref().unwrap_or_default(), service),
+            service: qualified_name(slice.metadata.namespace.as_deref().unwrap_or_default(), service),
             is_ipv6,
             is_local: is_local.contains(&true),
             is_remote: is_local.contains(&false),

@@ -58,37 +58,39 @@ fn only_services_with_addresses_are_kept_and_only_changes_matter() {
 fn endpoints_count_by_family_and_node() {
     let mut view = View::new("n1");
     view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer"))));
-    let there = json!({"addresses": ["10.244.2.2"], "nodeName": "n2"});
-    let here = json!({"addresses": ["10.244.1.2"], "nodeName": "n1"});
+    let remote = json!({"addresses": ["10.244.2.2"], "nodeName": "n2"});
+    let local = json!({"addresses": ["10.244.1.2"], "nodeName": "n1"});
     assert!(view.observe(Event::Slice(Change::Apply(slice(
         "web-a",
         "IPv4",
-        std::slice::from_ref(&there)
+        std::slice::from_ref(&remote)
     )))));
     assert_eq!(
         serving_endpoints(&view, v4()),
         ServingEndpoints {
-            anywhere: true,
-            here: false,
-            elsewhere: true
+            has_any: true,
+            has_local: false,
+            has_remote: true
         }
     );
     assert_eq!(serving_endpoints(&view, v6()), ServingEndpoints::default());
     assert!(view.observe(Event::Slice(Change::Apply(slice(
         "web-b",
         "IPv4",
-        std::slice::from_ref(&here)
+        std::slice::from_ref(&local)
     )))));
-    assert!(serving_endpoints(&view, v4()).here);
-    let both = [here.clone(), there.clone()];
+    assert!(serving_endpoints(&view, v4()).has_local);
+
+    let both = [local.clone(), remote.clone()];
     assert!(view.observe(Event::Slice(Change::Apply(slice("web-b", "IPv4", &both)))));
-    let more = [here, there.clone(), there];
+
+    let more = [local, remote.clone(), remote];
     assert!(
         !view.observe(Event::Slice(Change::Apply(slice("web-b", "IPv4", &more)))),
         "nothing relevant"
     );
     assert!(view.observe(Event::Slice(Change::Delete(slice("web-b", "IPv4", &more)))));
-    assert!(!serving_endpoints(&view, v4()).here);
+    assert!(!serving_endpoints(&view, v4()).has_local);
     assert!(view.observe(Event::Slice(Change::Apply(slice("web-a", "IPv4", &[])))));
     assert!(view.slices.is_empty());
 }
@@ -108,31 +110,32 @@ fn an_endpoint_counts_if_it_is_ready_or_serving() {
         (json!({"ready": true}), true),
         (json!({}), true),
     ];
-    for (conditions, counts) in cases {
+    for (conditions, is_serving) in cases {
         let mut view = View::new("n1");
         view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer"))));
         let endpoint = json!({"addresses": ["10.244.1.2"], "nodeName": "n1", "conditions": conditions});
         view.observe(Event::Slice(Change::Apply(slice("web-a", "IPv4", &[endpoint]))));
         let expected = ServingEndpoints {
-            anywhere: counts,
-            elsewhere: false,
-            here: counts,
+            has_any: is_serving,
+            has_remote: false,
+            has_local: is_serving,
         };
         assert_eq!(serving_endpoints(&view, v4()), expected, "{conditions}");
     }
 }
 
+fn node_event(revision: &str, conditions: &[(&str, &str)]) -> Event {
+    let conditions: Vec<Value> = conditions
+        .iter()
+        .map(|(kind, status)| json!({"type": kind, "status": status}))
+        .collect();
+    Event::Node(Change::Apply(object(json!({
+        "metadata": {"name": "n1", "resourceVersion": revision}, "status": {"conditions": conditions},
+    }))))
+}
+
 #[test]
 fn conditions_of_a_node_are_read_with_the_revision_of_their_last_change() {
-    let node = |revision: &str, conditions: &[(&str, &str)]| {
-        let conditions = conditions.iter();
-        let conditions: Vec<Value> = conditions
-            .map(|(kind, status)| json!({"type": kind, "status": status}))
-            .collect();
-        Event::Node(Change::Apply(object(json!({
-            "metadata": {"name": "n1", "resourceVersion": revision}, "status": {"conditions": conditions},
-        }))))
-    };
     let cases = [
         (vec![("Ready", "True"), ("PodNetworkReady", "True")], None),
         (
@@ -149,8 +152,8 @@ fn conditions_of_a_node_are_read_with_the_revision_of_their_last_change() {
     ];
     let mut view = View::new("n1");
     for (revision, (conditions, fault)) in (1u64..).step_by(2).zip(cases) {
-        assert!(view.observe(node(&revision.to_string(), &conditions)));
-        assert!(!view.observe(node(&(revision + 1).to_string(), &conditions)));
+        assert!(view.observe(node_event(&revision.to_string(), &conditions)));
+        assert!(!view.observe(node_event(&(revision + 1).to_string(), &conditions)));
         assert_eq!(view.own_node().unwrap().health, NodeHealth { fault, revision });
     }
 }
@@ -161,7 +164,7 @@ fn slices_of_other_services_are_stored() {
     let endpoint = json!({"addresses": ["10.244.2.2"], "nodeName": "n2"});
     assert!(!view.observe(Event::Slice(Change::Apply(slice("web-a", "IPv4", &[endpoint])))));
     view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer"))));
-    assert!(serving_endpoints(&view, v4()).anywhere);
+    assert!(serving_endpoints(&view, v4()).has_any);
 }
 
 #[test]
@@ -181,16 +184,18 @@ fn a_relist_replaces_everything() {
     );
 }
 
+fn pool(range: &str) -> Arc<IPAddressPool> {
+    object(json!({
+        "metadata": {"namespace": "metallb-system", "name": "first"}, "spec": {"addresses": [range]},
+    }))
+}
+
 #[test]
 fn an_invalid_pool_keeps_its_last_valid_state() {
     let mut view = View::new("n1");
-    let pool = |range: &str| {
-        object::<IPAddressPool>(json!({
-            "metadata": {"namespace": "metallb-system", "name": "first"}, "spec": {"addresses": [range]},
-        }))
-    };
     assert!(view.observe(Event::Pool(Change::Apply(pool("172.30.0.240/28")))));
     assert!(!view.observe(Event::Pool(Change::Apply(pool("172.30.0.240/99")))));
+
     view.observe(Event::Pool(Change::Reset(vec![pool("nonsense")])));
     let pools = view.pools.iter().map(|(_, pool)| pool);
     let valid = Pool::read(&pool("172.30.0.240/28")).unwrap();

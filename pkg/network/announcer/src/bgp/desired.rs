@@ -13,7 +13,7 @@ use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Index;
 use svcnet_runtime::feature::{Problem, ProblemId};
 
-use super::view::{Configuration, Configured, Kind};
+use super::view::{ConfigEntry, Configuration, Kind};
 use crate::view::{Node, NodeFault, Service, ServingEndpoints, View};
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -293,8 +293,8 @@ impl Desired {
         }
     }
 
-    fn add_errors<T>(&mut self, kind: Kind, index: &Index<Configured<T>>) {
-        for (key, Configured { valid, error }) in index.iter() {
+    fn add_errors<T>(&mut self, kind: Kind, index: &Index<ConfigEntry<T>>) {
+        for (key, ConfigEntry { valid, error }) in index.iter() {
             let Some(error) = error else { continue };
             let effect = if valid.is_some() {
                 "its last valid state stays in effect"
@@ -429,9 +429,9 @@ fn problem(kind: Kind, key: &ObjectKey, text: &str) -> Problem {
 fn ineligibility(node: &Node, service: &Service, endpoints: ServingEndpoints) -> Option<&'static str> {
     if node.is_excluded() {
         Some("this node is excluded from external load balancers by its label")
-    } else if !endpoints.anywhere {
+    } else if !endpoints.has_any {
         Some("its Service has no ready endpoint")
-    } else if service.local && !endpoints.here {
+    } else if service.local && !endpoints.has_local {
         Some("externalTrafficPolicy is Local and this node has no ready endpoint")
     } else if node.health.fault == Some(NodeFault::PodNetwork) {
         Some("this node's pod network is not ready")

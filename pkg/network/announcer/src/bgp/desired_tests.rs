@@ -81,16 +81,20 @@ fn routes_follow_the_peers_the_family_and_the_traffic_policy() {
 
     let local = Desired::new(&view("Local"), &bgp, None);
     assert_eq!((local.sessions.len(), routes(&local).len()), (3, 0));
-    assert!(
-        local
-            .addresses
-            .values()
-            .all(|address| address.peers.as_ref().is_err_and(|why| why.contains("Local")))
-    );
+    assert!(local.addresses.values().all(|address| {
+        address
+            .peers
+            .as_ref()
+            .is_err_and(|reason| reason.contains("Local"))
+    }));
     assert_eq!(
         routes(&Desired::new(&view("Cluster"), &bgp, Some("other"))),
         [""; 0]
     );
+}
+
+fn desired(bgp: &Configuration) -> Desired {
+    Desired::new(&view("Cluster"), bgp, None)
 }
 
 #[test]
@@ -99,7 +103,6 @@ fn invalid_changes_are_reported_and_keep_the_routes() {
         &[peer("a", "10.0.0.1")],
         &[object("all", json!({"communities": ["vpn"]}))],
     );
-    let desired = |bgp: &Configuration| Desired::new(&view("Cluster"), bgp, None);
     assert_eq!(
         routes(&desired(&bgp)),
         [""; 0],
@@ -137,6 +140,7 @@ fn an_aggregate_never_attracts_addresses_outside_the_pool() {
         &[object("wide", json!({"aggregationLength": 8}))],
     );
     let desired = Desired::new(&view("Cluster"), &bgp, None);
+
     assert_eq!(routes(&desired), ["a 10.1.0.9/32"]);
     assert!(
         desired.problems()[0]

@@ -51,7 +51,7 @@ fn metadata(number: usize) -> Value {
     json!({"namespace": "default", "name": format!("s{number}")})
 }
 
-fn configured(name: &str, spec: Value) -> Value {
+fn metallb_object(name: &str, spec: Value) -> Value {
     json!({"metadata": {"namespace": NAMESPACE_METALLB, "name": name}, "spec": spec})
 }
 
@@ -82,16 +82,16 @@ fn slice(number: usize, service: usize, is_ipv6: bool, node: &str) -> Value {
 
 fn configuration() -> Configuration {
     let peers = [
-        configured("a", json!({"myASN": 1, "peerASN": 1, "peerAddress": "10.0.0.1"})),
-        configured(
+        metallb_object("a", json!({"myASN": 1, "peerASN": 1, "peerAddress": "10.0.0.1"})),
+        metallb_object(
             "b",
             json!({"myASN": 1, "peerASN": 1, "peerAddress": "fd00::1", "dualStackAddressFamily": true}),
         ),
     ];
     let advertisements = [
-        configured("hosts", json!({"peers": ["a"], "communities": ["1:1"]})),
-        configured("narrow", json!({"aggregationLength": 28, "localPref": 7})),
-        configured(
+        metallb_object("hosts", json!({"peers": ["a"], "communities": ["1:1"]})),
+        metallb_object("narrow", json!({"aggregationLength": 28, "localPref": 7})),
+        metallb_object(
             "oversized",
             json!({"aggregationLength": 24, "peers": ["b"], "communities": ["1:2"]}),
         ),
@@ -106,7 +106,7 @@ fn view(services: &BTreeMap<usize, Value>, slices: &BTreeMap<usize, Value>) -> V
     let pool = json!({"addresses": ["10.1.0.0/24", "10.1.1.0/28", "10.2.0.0/16", "fd01::/64"]});
     let mut view = View::new("n1");
     view.observe(Event::Node(list([&json!({"metadata": {"name": "n1"}})])));
-    view.observe(Event::Pool(list([&configured("pool", pool)])));
+    view.observe(Event::Pool(list([&metallb_object("pool", pool)])));
     view.observe(Event::Service(list(services.values())));
     view.observe(Event::Slice(list(slices.values())));
     view.take_changes();
@@ -114,7 +114,7 @@ fn view(services: &BTreeMap<usize, Value>, slices: &BTreeMap<usize, Value>) -> V
 }
 
 /// Copies the stale routes to the sessions, as the speaker does.
-fn read(table: &mut DesiredTable, routes: &mut [Routes; 2], has_ingress: bool) {
+fn sync_routes(table: &mut DesiredTable, routes: &mut [Routes; 2], has_ingress: bool) {
     let stale = table.stale_prefixes.take();
     for (routes, name) in routes.iter_mut().zip(PEERS) {
         routes.update(&table.desired, name, &stale, has_ingress);
@@ -151,32 +151,34 @@ proptest! {
         let bgp = configuration();
         let mut services = BTreeMap::new();
         let mut slices = BTreeMap::new();
-        let mut stepwise = view(&services, &slices);
+        let mut incremental = view(&services, &slices);
         let mut table = DesiredTable::default();
         let mut routes = <[Routes; 2]>::default();
-        table.rebuild(&stepwise, &bgp, None);
+
+        table.rebuild(&incremental, &bgp, None);
 
         for step in steps {
             match step {
                 Step::Service(number, object) => {
-                    stepwise.observe(Event::Service(change(number, object.as_ref())));
+                    incremental.observe(Event::Service(change(number, object.as_ref())));
                     store(&mut services, number, object);
                 }
                 Step::Slice(number, object) => {
-                    stepwise.observe(Event::Slice(change(number, object.as_ref())));
+                    incremental.observe(Event::Slice(change(number, object.as_ref())));
                     store(&mut slices, number, object);
                 }
-                Step::Read => read(&mut table, &mut routes, has_ingress),
+                Step::Read => sync_routes(&mut table, &mut routes, has_ingress),
             }
-            let changes = stepwise.take_changes();
-            table.update(&stepwise, None, &changes.addresses);
+            let changes = incremental.take_changes();
+            table.update(&incremental, None, &changes.addresses);
         }
-        read(&mut table, &mut routes, has_ingress);
+
+        sync_routes(&mut table, &mut routes, has_ingress);
 
         let mut fresh = DesiredTable::default();
         let mut fresh_routes = <[Routes; 2]>::default();
         fresh.rebuild(&view(&services, &slices), &bgp, None);
-        read(&mut fresh, &mut fresh_routes, has_ingress);
+        sync_routes(&mut fresh, &mut fresh_routes, has_ingress);
         prop_assert_eq!(table.desired, fresh.desired);
         prop_assert_eq!(routes.map(|it| it.prefixes), fresh_routes.map(|it| it.prefixes));
     }
@@ -186,6 +188,7 @@ proptest! {
 fn one_of_many_services_changes_only_its_own_routes() {
     let mut services = BTreeMap::new();
     let mut slices = BTreeMap::new();
+
     for number in 0..200 {
         services.insert(
             number,
@@ -193,23 +196,25 @@ fn one_of_many_services_changes_only_its_own_routes() {
         );
         slices.insert(number, slice(number, number, false, "n2"));
     }
+
     let mut view = view(&services, &slices);
     let mut table = DesiredTable::default();
     let mut routes = <[Routes; 2]>::default();
     table.rebuild(&view, &configuration(), None);
-    read(&mut table, &mut routes, true);
+    sync_routes(&mut table, &mut routes, true);
     routes[0].stale.take();
 
     view.observe(Event::Slice(change(17, None)));
     let changes = view.take_changes();
     assert!(!changes.is_bgp_stale && !changes.is_layer2_stale);
-    table.update(&view, None, &changes.addresses);
-    read(&mut table, &mut routes, true);
 
-    let touched = ["10.2.0.0/24", "10.2.0.16/28", "10.2.0.17/32"].map(|prefix| prefix.parse().unwrap());
-    assert_eq!(routes[0].stale, Stale::Only(BTreeSet::from(touched)));
+    table.update(&view, None, &changes.addresses);
+    sync_routes(&mut table, &mut routes, true);
+
+    let changed = ["10.2.0.0/24", "10.2.0.16/28", "10.2.0.17/32"].map(|prefix| prefix.parse().unwrap());
+    assert_eq!(routes[0].stale, StaleKeys::Only(BTreeSet::from(changed)));
     assert_eq!(
-        touched.map(|prefix| routes[0].prefixes.contains_key(&prefix)),
+        changed.map(|prefix| routes[0].prefixes.contains_key(&prefix)),
         [false, true, false]
     );
 }

@@ -398,6 +398,7 @@ pub(super) fn advertise(prefix: IpNet, next_hop: IpAddr, configured: &Attributes
     if next_hop.is_ipv4() {
         attributes.extend(attribute(NEXT_HOP, &octets(next_hop)));
     }
+
     if sender.is_internal {
         let preference = configured.local_preference.unwrap_or(DEFAULT_LOCAL_PREFERENCE);
         attributes.extend(attribute(LOCAL_PREF, &preference.to_be_bytes()));
@@ -405,6 +406,7 @@ pub(super) fn advertise(prefix: IpNet, next_hop: IpAddr, configured: &Attributes
     if !standard.is_empty() {
         attributes.extend(attribute(COMMUNITIES, &standard));
     }
+
     if next_hop.is_ipv6() {
         let reach = [
             &Afi::V6.unicast()[..],
@@ -461,6 +463,7 @@ mod tests {
             is_internal: false,
             has_four_byte_asn: false,
         };
+
         let bytes = advertise(
             "10.1.0.0/23".parse().unwrap(),
             [10, 0, 0, 1].into(),
@@ -478,16 +481,20 @@ mod tests {
         assert_eq!(bytes[HEADER_LENGTH..], expected.concat());
     }
 
+    fn communities(n: u16) -> [Community; 2] {
+        [Community::Standard([1, n]), Community::Large([1, 2, n.into()])]
+    }
+
     #[test]
     fn any_number_of_communities_fits_into_a_message() {
         let mut attributes = Attributes::default();
-        let both = |n: u16| [Community::Standard([1, n]), Community::Large([1, 2, n.into()])];
-        attributes.communities.extend((0..1000).flat_map(both));
+        attributes.communities.extend((0..1000).flat_map(communities));
         let sender = Sender {
             asn: 1,
             is_internal: true,
             has_four_byte_asn: true,
         };
+
         let bytes = advertise(
             "fd00::1/128".parse().unwrap(),
             "fd00::2".parse().unwrap(),
@@ -497,10 +504,13 @@ mod tests {
         assert_eq!(Message::parse(&bytes), Ok(Some((Message::Update, bytes.len()))));
     }
 
+    fn parse_open(body: &[u8]) -> Result<Message, Notification> {
+        Message::parse(&frame(OPEN, body)).map(|parsed| parsed.unwrap().0)
+    }
+
     #[test]
     fn an_open_without_capabilities_means_ipv4_and_invalid_ones_are_refused() {
-        let parse = |body: &[u8]| Message::parse(&frame(OPEN, body)).map(|parsed| parsed.unwrap().0);
-        let Ok(Message::Open(plain)) = parse(&[4, 0xfb, 0xf5, 0, 90, 10, 0, 0, 1, 0]) else {
+        let Ok(Message::Open(plain)) = parse_open(&[4, 0xfb, 0xf5, 0, 90, 10, 0, 0, 1, 0]) else {
             panic!()
         };
         assert_eq!((plain.asn, plain.families), (64501, vec![Afi::V4]));
@@ -509,19 +519,19 @@ mod tests {
             4, 0x5b, 0xa0, 0, 90, 10, 0, 0, 1, 255, 255, 0, 9, 2, 0, 6, 65, 4, 0, 1, 0, 0,
         ];
         assert!(matches!(
-            parse(&extended),
+            parse_open(&extended),
             Ok(Message::Open(Open { asn: 65536, .. }))
         ));
         assert_eq!(
-            parse(&[3, 0, 1, 0, 90, 10, 0, 0, 1, 0]),
+            parse_open(&[3, 0, 1, 0, 90, 10, 0, 0, 1, 0]),
             Err(Notification::BAD_VERSION)
         );
         assert_eq!(
-            parse(&[4, 0, 1, 0, 2, 10, 0, 0, 1, 0]),
+            parse_open(&[4, 0, 1, 0, 2, 10, 0, 0, 1, 0]),
             Err(Notification::BAD_HOLD_TIME)
         );
         assert_eq!(
-            parse(&[4, 0, 1, 0, 90, 10, 0, 0, 1, 2, 2, 9]),
+            parse_open(&[4, 0, 1, 0, 90, 10, 0, 0, 1, 2, 2, 9]),
             Err(Notification::MALFORMED_OPEN)
         );
         assert_eq!(

@@ -33,8 +33,8 @@ use tokio_util::sync::CancellationToken;
 use self::desired::{Address, Desired};
 use self::passwords::CachedPasswords;
 use self::session::Session;
-use self::stale::Stale;
-pub(crate) use self::tables::{DesiredTable, Shared};
+use self::stale::StaleKeys;
+pub(crate) use self::tables::{DesiredTable, SharedTable};
 use self::tables::{Routes, State, Status};
 pub(crate) use self::view::{Configuration, Kind};
 use crate::publish;
@@ -45,12 +45,12 @@ const INGRESS_WAIT: Duration = Duration::from_secs(15);
 
 /// For each address that a BGPAdvertisement selects: the routers that have a route to it through this node, or
 /// why none has.
-pub(crate) type Advertised = BTreeMap<IpAddr, Result<Vec<IpAddr>, String>>;
+pub(crate) type RoutersByAddress = BTreeMap<IpAddr, Result<Vec<IpAddr>, String>>;
 
 struct SessionHandle {
     peer: Peer,
-    routes: Arc<Shared<Routes>>,
-    status: Arc<Shared<Status>>,
+    routes: Arc<SharedTable<Routes>>,
+    status: Arc<SharedTable<Status>>,
     /// MetalLB's metrics.
     up_gauge: Gauge,
     prefixes_gauge: Gauge,
@@ -60,8 +60,8 @@ struct SessionHandle {
 
 pub(crate) struct Speaker {
     context: Context,
-    desired: Arc<Shared<DesiredTable>>,
-    advertised: watch::Sender<Advertised>,
+    desired: Arc<SharedTable<DesiredTable>>,
+    advertised: watch::Sender<RoutersByAddress>,
     sessions: BTreeMap<String, SessionHandle>,
     passwords: CachedPasswords,
     /// Notified after each change of a session's status.
@@ -73,8 +73,8 @@ pub(crate) struct Speaker {
 impl Speaker {
     pub(crate) fn new(
         context: &Context,
-        desired: Arc<Shared<DesiredTable>>,
-        advertised: watch::Sender<Advertised>,
+        desired: Arc<SharedTable<DesiredTable>>,
+        advertised: watch::Sender<RoutersByAddress>,
     ) -> Self {
         Self {
             context: context.clone(),
@@ -121,7 +121,7 @@ impl Speaker {
                 () = self.changed.notified() => {}
                 () = until_ready(&health, "ingress"), if !has_ingress => {
                     has_ingress = true;
-                    self.desired.lock().stale_prefixes = Stale::All;
+                    self.desired.lock().stale_prefixes = StaleKeys::All;
                 }
             }
         }
@@ -131,12 +131,12 @@ impl Speaker {
     /// connection from the same address.
     async fn stop_outdated(&mut self) {
         let mut stopped = Vec::new();
-        for (name, running) in std::mem::take(&mut self.sessions) {
-            if running.is_current(&name, &self.desired.lock().desired) {
-                self.sessions.insert(name, running);
+        for (name, handle) in std::mem::take(&mut self.sessions) {
+            if handle.is_current(&name, &self.desired.lock().desired) {
+                self.sessions.insert(name, handle);
             } else {
-                running.stop.cancel();
-                stopped.push(running.task);
+                handle.stop.cancel();
+                stopped.push(handle.task);
             }
         }
 
@@ -153,7 +153,7 @@ impl Speaker {
         let is_current = self
             .sessions
             .iter()
-            .all(|(name, running)| running.is_current(name, &table.desired));
+            .all(|(name, handle)| handle.is_current(name, &table.desired));
         if !is_current {
             return;
         }
@@ -161,18 +161,18 @@ impl Speaker {
         let stale_prefixes = table.stale_prefixes.take();
         let stale_addresses = table.stale_addresses.take();
         let desired = &table.desired;
-        let has_stale_prefixes = stale_prefixes != Stale::Only(BTreeSet::new());
+        let has_stale_prefixes = stale_prefixes != StaleKeys::Only(BTreeSet::new());
         for (name, session) in &desired.sessions {
             match self.sessions.get(name) {
-                Some(running) if has_stale_prefixes => {
-                    running
+                Some(handle) if has_stale_prefixes => {
+                    handle
                         .routes
                         .write(|routes| routes.update(desired, name, &stale_prefixes, has_ingress));
                 }
                 Some(_) => {}
                 None => {
                     let mut routes = Routes::default();
-                    routes.update(desired, name, &Stale::All, has_ingress);
+                    routes.update(desired, name, &StaleKeys::All, has_ingress);
                     self.sessions
                         .insert(name.clone(), self.start(&session.peer, routes));
                 }
@@ -187,7 +187,7 @@ impl Speaker {
     fn password_secrets(&self) -> BTreeSet<String> {
         let table = self.desired.lock();
         let desired = table.desired.sessions.values().map(|session| &session.peer);
-        let running = self.sessions.values().map(|running| &running.peer);
+        let running = self.sessions.values().map(|handle| &handle.peer);
 
         let mut secrets = BTreeSet::new();
         for peer in desired.chain(running) {
@@ -204,8 +204,8 @@ impl Speaker {
         let session = Session {
             context: self.context.clone(),
             peer: peer.clone(),
-            routes: Arc::new(Shared::new(routes, Arc::default())),
-            status: Arc::new(Shared::new(Status::default(), self.changed.clone())),
+            routes: Arc::new(SharedTable::new(routes, Arc::default())),
+            status: Arc::new(SharedTable::new(Status::default(), self.changed.clone())),
             updates: Counter::open("metallb_bgp_updates_total", &labels),
             stop: self.context.shutdown.child_token(),
         };
@@ -237,18 +237,16 @@ impl Speaker {
         }
 
         let mut feature = Feature::new(Vec::new(), problems);
-        for (name, running) in &self.sessions {
+        for (name, handle) in &self.sessions {
             let session = format!(
                 "{}: BGP session with {name} ({})",
                 self.context.node_name,
-                running.peer.address.ip()
+                handle.peer.address.ip()
             );
-            let status = running.status.lock();
+            let status = handle.status.lock();
             let routes = status.sent.len();
-            running
-                .up_gauge
-                .set(f64::from(status.state == State::Established));
-            running.prefixes_gauge.set(routes as f64);
+            handle.up_gauge.set(f64::from(status.state == State::Established));
+            handle.prefixes_gauge.set(routes as f64);
 
             match &status.state {
                 State::Connecting => feature.states.push(format!("{session} is connecting")),
@@ -266,10 +264,10 @@ impl Speaker {
     }
 
     /// Updates the addresses whose desired state has changed, or whose prefixes a session has sent.
-    fn report_addresses(&self, desired: &Desired, mut stale: Stale<IpAddr>) {
-        for running in self.sessions.values() {
-            let Stale::Only(prefixes) = running.status.lock().stale.take() else {
-                stale = Stale::All;
+    fn report_addresses(&self, desired: &Desired, mut stale: StaleKeys<IpAddr>) {
+        for handle in self.sessions.values() {
+            let StaleKeys::Only(prefixes) = handle.status.lock().stale.take() else {
+                stale = StaleKeys::All;
                 continue;
             };
             for prefix in prefixes {
@@ -279,7 +277,7 @@ impl Speaker {
             }
         }
 
-        let Stale::Only(addresses) = stale else {
+        let StaleKeys::Only(addresses) = stale else {
             let advertised = desired
                 .addresses
                 .iter()
@@ -310,9 +308,9 @@ impl Speaker {
 
         let mut routers = Vec::new();
         let mut last_error = String::new();
-        for running in peers.iter().filter_map(|name| self.sessions.get(name)) {
-            let router = running.peer.address.ip();
-            let status = running.status.lock();
+        for handle in peers.iter().filter_map(|name| self.sessions.get(name)) {
+            let router = handle.peer.address.ip();
+            let status = handle.status.lock();
             match &status.state {
                 State::Established if status.covers(address) => routers.push(router),
                 State::Established => {

@@ -39,6 +39,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let cache = Cache::unmanaged(directory.path().into(), directory.path().into());
         let mut passwords = CachedPasswords::default();
+
         passwords.retain(&cache, &["a".to_string(), "b".to_string()].into());
         file(&cache, "a").store("first".into());
         file(&cache, "b").store("second".into());

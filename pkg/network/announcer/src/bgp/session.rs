@@ -26,8 +26,8 @@ use tokio_util::sync::CancellationToken;
 use super::connection::{Connection, Failure};
 use super::message::{self, Afi, Message, Notification, Open, Restart, Sender};
 use super::passwords;
-use super::stale::Stale;
-use super::tables::{Routes, Shared, State, Status};
+use super::stale::StaleKeys;
+use super::tables::{Routes, SharedTable, State, Status};
 
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -49,8 +49,8 @@ const SECRETS: ResourceName = ResourceName {
 pub(super) struct Session {
     pub(super) context: Context,
     pub(super) peer: Peer,
-    pub(super) routes: Arc<Shared<Routes>>,
-    pub(super) status: Arc<Shared<Status>>,
+    pub(super) routes: Arc<SharedTable<Routes>>,
+    pub(super) status: Arc<SharedTable<Status>>,
     /// Counts the UPDATE messages.
     pub(super) updates: Counter,
     /// Cancelled when the peer is removed or changed, and at shutdown.
@@ -58,7 +58,7 @@ pub(super) struct Session {
 }
 
 /// The result of the exchange of OPEN messages.
-struct Negotiated {
+struct SessionParameters {
     sender: Sender,
     families: Vec<Afi>,
     /// `None` if keepalives are disabled.
@@ -84,7 +84,7 @@ impl Session {
                 let connection = connection.insert(Connection::open(&self.peer, password.as_deref()).await?);
                 let negotiated = timeout(HANDSHAKE_TIMEOUT, self.negotiate(connection, is_first))
                     .await
-                    .map_err(|_| expired("the router does not complete the handshake"))??;
+                    .map_err(|_| hold_timer_expired("the router does not complete the handshake"))??;
                 is_first = false;
                 established_at = Some(Instant::now());
                 self.serve(connection, &negotiated).await
@@ -196,7 +196,11 @@ impl Session {
         })
     }
 
-    async fn negotiate(&self, connection: &mut Connection, is_first: bool) -> Result<Negotiated, Failure> {
+    async fn negotiate(
+        &self,
+        connection: &mut Connection,
+        is_first: bool,
+    ) -> Result<SessionParameters, Failure> {
         let peer = &self.peer;
         let own = Open {
             asn: peer.local_asn,
@@ -216,7 +220,7 @@ impl Session {
 
         connection.send(&own.encode()).await?;
         let Message::Open(open) = connection.receive().await? else {
-            return Err(unexpected());
+            return Err(unexpected_message());
         };
 
         let is_internal = open.asn == own.asn;
@@ -242,11 +246,11 @@ impl Session {
 
         connection.send(&message::keepalive()).await?;
         if connection.receive().await? != Message::Keepalive {
-            return Err(unexpected());
+            return Err(unexpected_message());
         }
 
         let hold_seconds = own.hold_time.min(open.hold_time);
-        Ok(Negotiated {
+        Ok(SessionParameters {
             sender: Sender {
                 asn: own.asn,
                 is_internal,
@@ -264,11 +268,11 @@ impl Session {
     async fn serve(
         &mut self,
         connection: &mut Connection,
-        negotiated: &Negotiated,
+        negotiated: &SessionParameters,
     ) -> Result<Infallible, Failure> {
         tracing::info!(dst.addr = %self.peer.address, "BGP session established");
         let mut sent = BTreeMap::new();
-        self.routes.lock().stale = Stale::All;
+        self.routes.lock().stale = StaleKeys::All;
         self.update(connection, negotiated, &mut sent).await?;
 
         for family in &negotiated.families {
@@ -289,7 +293,7 @@ impl Session {
                         Message::RouteRefresh => {
                             refresh_at.get_or_insert_with(|| Instant::now() + Duration::from_secs(1));
                         }
-                        Message::Open(_) => return Err(unexpected()),
+                        Message::Open(_) => return Err(unexpected_message()),
                         _ => {}
                     }
                     expires_at = deadline_after(hold_time);
@@ -303,7 +307,7 @@ impl Session {
                     keepalive_at = deadline_after(interval);
                     connection.send(&message::keepalive()).await?;
                 }
-                () = if_any(expires_at.map(sleep_until)) => return Err(expired("the hold timer expired")),
+                () = if_any(expires_at.map(sleep_until)) => return Err(hold_timer_expired("the hold timer expired")),
             }
         }
     }
@@ -312,7 +316,7 @@ impl Session {
     async fn update(
         &mut self,
         connection: &mut Connection,
-        negotiated: &Negotiated,
+        negotiated: &SessionParameters,
         sent: &mut BTreeMap<IpNet, Vec<u8>>,
     ) -> Result<(), Failure> {
         let changes = plan(&mut self.routes.lock(), sent, connection.local, negotiated);
@@ -349,11 +353,11 @@ fn plan(
     routes: &mut Routes,
     sent: &BTreeMap<IpNet, Vec<u8>>,
     local: IpAddr,
-    negotiated: &Negotiated,
+    negotiated: &SessionParameters,
 ) -> Vec<(IpNet, Option<Vec<u8>>)> {
     let stale: BTreeSet<IpNet> = match routes.stale.take() {
-        Stale::All => routes.prefixes.keys().chain(sent.keys()).copied().collect(),
-        Stale::Only(prefixes) => prefixes,
+        StaleKeys::All => routes.prefixes.keys().chain(sent.keys()).copied().collect(),
+        StaleKeys::Only(prefixes) => prefixes,
     };
 
     stale
@@ -364,7 +368,12 @@ fn plan(
 }
 
 /// The UPDATE message for a prefix, if it has a route that the session can carry.
-fn advertisement(routes: &Routes, prefix: IpNet, local: IpAddr, negotiated: &Negotiated) -> Option<Vec<u8>> {
+fn advertisement(
+    routes: &Routes,
+    prefix: IpNet,
+    local: IpAddr,
+    negotiated: &SessionParameters,
+) -> Option<Vec<u8>> {
     let attributes = routes.prefixes.get(&prefix)?;
     let family = Afi::of(prefix.addr());
     if !negotiated.families.contains(&family) {
@@ -393,11 +402,11 @@ fn deadline_after(timeout: Option<Duration>) -> Option<Instant> {
     timeout.map(|timeout| Instant::now() + timeout)
 }
 
-fn expired(reason: &str) -> Failure {
+fn hold_timer_expired(reason: &str) -> Failure {
     Failure::with_notification(reason, Notification::HOLD_TIMER_EXPIRED)
 }
 
-fn unexpected() -> Failure {
+fn unexpected_message() -> Failure {
     Failure::with_notification(
         "the router sent an unexpected message",
         Notification::UNEXPECTED_MESSAGE,

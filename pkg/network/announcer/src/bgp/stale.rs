@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) enum Stale<K> {
+pub(super) enum StaleKeys<K> {
     /// The reader must compare the whole table.
     #[default]
     All,
     Only(BTreeSet<K>),
 }
 
-impl<K: Ord> Stale<K> {
+impl<K: Ord> StaleKeys<K> {
     /// Marks an entry of a table that has `table_length` entries. The keys of deleted entries would accumulate
     /// while the reader is blocked, so the set never grows much larger than the table.
     pub(super) fn insert(&mut self, key: K, table_length: usize) {
@@ -34,12 +34,13 @@ mod tests {
 
     #[test]
     fn the_marks_are_bounded_by_the_table() {
-        let mut stale = Stale::default();
-        assert_eq!(stale.take(), Stale::All);
+        let mut stale = StaleKeys::default();
+        assert_eq!(stale.take(), StaleKeys::All);
+
         stale.insert(1, 0);
-        assert_eq!(stale.take(), Stale::Only([1].into()));
+        assert_eq!(stale.take(), StaleKeys::Only([1].into()));
 
         (0..10).for_each(|key| stale.insert(key, 3));
-        assert_eq!(stale.take(), Stale::All);
+        assert_eq!(stale.take(), StaleKeys::All);
     }
 }

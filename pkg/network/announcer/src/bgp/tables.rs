@@ -11,13 +11,13 @@ use svcnet_sync::Mutex;
 use tokio::sync::Notify;
 
 use super::desired::Desired;
-use super::stale::Stale;
+use super::stale::StaleKeys;
 use super::view::Configuration;
 use crate::view::View;
 
 /// A table with one writer and one reader.
 #[derive(Debug, Default)]
-pub(crate) struct Shared<T> {
+pub(crate) struct SharedTable<T> {
     table: Mutex<T>,
     changed: Arc<Notify>,
 }
@@ -26,8 +26,8 @@ pub(crate) struct Shared<T> {
 #[derive(Debug, Default)]
 pub(crate) struct DesiredTable {
     pub(super) desired: Desired,
-    pub(super) stale_addresses: Stale<IpAddr>,
-    pub(super) stale_prefixes: Stale<IpNet>,
+    pub(super) stale_addresses: StaleKeys<IpAddr>,
+    pub(super) stale_prefixes: StaleKeys<IpNet>,
 }
 
 /// The routes for one router, which the speaker writes and the session reads.
@@ -36,7 +36,7 @@ pub(super) struct Routes {
     pub(super) prefixes: BTreeMap<IpNet, Attributes>,
     /// This node's addresses: the next hop for the family that the session's own address lacks.
     pub(super) own: Vec<IpAddr>,
-    pub(super) stale: Stale<IpNet>,
+    pub(super) stale: StaleKeys<IpNet>,
 }
 
 /// The state of a session and the prefixes that it has sent. The session writes it and the speaker reads it.
@@ -45,7 +45,7 @@ pub(super) struct Status {
     pub(super) state: State,
     /// Empty unless the session is established.
     pub(super) sent: BTreeSet<IpNet>,
-    pub(super) stale: Stale<IpNet>,
+    pub(super) stale: StaleKeys<IpNet>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -56,7 +56,7 @@ pub(super) enum State {
     Down(String),
 }
 
-impl<T> Shared<T> {
+impl<T> SharedTable<T> {
     /// Creates a table that notifies `changed`, so that one reader can wait for several.
     pub(super) fn new(table: T, changed: Arc<Notify>) -> Self {
         Self {
@@ -110,14 +110,20 @@ impl DesiredTable {
 
 impl Routes {
     /// Copies the stale routes of the session `name`.
-    pub(super) fn update(&mut self, desired: &Desired, name: &str, stale: &Stale<IpNet>, has_ingress: bool) {
-        let Stale::Only(prefixes) = stale else {
+    pub(super) fn update(
+        &mut self,
+        desired: &Desired,
+        name: &str,
+        stale: &StaleKeys<IpNet>,
+        has_ingress: bool,
+    ) {
+        let StaleKeys::Only(prefixes) = stale else {
             self.prefixes = desired
                 .prefixes(name)
                 .filter_map(|prefix| Some((prefix, route_attributes(desired, name, prefix, has_ingress)?)))
                 .collect();
             self.own.clone_from(&desired.own);
-            self.stale = Stale::All;
+            self.stale = StaleKeys::All;
             return;
         };
 

@@ -22,9 +22,9 @@ pub(crate) enum Kind {
 
 #[derive(Debug, Default)]
 pub(crate) struct Configuration {
-    pub(super) peers: Index<Configured<Peer>>,
-    pub(super) advertisements: Index<Configured<Advertisement>>,
-    pub(super) communities: Index<Configured<BTreeMap<String, Community>>>,
+    pub(super) peers: Index<ConfigEntry<Peer>>,
+    pub(super) advertisements: Index<ConfigEntry<Advertisement>>,
+    pub(super) communities: Index<ConfigEntry<BTreeMap<String, Community>>>,
     /// The community aliases that are defined, and deleted ones that advertisements still use.
     pub(super) aliases: BTreeMap<String, Community>,
     /// This node's pod CIDRs.
@@ -33,7 +33,7 @@ pub(crate) struct Configuration {
 
 /// The last valid state of an object, and the error in the current one.
 #[derive(Debug, PartialEq)]
-pub(super) struct Configured<T> {
+pub(super) struct ConfigEntry<T> {
     pub(super) valid: Option<T>,
     pub(super) error: Option<String>,
 }
@@ -111,17 +111,17 @@ impl Configuration {
 
 /// Applies a change to the index, and returns whether any entry has changed.
 fn update_index<T: Clone + PartialEq>(
-    index: &mut Index<Configured<T>>,
+    index: &mut Index<ConfigEntry<T>>,
     change: Change<DynamicObject>,
     read: fn(&Value) -> Result<T, Vec<FieldError>>,
 ) -> bool {
     let updates = index.take_with(change, |object, last| {
         let configured = match read(&serde_json::to_value(object).ok()?) {
-            Ok(valid) => Configured {
+            Ok(valid) => ConfigEntry {
                 valid: Some(valid),
                 error: None,
             },
-            Err(errors) => Configured {
+            Err(errors) => ConfigEntry {
                 valid: last.and_then(|last| last.valid.clone()),
                 error: Some(FieldError::list(&errors)),
             },

@@ -12,7 +12,7 @@ use crate::desired::{Links, NotAnnounced};
 use crate::links::selected;
 use crate::message::CandidateList;
 use crate::networks;
-use crate::roles::Fitness;
+use crate::roles::Eligibility;
 use crate::standby::BestAlternative;
 use crate::view::NodeFault;
 
@@ -21,7 +21,7 @@ impl Core {
     pub(super) fn update_standby(&mut self, now: Instant) {
         let mut standby = std::mem::take(&mut self.standby);
         // A node that resumes its holdings was serving a moment ago.
-        let is_starting = self.membership.is_settling() && self.tenures.is_empty();
+        let is_starting = self.membership.is_settling() && self.ownership.is_empty();
         standby.set_fault(now, self.fault(), is_starting);
 
         let addresses = self
@@ -44,7 +44,7 @@ impl Core {
         let own = self
             .desired
             .health
-            .get(self.membership.me())
+            .get(self.membership.local_node())
             .copied()
             .unwrap_or_default();
         match self.membership.own_health() {
@@ -105,23 +105,23 @@ impl Core {
     }
 
     /// Whether this node can serve an address that it is a candidate for, by its own observations.
-    pub(super) fn fitness(&self, address: IpAddr) -> Fitness {
+    pub(super) fn eligibility(&self, address: IpAddr) -> Eligibility {
         let Some(desired) = self.desired.addresses.get(&address) else {
-            return Fitness::Unfit;
+            return Eligibility::Ineligible;
         };
 
         // A holder keeps its address even while its roles are not ready.
-        let is_kept = self.tenures.has(address)
+        let is_kept = self.ownership.contains(address)
             && !self.last_resort.contains(&address)
-            && (self.won.contains(&address) || !self.membership.is_taken_over(address));
+            && (self.elected.contains(&address) || !self.membership.is_taken_over(address));
         let roles = if is_kept {
-            Fitness::Fit
+            Eligibility::Eligible
         } else {
-            self.roles.fitness(desired.is_ingress)
+            self.roles.eligibility(desired.is_ingress)
         };
 
         match &desired.verdict {
-            Ok(links) if self.segments.is_cut_off(address, links) => roles.max(Fitness::LastResort),
+            Ok(links) if self.segments.is_disconnected(address, links) => roles.max(Eligibility::LastResort),
             _ => roles,
         }
     }
@@ -133,8 +133,8 @@ impl Core {
             .keys()
             .copied()
             .filter(|a| self.candidacy(*a).is_ok() && self.standby.competes(*a))
-            .filter(|a| self.fitness(*a) == Fitness::Fit)
-            .filter(|a| self.is_on_network(*a) || !self.membership.has_rival_on_network(*a))
+            .filter(|a| self.eligibility(*a) == Eligibility::Eligible)
+            .filter(|a| self.is_on_network(*a) || !self.membership.has_competitor_on_network(*a))
             .collect();
         CandidateList::new(candidate)
     }
@@ -163,24 +163,24 @@ impl Core {
             .is_some()
     }
 
-    pub(super) fn has_won(&self, now: Instant, address: IpAddr) -> bool {
+    pub(super) fn is_elected(&self, now: Instant, address: IpAddr) -> bool {
         if self.candidacy(address).is_err() || self.membership.is_settling() {
             return false;
         }
         if let Some(owner) = self.membership.owner(address) {
-            return owner == self.membership.me();
+            return owner == self.membership.local_node();
         }
 
         // No node competes. An impaired node takes the address, unless another one already has.
         let is_free = self.membership.holder(address).is_none_or(|(node, rank)| {
             let own = self.membership.own_rank(address);
-            own.is_some_and(|own| (own, node) > (rank, self.membership.me()))
+            own.is_some_and(|own| (own, node) > (rank, self.membership.local_node()))
         });
-        match self.fitness(address) {
-            Fitness::Unfit => false,
+        match self.eligibility(address) {
+            Eligibility::Ineligible => false,
             _ if !self.standby.competes(address) => self.standby.is_reserve(now, address),
-            Fitness::Fit => false,
-            Fitness::LastResort => is_free,
+            Eligibility::Eligible => false,
+            Eligibility::LastResort => is_free,
         }
     }
 }

@@ -50,7 +50,7 @@ impl Core {
             let FrameKind::Request(address, _) = kind else {
                 return false;
             };
-            return self.answers(Slot { address, link });
+            return self.should_reply(Slot { address, link });
         }
 
         self.is_stale |= self.segments.record_frame(now, link);
@@ -77,24 +77,24 @@ impl Core {
 
                 let slot = Slot { address, link };
                 self.handle_request(now, slot, mac, sender);
-                self.answers(slot)
+                self.should_reply(slot)
             }
             FrameKind::Probe(address) => {
                 let slot = Slot { address, link };
                 self.handle_probe(now, slot, mac);
-                self.answers(slot)
+                self.should_reply(slot)
             }
             FrameKind::Challenge(address) => {
                 let slot = Slot { address, link };
                 self.handle_challenge(now, slot, mac);
-                self.answers(slot)
+                self.should_reply(slot)
             }
             FrameKind::Check => self.membership.host_with(mac) != Host::Foreign,
         }
     }
 
     fn handle_claim(&mut self, now: Instant, slot: Slot, mac: Mac) {
-        if !self.won.contains(&slot.address) {
+        if !self.elected.contains(&slot.address) {
             return;
         }
 
@@ -105,20 +105,20 @@ impl Core {
             // The node that clients have used waits longest. Among equals, the one with the lower MAC address
             // waits longer.
             let mut timeout = DISPUTE_TIMEOUT;
-            if self.tenures.is_used(slot.address) {
+            if self.ownership.is_used(slot.address) {
                 timeout += 2 * DISPUTE_TIMEOUT;
             }
-            if self.precedes(slot, mac) {
+            if self.has_lower_mac(slot, mac) {
                 timeout += DISPUTE_TIMEOUT;
             }
 
-            if self.announced.dispute(now, slot) >= timeout {
+            if self.announced.record_dispute(now, slot) >= timeout {
                 self.announced.yield_address(now, slot, mac, host);
                 return;
             }
         }
 
-        self.announced.conflict(now, slot, mac, host);
+        self.announced.record_conflict(now, slot, mac, host);
     }
 
     fn handle_request(&mut self, now: Instant, slot: Slot, mac: Mac, sender: Option<Ipv4Addr>) {
@@ -131,14 +131,17 @@ impl Core {
         let client = sender.map(|address| (mac, address));
         self.is_stale |= self.segments.record_request(now, slot.link, slot.address, client);
         if self.announced.owns(slot) && self.has_clients(slot) {
-            self.is_stale |= self.tenures.record_use(now, slot.address);
+            self.is_stale |= self.ownership.record_use(now, slot.address);
         }
     }
 
     /// Handles a probe. If two nodes probe at the same time, neither gets a reply, so the one with the higher
     /// MAC address retries later.
     fn handle_probe(&mut self, now: Instant, slot: Slot, mac: Mac) {
-        if !self.announced.is_probing(slot) || self.tenures.has(slot.address) || self.precedes(slot, mac) {
+        if !self.announced.is_probing(slot)
+            || self.ownership.contains(slot.address)
+            || self.has_lower_mac(slot, mac)
+        {
             return;
         }
 
@@ -150,7 +153,7 @@ impl Core {
         };
 
         // Treat it as a live node, to get the short retry delay.
-        self.announced.conflict(now, slot, mac, Host::Live(node));
+        self.announced.record_conflict(now, slot, mac, Host::Live(node));
     }
 
     /// Handles a challenge. The sender belongs to a majority of nodes that this node cannot reach, although
@@ -169,7 +172,7 @@ impl Core {
     }
 
     /// Whether this node's MAC address on the link is lower than the other one.
-    fn precedes(&self, slot: Slot, other: Mac) -> bool {
+    fn has_lower_mac(&self, slot: Slot, other: Mac) -> bool {
         self.links
             .iter()
             .any(|link| link.index == slot.link && link.mac < other)

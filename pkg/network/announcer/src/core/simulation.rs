@@ -38,13 +38,22 @@ pub(super) struct Segment {
     has_eth1: bool,
     /// The neighbour cache of a client.
     pub(super) cache: BTreeMap<IpAddr, usize>,
-    in_flight: BTreeMap<(Instant, u64), (usize, Arrival)>,
+    in_flight: BTreeMap<(Instant, u64), (usize, Packet)>,
     sent: u64,
     /// The address of a host outside the cluster.
     pub(super) foreign: Option<IpAddr>,
     /// The health of the nodes, in the order of the API.
     pub(super) health: BTreeMap<Box<str>, NodeHealth>,
-    pub(super) log: Vec<(Duration, usize, Operation)>,
+    pub(super) log: Vec<LogEntry>,
+}
+
+/// An operation that a host has applied.
+#[derive(Debug)]
+pub(super) struct LogEntry {
+    /// The time since the start of the simulation.
+    pub(super) at: Duration,
+    pub(super) host: usize,
+    pub(super) operation: Operation,
 }
 
 pub(super) struct Node {
@@ -53,14 +62,14 @@ pub(super) struct Node {
     /// The links whose frames are lost.
     pub(super) cut: BTreeSet<u32>,
     /// Whether only heartbeats are lost.
-    pub(super) deaf: bool,
+    pub(super) drops_heartbeats: bool,
     /// Whether the host behaves like an earlier release: it neither sends nor reads holdings, and so elects
     /// by the hash alone.
     pub(super) is_legacy: bool,
 }
 
 #[derive(Debug, Clone)]
-enum Arrival {
+enum Packet {
     Message(Message),
     Frame(u32, ReceivedFrame),
 }
@@ -89,8 +98,8 @@ pub(super) fn addresses(count: u8) -> Vec<IpAddr> {
         .collect()
 }
 
-pub(super) fn desired(me: usize, hosts: usize, candidate_for: &[IpAddr]) -> Desired {
-    let address = |_| Address {
+fn eligible_address() -> Address {
+    Address {
         services: vec![Target {
             key: ObjectKey::new("default", "web"),
             uid: "".into(),
@@ -100,12 +109,15 @@ pub(super) fn desired(me: usize, hosts: usize, candidate_for: &[IpAddr]) -> Desi
         has_alternative: false,
         is_ingress: false,
         needs_peers: true,
-    };
-    let peers = (0..hosts).filter(|h| *h != me);
+    }
+}
+
+pub(super) fn desired(local_node: usize, hosts: usize, candidate_for: &[IpAddr]) -> Desired {
+    let peers = (0..hosts).filter(|h| *h != local_node);
     Desired {
-        addresses: candidate_for.iter().map(|a| (*a, address(a))).collect(),
+        addresses: candidate_for.iter().map(|a| (*a, eligible_address())).collect(),
         peers: peers.map(|h| (name(h).into(), vec![node_address(h)])).collect(),
-        own: vec![node_address(me)],
+        own: vec![node_address(local_node)],
         health: BTreeMap::new(),
     }
 }
@@ -127,13 +139,14 @@ impl Segment {
             health: BTreeMap::new(),
             log: Vec::new(),
         };
+
         for host in 0..hosts {
-            let core = segment.fresh(host, hosts, candidate_for);
+            let core = segment.new_core(host, hosts, candidate_for);
             segment.hosts.push(Node {
                 core,
                 running: true,
                 cut: BTreeSet::new(),
-                deaf: false,
+                drops_heartbeats: false,
                 is_legacy: false,
             });
         }
@@ -142,11 +155,14 @@ impl Segment {
 
     /// Gives the nodes a second link. Clients are on `lan`, whose network contains the addresses.
     pub(super) fn add_eth1(&mut self, lan: u32) {
-        (self.has_eth1, self.lan) = (true, lan);
+        self.has_eth1 = true;
+        self.lan = lan;
+
         for host in 0..self.hosts.len() {
             let links = self.links(host);
             let core = &mut self.hosts[host].core;
             core.set_links(self.now, links);
+
             let last = 11 + host;
             let (eth0, eth1) = if lan == ETH0 {
                 (format!("172.30.0.{last}/24"), format!("198.51.100.{last}/24"))
@@ -161,12 +177,14 @@ impl Segment {
     }
 
     pub(super) fn links(&self, host: usize) -> Vec<AnnouncingLink> {
-        let link = |index| AnnouncingLink {
-            index,
-            name: format!("eth{}", index - ETH0),
-            mac: link_mac(host, index),
-        };
-        (ETH0..=ETH0 + u32::from(self.has_eth1)).map(link).collect()
+        let last = if self.has_eth1 { ETH1 } else { ETH0 };
+        (ETH0..=last)
+            .map(|index| AnnouncingLink {
+                index,
+                name: format!("eth{}", index - ETH0),
+                mac: link_mac(host, index),
+            })
+            .collect()
     }
 
     /// Changes the desired state of all addresses on all nodes.
@@ -184,7 +202,7 @@ impl Segment {
         for host in 0..self.hosts.len() {
             self.deliver(
                 host,
-                Arrival::Frame(
+                Packet::Frame(
                     self.lan,
                     ReceivedFrame {
                         mac: CLIENT_MAC,
@@ -214,18 +232,19 @@ impl Segment {
         }
     }
 
-    fn fresh(&self, host: usize, hosts: usize, candidate_for: &[IpAddr]) -> Core {
+    fn new_core(&self, host: usize, hosts: usize, candidate_for: &[IpAddr]) -> Core {
         let incarnation = u64::try_from((self.now - self.start).as_nanos()).unwrap();
         let timeout = self.timeouts.get(&host).copied().unwrap_or(TIMING.timeout);
         let timing = Timing { timeout, ..TIMING };
         let mut core = Core::new(&name(host), incarnation, timing, true, self.now);
+
         let desired = Desired {
             health: self.health.clone(),
             ..desired(host, hosts, candidate_for)
         };
         core.set_desired(desired, false);
         core.set_links(self.now, self.links(host));
-        core.listen(self.now);
+        core.start_settling(self.now);
         core
     }
 
@@ -240,6 +259,7 @@ impl Segment {
         let revision = revision.unwrap_or_default() + 1;
         self.health
             .insert(name(host).into(), NodeHealth { fault, revision });
+
         for to in to {
             let desired = Desired {
                 health: self.health.clone(),
@@ -262,14 +282,14 @@ impl Segment {
     }
 
     pub(super) fn restart(&mut self, host: usize, candidate_for: &[IpAddr]) {
-        let core = self.fresh(host, self.hosts.len(), candidate_for);
+        let core = self.new_core(host, self.hosts.len(), candidate_for);
         self.hosts[host].core = core;
         self.hosts[host].running = true;
     }
 
     /// Restarts the process within one boot.
     pub(super) fn resume(&mut self, host: usize, candidate_for: &[IpAddr]) {
-        let ranks = self.hosts[host].core.tenures().ranks();
+        let ranks = self.hosts[host].core.ownership().ranks();
         self.restart(host, candidate_for);
         self.hosts[host].core.resume(self.now, ranks);
     }
@@ -278,10 +298,10 @@ impl Segment {
         self.hosts[host].running = false;
     }
 
-    /// Cuts the cable at the node, which notices, or behind a switch.
-    pub(super) fn cut(&mut self, host: usize, noticed: bool) {
+    /// Disconnects the host: at its own port, so that it loses the carrier, or behind a switch.
+    pub(super) fn cut(&mut self, host: usize, loses_carrier: bool) {
         self.hosts[host].cut.insert(ETH0);
-        if noticed {
+        if loses_carrier {
             self.hosts[host].core.set_links(self.now, Vec::new());
         }
     }
@@ -296,10 +316,11 @@ impl Segment {
         let end = self.now + time;
         loop {
             self.step();
+
             let deadlines = self.hosts.iter().filter(|h| h.running).map(|h| h.core.deadline());
-            let arrivals = self.in_flight.keys().next().map(|(at, _)| *at);
+            let next_delivery = self.in_flight.keys().next().map(|(at, _)| *at);
             let next = deadlines
-                .chain(arrivals)
+                .chain(next_delivery)
                 .min()
                 .unwrap_or(end + LATENCY)
                 .max(self.now);
@@ -307,12 +328,13 @@ impl Segment {
                 self.now = end;
                 return;
             }
+
             self.now = next;
             while let Some(entry) = self.in_flight.first_entry()
                 && entry.key().0 <= self.now
             {
-                let (host, arrival) = entry.remove();
-                self.deliver(host, arrival);
+                let (host, packet) = entry.remove();
+                self.deliver(host, packet);
             }
         }
     }
@@ -326,10 +348,15 @@ impl Segment {
                     let to = (0..self.hosts.len()).find(|h| node_address(*h) == to).unwrap();
                     self.send_message(host, to, message);
                 }
+
                 let idle = step.operations.is_empty();
                 for operation in step.operations {
                     self.apply(host, &operation);
-                    self.log.push((self.now - self.start, host, operation));
+                    self.log.push(LogEntry {
+                        at: self.now - self.start,
+                        host,
+                        operation,
+                    });
                 }
                 if idle {
                     break;
@@ -346,7 +373,7 @@ impl Segment {
                 Body::Chunk(_) => {}
             }
         }
-        self.send(from, to, ETH0, Arrival::Message(message));
+        self.send(from, to, ETH0, Packet::Message(message));
     }
 
     fn apply(&mut self, host: usize, operation: &Operation) {
@@ -358,7 +385,7 @@ impl Segment {
                         host,
                         host,
                         link,
-                        Arrival::Frame(link, ReceivedFrame { mac: [6; 6], kind }),
+                        Packet::Frame(link, ReceivedFrame { mac: [6; 6], kind }),
                     );
                 }
                 self.send_frame(host, link, BROADCAST, FrameKind::Probe(address));
@@ -378,7 +405,7 @@ impl Segment {
                     host,
                     host,
                     link,
-                    Arrival::Frame(
+                    Packet::Frame(
                         link,
                         ReceivedFrame {
                             mac: CLIENT_MAC,
@@ -396,46 +423,50 @@ impl Segment {
         let mac = link_mac(from, link);
         for to in (0..self.hosts.len()).filter(|to| *to != from) {
             if [BROADCAST, link_mac(to, link)].contains(&destination) {
-                self.send(from, to, link, Arrival::Frame(link, ReceivedFrame { mac, kind }));
+                self.send(from, to, link, Packet::Frame(link, ReceivedFrame { mac, kind }));
             }
         }
     }
 
-    fn send(&mut self, from: usize, to: usize, link: u32, arrival: Arrival) {
+    fn send(&mut self, from: usize, to: usize, link: u32, packet: Packet) {
         if !self.hosts[from].cut.contains(&link) && !self.hosts[to].cut.contains(&link) {
             self.sent += 1;
             self.in_flight
-                .insert((self.now + LATENCY, self.sent), (to, arrival));
+                .insert((self.now + LATENCY, self.sent), (to, packet));
         }
     }
 
-    fn deliver(&mut self, host: usize, arrival: Arrival) {
+    fn deliver(&mut self, host: usize, packet: Packet) {
         let node = &mut self.hosts[host];
-        match arrival {
+        match packet {
             _ if !node.running => {}
-            Arrival::Message(_) if node.deaf || node.cut.contains(&ETH0) => {}
-            Arrival::Message(message) => _ = node.core.receive(self.now, message),
-            Arrival::Frame(link, heard) => {
-                if node.cut.contains(&link) || !node.core.handle_frame(self.now, link, heard) {
+            Packet::Message(_) if node.drops_heartbeats || node.cut.contains(&ETH0) => {}
+            Packet::Message(message) => _ = node.core.receive(self.now, message),
+            Packet::Frame(link, frame) => {
+                if node.cut.contains(&link) || !node.core.handle_frame(self.now, link, frame) {
                     return;
                 }
-                let address = match heard.kind {
+                let address = match frame.kind {
                     FrameKind::Probe(address) | FrameKind::Challenge(address) => address,
                     FrameKind::Check => Ipv4Addr::UNSPECIFIED.into(),
                     _ => return,
                 };
-                self.send_frame(host, link, heard.mac, FrameKind::ProbeReply(address));
+                self.send_frame(host, link, frame.mac, FrameKind::ProbeReply(address));
             }
         }
     }
 
     /// The hosts that answer clients for the address.
     pub(super) fn owners(&self, address: IpAddr) -> Vec<usize> {
-        let link = self.lan;
-        let answers =
-            |h: &Node| h.running && !h.cut.contains(&link) && h.core.answers(Slot { address, link });
+        let slot = Slot {
+            address,
+            link: self.lan,
+        };
         (0..self.hosts.len())
-            .filter(|h| answers(&self.hosts[*h]))
+            .filter(|&host| {
+                let node = &self.hosts[host];
+                node.running && !node.cut.contains(&slot.link) && node.core.should_reply(slot)
+            })
             .collect()
     }
 
@@ -447,10 +478,10 @@ impl Segment {
 
     /// When the host last claimed the address.
     pub(super) fn claimed_at(&self, host: usize, address: IpAddr) -> Duration {
-        let claims = |(_, h, o): &&(Duration, usize, Operation)| {
-            *h == host && matches!(o, Operation::Claim(slot) if slot.address == address)
-        };
-        self.log.iter().rev().find(claims).expect("a claim").0
+        let entry = self.log.iter().rfind(|entry| {
+            entry.host == host && matches!(entry.operation, Operation::Claim(slot) if slot.address == address)
+        });
+        entry.expect("a claim").at
     }
 
     pub(super) fn status(&self, host: usize, address: IpAddr) -> Result<(), NotAnnounced> {

@@ -7,9 +7,9 @@ use std::time::Instant;
 use k8s_openapi::api::core::v1::Service;
 use svcnet_runtime::events::reference;
 
-use super::{RULES_WAIT_MAX, Running};
+use super::{EventLoop, RULES_WAIT_MAX};
 use crate::desired::Target;
-use crate::metrics::{self, Counted};
+use crate::metrics::{self, AddressEvent};
 use crate::plan::Operation;
 use crate::publish;
 use crate::rules::DesiredRules;
@@ -22,11 +22,11 @@ enum EventType {
     Warning,
 }
 
-impl Running {
+impl EventLoop {
     /// Reports an operation in logs, metrics and Events.
     pub(super) fn report(&mut self, operation: &Operation) {
         if let Operation::Announce(slot) = operation {
-            self.metrics.count(slot.address, Counted::Gratuitous);
+            self.metrics.count(slot.address, AddressEvent::Gratuitous);
         }
 
         let Operation::Report(slot, conflict) = operation else {
@@ -42,7 +42,7 @@ impl Running {
             .find(|link| link.index == slot.link)
             .map(|link| link.name.as_str());
         tracing::warn!(%address, link, reason = %conflict, "address in use");
-        self.metrics.count(address, Counted::Conflict);
+        self.metrics.count(address, AddressEvent::Conflict);
         self.record_event(
             address,
             EventType::Warning,
@@ -74,7 +74,7 @@ impl Running {
 
             let links = self.core.status(address).ok().map(ToString::to_string);
             tracing::info!(%address, links, "announcing");
-            metrics::takeover();
+            metrics::record_takeover();
             // Use MetalLB's message.
             let message = format!("announcing from node {node:?} with protocol \"layer2\"");
             self.record_event(address, EventType::Normal, "nodeAssigned", &message);
@@ -99,7 +99,7 @@ impl Running {
     }
 
     pub(super) fn publish(&mut self) {
-        // Rules and statuses stay as they are until it is clear whether an interrupted tenure continues.
+        // Rules and statuses stay as they are until it is clear whether an interrupted ownership resumes.
         if self.core.is_resuming() {
             return;
         }
@@ -130,11 +130,11 @@ impl Running {
     fn publish_rules(&mut self, announced: BTreeMap<IpAddr, String>) {
         let rules = DesiredRules {
             announced,
-            takeovers: self.core.tenures().contested().collect(),
-            awaits_use: self.core.awaits_use(),
+            takeovers: self.core.ownership().contested().collect(),
+            needs_usage: self.core.needs_usage(),
         };
 
-        let takeovers = self.core.tenures().takeovers();
+        let takeovers = self.core.ownership().takeovers();
         let is_known = takeovers.is_empty()
             || self
                 .engine

@@ -14,8 +14,8 @@ const CHUNKS_PER_HEARTBEAT: usize = 64;
 
 impl Membership {
     pub(crate) fn messages(&mut self, now: Instant) -> Vec<(IpAddr, Message)> {
-        let may_slow_down = self.may_slow_down();
-        if self.is_slow && !may_slow_down {
+        let can_use_idle_interval = self.can_use_idle_interval();
+        if self.uses_idle_interval && !can_use_idle_interval {
             self.next_heartbeat = now;
         }
         let due = now >= self.next_heartbeat;
@@ -23,7 +23,7 @@ impl Membership {
             return Vec::new();
         }
 
-        if due && may_slow_down {
+        if due && can_use_idle_interval {
             self.next_heartbeat = now + IDLE_INTERVAL;
         } else if due {
             // Not `now + interval`, so that one late heartbeat does not delay the others.
@@ -31,17 +31,17 @@ impl Membership {
                 (self.next_heartbeat + self.timing.interval).max(now + self.timing.interval / 2);
         }
 
-        self.is_slow = may_slow_down && (due || self.is_slow);
+        self.uses_idle_interval = can_use_idle_interval && (due || self.uses_idle_interval);
         self.is_urgent = false;
         self.last_heartbeat = now;
-        self.number += 1;
+        self.sequence += 1;
 
         let chunks = self.list.chunks();
-        let is_lacking = self
+        let is_needed = self
             .peers
             .values()
-            .any(|peer| peer.lacks_holdings(&self.holdings));
-        let holdings = if is_lacking {
+            .any(|peer| peer.needs_holdings(&self.holdings));
+        let holdings = if is_needed {
             self.holdings.chunks()
         } else {
             Vec::new()
@@ -59,7 +59,7 @@ impl Membership {
             let heartbeat = Heartbeat {
                 phase: self.phase,
                 list: self.list.version(),
-                held: peer.list.as_ref().map_or(0, |list| list.version()),
+                known_list: peer.list.as_ref().map_or(0, |list| list.version()),
                 macs: [&versions.macs()[..], idle_mark, &self.macs].concat(),
                 receiver: self.health.get(name).copied(),
             };
@@ -67,12 +67,12 @@ impl Membership {
 
             // A large list waits for the next regular heartbeat. By then, the peer may have computed the same
             // list itself.
-            if peer.lacks_list(&self.list) && (due || chunks.len() == 1) {
+            if peer.needs_list(&self.list) && (due || chunks.len() == 1) {
                 for chunk in self.next_chunks(&chunks) {
                     messages.push((address, self.message(Body::Chunk(chunk))));
                 }
             }
-            if peer.lacks_holdings(&self.holdings) {
+            if peer.needs_holdings(&self.holdings) {
                 for chunk in self.next_chunks(&holdings) {
                     messages.push((address, self.message(Body::Holdings(chunk))));
                 }
@@ -84,7 +84,7 @@ impl Membership {
 
     /// The chunks for one heartbeat. The starting chunk rotates, because it is unknown which ones were lost.
     fn next_chunks<T: Clone>(&self, chunks: &[T]) -> impl Iterator<Item = T> {
-        let from = usize::try_from(self.number)
+        let from = usize::try_from(self.sequence)
             .unwrap_or(0)
             .wrapping_mul(CHUNKS_PER_HEARTBEAT)
             % chunks.len().max(1);
@@ -99,9 +99,9 @@ impl Membership {
 
     fn message(&self, body: Body) -> Message {
         Message {
-            node: self.me.clone(),
+            node: self.local_node.clone(),
             incarnation: self.incarnation,
-            number: self.number,
+            sequence: self.sequence,
             body,
         }
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::Membership;
 use super::peer::Peer;
 use crate::election::{self, Candidate};
-use crate::holdings::{Rank, Standing};
+use crate::holdings::{Priority, Rank};
 use crate::message::Phase;
 use crate::networks;
 
@@ -22,7 +22,7 @@ impl Membership {
             .collect();
         if self.phase == Phase::Active && self.competes(address) {
             candidates.push(Candidate {
-                node: &self.me,
+                node: &self.local_node,
                 rank: self.own_rank(address),
                 is_legacy: false,
             });
@@ -57,7 +57,7 @@ impl Membership {
         }
 
         // A restarted node that is still settling competes for the addresses that it held, unless they have moved.
-        peer.is_active() || (peer.rank(address).is_some() && !self.is_answered(address))
+        peer.is_active() || (peer.rank(address).is_some() && !self.has_active_holder(address))
     }
 
     pub(crate) fn own_rank(&self, address: IpAddr) -> Option<Rank> {
@@ -75,12 +75,12 @@ impl Membership {
     /// Whether a peer answers for the address.
     pub(crate) fn is_taken_over(&self, address: IpAddr) -> bool {
         self.holder(address)
-            .is_some_and(|(_, rank)| rank.standing != Standing::Resuming)
+            .is_some_and(|(_, rank)| rank.priority != Priority::Resuming)
     }
 
-    fn is_answered(&self, address: IpAddr) -> bool {
+    fn has_active_holder(&self, address: IpAddr) -> bool {
         let own = self.own_rank(address);
-        own.is_some_and(|rank| rank.standing != Standing::Resuming) || self.is_taken_over(address)
+        own.is_some_and(|rank| rank.priority != Priority::Resuming) || self.is_taken_over(address)
     }
 
     /// Whether a peer that has just gone down may have held the address.
@@ -104,10 +104,10 @@ impl Membership {
     }
 
     /// Whether a competitor is on the address's network, and is not less preferred than this node.
-    pub(crate) fn has_rival_on_network(&self, address: IpAddr) -> bool {
+    pub(crate) fn has_competitor_on_network(&self, address: IpAddr) -> bool {
         self.competitors(address).any(|name| {
             let state = self.peers.get(name).and_then(|peer| peer.state.as_ref());
-            self.score(address, name) >= self.score(address, &self.me)
+            self.score(address, name) >= self.score(address, &self.local_node)
                 && state.is_some_and(|state| networks::contain(&state.heartbeat.macs, address))
         })
     }

@@ -22,7 +22,7 @@ pub(super) struct Peer {
     /// The addresses that the peer is a candidate for. The previous list is used until the new one is
     /// complete.
     pub(super) list: Option<Arc<CandidateList>>,
-    incoming: Option<Incoming>,
+    incoming: Option<PartialList>,
     pub(super) holdings: PeerHoldings,
     /// Whether the peer was down and its current holdings have not arrived yet, so that the stored ones are
     /// stale.
@@ -35,7 +35,7 @@ pub(super) struct PeerState {
     /// Whether the peer knows of no LoadBalancer address.
     pub(super) is_idle: bool,
     pub(super) incarnation: u64,
-    pub(super) number: u64,
+    pub(super) sequence: u64,
     pub(super) heartbeat: Heartbeat,
     /// The holdings versions; `None` for a peer of an earlier release.
     pub(super) versions: Option<Versions>,
@@ -43,7 +43,7 @@ pub(super) struct PeerState {
 
 /// An incomplete list.
 #[derive(Debug)]
-struct Incoming {
+struct PartialList {
     version: u64,
     count: u16,
     chunks: BTreeMap<u16, Vec<IpAddr>>,
@@ -55,7 +55,7 @@ impl Peer {
     }
 
     /// The health of this node, as the peer reports it.
-    pub(super) fn report(&self) -> Option<ReceiverHealth> {
+    pub(super) fn reported_health(&self) -> Option<ReceiverHealth> {
         self.state.as_ref()?.heartbeat.receiver
     }
 
@@ -108,7 +108,7 @@ impl Peer {
     }
 
     /// Whether the peer is up, supports holdings, and has not received this version of them.
-    pub(super) fn lacks_holdings(&self, holdings: &Holdings) -> bool {
+    pub(super) fn needs_holdings(&self, holdings: &Holdings) -> bool {
         self.alive
             && self
                 .versions()
@@ -122,19 +122,19 @@ impl Peer {
     }
 
     /// Whether the peer is up and does not have this list.
-    pub(super) fn lacks_list(&self, list: &CandidateList) -> bool {
+    pub(super) fn needs_list(&self, list: &CandidateList) -> bool {
         self.alive
             && self
                 .state
                 .as_ref()
-                .is_some_and(|state| state.heartbeat.held != list.version())
+                .is_some_and(|state| state.heartbeat.known_list != list.version())
     }
 
     /// Whether the state is newer than the stored one, since datagrams may be reordered. After downtime, a
     /// peer may restart with lower numbers if its clock was set back.
     pub(super) fn is_newer(&self, new: &PeerState) -> bool {
         match &self.state {
-            Some(old) if self.alive => (new.incarnation, new.number) > (old.incarnation, old.number),
+            Some(old) if self.alive => (new.incarnation, new.sequence) > (old.incarnation, old.sequence),
             _ => true,
         }
     }
@@ -148,7 +148,7 @@ impl Peer {
 
         let incoming = match &mut self.incoming {
             Some(incoming) if incoming.version == chunk.version && incoming.count == chunk.count => incoming,
-            other => other.insert(Incoming {
+            other => other.insert(PartialList {
                 version: chunk.version,
                 count: chunk.count,
                 chunks: BTreeMap::new(),

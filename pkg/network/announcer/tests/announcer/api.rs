@@ -23,18 +23,18 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// A client of the server. Posted Events are appended to their file, one per line.
 pub(crate) fn client(objects: PathBuf, events: PathBuf) -> kube::Client {
-    let service = tower::service_fn(move |request| answer(request, objects.clone(), events.clone()));
+    let service = tower::service_fn(move |request| handle(request, objects.clone(), events.clone()));
     kube::Client::new(service, "default")
 }
 
-/// Atomically, as other processes read it.
+/// Replaces the file atomically, because other processes read it.
 pub(crate) fn write(objects: &Path, content: &Value) {
     let new = objects.with_extension("new");
     fs::write(&new, content.to_string()).unwrap();
     fs::rename(&new, objects).unwrap();
 }
 
-async fn answer(request: Request<Body>, objects: PathBuf, events: PathBuf) -> io::Result<Response<Reply>> {
+async fn handle(request: Request<Body>, objects: PathBuf, events: PathBuf) -> io::Result<Response<Reply>> {
     let plural = request
         .uri()
         .path()
@@ -43,6 +43,7 @@ async fn answer(request: Request<Body>, objects: PathBuf, events: PathBuf) -> io
         .unwrap_or_default()
         .to_string();
     let query = request.uri().query().unwrap_or_default().to_string();
+
     if request.method() == Method::POST {
         let body = request
             .into_body()
@@ -57,10 +58,12 @@ async fn answer(request: Request<Body>, objects: PathBuf, events: PathBuf) -> io
         }
         return respond(StatusCode::CREATED, Full::new(body).boxed_unsync());
     }
+
     let content = read(&objects)?;
     if query.contains("watch=true") || query.contains("watch=1") {
         return respond(StatusCode::OK, watch(objects, plural, content));
     }
+
     let list = json!({
         "apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": "1"}, "items": items(&content, &plural),
     });
@@ -89,16 +92,22 @@ fn items(content: &Value, plural: &str) -> Vec<Value> {
     items
 }
 
+fn name(item: &Value) -> Value {
+    item["metadata"]["name"].clone()
+}
+
 /// Streams changes of the file until the server stops.
 fn watch(objects: PathBuf, plural: String, before: Value) -> Reply {
-    let name = |item: &Value| item["metadata"]["name"].clone();
     let events = stream::unfold(Some(before), move |before| {
-        let (objects, plural) = (objects.clone(), plural.clone());
+        let objects = objects.clone();
+        let plural = plural.clone();
         async move {
             let before = before?;
             tokio::time::sleep(POLL).await;
             let after = read(&objects).ok()?;
-            let (old, new) = (items(&before, &plural), items(&after, &plural));
+            let old = items(&before, &plural);
+            let new = items(&after, &plural);
+
             let mut lines = String::new();
             for item in new.iter().filter(|item| !old.contains(item)) {
                 lines += &format!("{}\n", json!({"type": "MODIFIED", "object": item}));
@@ -109,6 +118,7 @@ fn watch(objects: PathBuf, plural: String, before: Value) -> Reply {
             Some((lines, Some(after)))
         }
     });
+
     let frames = events
         .filter(|lines| futures::future::ready(!lines.is_empty()))
         .map(|lines| Ok::<_, Infallible>(Frame::data(Bytes::from(lines))));

@@ -38,6 +38,7 @@ impl Node {
             "name": name, "address": address, "objects": objects, "events": events(directory, name),
             "data": directory.join(name), "timeout": timeout,
         });
+
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
             .args(["--exact", TEST, "--nocapture"])
@@ -48,12 +49,12 @@ impl Node {
         Self { child }
     }
 
-    /// Kills it.
+    /// Sends SIGKILL.
     pub(crate) fn kill(mut self) {
-        self.end();
+        self.kill_and_wait();
     }
 
-    /// Terminates it gracefully, and waits for the end.
+    /// Sends SIGTERM, and waits for a successful exit.
     pub(crate) fn stop(mut self) {
         self.signal(Signal::SIGTERM);
         assert!(self.child.wait().unwrap().success());
@@ -63,7 +64,7 @@ impl Node {
         kill(Pid::from_raw(i32::try_from(self.child.id()).unwrap()), signal).unwrap();
     }
 
-    fn end(&mut self) {
+    fn kill_and_wait(&mut self) {
         _ = self.child.kill();
         _ = self.child.wait();
     }
@@ -71,7 +72,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.end();
+        self.kill_and_wait();
     }
 }
 
@@ -85,8 +86,10 @@ pub(crate) fn main() {
     let Ok(setup) = std::env::var(VARIABLE) else {
         return;
     };
+
     let setup: Value = serde_json::from_str(&setup).unwrap();
     let text = |key: &str| setup[key].as_str().unwrap().to_string();
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -96,6 +99,7 @@ pub(crate) fn main() {
         let client = api::client(text("objects").into(), text("events").into());
         let data_dir = PathBuf::from(text("data"));
         std::fs::create_dir_all(&data_dir).unwrap();
+
         let context = Context {
             node_name: text("name"),
             client: client.clone(),
@@ -105,6 +109,7 @@ pub(crate) fn main() {
             run_dir: data_dir.clone(),
             data_dir,
         };
+
         let config = Config {
             node_ips: vec![text("address").parse().unwrap()],
             timeout: serde_json::from_value(setup["timeout"].clone()).unwrap(),
@@ -112,6 +117,7 @@ pub(crate) fn main() {
         };
         let announcer = Announcer::new(config, &context).unwrap();
         context.informers.start();
+
         let mut terminate =
             tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate()).unwrap();
         tokio::spawn(async move {

@@ -18,8 +18,9 @@ use tempfile::TempDir;
 use crate::api;
 use crate::node::{self, Node};
 
-/// How long to wait for further answers to a request: they would arrive as fast as the first.
-const COLLECTING: Duration = Duration::from_millis(150);
+/// How long to wait for further replies to a request: they would arrive as fast as the first.
+const REPLY_WINDOW: Duration = Duration::from_millis(150);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENT: u8 = 100;
 /// The address of the client.
 pub(crate) const CLIENT_MAC: Mac = mac(CLIENT);
@@ -50,6 +51,7 @@ impl Segment {
             .unwrap()
             .add_bridge("br0", None, None)
             .unwrap();
+
         let directory = TempDir::new().unwrap();
         let mut segment = Self {
             lan,
@@ -58,6 +60,7 @@ impl Segment {
             timeout: svcnet_announcer::DEFAULT_TIMEOUT,
             directory,
         };
+
         for node in 1..=nodes {
             segment.add(&format!("n{node}"), 10 + node);
         }
@@ -70,6 +73,7 @@ impl Segment {
         let netns = OwnedNetNs::unique("svcnet-an").unwrap();
         let mut lan = Rtnl::open_in(&self.lan).unwrap();
         let bridge = lan.link("br0").unwrap().unwrap().index;
+
         let near = VethEnd {
             name,
             mac: None,
@@ -83,12 +87,14 @@ impl Segment {
             netns: Some(&netns),
         };
         lan.add_veth(near, far, None).unwrap();
+
         let mut rtnl = Rtnl::open_in(&netns).unwrap();
         rtnl.set_loopback_up().unwrap();
         let link = rtnl.link("eth0").unwrap().unwrap().index;
         rtnl.change_link(link, &Change::up()).unwrap();
         let net = format!("{}/24", address(last)).parse().unwrap();
         rtnl.replace_address(Address { link, net }).unwrap();
+
         self.members.push((name.to_string(), netns));
     }
 
@@ -98,8 +104,9 @@ impl Segment {
 
     /// Runs a command on a member to completion.
     pub(crate) fn run(&self, name: &str, command: &[&str]) -> Output {
-        let run = || Command::new(command[0]).args(&command[1..]).output().unwrap();
-        self.netns(name).run(run).unwrap()
+        self.netns(name)
+            .run(|| Command::new(command[0]).args(&command[1..]).output().unwrap())
+            .unwrap()
     }
 
     /// Sets the objects that the API serves.
@@ -108,7 +115,7 @@ impl Segment {
     }
 
     /// Stops the API server.
-    pub(crate) fn unpublish(&self) {
+    pub(crate) fn stop_api(&self) {
         std::fs::remove_file(self.objects_file()).unwrap();
     }
 
@@ -126,21 +133,21 @@ impl Segment {
     }
 
     /// Unplugs a member's cable at the switch, or plugs it in again.
-    pub(crate) fn plug(&self, name: &str, plugged: bool) {
+    pub(crate) fn set_port_up(&self, name: &str, is_up: bool) {
         let mut lan = Rtnl::open_in(&self.lan).unwrap();
         let port = lan.link(name).unwrap().unwrap().index;
-        let change = if plugged { Change::up() } else { Change::down() };
+        let change = if is_up { Change::up() } else { Change::down() };
         lan.change_link(port, &change).unwrap();
     }
 
     /// Removes a member's port from the bridge, or adds it again. The member keeps its carrier and does not
     /// notice.
-    pub(crate) fn bridge(&self, name: &str, bridged: bool) {
+    pub(crate) fn set_bridged(&self, name: &str, is_bridged: bool) {
         let mut lan = Rtnl::open_in(&self.lan).unwrap();
         let port = lan.link(name).unwrap().unwrap().index;
         let bridge = lan.link("br0").unwrap().unwrap().index;
         let change = Change {
-            master: Some(if bridged { bridge } else { 0 }),
+            master: Some(if is_bridged { bridge } else { 0 }),
             ..Change::default()
         };
         lan.change_link(port, &change).unwrap();
@@ -148,15 +155,19 @@ impl Segment {
 
     /// Connects two members with a cable of their own, at `eth1`.
     pub(crate) fn connect(&self, first: &str, second: &str) {
-        let end = |netns| VethEnd {
+        let near = VethEnd {
             name: "eth1",
             mac: None,
             master: None,
-            netns,
+            netns: None,
+        };
+        let far = VethEnd {
+            netns: Some(self.netns(second)),
+            ..near
         };
         let mut rtnl = Rtnl::open_in(self.netns(first)).unwrap();
-        rtnl.add_veth(end(None), end(Some(self.netns(second))), None)
-            .unwrap();
+        rtnl.add_veth(near, far, None).unwrap();
+
         for name in [first, second] {
             assert!(
                 self.run(name, &["ip", "link", "set", "eth1", "up"])
@@ -170,17 +181,21 @@ impl Segment {
     /// what it wins.
     pub(crate) fn await_heartbeats(&self, node: u8) {
         const HEARTBEATS: u64 = 15;
-        let received = || {
-            let read = || std::fs::read_to_string("/proc/thread-self/net/snmp").unwrap();
-            let text = self.netns(&format!("n{node}")).run(read).unwrap();
-            let counters = text.lines().rfind(|line| line.starts_with("Udp:")).unwrap();
-            counters.split(' ').nth(1).unwrap().parse::<u64>().unwrap()
-        };
-        let before = received();
-        wait(
-            || (received() >= before + HEARTBEATS).then_some(()),
+        let before = self.datagrams_received(node);
+        wait_until(
+            || self.datagrams_received(node) >= before + HEARTBEATS,
             || format!("n{node} to receive heartbeats"),
         );
+    }
+
+    /// The node's UDP counter `InDatagrams`.
+    fn datagrams_received(&self, node: u8) -> u64 {
+        let text = self
+            .netns(&format!("n{node}"))
+            .run(|| std::fs::read_to_string("/proc/thread-self/net/snmp").unwrap())
+            .unwrap();
+        let counters = text.lines().rfind(|line| line.starts_with("Udp:")).unwrap();
+        counters.split(' ').nth(1).unwrap().parse().unwrap()
     }
 
     /// The Events that a node has written.
@@ -194,12 +209,12 @@ impl Segment {
 
     /// All hosts that answer the client's request for the address, once per answer.
     pub(crate) fn who_has(&self, address: IpAddr) -> Vec<Mac> {
-        self.ask(address, svcnet_netlink::packet::BROADCAST)
+        self.solicit(address, svcnet_netlink::packet::BROADCAST)
     }
 
-    /// The same, with the request sent to one MAC address.
-    pub(crate) fn ask(&self, address: IpAddr, destination: Mac) -> Vec<Mac> {
-        let (protocol, question) = match address {
+    /// Like [`who_has`](Self::who_has), with the request sent to one MAC address.
+    pub(crate) fn solicit(&self, address: IpAddr, destination: Mac) -> Vec<Mac> {
+        let (protocol, request) = match address {
             IpAddr::V4(v4) => {
                 let request = Arp {
                     destination,
@@ -217,10 +232,11 @@ impl Segment {
                 (Protocol::Ndp, solicitation.encode())
             }
         };
+
         self.listen(
             protocol,
-            COLLECTING,
-            move |socket| socket.send(&question).unwrap(),
+            REPLY_WINDOW,
+            move |socket| socket.send(&request).unwrap(),
             move |frame| match protocol {
                 Protocol::Arp => Arp::parse(frame)
                     .filter(|a| a.operation == Operation::Reply && IpAddr::V4(a.sender) == address)
@@ -252,6 +268,7 @@ impl Segment {
                 runtime.block_on(async {
                     let socket = LinkSocket::open(index, protocol).unwrap();
                     send(&socket);
+
                     let mut found = Vec::new();
                     let end = tokio::time::Instant::now() + time;
                     let mut buffer = [0; 256];
@@ -265,16 +282,11 @@ impl Segment {
     }
 
     /// Waits until exactly one node answers for each address, and returns the nodes.
-    pub(crate) fn owners(&self, addresses: &[IpAddr], nodes: &[u8]) -> Vec<u8> {
-        let mut last = Vec::new();
-        let one = |answers: &Vec<Mac>| match answers.as_slice() {
-            [mac] => nodes.iter().copied().find(|n| *mac == self::mac(10 + n)),
-            _ => None,
-        };
+    pub(crate) fn wait_for_owners(&self, addresses: &[IpAddr], nodes: &[u8]) -> Vec<u8> {
         wait(
             || {
-                last = addresses.iter().map(|a| self.who_has(*a)).collect();
-                last.iter().map(one).collect::<Option<Vec<u8>>>()
+                let replies: Vec<Vec<Mac>> = addresses.iter().map(|address| self.who_has(*address)).collect();
+                replies.iter().map(|macs| sole_responder(macs, nodes)).collect()
             },
             || format!("one of the nodes {nodes:?} for each of {addresses:?}"),
         )
@@ -285,28 +297,44 @@ impl Segment {
     }
 }
 
-/// Retries until there is a result, with a generous timeout.
-pub(crate) fn wait<T>(mut attempt: impl FnMut() -> Option<T>, what: impl Fn() -> String) -> T {
-    let end = Instant::now() + Duration::from_secs(60);
-    loop {
-        if let Some(found) = attempt() {
-            return found;
-        }
-        assert!(Instant::now() < end, "timed out waiting for {}", what());
+/// The node that has replied, if there is exactly one reply and it comes from one of `nodes`.
+fn sole_responder(replies: &[Mac], nodes: &[u8]) -> Option<u8> {
+    let [reply] = replies else { return None };
+    nodes.iter().copied().find(|node| *reply == mac(10 + node))
+}
+
+pub(crate) fn wait_until(mut condition: impl FnMut() -> bool, what: impl Fn() -> String) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting for {}", what());
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
+/// Retries until there is a result, with a generous timeout.
+pub(crate) fn wait<T>(mut attempt: impl FnMut() -> Option<T>, what: impl Fn() -> String) -> T {
+    let mut result = None;
+    wait_until(
+        || {
+            result = attempt();
+            result.is_some()
+        },
+        what,
+    );
+    result.unwrap()
+}
+
+fn node_object(n: u8) -> Value {
+    json!({
+        "metadata": {"name": format!("n{n}")},
+        "status": {"addresses": [{"type": "InternalIP", "address": address(10 + n)}]},
+    })
+}
+
 fn objects(nodes: u8, addresses: &[IpAddr]) -> Value {
-    let node = |n: u8| {
-        json!({
-            "metadata": {"name": format!("n{n}")},
-            "status": {"addresses": [{"type": "InternalIP", "address": address(10 + n)}]},
-        })
-    };
     let ingress: Vec<Value> = addresses.iter().map(|a| json!({"ip": a})).collect();
     json!({
-        "nodes": (1..=nodes).map(node).collect::<Vec<_>>(),
+        "nodes": (1..=nodes).map(node_object).collect::<Vec<_>>(),
         "services": [{
             "metadata": {"namespace": "default", "name": "web", "uid": "1234"},
             "spec": {"type": "LoadBalancer"},

@@ -1,22 +1,22 @@
-//! Tracks this node's tenures: the periods in which it holds an address, each with a [`Standing`].
+//! Tracks the addresses that this node owns, each with a [`Priority`].
 //!
-//! A tenure survives interruptions in which the node does not answer, such as a restart or a brief loss of
-//! carrier. It ends when another node wins the election.
+//! Ownership survives interruptions in which the node does not reply, such as a restart or a brief loss of
+//! carrier. It is lost when another node wins the election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use crate::holdings::{Holdings, Rank, Standing};
+use crate::holdings::{Holdings, Priority, Rank};
 
 /// How long after a takeover the silent holder may reclaim its address. Meanwhile the new holder drops segments
 /// of unknown connections, instead of resetting them. If the old holder is dead, this delays the resets: with
 /// the default timeout, until the retransmission that a Linux client sends after 3 s.
-pub(crate) const INTERIM: Duration = Duration::from_secs(2);
+pub(crate) const INTERIM_PERIOD: Duration = Duration::from_secs(2);
 /// How long clients may still send to a node that has yielded an address: until the holder's last
 /// announcement reaches them.
 const STALE_NEIGHBOURS: Duration = Duration::from_secs(6);
-/// A majority or a client raises the standing only after this delay. An isolated node sees both just after the
+/// A majority or a client raises the priority only after this delay. An isolated node sees both just after the
 /// partition heals, before it has learnt of the real holder.
 const EVIDENCE_DELAY: Duration = Duration::from_secs(1);
 
@@ -24,9 +24,9 @@ const EVIDENCE_DELAY: Duration = Duration::from_secs(1);
 pub(crate) type Ranks = BTreeMap<IpAddr, Rank>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Tenures {
-    tenures: BTreeMap<IpAddr, Tenure>,
-    /// Addresses of a silent holder, from the election until the interim period has passed and the tenure is
+pub(crate) struct OwnershipTable {
+    entries: BTreeMap<IpAddr, Ownership>,
+    /// Addresses of a silent holder, from the election until the interim period has passed and the ownership is
     /// confirmed.
     takeovers: BTreeSet<IpAddr>,
     /// Addresses that this node has yielded to another holder, and until when their traffic may still arrive
@@ -39,47 +39,47 @@ pub(crate) struct Tenures {
 }
 
 #[derive(Debug)]
-struct Tenure {
+struct Ownership {
     rank: Rank,
     since: Instant,
-    /// Whether the node answers for the address.
+    /// Whether the node replies for the address.
     is_active: bool,
     /// When a client first contacted the address here.
     used_at: Option<Instant>,
 }
 
-/// This node's current relation to an address.
+/// The state of this node's ownership of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Possession {
-    Answering,
-    /// The node does not answer, but may resume without a move.
+pub(crate) enum OwnershipState {
+    Active,
+    /// The node does not reply, but may resume without a move.
     Interrupted,
-    /// Another node answers.
+    /// Another node has taken over.
     Yielded,
     Lost,
 }
 
-impl Tenures {
+impl OwnershipTable {
     pub(crate) fn resume(&mut self, now: Instant, ranks: Ranks) {
         for (address, rank) in ranks {
             self.observe_term(rank.term);
-            self.tenures.insert(address, Tenure::new(now, rank));
+            self.entries.insert(address, Ownership::new(now, rank));
         }
     }
 
-    pub(crate) fn has(&self, address: IpAddr) -> bool {
-        self.tenures.contains_key(&address)
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+        self.entries.contains_key(&address)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.tenures.is_empty()
+        self.entries.is_empty()
     }
 
     /// The addresses that this node holds without answering for them.
     pub(crate) fn interrupted(&self) -> impl Iterator<Item = IpAddr> {
-        self.tenures
+        self.entries
             .iter()
-            .filter(|(_, tenure)| !tenure.is_active)
+            .filter(|(_, entry)| !entry.is_active)
             .map(|(address, _)| *address)
     }
 
@@ -97,7 +97,7 @@ impl Tenures {
 
     /// Records that this node has won the address because its holder fell silent.
     pub(crate) fn take_over(&mut self, address: IpAddr) {
-        if !self.has(address) {
+        if !self.contains(address) {
             self.takeovers.insert(address);
         }
     }
@@ -114,9 +114,9 @@ impl Tenures {
 
     /// Records that a client has contacted the address. Returns whether it is the first one.
     pub(crate) fn record_use(&mut self, now: Instant, address: IpAddr) -> bool {
-        match self.tenures.get_mut(&address) {
-            Some(tenure) if tenure.is_unused() => {
-                tenure.used_at = Some(now);
+        match self.entries.get_mut(&address) {
+            Some(entry) if entry.is_unused() => {
+                entry.used_at = Some(now);
                 true
             }
             _ => false,
@@ -124,65 +124,65 @@ impl Tenures {
     }
 
     pub(crate) fn is_used(&self, address: IpAddr) -> bool {
-        self.tenures
+        self.entries
             .get(&address)
-            .is_some_and(|tenure| tenure.rank.standing == Standing::Used)
+            .is_some_and(|entry| entry.rank.priority == Priority::Used)
     }
 
     pub(crate) fn has_unused(&self) -> bool {
-        self.tenures.values().any(Tenure::is_unused)
+        self.entries.values().any(Ownership::is_unused)
     }
 
-    /// Starts, ends and promotes tenures. `won` are the addresses whose election this node has won.
+    /// Adds, removes and promotes entries. `elected` are the addresses whose election this node has won.
     pub(crate) fn update(
         &mut self,
         now: Instant,
-        won: &BTreeSet<IpAddr>,
-        possession: impl Fn(IpAddr) -> Possession,
+        elected: &BTreeSet<IpAddr>,
+        state_of: impl Fn(IpAddr) -> OwnershipState,
     ) {
         let term = self.term.saturating_add(1);
-        for &address in won {
-            if !self.has(address) && possession(address) == Possession::Answering {
-                let standing = if self.takeovers.contains(&address) {
-                    Standing::Interim
+        for &address in elected {
+            if !self.contains(address) && state_of(address) == OwnershipState::Active {
+                let priority = if self.takeovers.contains(&address) {
+                    Priority::Interim
                 } else {
-                    Standing::Unconfirmed
+                    Priority::Unconfirmed
                 };
-                self.tenures
-                    .insert(address, Tenure::new(now, Rank { standing, term }));
+                self.entries
+                    .insert(address, Ownership::new(now, Rank { priority, term }));
                 self.term = term;
             }
         }
 
         let majority_since = self.majority_since;
         self.yielded.retain(|_, until| now < *until);
-        self.tenures.retain(|address, tenure| {
-            let possession = possession(*address);
-            tenure.is_active = possession == Possession::Answering;
-            while let Some((at, standing)) = tenure.promotion(majority_since)
+        self.entries.retain(|address, entry| {
+            let state = state_of(*address);
+            entry.is_active = state == OwnershipState::Active;
+            while let Some((at, priority)) = entry.promotion(majority_since)
                 && at <= now
             {
-                tenure.rank.standing = standing;
+                entry.rank.priority = priority;
             }
 
-            if possession == Possession::Yielded {
+            if state == OwnershipState::Yielded {
                 self.yielded.insert(*address, now + STALE_NEIGHBOURS);
             }
-            matches!(possession, Possession::Answering | Possession::Interrupted)
+            matches!(state, OwnershipState::Active | OwnershipState::Interrupted)
         });
 
         // Without a majority or a client, this node may be the isolated one. When the partition heals, some
         // segments of the real holder's connections reach it before it yields.
         self.takeovers.retain(|address| {
-            won.contains(address) && self.tenures.get(address).is_none_or(Tenure::is_provisional)
+            elected.contains(address) && self.entries.get(address).is_none_or(Ownership::is_provisional)
         });
     }
 
     /// When [`update`](Self::update) has its next effect.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.tenures
+        self.entries
             .values()
-            .filter_map(|tenure| tenure.promotion(self.majority_since))
+            .filter_map(|entry| entry.promotion(self.majority_since))
             .map(|(at, _)| at)
             .chain(self.yielded.values().copied())
             .min()
@@ -191,10 +191,10 @@ impl Tenures {
     /// The holdings to report to peers.
     pub(crate) fn holdings(&self) -> Holdings {
         let mut ranks = Ranks::new();
-        for (address, tenure) in &self.tenures {
-            let mut rank = tenure.rank;
-            if !tenure.is_active {
-                rank.standing = Standing::Resuming;
+        for (address, entry) in &self.entries {
+            let mut rank = entry.rank;
+            if !entry.is_active {
+                rank.priority = Priority::Resuming;
             }
             ranks.insert(*address, rank);
         }
@@ -203,14 +203,14 @@ impl Tenures {
     }
 
     pub(crate) fn ranks(&self) -> Ranks {
-        self.tenures
+        self.entries
             .iter()
-            .map(|(address, tenure)| (*address, tenure.rank))
+            .map(|(address, entry)| (*address, entry.rank))
             .collect()
     }
 }
 
-impl Tenure {
+impl Ownership {
     fn new(now: Instant, rank: Rank) -> Self {
         Self {
             rank,
@@ -221,27 +221,27 @@ impl Tenure {
     }
 
     fn is_unused(&self) -> bool {
-        self.is_active && self.used_at.is_none() && self.rank.standing != Standing::Used
+        self.is_active && self.used_at.is_none() && self.rank.priority != Priority::Used
     }
 
     fn is_provisional(&self) -> bool {
-        matches!(self.rank.standing, Standing::Interim | Standing::Unconfirmed)
+        matches!(self.rank.priority, Priority::Interim | Priority::Unconfirmed)
     }
 
-    /// The next standing, and when it is reached.
-    fn promotion(&self, majority_since: Option<Instant>) -> Option<(Instant, Standing)> {
+    /// The next priority, and when it is reached.
+    fn promotion(&self, majority_since: Option<Instant>) -> Option<(Instant, Priority)> {
         if !self.is_active {
             return None;
         }
 
-        let used = self.used_at.map(|at| (at + EVIDENCE_DELAY, Standing::Used));
-        let quorate = majority_since.map(|at| (at.max(self.since) + EVIDENCE_DELAY, Standing::Quorate));
-        match self.rank.standing {
-            Standing::Resuming => Some((self.since, Standing::Unconfirmed)),
-            Standing::Interim => Some((self.since + INTERIM, Standing::Unconfirmed)),
-            Standing::Unconfirmed => used.into_iter().chain(quorate).min(),
-            Standing::Quorate => used,
-            Standing::Used => None,
+        let used = self.used_at.map(|at| (at + EVIDENCE_DELAY, Priority::Used));
+        let quorate = majority_since.map(|at| (at.max(self.since) + EVIDENCE_DELAY, Priority::Quorate));
+        match self.rank.priority {
+            Priority::Resuming => Some((self.since, Priority::Unconfirmed)),
+            Priority::Interim => Some((self.since + INTERIM_PERIOD, Priority::Unconfirmed)),
+            Priority::Unconfirmed => used.into_iter().chain(quorate).min(),
+            Priority::Quorate => used,
+            Priority::Used => None,
         }
     }
 }
@@ -252,19 +252,22 @@ mod tests {
 
     #[test]
     fn a_node_that_may_be_cut_off_resets_no_connections() {
-        let (address, start) = (IpAddr::from([192, 0, 2, 1]), Instant::now());
-        let mut tenures = Tenures::default();
-        tenures.take_over(address);
-        let is_protecting = |tenures: &mut Tenures, seconds| {
-            let now = start + Duration::from_secs(seconds);
-            tenures.update(now, &[address].into(), |_| Possession::Answering);
-            tenures.takeovers().contains(&address)
-        };
-        assert!(is_protecting(&mut tenures, 0));
-        assert!(is_protecting(&mut tenures, 60));
+        let address = IpAddr::from([192, 0, 2, 1]);
+        let start = Instant::now();
+        let mut table = OwnershipTable::default();
 
-        tenures.record_use(start + Duration::from_secs(60), address);
-        assert!(is_protecting(&mut tenures, 60));
-        assert!(!is_protecting(&mut tenures, 62));
+        table.take_over(address);
+        let is_takeover_at = |table: &mut OwnershipTable, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            table.update(now, &[address].into(), |_| OwnershipState::Active);
+            table.takeovers().contains(&address)
+        };
+
+        assert!(is_takeover_at(&mut table, 0));
+        assert!(is_takeover_at(&mut table, 60));
+
+        table.record_use(start + Duration::from_secs(60), address);
+        assert!(is_takeover_at(&mut table, 60));
+        assert!(!is_takeover_at(&mut table, 62));
     }
 }

@@ -82,12 +82,12 @@ impl Watches {
     }
 
     /// `class` is the `loadBalancerClass` of the Services to announce.
-    pub(crate) async fn follow(
+    pub(crate) async fn run(
         mut self,
         node: &str,
         class: Option<&str>,
         layer2: &watch::Sender<Option<Arc<Desired>>>,
-        routes: &bgp::Shared<bgp::DesiredTable>,
+        routes: &bgp::SharedTable<bgp::DesiredTable>,
     ) {
         let mut view = View::new(node);
         let mut configuration = bgp::Configuration::default();
@@ -156,7 +156,7 @@ impl Layer2<'_> {
             None => true,
             Some(_) if changes.is_layer2_stale => true,
             Some(_) if changes.addresses.is_empty() => false,
-            Some(published) => published.concerns(view, &changes.addresses),
+            Some(published) => published.is_affected_by(view, &changes.addresses),
         };
         let is_due = self.is_pending && self.paused_until <= Instant::now();
         if !is_urgent && !is_due {
