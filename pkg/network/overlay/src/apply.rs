@@ -137,6 +137,7 @@ async fn apply_op(
                 .set_tx_checksum(VXLAN_NAME, false)
                 .map_err(|error| anyhow!("disable tx-checksumming on {VXLAN_NAME}: {error}"))?;
         }
+
         Operation::DeleteUnexpectedRoute(route) => rt.delete_route(*route).await?,
         Operation::Delete(entry) => {
             // If the link is gone, so is the entry.
@@ -152,6 +153,7 @@ async fn apply_op(
                 .ok_or_else(|| anyhow!("{entry}: link {over} does not exist yet"))?;
             set(*entry, link, rt).await?;
         }
+
         // Parameters of the overlay's own links need no record: they disappear with the link.
         Operation::Sysctl { name, value } if name.split('/').any(|part| OWN_LINKS.contains(&part)) => {
             sysctl::set(name, value)?;
@@ -164,6 +166,7 @@ async fn apply_op(
                 })?;
             }
         }
+
         Operation::Masquerade(masquerade) => {
             let nodes = match next {
                 Some(Operation::Nodes { added, .. }) => &added[..],
@@ -189,7 +192,7 @@ async fn add_link(link: &VxlanLink, rt: &mut Rtnl<Shared>) -> anyhow::Result<()>
         return Ok(());
     };
     if !error.is_exists() {
-        return Err(port_taken(vxlan.port, error));
+        return Err(explain_port_conflict(vxlan.port, error));
     }
 
     let other = rt.links().await?.into_iter().find(|other| match &other.kind {
@@ -206,22 +209,24 @@ async fn add_link(link: &VxlanLink, rt: &mut Rtnl<Shared>) -> anyhow::Result<()>
             other.name,
             removal_hint(&other.name)
         ),
-        None => port_taken(vxlan.port, error),
+        None => explain_port_conflict(vxlan.port, error),
     })
 }
 
 /// Adds the name of the program that uses the port, if a port conflict caused the error.
-fn port_taken(port: u16, error: rt::Error) -> anyhow::Error {
+fn explain_port_conflict(port: u16, error: rt::Error) -> anyhow::Error {
     if !error.is_in_use() {
         return error.into();
     }
 
     let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-    let by = listening_processes(any)
+    let suffix = listening_processes(any)
         .into_iter()
         .find(|holder| holder.protocol == "udp")
         .map_or(String::new(), |holder| format!(" by {holder}"));
-    anyhow!("UDP port {port} is in use{by}: stop that program, or choose another --vxlan-port on all nodes")
+    anyhow!(
+        "UDP port {port} is in use{suffix}: stop that program, or choose another --vxlan-port on all nodes"
+    )
 }
 
 async fn set(entry: Entry, link: u32, rt: &mut Rtnl<Shared>) -> Result<(), rt::Error> {

@@ -182,7 +182,7 @@ fn rejection(config: &Config, view: &View, name: &str, cidr: PodCidr) -> Option<
 }
 
 /// The pod CIDRs of a peer that this node routes to.
-pub(crate) fn routable(config: &Config, view: &View, facts: &Facts, name: &str) -> Vec<PodCidr> {
+pub(crate) fn routable_cidrs(config: &Config, view: &View, facts: &Facts, name: &str) -> Vec<PodCidr> {
     let mut cidrs = view
         .node(name)
         .map(|node| supported_cidrs(config, facts, node))
@@ -281,8 +281,8 @@ pub(crate) fn tunnel(
         return Ok((vxlan_mac(name), *address.ok_or(Unreachable::NoAddress)?));
     };
 
-    let end = if is_ipv4 { flannel.v4 } else { flannel.v6 };
-    let FlannelEndpoint { address, vtep } = end.ok_or(Unreachable::NoAddress)?;
+    let endpoint = if is_ipv4 { flannel.v4 } else { flannel.v6 };
+    let FlannelEndpoint { address, vtep } = endpoint.ok_or(Unreachable::NoAddress)?;
     let Vtep { mac, vni } = vtep.ok_or(Unreachable::NoAddress)?;
     match vni {
         Some(vni) if vni != flannel_vni(config.vni) => Err(Unreachable::OtherVni(vni)),
@@ -336,8 +336,8 @@ pub(crate) fn vxlan_mtu(config: &Config, facts: &Facts) -> u32 {
     facts.underlay.pod_mtu(config.mtu)
 }
 
-/// Why this node's pods have no IPv6, if they lack it.
-pub(crate) fn lacks_ipv6(config: &Config, facts: &Facts) -> Option<TooSmallForIpv6> {
+/// Returns an error if the pod MTU is too small for IPv6.
+pub(crate) fn ipv6_mtu_error(config: &Config, facts: &Facts) -> Option<TooSmallForIpv6> {
     if config.mode == Mode::Wireguard {
         return facts.underlay.with_wireguard(config.mtu).1;
     }
@@ -355,7 +355,7 @@ pub(crate) fn lacks_ipv6(config: &Config, facts: &Facts) -> Option<TooSmallForIp
 /// The pod CIDRs of a node for which this node can create links and routes.
 fn supported_cidrs(config: &Config, facts: &Facts, node: &NodeNet) -> Vec<PodCidr> {
     let mut cidrs = node.pod_cidrs.clone();
-    if cidrs.iter().any(is_ipv6) && lacks_ipv6(config, facts).is_some() {
+    if cidrs.iter().any(is_ipv6) && ipv6_mtu_error(config, facts).is_some() {
         cidrs.retain(|cidr| !is_ipv6(cidr));
     }
     cidrs
@@ -382,8 +382,8 @@ pub(crate) fn own_node(view: &View) -> Result<&NodeNet, Waiting> {
 }
 
 pub(crate) fn service_ranges(config: &Config, view: &View) -> BTreeSet<IpNet> {
-    let of_objects = view.service_cidrs.iter().flat_map(|(_, nets)| nets);
-    config.service_cidr.iter().chain(of_objects.copied()).collect()
+    let from_api = view.service_cidrs.iter().flat_map(|(_, nets)| nets);
+    config.service_cidr.iter().chain(from_api.copied()).collect()
 }
 
 fn tunnel_entries(tunnels: &Tunnels) -> impl Iterator<Item = Entry> {

@@ -7,7 +7,10 @@ use crate::view::{NodeNet, View};
 
 /// The first setting that differs between this node's flags and the cluster.
 pub fn disagreement(config: &Config, view: &View) -> Option<String> {
-    match (pods_disagree(config, view), services_disagree(config, view)) {
+    match (
+        pod_cidr_mismatch(config, view),
+        service_cidr_mismatch(config, view),
+    ) {
         (Some(pods), Some(services)) => Some(format!("{pods}; {services}")),
         (pods, services) => pods.or(services),
     }
@@ -15,23 +18,23 @@ pub fn disagreement(config: &Config, view: &View) -> Option<String> {
 
 /// Reports a Service range that differs from the cluster's. The cluster's DNS address is usually in that range,
 /// so `--cluster-dns` may be wrong too.
-fn services_disagree(config: &Config, view: &View) -> Option<String> {
+fn service_cidr_mismatch(config: &Config, view: &View) -> Option<String> {
     let mut known = view.service_cidrs.iter().flat_map(|(_, nets)| nets).peekable();
     let first = *known.peek()?;
-    let given = config.service_cidr.primary();
-    if known.any(|net| net.contains(&given)) {
+    let configured = config.service_cidr.primary();
+    if known.any(|net| net.contains(&configured)) {
         return None;
     }
 
     Some(format!(
-        "--service-cluster-ip-range {given} does not match the cluster's {first}; pods may not reach the \
+        "--service-cluster-ip-range {configured} does not match the cluster's {first}; pods may not reach the \
          cluster DNS either (--cluster-dns)"
     ))
 }
 
 /// Reports pod CIDRs outside of `--cluster-cidr`. They are used anyway, because the flag may be wrong. This
 /// node's own pod CIDR is always used.
-fn pods_disagree(config: &Config, view: &View) -> Option<String> {
+fn pod_cidr_mismatch(config: &Config, view: &View) -> Option<String> {
     let mut nodes = Vec::new();
     if let Some(own) = view.own() {
         nodes.push((view.own_name.as_str(), own));

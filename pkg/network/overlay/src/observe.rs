@@ -51,7 +51,7 @@ async fn read_facts(
 ) -> Result<Result<Facts, NoUnderlay>, rt::Error> {
     let underlay = match underlay::find(rt, &config.underlay, &OWN_LINKS).await? {
         Ok(underlay) => underlay,
-        Err(none) => return Ok(Err(none)),
+        Err(error) => return Ok(Err(error)),
     };
 
     let gateways = match rt.link(BRIDGE_NAME).await?.filter(|bridge| bridge.up) {
@@ -86,7 +86,7 @@ async fn read_facts(
         on_link,
         gateways: gateways.into_iter().map(|address| address.net.addr()).collect(),
         foreign,
-        advertised: advertised(underlay.link, is_router, links, &routes, rt).await?,
+        advertised: links_needing_advertisements(underlay.link, is_router, links, &routes, rt).await?,
         corrupts: false,
         underlay,
     }))
@@ -112,7 +112,7 @@ pub(crate) fn is_foreign(config: &Config, route: &Route) -> bool {
 /// The links whose router advertisements the kernel ignores once it forwards: the underlay and physical
 /// links, whose router may still be down, and links with an autoconfigured address or route. Other links,
 /// such as those to containers, must not add routes to the node.
-async fn advertised(
+async fn links_needing_advertisements(
     underlay: u32,
     is_router: bool,
     links: Vec<Link>,

@@ -182,7 +182,7 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
         match desired.entries.get(&key) {
             // Setting an entry replaces only one. If the kernel has several with its key, delete the wrong
             // ones first.
-            Some(wanted) if wanted == *entry || counts.get(&key) == Some(&1) => {}
+            Some(desired_entry) if desired_entry == *entry || counts.get(&key) == Some(&1) => {}
             Some(_) => ops.push(Operation::Delete(**entry)),
             None if link_action == LinkAction::Deleted && entry.is_over_vxlan() => {}
             None => obsolete.push(Operation::Delete(**entry)),
@@ -355,7 +355,7 @@ impl Desired {
         affected: &BTreeSet<String>,
         update: impl FnOnce(&mut View),
     ) -> Plan {
-        let (previous, former_addresses) = self.peer_state(config, view, facts, affected);
+        let (previous, previous_addresses) = self.peer_state(config, view, facts, affected);
         update(view);
         let (entries, addresses) = self.peer_state(config, view, facts, affected);
 
@@ -378,7 +378,7 @@ impl Desired {
         let mut ops: Vec<Operation> = set.into_iter().map(Operation::Set).collect();
         ops.extend(deleted.into_iter().rev().map(Operation::Delete));
 
-        let nodes = self.update_addresses(view, &former_addresses, &addresses);
+        let nodes = self.update_addresses(view, &previous_addresses, &addresses);
         let clamp = has_small_path_mtu(&self.entries);
         if clamp != self.masquerade.clamp {
             self.masquerade.clamp = clamp;

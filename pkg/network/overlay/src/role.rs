@@ -30,10 +30,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::desired::{
-    Desired, Facts, announcement, desired, has_vxlan, is_ipv6, lacks_ipv6, own_node, vxlan_mtu,
+    Desired, Facts, announcement, desired, has_vxlan, ipv6_mtu_error, is_ipv6, own_node, vxlan_mtu,
 };
 use crate::observe::Links;
-use crate::path_mtu::{Finding, Probes};
+use crate::path_mtu::{ProbeResult, Probes};
 use crate::plan::{Operation, Plan, plan};
 use crate::status::{Checksums, OverlayStatus};
 use crate::view::{NodeNet, View};
@@ -49,7 +49,7 @@ const TOPICS: [Topic; 5] = [
     Topic::Of(Group::Neighbour),
     Topic::Rules,
 ];
-const NOW: Trigger = Trigger::SyncWithin(Duration::ZERO);
+const SYNC_NOW: Trigger = Trigger::SyncWithin(Duration::ZERO);
 
 /// The overlay of one node.
 pub struct Overlay {
@@ -62,30 +62,30 @@ pub struct Overlay {
     monitor_error: Option<std::io::Error>,
     nodes: Index<NodeNet>,
     /// The nodes with `--overlay wireguard`.
-    encrypting: Index<()>,
+    wireguard_nodes: Index<()>,
     view: View,
     kernel: Kernel<Shared>,
     sysctls: Sysctls,
     /// The result of the last sync, kept up to date with changes of peers.
-    current: Option<Current>,
+    current: Option<SyncedState>,
     /// The operations for peer changes that are in `current` but not yet in the kernel.
     pending: Plan,
     probes: Probes,
     /// Set while this node has WireGuard.
     mesh: Option<Box<Mesh>>,
     client: kube::Client,
-    announced: Announced,
+    annotations: AnnotationChannels,
     status: OverlayStatus,
     /// The nf_tables generation at which the rules were last found intact.
     checked_generation: Option<u32>,
     /// Number of consecutive checks that found this node's address missing from its Node.
     unlisted_checks: u8,
-    service_cidr_wait: restart::Wait,
+    service_cidr_wait: restart::ServiceCidrWait,
 }
 
 /// The channels to the task that writes this node's annotations for flannel and WireGuard.
 #[derive(Default)]
-struct Announced {
+struct AnnotationChannels {
     desired: watch::Sender<Option<Annotations>>,
     /// The Node's current annotations; `None` until they are known.
     observed: watch::Sender<Option<BTreeMap<String, String>>>,
@@ -94,7 +94,7 @@ struct Announced {
 /// Annotations by name; `None` removes one.
 type Annotations = BTreeMap<&'static str, Option<String>>;
 
-struct Current {
+struct SyncedState {
     facts: Facts,
     desired: Desired,
     links: Links,
@@ -118,7 +118,7 @@ impl Overlay {
             monitor: ChangeMonitor::open(&TOPICS)?,
             monitor_error: None,
             nodes: Index::default(),
-            encrypting: Index::default(),
+            wireguard_nodes: Index::default(),
             view: View::new(&ctx.node_name),
             kernel: Kernel::shared()?,
             sysctls: Sysctls::new(&ctx.run_dir, "overlay"),
@@ -126,11 +126,11 @@ impl Overlay {
             pending: Plan::default(),
             probes: Probes::default(),
             client: ctx.client.clone(),
-            announced: Announced::default(),
+            annotations: AnnotationChannels::default(),
             status: OverlayStatus::default(),
             checked_generation: None,
             unlisted_checks: 0,
-            service_cidr_wait: restart::Wait::new(&ctx.cache())?,
+            service_cidr_wait: restart::ServiceCidrWait::new(&ctx.cache())?,
         })
     }
 
@@ -160,10 +160,10 @@ impl Overlay {
 
         let part = NodePart {
             name: "annotations for WireGuard and for nodes that run flannel",
-            desired: self.announced.desired.subscribe(),
-            observed: self.announced.observed.subscribe(),
+            desired: self.annotations.desired.subscribe(),
+            observed: self.annotations.observed.subscribe(),
         };
-        let announcing = part.keep(client, &node, |desired: &Annotations, observed| {
+        let annotation_writer = part.keep(client, &node, |desired: &Annotations, observed| {
             if desired
                 .iter()
                 .all(|(name, text)| observed.get(*name) == text.as_ref())
@@ -176,7 +176,7 @@ impl Overlay {
         tokio::select! {
             () = reconcile(&mut self, &component, &shutdown) => {}
             // The task exits if it is not allowed to write the Node, and the overlay then continues without it.
-            () = async { announcing.await; std::future::pending().await } => {}
+            () = async { annotation_writer.await; std::future::pending().await } => {}
         }
 
         self.monitor_error
@@ -203,19 +203,19 @@ impl Reconciler for Overlay {
                     let texts = cidr.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
                     Some(texts.filter_map(|text| text.parse().ok()).collect())
                 });
-                Some(if updates.is_empty() { Trigger::Nothing } else { NOW })
+                Some(if updates.is_empty() { Trigger::Nothing } else { SYNC_NOW })
             }
             events = self.monitor.next() => match events {
-                Ok(events) if events.iter().any(|event| self.concerns(event)) => Some(Trigger::SyncWithin(DEBOUNCE)),
+                Ok(events) if events.iter().any(|event| self.is_relevant(event)) => Some(Trigger::SyncWithin(DEBOUNCE)),
                 Ok(_) => Some(Trigger::Nothing),
                 Err(error) => {
                     self.monitor_error = Some(error);
                     None
                 }
             },
-            finding = self.probes.next() => Some(match finding {
-                Finding::PathMtu { name, mtu } => self.update_path_mtu(&name, mtu),
-                Finding::Checksums(checksums) => self.update_checksums(checksums),
+            result = self.probes.next() => Some(match result {
+                ProbeResult::PathMtu { name, mtu } => self.update_path_mtu(&name, mtu),
+                ProbeResult::Checksums(checksums) => self.update_checksums(checksums),
             }),
         }
     }
@@ -227,10 +227,10 @@ impl Reconciler for Overlay {
         };
 
         let plan = std::mem::take(&mut self.pending);
-        if let Some(Current { facts, .. }) = &self.current
+        if let Some(SyncedState { facts, .. }) = &self.current
             && !self.apply(&plan, facts.underlay.link).await.is_empty()
         {
-            return NOW;
+            return SYNC_NOW;
         }
 
         if needs_sync {
@@ -241,7 +241,7 @@ impl Reconciler for Overlay {
     }
 
     fn is_listed(&self) -> bool {
-        self.nodes.is_synced() && (self.view.service_cidrs.is_synced() || self.service_cidr_wait.is_over())
+        self.nodes.is_synced() && (self.view.service_cidrs.is_synced() || self.service_cidr_wait.is_done())
     }
 
     async fn sync(&mut self) -> Result<(), SyncError> {
@@ -251,9 +251,9 @@ impl Reconciler for Overlay {
             &mut self.kernel.rt,
         )
         .await?
-        .map_err(|none| SyncError::Failed(none.to_string()))?;
+        .map_err(|error| SyncError::Failed(error.to_string()))?;
 
-        self.probes.send_from(&facts, self.config.verify_every);
+        self.probes.set_source(&facts, self.config.verify_every);
         let facts = Facts {
             corrupts: self.probes.checksums == Checksums::Corrupted,
             ..facts
@@ -263,8 +263,8 @@ impl Reconciler for Overlay {
 
         let own = self.view.own().map_or(&[][..], |own| &own.pod_cidrs);
         let is_ipv6_only = !own.is_empty() && own.iter().all(is_ipv6);
-        if is_ipv6_only && let Some(why) = lacks_ipv6(&self.config, &facts) {
-            return Err(SyncError::Failed(why.to_string()));
+        if is_ipv6_only && let Some(error) = ipv6_mtu_error(&self.config, &facts) {
+            return Err(SyncError::Failed(error.to_string()));
         }
 
         if self.current.is_none() {
@@ -294,7 +294,7 @@ impl Reconciler for Overlay {
             links = Links::read(&mut self.kernel.rt, &facts).await?;
         }
 
-        self.current = Some(Current {
+        self.current = Some(SyncedState {
             facts,
             desired,
             links,
@@ -318,10 +318,10 @@ impl Reconciler for Overlay {
 
         self.report();
         self.check_sender();
-        if self.holds_tables() {
+        if self.are_tables_intact() {
             Trigger::Nothing
         } else {
-            NOW
+            SYNC_NOW
         }
     }
 }
@@ -330,13 +330,13 @@ impl Overlay {
     fn warn_of_large_mtu(&self, facts: &Facts) {
         let link = &facts.underlay.name;
         let mtu = vxlan_mtu(&self.config, facts);
-        if let Some(wanted) = self.config.mtu.filter(|wanted| *wanted > mtu)
+        if let Some(configured) = self.config.mtu.filter(|configured| *configured > mtu)
             && has_vxlan(&self.config, &self.view)
         {
             tracing::warn!(
                 link,
                 mtu,
-                "--mtu {wanted} plus the VXLAN header exceeds the MTU of the nodes' link: pods get a smaller \
+                "--mtu {configured} plus the VXLAN header exceeds the MTU of the nodes' link: pods get a smaller \
                     MTU"
             );
         }
@@ -370,9 +370,9 @@ impl Overlay {
         self.service_cidr_wait.start();
         if let Some(own) = one_node(&change, &self.view.own_name) {
             let annotations = own.map(|own| own.metadata.annotations.clone().unwrap_or_default());
-            replace(&self.announced.observed, annotations);
+            replace(&self.annotations.observed, annotations);
         }
-        self.encrypting.take(change.clone(), |node| {
+        self.wireguard_nodes.take(change.clone(), |node| {
             Announcement::of(node).filter(|own| !own.leaving).map(drop)
         });
 
@@ -383,7 +383,7 @@ impl Overlay {
         for update in self.nodes.take(change, |node| Some(NodeNet::of(node))) {
             needs_sync |= self.update_node(&update.key) != Trigger::Nothing;
         }
-        if needs_sync { NOW } else { Trigger::Nothing }
+        if needs_sync { SYNC_NOW } else { Trigger::Nothing }
     }
 
     /// Announces this node to the others. Until the link is set up, flannel may still serve this node itself.
@@ -400,7 +400,7 @@ impl Overlay {
             }
             annotations
         });
-        replace(&self.announced.desired, desired);
+        replace(&self.annotations.desired, desired);
     }
 
     /// Handles a node's new state. A change to this node's own Node triggers a sync, as does any change when
@@ -411,20 +411,22 @@ impl Overlay {
         self.probes.is_stale = true;
 
         match &mut self.current {
-            Some(Current { facts, desired, .. }) if *name != self.view.own_name && self.mesh.is_none() => {
+            Some(SyncedState { facts, desired, .. })
+                if *name != self.view.own_name && self.mesh.is_none() =>
+            {
                 let plan = desired.update_node(&self.config, &mut self.view, facts, name, next);
                 self.pending.ops.extend(plan.ops);
                 Trigger::Nothing
             }
             _ => {
                 self.view.set(name, next);
-                NOW
+                SYNC_NOW
             }
         }
     }
 
     fn update_path_mtu(&mut self, name: &str, mtu: Option<u32>) -> Trigger {
-        let Some(Current { facts, desired, .. }) = &mut self.current else {
+        let Some(SyncedState { facts, desired, .. }) = &mut self.current else {
             return Trigger::Nothing;
         };
         if self.view.path_mtu(name) == mtu || self.view.node(name).is_none() {
@@ -462,7 +464,7 @@ impl Overlay {
             "hardware checksum offload corrupts VXLAN packets: disabled tx-checksumming, which reduces \
              throughput"
         );
-        NOW
+        SYNC_NOW
     }
 
     async fn apply(&mut self, plan: &Plan, underlay: u32) -> Vec<anyhow::Error> {

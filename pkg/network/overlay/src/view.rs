@@ -30,7 +30,7 @@ impl NodeNet {
             pod_cidrs: node::pod_cidrs(node),
             announced: Announcement::of(node).filter(|announced| {
                 let name = node.metadata.name.as_deref().unwrap_or_default();
-                !announced.is_of_flannel(name) || !has_silent_agent(node)
+                !announced.is_of_flannel(name) || !has_legacy_agent(node)
             }),
         }
     }
@@ -64,7 +64,7 @@ impl NodeNet {
 
 /// Whether a node runs an svcnet agent that does not annotate it, as in older releases. The flannel
 /// annotations are then stale.
-fn has_silent_agent(node: &Node) -> bool {
+fn has_legacy_agent(node: &Node) -> bool {
     let annotations = node.metadata.annotations.as_ref();
     node::condition(node, CONDITION_PROXY_MODE).is_some()
         && !annotations.is_some_and(|all| all.contains_key(ANNOTATION_ROLES))
@@ -145,8 +145,8 @@ impl View {
     /// node by announcing its address.
     pub(crate) fn mac_owner(&self, mac: MacAddr) -> Option<&str> {
         let claimants = self.claims.get(&Claim::Mac(mac))?;
-        let rightful = claimants.iter().find(|name| vxlan_mac(name) == mac);
-        rightful.or_else(|| claimants.first()).map(String::as_str)
+        let derived_owner = claimants.iter().find(|name| vxlan_mac(name) == mac);
+        derived_owner.or_else(|| claimants.first()).map(String::as_str)
     }
 
     /// The nodes whose entries may change when this one becomes `next`: itself, and those that claim the same
@@ -194,31 +194,32 @@ mod tests {
 
     use super::*;
 
+    fn has_announcement(roles: Option<&str>, condition: &str) -> bool {
+        let mut node = json!({
+            "metadata": { "name": "n2", "annotations": {
+                "flannel.alpha.coreos.com/backend-data": r#"{"VNI":1,"VtepMAC":"c6:3e:32:b2:0a:7f"}"#,
+                "flannel.alpha.coreos.com/backend-type": "vxlan",
+                "flannel.alpha.coreos.com/kube-subnet-manager": "true",
+                "flannel.alpha.coreos.com/public-ip": "172.30.0.12",
+                "svcnet.io/roles": roles,
+            } },
+            "status": { "conditions": [{ "type": condition, "status": "True" }] },
+        });
+        if roles.is_none() {
+            node["metadata"]["annotations"]
+                .as_object_mut()
+                .unwrap()
+                .remove("svcnet.io/roles");
+        }
+        NodeNet::of(&serde_json::from_value(node).unwrap())
+            .announced
+            .is_some()
+    }
+
     #[test]
     fn what_flannel_announced_before_an_older_agent_does_not_count() {
-        let announced = |roles: Option<&str>, condition: &str| {
-            let mut node = json!({
-                "metadata": { "name": "n2", "annotations": {
-                    "flannel.alpha.coreos.com/backend-data": r#"{"VNI":1,"VtepMAC":"c6:3e:32:b2:0a:7f"}"#,
-                    "flannel.alpha.coreos.com/backend-type": "vxlan",
-                    "flannel.alpha.coreos.com/kube-subnet-manager": "true",
-                    "flannel.alpha.coreos.com/public-ip": "172.30.0.12",
-                    "svcnet.io/roles": roles,
-                } },
-                "status": { "conditions": [{ "type": condition, "status": "True" }] },
-            });
-            if roles.is_none() {
-                node["metadata"]["annotations"]
-                    .as_object_mut()
-                    .unwrap()
-                    .remove("svcnet.io/roles");
-            }
-            NodeNet::of(&serde_json::from_value(node).unwrap())
-                .announced
-                .is_some()
-        };
-        assert!(announced(None, "Ready"));
-        assert!(announced(Some("proxy"), "ProxyMode"));
-        assert!(!announced(None, "ProxyMode"));
+        assert!(has_announcement(None, "Ready"));
+        assert!(has_announcement(Some("proxy"), "ProxyMode"));
+        assert!(!has_announcement(None, "ProxyMode"));
     }
 }

@@ -21,7 +21,7 @@ use svcnet_netlink::link::{Change as LinkChange, Port};
 use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
 use svcnet_netlink::{Rtnl, sysctl};
 use svcnet_runtime::Change;
-use world::{Machine, Running, connect, eventually, node, pair, pings};
+use world::{Machine, OverlayThread, Pair, connect, eventually, node, pair, pings};
 
 #[test]
 fn pods_of_two_nodes_reach_each_other_and_full_packets_pass() {
@@ -30,7 +30,7 @@ fn pods_of_two_nodes_reach_each_other_and_full_packets_pass() {
     eventually("node to pod", || pings(&pair.a, "10.244.2.2"));
     eventually("in the other direction", || pings(&pair.b, "10.244.1.2"));
     assert!(
-        pair.pod_b.run("ping -c 1 -W 5 -M do -s 1422 10.244.1.2").0,
+        pair.pod_b.run("ping -c 1 -W 5 -M do -s 1422 10.244.1.2").success,
         "1450 bytes pass unfragmented"
     );
 
@@ -41,13 +41,15 @@ fn pods_of_two_nodes_reach_each_other_and_full_packets_pass() {
     });
     assert_eq!(link[0]["linkinfo"]["info_data"]["learning"], false);
     assert_eq!(link[0]["linkinfo"]["info_data"]["port"], 8472);
+
     let route = pair.a.json("ip -j route get 10.96.0.10");
     assert_eq!(
         (route[0]["dev"].as_str(), route[0]["prefsrc"].as_str()),
         (Some("svcnet0"), Some("10.244.1.1"))
     );
+
     // Pods see the source address of other pods: there is no masquerading within the cluster.
-    let nft = pair.a.run("nft list ruleset").1;
+    let nft = pair.a.run("nft list ruleset").stdout;
     assert!(
         nft.contains("ip saddr 10.244.1.0/24 ip daddr 10.244.0.0/16 accept"),
         "{nft}"
@@ -55,11 +57,33 @@ fn pods_of_two_nodes_reach_each_other_and_full_packets_pass() {
     assert!(pair.a.json("nft -j list ruleset")["nftables"].is_array());
 }
 
+/// Whether the links, routes and rules of the first node are as desired.
+fn is_intact(pair: &Pair) -> bool {
+    let routes = pair.a.run("ip route").stdout;
+    let fdb = pair.a.run("bridge fdb show dev svcnet.1").stdout;
+    let addresses = pair.a.run("ip addr show svcnet.1").stdout;
+    let neighbours = pair.a.run("ip neigh show dev svcnet.1").stdout;
+
+    neighbours.contains("10.244.2.0 lladdr 06:80:a9:3d:2e:9b PERMANENT")
+        && !routes.contains("mtu 600")
+        && !fdb.contains("172.30.0.99")
+        && routes.contains("10.244.2.0/24 via 10.244.2.0 dev svcnet.1")
+        && routes.contains("10.96.0.0/12 dev svcnet0")
+        && fdb.contains("06:80:a9:3d:2e:9b dst 172.30.0.12")
+        && addresses.contains("mtu 1450")
+        && addresses.contains("10.244.1.0/32")
+        && pair
+            .a
+            .run("nft list table ip svcnet-overlay")
+            .stdout
+            .contains("ip saddr 10.244.1.0/24 masquerade")
+}
+
 #[test]
 fn damage_by_other_programs_is_repaired() {
     let pair = pair();
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
-    for harm in [
+    for command in [
         "ip route del 10.244.2.0/24",
         "ip route replace 10.244.2.0/24 dev lo",
         "ip link set svcnet.1 down",
@@ -75,65 +99,48 @@ fn damage_by_other_programs_is_repaired() {
         "nft flush ruleset",
         "nft flush chain ip svcnet-overlay postrouting",
     ] {
-        let before = pair.a.run("ip -d link show svcnet.1").1;
-        assert!(pair.a.run(harm).0, "{harm}: {before}");
-        let whole = || {
-            let routes = pair.a.run("ip route").1;
-            let fdb = pair.a.run("bridge fdb show dev svcnet.1").1;
-            let addresses = pair.a.run("ip addr show svcnet.1").1;
-            let neighbours = pair.a.run("ip neigh show dev svcnet.1").1;
-            neighbours.contains("10.244.2.0 lladdr 06:80:a9:3d:2e:9b PERMANENT")
-                && !routes.contains("mtu 600")
-                && !fdb.contains("172.30.0.99")
-                && routes.contains("10.244.2.0/24 via 10.244.2.0 dev svcnet.1")
-                && routes.contains("10.96.0.0/12 dev svcnet0")
-                && fdb.contains("06:80:a9:3d:2e:9b dst 172.30.0.12")
-                && addresses.contains("mtu 1450")
-                && addresses.contains("10.244.1.0/32")
-                && pair
-                    .a
-                    .run("nft list table ip svcnet-overlay")
-                    .1
-                    .contains("ip saddr 10.244.1.0/24 masquerade")
-        };
-        eventually(harm, whole);
-        eventually(harm, || pings(&pair.pod_a, "10.244.2.2"));
+        let before = pair.a.run("ip -d link show svcnet.1").stdout;
+        assert!(pair.a.run(command).success, "{command}: {before}");
+        eventually(command, || is_intact(&pair));
+        eventually(command, || pings(&pair.pod_a, "10.244.2.2"));
     }
 }
 
 #[test]
 fn changes_of_single_peers_are_applied() {
     let pair = pair();
-    pair.overlay_a.tell(Change::Apply(node(3, "172.30.0.13", true)));
+    pair.overlay_a.send(Change::Apply(node(3, "172.30.0.13", true)));
     eventually("a new peer's route", || {
         pair.a
             .run("ip route show 10.244.3.0/24")
-            .1
+            .stdout
             .contains("via 10.244.3.0")
     });
-    pair.overlay_a.tell(Change::Apply(node(3, "172.30.0.33", true)));
+
+    pair.overlay_a.send(Change::Apply(node(3, "172.30.0.33", true)));
     eventually("its new address", || {
         pair.a
             .run("bridge fdb show dev svcnet.1")
-            .1
+            .stdout
             .contains("dst 172.30.0.33")
     });
     assert!(
         !pair
             .a
             .run("bridge fdb show dev svcnet.1")
-            .1
+            .stdout
             .contains("dst 172.30.0.13")
     );
-    pair.overlay_a.tell(Change::Delete(node(3, "172.30.0.33", true)));
+
+    pair.overlay_a.send(Change::Delete(node(3, "172.30.0.33", true)));
     eventually("the deleted peer", || {
-        pair.a.run("ip route show 10.244.3.0/24").1.is_empty()
+        pair.a.run("ip route show 10.244.3.0/24").stdout.is_empty()
     });
     assert!(
         !pair
             .a
             .run("bridge fdb show dev svcnet.1")
-            .1
+            .stdout
             .contains("172.30.0.33")
     );
     eventually("the other peer stays", || pings(&pair.pod_a, "10.244.2.2"));
@@ -141,63 +148,73 @@ fn changes_of_single_peers_are_applied() {
 
 #[test]
 fn the_overlay_waits_for_a_pod_cidr_and_stays_after_shutdown() {
-    let (mut a, mut b) = (Machine::new("a"), Machine::new("b"));
+    let mut a = Machine::new("a");
+    let mut b = Machine::new("b");
+
     connect(&mut a, "eth0", &mut b, "eth0", None, None);
-    a.address("eth0", "172.30.0.11/24");
-    let overlay = Running::start(&a.ns, 1);
-    overlay.tell(Change::Reset(vec![node(1, "172.30.0.11", false)]));
+    a.add_address("eth0", "172.30.0.11/24");
+    let overlay = OverlayThread::start(&a.ns, 1);
+    overlay.send(Change::Reset(vec![node(1, "172.30.0.11", false)]));
     eventually("the reason is reported", || {
         overlay.health.report().1.contains("waiting for a pod CIDR")
     });
-    overlay.tell(Change::Apply(node(1, "172.30.0.11", true)));
+
+    overlay.send(Change::Apply(node(1, "172.30.0.11", true)));
     eventually("it is ready", || overlay.is_ready());
+
     drop(overlay);
-    assert!(a.run("ip addr show svcnet.1").1.contains("10.244.1.0/32"));
+    assert!(a.run("ip addr show svcnet.1").stdout.contains("10.244.1.0/32"));
+
     drop(b);
+}
+
+fn peer(n: u32) -> Arc<Node> {
+    let node = json!({
+        "metadata": { "name": format!("peer-{n}") },
+        "spec": { "podCIDR": format!("10.{}.{}.0/24", 128 + n / 256, n % 256) },
+        "status": { "addresses": [
+            { "type": "InternalIP", "address": format!("172.17.{}.{}", n / 256, n % 256) },
+        ] },
+    });
+    Arc::new(serde_json::from_value(node).unwrap())
+}
+
+/// The numbers of routes, neighbours and forwarding entries of the VXLAN link.
+fn entry_counts(machine: &mut Machine) -> [usize; 3] {
+    let rt = &mut machine.rt;
+    let link = rt.link("svcnet.1").unwrap().unwrap().index;
+    let filter = RouteFilter {
+        link: Some(link),
+        protocol: Some(PROTOCOL_SVCNET),
+    };
+    [
+        rt.routes(filter).unwrap().len(),
+        rt.neighbours(link).unwrap().len(),
+        rt.fdb(link).unwrap().len(),
+    ]
 }
 
 #[test]
 fn a_thousand_peers_are_set_up_and_one_more_is_three_entries() {
-    let (mut a, mut b) = (Machine::new("a"), Machine::new("b"));
+    let mut a = Machine::new("a");
+    let mut b = Machine::new("b");
+
     connect(&mut a, "eth0", &mut b, "eth0", None, None);
-    a.address("eth0", "172.16.0.1/12");
-    let overlay = Running::start(&a.ns, 1);
-    let peer = |n: u32| {
-        let node = json!({
-            "metadata": { "name": format!("peer-{n}") },
-            "spec": { "podCIDR": format!("10.{}.{}.0/24", 128 + n / 256, n % 256) },
-            "status": { "addresses": [
-                { "type": "InternalIP", "address": format!("172.17.{}.{}", n / 256, n % 256) },
-            ] },
-        });
-        Arc::new(serde_json::from_value(node).unwrap())
-    };
+    a.add_address("eth0", "172.16.0.1/12");
+    let overlay = OverlayThread::start(&a.ns, 1);
+
     let mut nodes: Vec<Arc<Node>> = (0..1000).map(peer).collect();
     nodes.push(node(1, "172.16.0.1", true));
-    overlay.tell(Change::Reset(nodes));
+    overlay.send(Change::Reset(nodes));
     eventually("it is ready", || overlay.is_ready());
-    let mut count = || {
-        let link = a.rt.link("svcnet.1").unwrap().unwrap().index;
-        let routes =
-            a.rt.routes(RouteFilter {
-                link: Some(link),
-                protocol: Some(PROTOCOL_SVCNET),
-            })
-            .unwrap()
-            .len();
-        (
-            routes,
-            a.rt.neighbours(link).unwrap().len(),
-            a.rt.fdb(link).unwrap().len(),
-        )
-    };
-    assert_eq!(count(), (1000, 1000, 1000));
-    overlay.tell(Change::Apply(peer(1000)));
-    eventually("one more", || count() == (1001, 1001, 1001));
+    assert_eq!(entry_counts(&mut a), [1000; 3]);
+
+    overlay.send(Change::Apply(peer(1000)));
+    eventually("one more", || entry_counts(&mut a) == [1001; 3]);
 }
 
 /// A node with pod networks of both families.
-fn dual(number: u8, address: &str) -> Arc<Node> {
+fn dual_stack_node(number: u8, address: &str) -> Arc<Node> {
     let mut node = (*node(number, address, true)).clone();
     let spec = node.spec.as_mut().unwrap();
     spec.pod_cidrs
@@ -210,60 +227,72 @@ fn dual(number: u8, address: &str) -> Arc<Node> {
 /// The ICMPv6 type of router solicitations.
 const ROUTER_SOLICITATION: u8 = 133;
 
-/// Sends a router advertisement to all hosts on the link.
+/// Sends a router advertisement to all hosts on eth0 of the current namespace.
+fn send_advertisement() -> std::io::Result<()> {
+    let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
+    let link = Rtnl::open().unwrap().link("eth0").unwrap().unwrap().index;
+    socket.set_multicast_if_v6(link)?;
+    socket.set_multicast_hops_v6(255)?;
+    // Type, code, checksum, hop limit, flags, lifetime of the default route, two timers.
+    let message = [134, 0, 0, 0, 64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0];
+    let all_hosts = SocketAddrV6::new("ff02::1".parse().unwrap(), 0, 0, link);
+    socket.send_to(&message, &all_hosts.into()).map(drop)
+}
+
 fn advertise(router: &Machine) {
-    let send = || -> std::io::Result<()> {
-        let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
-        let link = Rtnl::open().unwrap().link("eth0").unwrap().unwrap().index;
-        socket.set_multicast_if_v6(link)?;
-        socket.set_multicast_hops_v6(255)?;
-        // Type, code, checksum, hop limit, flags, lifetime of the default route, two timers.
-        let message = [134, 0, 0, 0, 64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0];
-        let all_hosts = SocketAddrV6::new("ff02::1".parse().unwrap(), 0, 0, link);
-        socket.send_to(&message, &all_hosts.into()).map(drop)
-    };
     // Fails during duplicate address detection.
-    _ = router.ns.run(send).unwrap();
+    _ = router.ns.run(send_advertisement).unwrap();
+}
+
+fn ipv6_forwarding(machine: &Machine) -> String {
+    machine
+        .ns
+        .run(|| sysctl::read("net/ipv6/conf/all/forwarding").unwrap())
+        .unwrap()
 }
 
 #[test]
 fn a_default_route_learnt_from_a_router_stays() {
-    let (mut a, mut router) = (Machine::new("a"), Machine::new("r"));
+    let mut a = Machine::new("a");
+    let mut router = Machine::new("r");
+
     connect(&mut a, "eth0", &mut router, "eth0", None, None);
-    a.address("eth0", "172.30.0.11/24");
-    router.address("eth0", "172.30.0.1/24");
+    a.add_address("eth0", "172.30.0.11/24");
+    router.add_address("eth0", "172.30.0.1/24");
+
     // Otherwise it does not receive router solicitations.
-    let forward = || sysctl::set("net/ipv6/conf/all/forwarding", "1").unwrap();
-    router.ns.run(forward).unwrap();
-    let has_route = || a.run("ip -6 route show default").1.contains("proto ra");
+    router
+        .ns
+        .run(|| sysctl::set("net/ipv6/conf/all/forwarding", "1").unwrap())
+        .unwrap();
+    let has_route = || a.run("ip -6 route show default").stdout.contains("proto ra");
     eventually("the kernel learns the route", || {
         advertise(&router);
         has_route()
     });
-    let overlay = Running::start(&a.ns, 1);
-    overlay.tell(Change::Reset(vec![dual(1, "172.30.0.11")]));
-    let read = |name: &str| {
-        a.ns.run(|| sysctl::read(&format!("net/ipv6/conf/{name}")).unwrap())
-    };
-    eventually("the node forwards", || read("all/forwarding").unwrap() == "1");
+
+    let overlay = OverlayThread::start(&a.ns, 1);
+    overlay.send(Change::Reset(vec![dual_stack_node(1, "172.30.0.11")]));
+    eventually("the node forwards", || ipv6_forwarding(&a) == "1");
     assert!(has_route());
 
     // The state that an older agent leaves. The new one solicits the router.
     drop(overlay);
-    let forget = || sysctl::set("net/ipv6/conf/eth0/accept_ra", "1").unwrap();
-    a.ns.run(forget).unwrap();
-    assert!(a.run("ip -6 route del default").0 && !has_route());
-    let heard = router.ns.run(|| {
+    a.ns.run(|| sysctl::set("net/ipv6/conf/eth0/accept_ra", "1").unwrap())
+        .unwrap();
+    assert!(a.run("ip -6 route del default").success && !has_route());
+
+    let solicitations = router.ns.run(|| {
         let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)).unwrap();
         socket.set_nonblocking(true).unwrap();
         socket
     });
-    let mut heard = heard.unwrap();
-    let overlay = Running::start(&a.ns, 1);
-    overlay.tell(Change::Reset(vec![dual(1, "172.30.0.11")]));
+    let mut solicitations = solicitations.unwrap();
+    let overlay = OverlayThread::start(&a.ns, 1);
+    overlay.send(Change::Reset(vec![dual_stack_node(1, "172.30.0.11")]));
     eventually("the route comes back", || {
         let mut message = [0; 64];
-        while heard.read(&mut message).is_ok() {
+        while solicitations.read(&mut message).is_ok() {
             if message[0] == ROUTER_SOLICITATION {
                 advertise(&router);
             }
@@ -275,21 +304,24 @@ fn a_default_route_learnt_from_a_router_stays() {
 /// The router gives no prefix, so the host has no address from it.
 #[test]
 fn a_default_route_learnt_on_another_uplink_stays() {
-    let (mut a, mut b, mut router) = (Machine::new("a"), Machine::new("b"), Machine::new("r"));
+    let mut a = Machine::new("a");
+    let mut b = Machine::new("b");
+    let mut router = Machine::new("r");
+
     connect(&mut a, "eth0", &mut b, "eth0", None, None);
     connect(&mut a, "wan", &mut router, "eth0", None, None);
-    a.address("eth0", "172.30.0.11/24");
-    assert!(a.run("ip -4 route add default via 172.30.0.12").0);
-    let route = || a.run("ip -6 route show default").1;
+    a.add_address("eth0", "172.30.0.11/24");
+    assert!(a.run("ip -4 route add default via 172.30.0.12").success);
+    let route = || a.run("ip -6 route show default").stdout;
     eventually("the kernel learns the route", || {
         advertise(&router);
         route().contains("dev wan proto ra")
     });
-    let overlay = Running::start(&a.ns, 1);
-    overlay.tell(Change::Reset(vec![dual(1, "172.30.0.11")]));
+
+    let overlay = OverlayThread::start(&a.ns, 1);
+    overlay.send(Change::Reset(vec![dual_stack_node(1, "172.30.0.11")]));
     eventually("it is ready", || overlay.is_ready());
-    let forwards = || sysctl::read("net/ipv6/conf/all/forwarding").unwrap();
-    assert_eq!(a.ns.run(forwards).unwrap(), "1");
+    assert_eq!(ipv6_forwarding(&a), "1");
     assert!(route().contains("dev wan proto ra"), "{}", route());
 }
 
@@ -297,43 +329,55 @@ fn a_default_route_learnt_on_another_uplink_stays() {
 fn a_route_of_another_program_that_takes_packets_for_pods_is_reported() {
     let pair = pair();
     let unreachable = || pair.overlay_a.status()["unreachable"]["n2"].to_string();
-    assert!(pair.a.run("ip route add 10.244.2.128/25 dev eth0").0);
+
+    assert!(pair.a.run("ip route add 10.244.2.128/25 dev eth0").success);
     eventually("it is named, with the command that removes it", || {
         unreachable().contains("remedy: ip route delete 10.244.2.128/25 dev eth0")
     });
-    assert!(pair.a.run("ip route delete 10.244.2.128/25 dev eth0").0);
+
+    assert!(pair.a.run("ip route delete 10.244.2.128/25 dev eth0").success);
     eventually("all is well", || unreachable() == "null");
 }
 
 #[test]
 fn pods_of_both_families_cross_the_overlay() {
-    let (mut a, mut b) = (Machine::new("a"), Machine::new("b"));
+    let mut a = Machine::new("a");
+    let mut b = Machine::new("b");
+
     connect(&mut a, "eth0", &mut b, "eth0", None, None);
-    a.address("eth0", "172.30.0.11/24");
-    b.address("eth0", "172.30.0.12/24");
-    let nodes = vec![dual(1, "172.30.0.11"), dual(2, "172.30.0.12")];
-    let running = [Running::start(&a.ns, 1), Running::start(&b.ns, 2)];
+    a.add_address("eth0", "172.30.0.11/24");
+    b.add_address("eth0", "172.30.0.12/24");
+
+    let nodes = vec![
+        dual_stack_node(1, "172.30.0.11"),
+        dual_stack_node(2, "172.30.0.12"),
+    ];
+    let running = [OverlayThread::start(&a.ns, 1), OverlayThread::start(&b.ns, 2)];
     let mut pods = [a.with_pod(1), b.with_pod(2)];
+
     for (number, (machine, pod)) in [&mut a, &mut b].into_iter().zip(&mut pods).enumerate() {
         let number = number + 1;
-        machine.address("svcnet0", &format!("fd00:10:244:{number}::1/64"));
-        pod.address("eth0", &format!("fd00:10:244:{number}::2/128"));
+        machine.add_address("svcnet0", &format!("fd00:10:244:{number}::1/64"));
+        pod.add_address("eth0", &format!("fd00:10:244:{number}::2/128"));
         let link = pod.rt.link("eth0").unwrap().unwrap().index;
         let gateway = format!("fd00:10:244:{number}::1").parse().unwrap();
         pod.rt
             .replace_route(Route::via("::/0".parse().unwrap(), gateway, link))
             .unwrap();
     }
+
     for overlay in &running {
-        overlay.tell(Change::Reset(nodes.clone()));
+        overlay.send(Change::Reset(nodes.clone()));
     }
     eventually("IPv4", || pings(&pods[0], "10.244.2.2"));
     eventually("IPv6", || pings(&pods[0], "fd00:10:244:2::2"));
+
     // Pods of one node talk through it. Their ports are isolated, so a pod that followed a redirect would
     // lose its neighbour.
     let bridge = a.rt.link("svcnet0").unwrap().map(|l| l.index);
     let mut neighbour = Machine::new("pod");
     connect(&mut a, "pod2", &mut neighbour, "eth0", bridge, Some(1450));
+
     for port in ["pod", "pod2"] {
         let index = a.rt.link(port).unwrap().unwrap().index;
         a.rt.change_link(index, &LinkChange::up()).unwrap();
@@ -343,7 +387,8 @@ fn pods_of_both_families_cross_the_overlay() {
         };
         a.rt.set_port(index, isolated).unwrap();
     }
-    neighbour.address("eth0", "fd00:10:244:1::3/128");
+
+    neighbour.add_address("eth0", "fd00:10:244:1::3/128");
     let link = neighbour.rt.link("eth0").unwrap().unwrap().index;
     let gateway = "fd00:10:244:1::1".parse().unwrap();
     neighbour
@@ -351,10 +396,11 @@ fn pods_of_both_families_cross_the_overlay() {
         .replace_route(Route::via("::/0".parse().unwrap(), gateway, link))
         .unwrap();
     eventually("its neighbour", || pings(&pods[0], "fd00:10:244:1::3"));
+
     for _ in 0..5 {
         assert!(pings(&pods[0], "fd00:10:244:1::3"), "and still");
     }
-    let rules = a.run("nft list table ip6 svcnet-overlay").1;
+    let rules = a.run("nft list table ip6 svcnet-overlay").stdout;
     assert!(
         rules.contains("oifname \"svcnet0\" icmpv6 type nd-redirect drop"),
         "{rules}"
@@ -364,13 +410,15 @@ fn pods_of_both_families_cross_the_overlay() {
 #[test]
 fn pods_pass_the_filter_that_docker_and_ufw_close() {
     let pair = pair();
-    let iptables = |words: &str| {
-        let (good, text) = pair.a.run(&format!("iptables {words}"));
-        assert!(good, "iptables {words}");
-        text
+    let iptables = |arguments: &str| {
+        let output = pair.a.run(&format!("iptables {arguments}"));
+        assert!(output.success, "iptables {arguments}");
+        output.stdout
     };
+
     iptables("-P FORWARD DROP");
     iptables("-P INPUT DROP");
+
     let rules = "\
 -A INPUT -m comment --comment svcnet -j SVCNET-INPUT
 -A FORWARD -m comment --comment svcnet -j SVCNET-FORWARD
@@ -381,92 +429,112 @@ fn pods_pass_the_filter_that_docker_and_ufw_close() {
 -A SVCNET-INPUT -d 10.96.0.0/12 -m comment --comment \"svcnet: Services and DNS\" -j ACCEPT
 -A SVCNET-INPUT -p udp -m udp --dport 8472 -m comment --comment \"svcnet: VXLAN; table svcnet-overlay allows only nodes\" -j ACCEPT
 ";
-    let whole = || {
+    let is_intact = || {
         let all = iptables("-S");
         let ours = all.lines().filter(|line| line.starts_with("-A"));
         let ours: String = ours.map(|line| format!("{line}\n")).collect();
         ours == rules
     };
-    eventually("iptables prints the rules", whole);
+
+    eventually("iptables prints the rules", is_intact);
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
     eventually("in the other direction", || pings(&pair.pod_b, "10.244.1.2"));
     eventually("pod to its node", || pings(&pair.pod_a, "10.244.1.1"));
-    for harm in [
+
+    for command in [
         "iptables -F",
         "iptables -F SVCNET-FORWARD",
         "iptables -D FORWARD 1",
         "nft delete table ip filter",
         "iptables-save | iptables-restore",
     ] {
-        let shell = || Command::new("sh").args(["-c", harm]).status().unwrap();
-        assert!(pair.a.ns.run(shell).unwrap().success(), "{harm}");
-        if harm.starts_with("nft") {
+        let status = pair
+            .a
+            .ns
+            .run(|| Command::new("sh").args(["-c", command]).status().unwrap());
+        assert!(status.unwrap().success(), "{command}");
+
+        if command.starts_with("nft") {
             iptables("-P FORWARD DROP");
             iptables("-P INPUT DROP");
         }
-        eventually(harm, whole);
-        eventually(harm, || pings(&pair.pod_a, "10.244.2.2"));
+        eventually(command, is_intact);
+        eventually(command, || pings(&pair.pod_a, "10.244.2.2"));
     }
+}
+
+/// Sends a datagram, and returns the table and chain on `at` that drop it.
+fn dropping_chain(at: &Machine, from: &Machine, bind: &str, to: (&str, u16)) -> Option<String> {
+    let send = || {
+        let bound = from.ns.run(|| std::net::UdpSocket::bind((bind, 0)).unwrap());
+        bound.unwrap().send_to(b"no VXLAN packet", to).unwrap();
+    };
+    let flow = Flow::any().udp(to.1);
+    let found = at.ns.run(|| dropped_by(&[flow], send).unwrap()).unwrap();
+    found.map(|obstacle| format!("{} {}", obstacle.table, obstacle.chain))
 }
 
 #[test]
 fn only_nodes_reach_the_ports_that_nodes_use_among_themselves() {
     let pair = pair();
+
     // Neither another host on the segment nor a pod can inject packets into the pod network.
     pair.b.run("ip addr add 172.30.0.99/24 dev eth0");
     const INPUT: Option<&str> = Some("svcnet-overlay input");
     const POSTROUTING: Option<&str> = Some("svcnet-overlay postrouting");
-    // The rule of a node that drops a datagram.
-    let dropped = |at: &Machine, from: &Machine, bind: &str, to: (&str, u16)| {
-        let send = || {
-            let bound = from.ns.run(|| std::net::UdpSocket::bind((bind, 0)).unwrap());
-            bound.unwrap().send_to(b"no VXLAN packet", to).unwrap();
-        };
-        let flow = Flow::any().udp(to.1);
-        let found = at.ns.run(|| dropped_by(&[flow], send).unwrap()).unwrap();
-        found.map(|obstacle| format!("{} {}", obstacle.table, obstacle.chain))
-    };
-    let vxlan_from = |bind: &str| dropped(&pair.a, &pair.b, bind, ("172.30.0.11", 8472));
+
+    let vxlan_from = |bind: &str| dropping_chain(&pair.a, &pair.b, bind, ("172.30.0.11", 8472));
     assert_eq!(vxlan_from("172.30.0.12"), None);
     assert_eq!(vxlan_from("172.30.0.99").as_deref(), INPUT);
-    let of_pod = |to| dropped(&pair.b, &pair.pod_b, "10.244.2.2", to);
-    assert_eq!(of_pod(("172.30.0.11", 8472)).as_deref(), POSTROUTING);
+
+    let from_pod = |to| dropping_chain(&pair.b, &pair.pod_b, "10.244.2.2", to);
+    assert_eq!(from_pod(("172.30.0.11", 8472)).as_deref(), POSTROUTING);
+
     // Pods cannot take part in the announcers' elections, but can use port 7946 among themselves.
-    assert_eq!(of_pod(("172.30.0.11", 7946)).as_deref(), POSTROUTING);
-    assert_eq!(of_pod(("172.30.0.12", 7946)).as_deref(), INPUT);
-    assert_eq!(of_pod(("10.244.1.2", 7946)), None);
+    assert_eq!(from_pod(("172.30.0.11", 7946)).as_deref(), POSTROUTING);
+    assert_eq!(from_pod(("172.30.0.12", 7946)).as_deref(), INPUT);
+    assert_eq!(from_pod(("10.244.1.2", 7946)), None);
 
     // The guard follows the nodes.
-    pair.overlay_a.tell(Change::Apply(node(2, "172.30.0.99", true)));
+    pair.overlay_a.send(Change::Apply(node(2, "172.30.0.99", true)));
     eventually("a node's new address", || vxlan_from("172.30.0.99").is_none());
     assert_eq!(vxlan_from("172.30.0.12").as_deref(), INPUT);
-    pair.overlay_a.tell(Change::Apply(node(3, "172.30.0.12", true)));
+
+    pair.overlay_a.send(Change::Apply(node(3, "172.30.0.12", true)));
     eventually("a new node", || vxlan_from("172.30.0.12").is_none());
-    pair.overlay_a.tell(Change::Delete(node(2, "172.30.0.99", true)));
+
+    pair.overlay_a.send(Change::Delete(node(2, "172.30.0.99", true)));
     eventually("a deleted node", || vxlan_from("172.30.0.99").as_deref() == INPUT);
 }
 
 /// As over Tailscale.
 #[test]
 fn pods_keep_ipv4_on_a_link_that_is_too_small_for_ipv6() {
-    let (mut a, mut b) = (Machine::new("a"), Machine::new("b"));
+    let mut a = Machine::new("a");
+    let mut b = Machine::new("b");
+
     connect(&mut a, "eth0", &mut b, "eth0", None, Some(1280));
-    a.address("eth0", "172.30.0.11/24");
-    b.address("eth0", "172.30.0.12/24");
-    let nodes = vec![dual(1, "172.30.0.11"), dual(2, "172.30.0.12")];
-    let running = [Running::start(&a.ns, 1), Running::start(&b.ns, 2)];
+    a.add_address("eth0", "172.30.0.11/24");
+    b.add_address("eth0", "172.30.0.12/24");
+
+    let nodes = vec![
+        dual_stack_node(1, "172.30.0.11"),
+        dual_stack_node(2, "172.30.0.12"),
+    ];
+    let running = [OverlayThread::start(&a.ns, 1), OverlayThread::start(&b.ns, 2)];
     let pods = [a.with_pod(1), b.with_pod(2)];
     for overlay in &running {
-        overlay.tell(Change::Reset(nodes.clone()));
+        overlay.send(Change::Reset(nodes.clone()));
     }
     eventually("both overlays are ready", || {
-        running.iter().all(Running::is_ready)
+        running.iter().all(OverlayThread::is_ready)
     });
     eventually("IPv4", || pings(&pods[0], "10.244.2.2"));
     eventually("the status names the cause and the remedy", || {
-        let why = running[0].status()["lacksIpv6"].to_string();
-        why.contains("eth0 with its MTU of 1280 has room for 1230: set that MTU to 1330 or more")
+        let reason = running[0].status()["lacksIpv6"].to_string();
+        reason.contains("eth0 with its MTU of 1280 has room for 1230: set that MTU to 1330 or more")
     });
+
     let index = a.rt.link("eth0").unwrap().unwrap().index;
     let larger = LinkChange {
         mtu: Some(1330),
@@ -474,7 +542,7 @@ fn pods_keep_ipv4_on_a_link_that_is_too_small_for_ipv6() {
     };
     a.rt.change_link(index, &larger).unwrap();
     eventually("IPv6 is back", || {
-        let addresses = a.run("ip -6 address show dev svcnet.1").1;
+        let addresses = a.run("ip -6 address show dev svcnet.1").stdout;
         addresses.contains("fd00:10:244:1::") && running[0].status()["lacksIpv6"].is_null()
     });
 }

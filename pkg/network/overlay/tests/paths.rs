@@ -16,21 +16,19 @@ use svcnet_netlink::link::Change as LinkChange;
 use svcnet_netlink::sysctl;
 use svcnet_overlay::Mode;
 use svcnet_runtime::Change;
-use world::{Machine, Pair, Running, connect, eventually, node, pair, pair_of, pings};
+use world::{Machine, OverlayThread, Pair, connect, eventually, node, pair, pair_of, pings};
 
-struct Background(Child);
+struct BackgroundProcess(Child);
 
-impl Background {
+impl BackgroundProcess {
     fn start(machine: &Machine, program: &str, arguments: &[&str]) -> Self {
-        let spawn = || {
-            let mut command = Command::new(program);
-            command
-                .args(arguments)
-                .stdin(Stdio::null())
-                .stdout(Stdio::piped());
-            command.stderr(Stdio::null()).spawn().unwrap()
-        };
-        Self(machine.ns.run(spawn).unwrap())
+        let mut command = Command::new(program);
+        command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
+        Self(machine.ns.run(|| command.spawn().unwrap()).unwrap())
     }
 
     /// The process's output, after it has exited.
@@ -42,7 +40,7 @@ impl Background {
     }
 }
 
-impl Drop for Background {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -61,13 +59,13 @@ impl Pair {
             overlay_b,
         } = self;
         drop((overlay_a, overlay_b));
-        let (overlay_a, overlay_b) = (
-            Running::start_in(&a.ns, 1, mode),
-            Running::start_in(&b.ns, 2, mode),
-        );
+
+        let overlay_a = OverlayThread::start_in(&a.ns, 1, mode);
+        let overlay_b = OverlayThread::start_in(&b.ns, 2, mode);
         let nodes = vec![node(1, "172.30.0.11", true), node(2, "172.30.0.12", true)];
-        overlay_a.tell(Change::Reset(nodes.clone()));
-        overlay_b.tell(Change::Reset(nodes));
+        overlay_a.send(Change::Reset(nodes.clone()));
+        overlay_b.send(Change::Reset(nodes));
+
         let pair = Self {
             a,
             b,
@@ -87,27 +85,38 @@ impl Pair {
 fn the_mode_changes_without_losing_packets() {
     let pair = pair();
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
-    let kept = ["-q", "-c", "400", "-i", "0.02", "-W", "20", "10.244.2.2"];
-    let pinging = Background::start(&pair.pod_a, "ping", &kept);
+
+    let arguments = ["-q", "-c", "400", "-i", "0.02", "-W", "20", "10.244.2.2"];
+    let pinging = BackgroundProcess::start(&pair.pod_a, "ping", &arguments);
+
     // Nodes do not change at the same time, so `auto` comes in between, which accepts both.
     let pair = pair.restart_in(Mode::Auto);
-    let route = pair.a.run("ip route show 10.244.2.0/24").1;
+    let route = pair.a.run("ip route show 10.244.2.0/24").stdout;
     assert!(
         route.contains("via 172.30.0.12 dev eth0 proto 115 onlink"),
         "{route}"
     );
+
     let pair = pair.restart_in(Mode::Direct);
-    assert!(!pair.a.run("ip link show svcnet.1").0, "nothing is encapsulated");
+    assert!(
+        !pair.a.run("ip link show svcnet.1").success,
+        "nothing is encapsulated"
+    );
     eventually("the status is updated", || pair.overlay_a.status()["direct"] == 1);
     assert_eq!(pair.overlay_a.status()["mode"], "direct");
+
     let pair = pair.restart_in(Mode::Auto).restart_in(Mode::Vxlan);
-    let routes = pair.a.run("ip route show proto 115").1;
+    let routes = pair.a.run("ip route show proto 115").stdout;
     assert!(
         routes.contains("via 10.244.2.0 dev svcnet.1") && !routes.contains("eth0"),
         "{routes}"
     );
-    let said = pinging.output();
-    assert!(said.contains("400 packets transmitted, 400 received"), "{said}");
+
+    let output = pinging.output();
+    assert!(
+        output.contains("400 packets transmitted, 400 received"),
+        "{output}"
+    );
 }
 
 /// Node 1 and node 2 on a switch that is also the router to node 3.
@@ -115,18 +124,19 @@ struct Site {
     router: Machine,
     nodes: Vec<Machine>,
     pods: Vec<Machine>,
-    overlays: Vec<Running>,
+    overlays: Vec<OverlayThread>,
 }
 
 fn site(mode: Mode) -> Site {
     let mut router = Machine::new("r");
     router.rt.add_bridge("br0", None, None).unwrap();
-    router.address("br0", "172.30.0.1/24");
+    router.add_address("br0", "172.30.0.1/24");
     let bridge = router.rt.link("br0").unwrap().map(|l| l.index);
     router
         .ns
         .run(|| sysctl::set("net/ipv4/ip_forward", "1").unwrap())
         .unwrap();
+
     let mut nodes: Vec<Machine> = (0..3).map(|_| Machine::new("n")).collect();
     let [first, second, third] = &mut nodes[..] else {
         panic!("three")
@@ -134,27 +144,31 @@ fn site(mode: Mode) -> Site {
     connect(&mut router, "p1", first, "eth0", bridge, None);
     connect(&mut router, "p2", second, "eth0", bridge, None);
     connect(&mut router, "p3", third, "eth0", None, None);
-    router.address("p3", "172.31.0.1/24");
+    router.add_address("p3", "172.31.0.1/24");
+
     for (node, address, gateway) in [
         (first, "172.30.0.11/24", "172.30.0.1"),
         (second, "172.30.0.12/24", "172.30.0.1"),
         (third, "172.31.0.13/24", "172.31.0.1"),
     ] {
-        node.address("eth0", address);
-        assert!(node.run(&format!("ip route add default via {gateway}")).0);
+        node.add_address("eth0", address);
+        assert!(node.run(&format!("ip route add default via {gateway}")).success);
     }
-    let overlays: Vec<Running> = (1..)
+
+    let overlays: Vec<OverlayThread> = (1..)
         .zip(&nodes)
-        .map(|(n, node)| Running::start_in(&node.ns, n, mode))
+        .map(|(n, node)| OverlayThread::start_in(&node.ns, n, mode))
         .collect();
     let pods = (1..).zip(&mut nodes).map(|(n, node)| node.with_pod(n)).collect();
+
     let all: Vec<_> = [(1, "172.30.0.11"), (2, "172.30.0.12"), (3, "172.31.0.13")]
         .map(|(n, address)| node(n, address, true))
         .into();
     for overlay in &overlays {
-        overlay.tell(Change::Reset(all.clone()));
+        overlay.send(Change::Reset(all.clone()));
         eventually("an overlay is ready", || overlay.is_ready());
     }
+
     Site {
         router,
         nodes,
@@ -164,47 +178,62 @@ fn site(mode: Mode) -> Site {
 }
 
 /// Segment sizes are clamped in both directions.
-fn clamped(site: &Site) {
-    assert!(site.pods[2].run("ip route flush cache").0);
-    let mut listening = Background::start(&site.pods[2], "nc", &["-l", "-k", "8080"]);
+fn assert_mss_clamped(site: &Site) {
+    assert!(site.pods[2].run("ip route flush cache").success);
+    let mut listening = BackgroundProcess::start(&site.pods[2], "nc", &["-l", "-k", "8080"]);
     let filter = "tcp[tcpflags] & tcp-syn != 0";
-    let seen = Background::start(
+    let mut tcpdump = BackgroundProcess::start(
         &site.pods[2],
         "tcpdump",
         &["-l", "-c", "2", "-nni", "eth0", filter],
     );
-    let connects = || site.pods[0].run("nc -zw 1 10.244.3.2 8080").0;
-    let mut ended = seen;
     eventually("both directions are seen", || {
-        connects();
-        ended.0.try_wait().unwrap().is_some()
+        site.pods[0].run("nc -zw 1 10.244.3.2 8080");
+        tcpdump.0.try_wait().unwrap().is_some()
     });
-    let segments = ended.output();
+    let segments = tcpdump.output();
     // At the pod, the incoming value is clamped. Its own value is clamped later, on the node.
     assert!(
         segments.lines().next().unwrap().contains("mss 1310"),
         "{segments}"
     );
     assert!(listening.0.try_wait().unwrap().is_none());
-    let rules = site.nodes[0].run("nft list chain ip svcnet-overlay forward").1;
+    let rules = site.nodes[0]
+        .run("nft list chain ip svcnet-overlay forward")
+        .stdout;
     assert!(
         rules.contains("ip saddr 10.244.1.0/24") && rules.contains("tcp option maxseg size set rt mtu"),
         "{rules}"
     );
 }
 
+/// The overlay's routes on the first node.
+fn routes(site: &Site) -> String {
+    site.nodes[0].run("ip route show proto 115").stdout
+}
+
+/// Sets the MTU of the router's port towards node 3.
+fn set_router_mtu(site: &mut Site, mtu: u32) {
+    let port = site.router.rt.link("p3").unwrap().unwrap().index;
+    let change = LinkChange {
+        mtu: Some(mtu),
+        ..LinkChange::default()
+    };
+    site.router.rt.change_link(port, &change).unwrap();
+}
+
 #[test]
 fn auto_mode_routes_or_encapsulates_and_finds_smaller_paths() {
     let mut site = site(Mode::Auto);
-    let routes = |site: &Site| site.nodes[0].run("ip route show proto 115").1;
-    let there = routes(&site);
+    let initial = routes(&site);
+
     assert!(
-        there.contains("10.244.2.0/24 via 172.30.0.12 dev eth0"),
-        "{there}"
+        initial.contains("10.244.2.0/24 via 172.30.0.12 dev eth0"),
+        "{initial}"
     );
     assert!(
-        there.contains("10.244.3.0/24 via 10.244.3.0 dev svcnet.1"),
-        "{there}"
+        initial.contains("10.244.3.0/24 via 10.244.3.0 dev svcnet.1"),
+        "{initial}"
     );
     eventually("to the pod on the link", || pings(&site.pods[0], "10.244.2.2"));
     eventually("to the pod behind the router", || {
@@ -217,46 +246,49 @@ fn auto_mode_routes_or_encapsulates_and_finds_smaller_paths() {
             && status["limited"].as_object().is_some_and(|l| l.is_empty())
     });
 
-    let smaller = |site: &mut Site, mtu| {
-        let port = site.router.rt.link("p3").unwrap().unwrap().index;
-        let change = LinkChange {
-            mtu: Some(mtu),
-            ..LinkChange::default()
-        };
-        site.router.rt.change_link(port, &change).unwrap();
-    };
-    smaller(&mut site, 1400);
+    set_router_mtu(&mut site, 1400);
     for node in [0, 2] {
         let peer = if node == 0 { "10.244.3.0" } else { "10.244.1.0" };
         eventually("the route has the MTU", || {
-            let route = site.nodes[node].run(&format!("ip route show {peer}/24")).1;
+            let route = site.nodes[node].run(&format!("ip route show {peer}/24")).stdout;
             // A veth accepts packets that exceed its MTU by a VLAN tag (`is_skb_forwardable`).
             route.contains(if node == 0 { "mtu 1350" } else { "mtu 1354" })
         });
     }
+
     eventually("the status is updated", || {
         site.overlays[0].status()["limited"]["n3"] == 1400
     });
     assert!(
-        !site.nodes[0].run("ip route show 10.244.2.0/24").1.contains("mtu"),
+        !site.nodes[0]
+            .run("ip route show 10.244.2.0/24")
+            .stdout
+            .contains("mtu"),
         "the other path is unchanged"
     );
+
     // The largest packet passes. A larger one is refused with an ICMP error.
     eventually("the largest packet passes", || {
-        site.pods[0].run("ping -c 1 -W 1 -M do -s 1322 10.244.3.2").0
+        site.pods[0]
+            .run("ping -c 1 -W 1 -M do -s 1322 10.244.3.2")
+            .success
     });
-    let (passed, said) = site.pods[0].run("ping -c 1 -W 2 -M do -s 1323 10.244.3.2");
-    assert!(!passed && said.contains("mtu = 1350"), "{said}");
-    clamped(&site);
+    let ping = site.pods[0].run("ping -c 1 -W 2 -M do -s 1323 10.244.3.2");
+    assert!(
+        !ping.success && ping.stdout.contains("mtu = 1350"),
+        "{}",
+        ping.stdout
+    );
+    assert_mss_clamped(&site);
 
-    smaller(&mut site, 1500);
+    set_router_mtu(&mut site, 1500);
     eventually("the path has its full size again", || {
         !routes(&site).contains("mtu")
     });
     eventually("nothing is clamped", || {
         !site.nodes[0]
             .run("nft list table ip svcnet-overlay")
-            .1
+            .stdout
             .contains("maxseg")
     });
 }
@@ -266,10 +298,10 @@ fn direct_mode_reports_unreachable_nodes() {
     let site = site(Mode::Direct);
     eventually("to the pod on the link", || pings(&site.pods[0], "10.244.2.2"));
     eventually("the status is updated", || {
-        let why = site.overlays[0].status()["unreachable"]["n3"].to_string();
-        why.contains("--overlay direct") && why.contains("10.244.3.0/24")
+        let reason = site.overlays[0].status()["unreachable"]["n3"].to_string();
+        reason.contains("--overlay direct") && reason.contains("10.244.3.0/24")
     });
-    assert!(site.nodes[0].run("ip route show 10.244.3.0/24").1.is_empty());
+    assert!(site.nodes[0].run("ip route show 10.244.3.0/24").stdout.is_empty());
     assert!(
         site.overlays[0].is_ready(),
         "one unreachable node does not affect the others"
@@ -278,7 +310,9 @@ fn direct_mode_reports_unreachable_nodes() {
 
 #[test]
 fn vxlan_over_ipv6_leaves_room_for_the_larger_header() {
-    let (mut a, mut b) = (Machine::new("a"), Machine::new("b"));
+    let mut a = Machine::new("a");
+    let mut b = Machine::new("b");
+
     connect(&mut a, "eth0", &mut b, "eth0", None, None);
     for machine in [&a, &b] {
         machine
@@ -286,16 +320,19 @@ fn vxlan_over_ipv6_leaves_room_for_the_larger_header() {
             .run(|| sysctl::set("net/ipv6/conf/eth0/accept_dad", "0").unwrap())
             .unwrap();
     }
+
     let pair = pair_of(a, b, ["fd00:30::11/64", "fd00:30::12/64"]);
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+
     let link = pair.a.json("ip -j -d link show svcnet.1");
     assert_eq!(link[0]["mtu"], 1430);
     eventually("the largest packet passes", || {
-        pair.pod_a.run("ping -c 1 -W 1 -M do -s 1402 10.244.2.2").0
+        pair.pod_a.run("ping -c 1 -W 1 -M do -s 1402 10.244.2.2").success
     });
     eventually("the path is probed", || {
         pair.overlay_a.status()["checksums"] == "right"
     });
+
     // A smaller MTU of the peer's link is found without an ICMP error.
     let index = pair
         .b
@@ -319,7 +356,10 @@ fn vxlan_over_ipv6_leaves_room_for_the_larger_header() {
         .unwrap();
     eventually("the route has the MTU", || {
         // 1380, and the 4 bytes by which a veth exceeds its MTU.
-        pair.a.run("ip route show 10.244.2.0/24").1.contains("mtu 1314")
+        pair.a
+            .run("ip route show 10.244.2.0/24")
+            .stdout
+            .contains("mtu 1314")
     });
 }
 
@@ -327,10 +367,11 @@ fn vxlan_over_ipv6_leaves_room_for_the_larger_header() {
 fn a_new_address_of_a_node_is_used_by_all_nodes() {
     let pair = pair();
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+
     let [pod, other] =
         [&pair.pod_a, &pair.b].map(|on| on.ns.run(|| UdpSocket::bind("0.0.0.0:7000")).unwrap().unwrap());
     other.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    let arrives_from = |source: &str| {
+    let assert_source = |source: &str| {
         eventually("a pod's flow to another node has its own node's address", || {
             _ = pod.send_to(b"x", "172.30.0.12:7000");
             other
@@ -338,26 +379,29 @@ fn a_new_address_of_a_node_is_used_by_all_nodes() {
                 .is_ok_and(|(_, from)| from.ip().to_string() == source)
         });
     };
-    arrives_from("172.30.0.11");
-    assert!(pair.a.run("ip addr del 172.30.0.11/24 dev eth0").0);
-    assert!(pair.a.run("ip addr add 172.30.0.21/24 dev eth0").0);
+
+    assert_source("172.30.0.11");
+
+    assert!(pair.a.run("ip addr del 172.30.0.11/24 dev eth0").success);
+    assert!(pair.a.run("ip addr add 172.30.0.21/24 dev eth0").success);
+
     // The node role updates the Node.
     for overlay in [&pair.overlay_a, &pair.overlay_b] {
-        overlay.tell(Change::Apply(node(1, "172.30.0.21", true)));
+        overlay.send(Change::Apply(node(1, "172.30.0.21", true)));
     }
     eventually("packets come from the new address", || {
         pair.a
             .run("ip -d link show svcnet.1")
-            .1
+            .stdout
             .contains("local 172.30.0.21")
     });
     eventually("and go to it", || {
-        let fdb = pair.b.run("bridge fdb show dev svcnet.1").1;
+        let fdb = pair.b.run("bridge fdb show dev svcnet.1").stdout;
         fdb.contains("dst 172.30.0.21") && !fdb.contains("dst 172.30.0.11")
     });
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
     eventually("in the other direction", || pings(&pair.pod_b, "10.244.1.2"));
-    arrives_from("172.30.0.21");
+    assert_source("172.30.0.21");
 }
 
 #[test]
@@ -372,7 +416,7 @@ fn intact_checksums_are_offloaded() {
 
 /// Emulates a broken network card: it only computes the outer checksum of an encapsulated packet (here none,
 /// which is valid), and sends the inner one uncomputed.
-const CARRIER: &str = "
+const BROKEN_NIC: &str = "
 import select, socket
 ends = [socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) for _ in range(2)]
 for end, name in zip(ends, ('m1', 'm2')):
@@ -391,26 +435,33 @@ while True:
 
 #[test]
 fn corrupted_checksums_are_not_offloaded() {
-    let (mut a, mut b, mut middle) = (Machine::new("a"), Machine::new("b"), Machine::new("m"));
+    let mut a = Machine::new("a");
+    let mut b = Machine::new("b");
+    let mut middle = Machine::new("m");
+
     connect(&mut middle, "m1", &mut a, "eth0", None, None);
     connect(&mut middle, "m2", &mut b, "eth0", None, None);
+
     for end in ["m1", "m2"] {
         middle
             .ns
             .run(|| sysctl::set(&format!("net/ipv6/conf/{end}/disable_ipv6"), "1").unwrap())
             .unwrap();
-        assert!(middle.run(&format!("ip link set {end} promisc on")).0);
+        assert!(middle.run(&format!("ip link set {end} promisc on")).success);
     }
-    let _carrying = Background::start(&middle, "python3", &["-c", CARRIER]);
+
+    let _forwarder = BackgroundProcess::start(&middle, "python3", &["-c", BROKEN_NIC]);
     let pair = pair_of(a, b, ["172.30.0.11/24", "172.30.0.12/24"]);
     eventually("echo requests pass", || pings(&pair.pod_a, "10.244.2.2"));
     eventually("checksums are tested", || {
         pair.overlay_a.status()["checksums"] == "corrupted"
     });
+
     let ethtool = pair.a.ns.run(Ethtool::open).unwrap().unwrap();
     eventually("offloading is switched off", || {
         !ethtool.tx_checksum("svcnet.1").unwrap()
     });
+
     // Datagrams of the host arrive now.
     let receiver = pair
         .b
@@ -429,9 +480,12 @@ fn corrupted_checksums_are_not_offloaded() {
         sender.send_to(b"whole", "10.244.2.0:9000").unwrap();
         receiver.recv(&mut [0; 8]).is_ok()
     });
+
     // This also applies to a new link.
-    assert!(pair.a.run("ip link del svcnet.1").0);
+    assert!(pair.a.run("ip link del svcnet.1").success);
     eventually("offloading of the new link is off", || {
-        ethtool.tx_checksum("svcnet.1").is_ok_and(|to_link| !to_link)
+        ethtool
+            .tx_checksum("svcnet.1")
+            .is_ok_and(|is_enabled| !is_enabled)
     });
 }

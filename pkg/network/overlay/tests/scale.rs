@@ -64,31 +64,35 @@ fn requests(mode: Mode, peers: u32) -> BTreeMap<&'static str, u32> {
     let run_dir = tempfile::tempdir().unwrap();
     let sysctls = Sysctls::new(run_dir.path(), "overlay");
     let netns = OwnedNetNs::unique("svcnet-ov-scale").unwrap();
+
     let count = || {
         let mut kernel = Kernel::open().unwrap();
         let link = add_underlay(&mut kernel.rt);
         let mut view = view_with(peers);
         let facts = observe::facts(&config, &mut kernel.rt).unwrap().unwrap();
-        let mut wanted = desired(&config, &view, &facts).unwrap();
-        let (observed, _) = observe::observe(&mut kernel, &facts, &wanted).unwrap();
-        let mut carry_out = |plan: &Plan| {
+        let mut desired_state = desired(&config, &view, &facts).unwrap();
+        let (observed, _) = observe::observe(&mut kernel, &facts, &desired_state).unwrap();
+
+        let mut apply_and_count = |plan: &Plan| {
             let before = kernel.rt.requests_sent();
             let errors = apply::apply(plan, &mut kernel, link, &sysctls);
             assert!(errors.is_empty(), "{errors:?}");
             kernel.rt.requests_sent() - before
         };
-        carry_out(&plan(&wanted, &observed));
+        apply_and_count(&plan(&desired_state, &observed));
+
         let mut counts = BTreeMap::new();
         let mut update = |what, name: &str, next| {
-            let plan = wanted.update_node(&config, &mut view, &facts, name, next);
-            counts.insert(what, carry_out(&plan));
+            let plan = desired_state.update_node(&config, &mut view, &facts, name, next);
+            counts.insert(what, apply_and_count(&plan));
         };
         update("a node comes", "another", Some(peer(1500, 9)));
         update("it moves", "another", Some(peer(1500, 10)));
         update("it goes", "another", None);
         update("one in the middle moves", "peer-5", Some(peer(5, 11)));
-        let narrow = wanted.update_path_mtu(&config, &mut view, &facts, "peer-6", Some(1400));
-        counts.insert("less passes to one", carry_out(&narrow));
+
+        let path_mtu_plan = desired_state.update_path_mtu(&config, &mut view, &facts, "peer-6", Some(1400));
+        counts.insert("less passes to one", apply_and_count(&path_mtu_plan));
         counts
     };
     netns.run(count).unwrap()
@@ -96,7 +100,7 @@ fn requests(mode: Mode, peers: u32) -> BTreeMap<&'static str, u32> {
 
 #[test]
 fn changes_take_as_many_requests_with_a_thousand_nodes_as_with_ten() {
-    for (mode, wanted) in [
+    for (mode, expected) in [
         // The link is looked up, then come forwarding entry, neighbour and route.
         (
             Mode::Vxlan,
@@ -107,7 +111,8 @@ fn changes_take_as_many_requests_with_a_thousand_nodes_as_with_ten() {
     ] {
         let few = requests(mode, 10);
         assert_eq!(few, requests(mode, 1000), "{mode}");
-        for (what, count) in wanted {
+
+        for (what, count) in expected {
             assert_eq!(few[what], count, "{mode}: {what}");
         }
         assert!(
@@ -119,29 +124,37 @@ fn changes_take_as_many_requests_with_a_thousand_nodes_as_with_ten() {
 
 #[test]
 fn a_task_sets_up_a_thousand_peers_and_reads_them_back() {
-    let (config, view) = (config(Mode::Vxlan), view_with(1000));
+    let config = config(Mode::Vxlan);
+    let view = view_with(1000);
     let run_dir = tempfile::tempdir().unwrap();
     let sysctls = Sysctls::new(run_dir.path(), "overlay");
+
     let in_task = async {
         let mut blocking = Kernel::open().unwrap();
         let link = add_underlay(&mut blocking.rt);
         let mut kernel = Kernel::shared().unwrap();
         let facts = observe::facts(&config, &mut kernel.rt).await.unwrap().unwrap();
-        let wanted = desired(&config, &view, &facts).unwrap();
-        let (empty, _) = observe::observe(&mut kernel, &facts, &wanted).await.unwrap();
-        let errors = apply::apply(&plan(&wanted, &empty), &mut kernel, link, &sysctls).await;
+        let desired_state = desired(&config, &view, &facts).unwrap();
+        let (empty, _) = observe::observe(&mut kernel, &facts, &desired_state)
+            .await
+            .unwrap();
+        let errors = apply::apply(&plan(&desired_state, &empty), &mut kernel, link, &sysctls).await;
         assert!(errors.is_empty(), "{errors:?}");
 
-        let (observed, _) = observe::observe(&mut kernel, &facts, &wanted).await.unwrap();
+        let (observed, _) = observe::observe(&mut kernel, &facts, &desired_state)
+            .await
+            .unwrap();
         assert!(observed.entries.len() > 3000, "{}", observed.entries.len());
-        assert_eq!(plan(&wanted, &observed), Plan::default());
-        let (through_socket, _) = observe::observe(&mut blocking, &facts, &wanted).unwrap();
+        assert_eq!(plan(&desired_state, &observed), Plan::default());
+        let (through_socket, _) = observe::observe(&mut blocking, &facts, &desired_state).unwrap();
         assert_eq!(observed.entries, through_socket.entries);
     };
+
     let netns = OwnedNetNs::unique("svcnet-ov-task").unwrap();
-    let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.unwrap().block_on(in_task);
-    };
-    netns.run(run).unwrap();
+    netns
+        .run(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.unwrap().block_on(in_task);
+        })
+        .unwrap();
 }

@@ -21,8 +21,8 @@ use crate::status::Checksums;
 /// A port that traceroute expects to be closed.
 const PORT: u16 = 33434;
 /// How long to wait for an ICMP error. After a burst, Linux sends one per second (`icmp_ratelimit`).
-const WAIT: Duration = Duration::from_millis(1100);
-const TRIES: usize = 3;
+const ICMP_TIMEOUT: Duration = Duration::from_millis(1100);
+const ATTEMPTS: usize = 3;
 
 /// Runs the test against peers that have replied to an echo request. Leaves offloading disabled only if it
 /// corrupts checksums.
@@ -34,7 +34,7 @@ pub(super) async fn test(ethtool: &Ethtool, own: IpAddr, peers: &[IpAddr]) -> Ch
     }
 
     for peer in peers {
-        if arrives(own, *peer).await {
+        if is_delivered(own, *peer).await {
             return Checksums::Right;
         }
     }
@@ -57,9 +57,9 @@ pub(super) async fn test(ethtool: &Ethtool, own: IpAddr, peers: &[IpAddr]) -> Ch
 async fn is_corrupted(ethtool: &Ethtool, own: IpAddr, peer: IpAddr) -> io::Result<bool> {
     for _ in 0..2 {
         ethtool.set_tx_checksum(VXLAN_NAME, false)?;
-        let arrives_without_offload = arrives(own, peer).await;
+        let is_delivered_without_offload = is_delivered(own, peer).await;
         ethtool.set_tx_checksum(VXLAN_NAME, true)?;
-        if !arrives_without_offload || arrives(own, peer).await {
+        if !is_delivered_without_offload || is_delivered(own, peer).await {
             return Ok(false);
         }
     }
@@ -68,7 +68,7 @@ async fn is_corrupted(ethtool: &Ethtool, own: IpAddr, peer: IpAddr) -> io::Resul
     Ok(true)
 }
 
-async fn arrives(own: IpAddr, peer: IpAddr) -> bool {
+async fn is_delivered(own: IpAddr, peer: IpAddr) -> bool {
     try_datagrams(own, peer).await.unwrap_or_else(|error| {
         tracing::debug!(%peer, %error, "cannot send a datagram");
         false
@@ -79,14 +79,14 @@ async fn try_datagrams(own: IpAddr, peer: IpAddr) -> io::Result<bool> {
     let socket = UdpSocket::bind(SocketAddr::new(own, 0)).await?;
     socket.connect(SocketAddr::new(peer, PORT)).await?;
 
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS {
         // The kernel may report the ICMP error for the previous datagram here.
         match socket.send(b"svcnet").await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(true),
             Err(error) => return Err(error),
             Ok(_) => {}
         }
-        match timeout(WAIT, socket.recv(&mut [0; 16])).await {
+        match timeout(ICMP_TIMEOUT, socket.recv(&mut [0; 16])).await {
             Err(_elapsed) => {}
             Ok(Err(error)) if error.kind() != io::ErrorKind::ConnectionRefused => return Err(error),
             // Refused, or the port is open after all.

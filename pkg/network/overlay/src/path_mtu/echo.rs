@@ -9,13 +9,13 @@ use svcnet_netlink::underlay::vxlan_overhead;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ProbePath {
     /// Through VXLAN, to the peer's VXLAN link.
-    Encapsulated(Encapsulated),
+    Encapsulated(VxlanPath),
     /// Without encapsulation, to the node.
     Direct { from: IpAddr, to: IpAddr },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Encapsulated {
+pub(crate) struct VxlanPath {
     pub(crate) local: TunnelEndpoint,
     pub(crate) remote: TunnelEndpoint,
     pub(crate) port: u16,
@@ -35,7 +35,7 @@ pub(crate) struct TunnelEndpoint {
 
 impl ProbePath {
     /// The smallest size to search for: every host accepts it (RFC 791, RFC 8200).
-    pub(crate) fn floor(&self) -> u32 {
+    pub(crate) fn size_min(&self) -> u32 {
         let destination = match self {
             Self::Encapsulated(path) => path.remote.outer,
             Self::Direct { to, .. } => *to,
@@ -60,7 +60,7 @@ impl ProbePath {
     }
 }
 
-impl Encapsulated {
+impl VxlanPath {
     /// The VXLAN datagram around an echo request (RFC 7348, section 5).
     pub(crate) fn datagram(&self, request: &[u8]) -> Vec<u8> {
         const HAS_VNI: u8 = 8;
@@ -85,31 +85,37 @@ mod tests {
     use super::*;
     use crate::desired::vxlan_mac;
 
+    fn endpoint(name: &str, outer: &str, inner: &str) -> TunnelEndpoint {
+        TunnelEndpoint {
+            outer: outer.parse().unwrap(),
+            inner: inner.parse().unwrap(),
+            mac: vxlan_mac(name),
+        }
+    }
+
     #[test]
     fn probes_have_the_requested_size() {
         // Headers of IP and UDP around the datagram.
         for (nodes, outer) in [(("172.30.0.11", "172.30.0.12"), 28), (("fd00::1", "fd00::2"), 48)] {
-            for ends in [("10.244.1.0", "10.244.2.0"), ("fd00:1::", "fd00:2::")] {
-                let endpoint = |name, outer: &str, inner: &str| TunnelEndpoint {
-                    outer: outer.parse().unwrap(),
-                    inner: inner.parse().unwrap(),
-                    mac: vxlan_mac(name),
-                };
-                let path = Encapsulated {
-                    local: endpoint("n1", nodes.0, ends.0),
-                    remote: endpoint("n2", nodes.1, ends.1),
+            for inner in [("10.244.1.0", "10.244.2.0"), ("fd00:1::", "fd00:2::")] {
+                let path = VxlanPath {
+                    local: endpoint("n1", nodes.0, inner.0),
+                    remote: endpoint("n2", nodes.1, inner.1),
                     port: 8472,
                     vni: Vni::new(0x0001_0203).unwrap(),
                 };
                 let request = ProbePath::Encapsulated(path.clone()).request(7, [1; 8], 1500);
                 let datagram = path.datagram(&request);
-                assert_eq!(datagram.len() + outer, 1500, "{nodes:?} {ends:?}");
+
+                assert_eq!(datagram.len() + outer, 1500, "{nodes:?} {inner:?}");
                 assert_eq!(datagram[..8], [8, 0, 0, 0, 1, 2, 3, 0]);
                 assert_eq!(datagram[8..14], vxlan_mac("n2").octets());
             }
-            let (from, to) = (nodes.0.parse().unwrap(), nodes.1.parse().unwrap());
+
+            let from = nodes.0.parse().unwrap();
+            let to = nodes.1.parse().unwrap();
             let path = ProbePath::Direct { from, to };
-            let header = if path.floor() == 576 { 20 } else { 40 };
+            let header = if path.size_min() == 576 { 20 } else { 40 };
             assert_eq!(path.request(7, [1; 8], 1500).len() + header, 1500);
         }
     }

@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use echo::{Encapsulated, ProbePath, TunnelEndpoint};
+pub(crate) use echo::{ProbePath, TunnelEndpoint, VxlanPath};
 use search::{Outcome, Search, SearchProgress};
 use svcnet_runtime::ops::shrink::Shrink as _;
 
@@ -54,7 +54,7 @@ pub(crate) struct Target {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Finding {
+pub(crate) enum ProbeResult {
     /// The path MTU to a peer, in bytes between the nodes; `None` if it is as expected.
     PathMtu {
         name: String,
@@ -83,13 +83,13 @@ struct Source {
 struct Prober {
     from: Source,
     targets: watch::Sender<BTreeMap<String, Target>>,
-    findings: mpsc::Receiver<Finding>,
+    results: mpsc::Receiver<ProbeResult>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Probes {
     /// Probes from this link and address, in the calling thread's network namespace.
-    pub(crate) fn send_from(&mut self, facts: &Facts, interval: Duration) {
+    pub(crate) fn set_source(&mut self, facts: &Facts, interval: Duration) {
         let from = Source {
             link: facts.underlay.link,
             address: facts.underlay.address,
@@ -123,11 +123,11 @@ impl Probes {
         }
     }
 
-    pub(crate) async fn next(&mut self) -> Finding {
+    pub(crate) async fn next(&mut self) -> ProbeResult {
         if let Some(prober) = &mut self.prober
-            && let Some(finding) = prober.findings.recv().await
+            && let Some(result) = prober.results.recv().await
         {
-            return finding;
+            return result;
         }
 
         std::future::pending().await
@@ -138,7 +138,7 @@ impl Prober {
     fn start(from: Source, interval: Duration) -> io::Result<Self> {
         let id = rand::random();
         let (targets, receiver) = watch::channel(BTreeMap::new());
-        let (sender, findings) = mpsc::channel(16);
+        let (sender, results) = mpsc::channel(16);
         let task = Task {
             udp: uncut_udp(from.address)?,
             v4: EchoSocket::open(false, id)?,
@@ -152,13 +152,13 @@ impl Prober {
             rounds: HashMap::new(),
             test_peers: BTreeMap::new(),
             checksum_tests_left: CHECKSUM_TESTS_MAX,
-            findings: sender,
+            results: sender,
         };
 
         Ok(Self {
             from,
             targets,
-            findings,
+            results,
             _task: AbortOnDropHandle::new(svcnet_runtime::task::spawn(task.run(receiver))),
         })
     }
@@ -188,7 +188,7 @@ struct Task {
     /// Peers that have replied over VXLAN, with the inner source and destination of their probes.
     test_peers: BTreeMap<String, (IpAddr, IpAddr)>,
     checksum_tests_left: u8,
-    findings: mpsc::Sender<Finding>,
+    results: mpsc::Sender<ProbeResult>,
 }
 
 impl Task {
@@ -266,7 +266,7 @@ impl Task {
         if let Some((current, search)) = &mut peer.search
             && *current == number
         {
-            search.passed(size);
+            search.record_reply(size);
             if search.is_round_complete() {
                 self.due.remove(&(peer.due, name.clone()));
                 peer.due = Instant::now();
@@ -290,7 +290,7 @@ impl Task {
             };
 
             let step = match peer.search.take() {
-                None => SearchProgress::Round(Search::new(peer.target.size, peer.target.path.floor())),
+                None => SearchProgress::Round(Search::new(peer.target.size, peer.target.path.size_min())),
                 Some((number, search)) => {
                     self.rounds.remove(&number);
                     search.end_round()
@@ -351,7 +351,7 @@ impl Task {
 
         let mtu = match outcome {
             // Keep the last known path MTU.
-            Outcome::Silent => {
+            Outcome::NoReply => {
                 let pause = peer.backoff;
                 peer.backoff = NO_REPLY_BACKOFF_MAX.min(pause * 2);
                 return pause;
@@ -365,7 +365,7 @@ impl Task {
             peer.reported = Some(outcome);
             let name = name.to_string();
             // Fails if the role has stopped.
-            _ = self.findings.send(Finding::PathMtu { name, mtu }).await;
+            _ = self.results.send(ProbeResult::PathMtu { name, mtu }).await;
         }
 
         if self.checksum_tests_left > 0 {
@@ -392,7 +392,7 @@ impl Task {
         self.checksum_tests_left -= 1;
         if result != Checksums::Untested {
             self.checksum_tests_left = 0;
-            _ = self.findings.send(Finding::Checksums(result)).await;
+            _ = self.results.send(ProbeResult::Checksums(result)).await;
         }
     }
 }

@@ -3,7 +3,7 @@
 /// Number of sizes probed in parallel.
 const PARALLEL_PROBES: u32 = 16;
 /// Attempts per size, because packets are also lost for reasons other than their size.
-const TRIES: u32 = 2;
+const ATTEMPTS: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
@@ -11,7 +11,7 @@ pub(crate) enum Outcome {
     Full,
     /// This is the largest size that passes.
     Limited(u32),
-    Silent,
+    NoReply,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -20,12 +20,12 @@ pub(crate) enum SearchProgress {
     Done(Outcome),
 }
 
-/// A search in rounds: send [`Search::sizes`], call [`Search::passed`] for replies, wait, call
+/// A search in rounds: send [`Search::sizes`], call [`Search::record_reply`] for replies, wait, call
 /// [`Search::end_round`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Search {
     expected: u32,
-    floor: u32,
+    size_min: u32,
     stage: SearchStage,
     best: Option<u32>,
 }
@@ -33,11 +33,11 @@ pub(crate) struct Search {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SearchStage {
     Full {
-        tries: u32,
+        attempts: u32,
     },
     /// Testing whether the smallest size passes.
     Smallest {
-        tries: u32,
+        attempts: u32,
     },
     /// `low` passes, and `high` does not.
     Between {
@@ -47,12 +47,12 @@ enum SearchStage {
 }
 
 impl Search {
-    /// Searches between the smallest size, `floor`, and the expected size, `expected`.
-    pub(crate) fn new(expected: u32, floor: u32) -> Self {
+    /// Searches between the smallest size, `size_min`, and the expected size, `expected`.
+    pub(crate) fn new(expected: u32, size_min: u32) -> Self {
         Self {
             expected,
-            floor: floor.min(expected),
-            stage: SearchStage::Full { tries: 1 },
+            size_min: size_min.min(expected),
+            stage: SearchStage::Full { attempts: 1 },
             best: None,
         }
     }
@@ -61,7 +61,7 @@ impl Search {
     pub(crate) fn sizes(&self) -> Vec<u32> {
         match self.stage {
             SearchStage::Full { .. } => vec![self.expected],
-            SearchStage::Smallest { .. } => vec![self.floor],
+            SearchStage::Smallest { .. } => vec![self.size_min],
             // Retry the full size: the peer may have started after the first rounds.
             SearchStage::Between { low, high } => sizes_between(low, high)
                 .chain([self.expected])
@@ -71,7 +71,7 @@ impl Search {
     }
 
     /// Records that a packet of this size got a reply.
-    pub(crate) fn passed(&mut self, size: u32) {
+    pub(crate) fn record_reply(&mut self, size: u32) {
         self.best = self.best.max(Some(size));
     }
 
@@ -88,16 +88,18 @@ impl Search {
         let best = self.best.take();
         self.stage = match (self.stage, best) {
             (SearchStage::Full { .. }, Some(_)) => return SearchProgress::Done(Outcome::Full),
-            (SearchStage::Full { tries }, None) if tries < TRIES => SearchStage::Full { tries: tries + 1 },
-            (SearchStage::Full { .. }, None) => SearchStage::Smallest { tries: 1 },
+            (SearchStage::Full { attempts }, None) if attempts < ATTEMPTS => SearchStage::Full {
+                attempts: attempts + 1,
+            },
+            (SearchStage::Full { .. }, None) => SearchStage::Smallest { attempts: 1 },
             (SearchStage::Smallest { .. }, Some(_)) => SearchStage::Between {
-                low: self.floor,
+                low: self.size_min,
                 high: self.expected,
             },
-            (SearchStage::Smallest { tries }, None) if tries < TRIES => {
-                SearchStage::Smallest { tries: tries + 1 }
-            }
-            (SearchStage::Smallest { .. }, None) => return SearchProgress::Done(Outcome::Silent),
+            (SearchStage::Smallest { attempts }, None) if attempts < ATTEMPTS => SearchStage::Smallest {
+                attempts: attempts + 1,
+            },
+            (SearchStage::Smallest { .. }, None) => return SearchProgress::Done(Outcome::NoReply),
             (SearchStage::Between { .. }, Some(best)) if best >= self.expected => {
                 return SearchProgress::Done(Outcome::Full);
             }
@@ -132,14 +134,15 @@ mod tests {
 
     use super::*;
 
-    /// Searches a path with this MTU. `loses` selects further packets to lose, by their number.
-    fn search(expected: u32, path_mtu: u32, loses: impl Fn(usize) -> bool) -> (Outcome, usize) {
-        let (mut search, mut sent) = (Search::new(expected, 576), 0);
+    /// Searches a path with this MTU. `is_lost` selects further packets to lose, by their number.
+    fn search(expected: u32, path_mtu: u32, is_lost: impl Fn(usize) -> bool) -> (Outcome, usize) {
+        let mut search = Search::new(expected, 576);
+        let mut sent = 0;
         loop {
             for size in search.sizes() {
                 sent += 1;
-                if size <= path_mtu && !loses(sent) {
-                    search.passed(size);
+                if size <= path_mtu && !is_lost(sent) {
+                    search.record_reply(size);
                 }
             }
             match search.end_round() {
@@ -153,14 +156,14 @@ mod tests {
     fn a_path_of_full_size_costs_one_packet() {
         assert_eq!(search(1500, 1500, |_| false), (Outcome::Full, 1));
         assert_eq!(search(1500, 9000, |sent| sent == 1), (Outcome::Full, 2));
-        assert_eq!(search(1500, 0, |_| false), (Outcome::Silent, 4));
+        assert_eq!(search(1500, 0, |_| false), (Outcome::NoReply, 4));
     }
 
     #[test]
     fn a_peer_that_starts_during_the_search_has_a_path_of_full_size() {
         for lost in 0..8 {
             let (outcome, _) = search(1500, 1500, |sent| sent <= lost);
-            let expected = if lost < 4 { Outcome::Full } else { Outcome::Silent };
+            let expected = if lost < 4 { Outcome::Full } else { Outcome::NoReply };
             assert_eq!(outcome, expected, "{lost} packets lost");
         }
     }
@@ -179,7 +182,7 @@ mod tests {
         fn packet_loss_never_leads_to_a_larger_result(path_mtu in 576..1499u32, odd in 3..9usize) {
             match search(1500, path_mtu, |sent| sent % odd == 0).0 {
                 Outcome::Limited(found) => prop_assert!(found <= path_mtu),
-                other => prop_assert_eq!(other, Outcome::Silent),
+                other => prop_assert_eq!(other, Outcome::NoReply),
             }
         }
     }

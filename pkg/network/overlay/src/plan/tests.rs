@@ -76,7 +76,7 @@ fn with_flannel(address: &str, cidr: &str, mac: &str, vni: u16) -> NodeNet {
     }
 }
 
-/// A kernel that accepts everything: applies a plan to what was observed.
+/// A fake kernel: applies a plan to the observed state.
 fn applied(plan: &Plan, observed: &Observed) -> Observed {
     let mut next = observed.clone();
     for op in &plan.ops {
@@ -97,9 +97,12 @@ fn applied(plan: &Plan, observed: &Observed) -> Observed {
             }
             Operation::ChangeLink { mac, mtu } => {
                 let link = next.link.as_mut().unwrap();
-                (link.mac, link.mtu, link.up) = (Some(*mac), *mtu, true);
+                link.mac = Some(*mac);
+                link.mtu = *mtu;
+                link.up = true;
             }
             Operation::DisableChecksumOffload => next.link.as_mut().unwrap().has_checksum_offload = false,
+
             Operation::DeleteUnexpectedRoute(route) => next.unexpected_routes.retain(|r| r.route != *route),
             Operation::Delete(entry) => assert!(next.entries.remove(entry), "{entry} is there"),
             Operation::Set(entry) => {
@@ -107,6 +110,7 @@ fn applied(plan: &Plan, observed: &Observed) -> Observed {
                     next.link.is_some() || !entry.is_over_vxlan(),
                     "{entry} needs its link"
                 );
+
                 let same: Vec<Entry> = next
                     .entries
                     .iter()
@@ -119,6 +123,7 @@ fn applied(plan: &Plan, observed: &Observed) -> Observed {
                 }
                 next.entries.insert(*entry);
             }
+
             Operation::Sysctl { name, value } => _ = next.sysctls.insert(name.clone(), (*value).to_string()),
             Operation::SolicitRouters(_) => {}
             Operation::Masquerade(masquerade) => {
@@ -142,6 +147,7 @@ fn a_node_among_two_from_nothing() {
     let view = view(&[("n2", net("172.30.0.12", &["10.244.2.0/24"]))]);
     let desired = desired(&config(), &view, &facts(true)).unwrap();
     let plan = plan(&desired, &Observed::default());
+
     assert_eq!(
         plan.to_string(),
         "add link svcnet.1 vxlan id 1 port 8472 local 172.30.0.11 mac 66:6b:8b:b8:4c:e7 mtu 1450\n\
@@ -177,14 +183,15 @@ fn changes_of_one_peer_affect_no_other() {
         "n2",
         Some(net("172.30.0.22", &["10.244.2.0/24"])),
     );
+
     assert_eq!(
         moved.to_string(),
         "set fdb 06:80:a9:3d:2e:9b dst 172.30.0.22 dev svcnet.1\n\
          node addresses: add 172.30.0.22 delete 172.30.0.12\n"
     );
-    let gone = desired.update_node(&config(), &mut view, &facts, "n2", None);
+    let deleted = desired.update_node(&config(), &mut view, &facts, "n2", None);
     assert_eq!(
-        gone.to_string(),
+        deleted.to_string(),
         "delete route 10.244.2.0/24 via 10.244.2.0 onlink dev svcnet.1\n\
          delete neigh 10.244.2.0 lladdr 06:80:a9:3d:2e:9b dev svcnet.1\n\
          delete fdb 06:80:a9:3d:2e:9b dst 172.30.0.22 dev svcnet.1\n\
@@ -200,8 +207,9 @@ fn a_node_under_a_new_name_may_go_on_sending() {
     ]);
     let facts = facts(false);
     let mut desired = desired(&config(), &view, &facts).unwrap();
-    let gone = desired.update_node(&config(), &mut view, &facts, "n2", None);
-    assert!(!gone.to_string().contains("node addresses"), "{gone}");
+    let deleted = desired.update_node(&config(), &mut view, &facts, "n2", None);
+
+    assert!(!deleted.to_string().contains("node addresses"), "{deleted}");
     assert!(desired.nodes.contains(&"172.30.0.12".parse().unwrap()));
 }
 
@@ -221,18 +229,21 @@ fn a_pod_network_outside_the_clusters_gets_no_route() {
     let outside: PodCidr = "198.51.100.0/24".parse().unwrap();
     let n2 = net("172.30.0.12", &["198.51.100.0/24"]);
     let mut view = view(&[("n2", n2.clone())]);
-    let leads_there = |view: &View| {
+    let has_route = |view: &View| {
         let desired = desired(&config(), view, &facts(false)).unwrap();
         desired.entries.contains_key(&Key::Route(outside.net()))
     };
-    assert!(leads_there(&view), "--cluster-cidr may be wrong");
+
+    assert!(has_route(&view), "--cluster-cidr may be wrong");
     assert_eq!(
         disagreement(&config(), &view).as_deref(),
         Some("the pod CIDR 198.51.100.0/24 of n2 is outside --cluster-cidr 10.244.0.0/16")
     );
+
     view.is_range_certain = true;
-    assert!(!leads_there(&view));
+    assert!(!has_route(&view));
     assert_eq!(disagreement(&config(), &view), None);
+
     let ignored = peer(&config(), &view, &facts(false), "n2", &n2);
     assert_eq!(ignored.entries, []);
     assert_eq!(
@@ -241,33 +252,35 @@ fn a_pod_network_outside_the_clusters_gets_no_route() {
     );
 }
 
+fn add_service_cidr(view: &mut View, name: &str, net: &str) {
+    let object = serde_json::json!({ "metadata": { "name": name }, "spec": { "cidrs": [net] } });
+    let object = std::sync::Arc::new(serde_json::from_value::<ServiceCIDR>(object).unwrap());
+    view.service_cidrs
+        .take(svcnet_runtime::Change::Apply(object), |_| {
+            Some(vec![net.parse().unwrap()])
+        });
+}
+
 #[test]
 fn another_service_range_than_the_clusters_is_reported() {
     let mut view = view(&[]);
-    let cidr = |name: &str, net: &str| {
-        let cidr = serde_json::json!({ "metadata": { "name": name }, "spec": { "cidrs": [net] } });
-        std::sync::Arc::new(serde_json::from_value::<ServiceCIDR>(cidr).unwrap())
-    };
-    let mut know = |name: &str, net: &str| {
-        view.service_cidrs
-            .take(svcnet_runtime::Change::Apply(cidr(name, net)), |_| {
-                Some(vec![net.parse().unwrap()])
-            });
-        disagreement(&config(), &view)
-    };
-    let reported = know("kubernetes", "10.43.0.0/16").unwrap();
+    add_service_cidr(&mut view, "kubernetes", "10.43.0.0/16");
+    let reported = disagreement(&config(), &view).unwrap();
     assert!(
         reported
             .starts_with("--service-cluster-ip-range 10.96.0.0/12 does not match the cluster's 10.43.0.0/16"),
         "{reported}"
     );
-    assert_eq!(know("more", "10.96.0.0/12"), None);
+
+    add_service_cidr(&mut view, "more", "10.96.0.0/12");
+    assert_eq!(disagreement(&config(), &view), None);
 }
 
 #[test]
 fn a_route_of_another_program_into_a_nodes_pods_is_reported() {
-    let (n2, mut facts) = (net("172.30.0.12", &["10.244.2.0/24"]), facts(false));
-    for (destination, takes) in [
+    let n2 = net("172.30.0.12", &["10.244.2.0/24"]);
+    let mut facts = facts(false);
+    for (destination, conflicts) in [
         ("10.244.2.128/25", true),
         ("10.244.2.0/24", false),
         ("10.244.3.0/25", false),
@@ -275,7 +288,7 @@ fn a_route_of_another_program_into_a_nodes_pods_is_reported() {
         facts.foreign = vec![(destination.parse().unwrap(), "eth1".to_string())];
         assert_eq!(
             route_conflict(&facts.foreign, &n2).is_some(),
-            takes,
+            conflicts,
             "{destination}"
         );
     }
@@ -299,11 +312,13 @@ fn nodes_on_the_link_are_reached_directly_and_the_others_as_the_mode_says() {
             .filter(|e| matches!(e, Entry::Route { .. }));
         routes.map(Entry::to_string).collect::<Vec<_>>()
     };
+
     let direct = "route 10.244.2.0/24 via 172.30.0.12 onlink dev the nodes' link";
     let encapsulated = "route 10.244.3.0/24 via 10.244.3.0 onlink dev svcnet.1";
     assert_eq!(routes(Mode::Auto), [direct, encapsulated]);
     assert_eq!(routes(Mode::Direct), [direct]);
-    let far = peer(
+
+    let off_link = peer(
         &in_mode(Mode::Direct),
         &view,
         &facts(false),
@@ -311,7 +326,12 @@ fn nodes_on_the_link_are_reached_directly_and_the_others_as_the_mode_says() {
         view.node("n3").unwrap(),
     );
     let reason = Unreachable::NotOnLink("10.244.3.0/24".parse().unwrap());
-    assert_eq!(far.unreachable, Some(reason));
+    assert_eq!(off_link.unreachable, Some(reason));
+}
+
+/// The state of an empty kernel after the desired state is applied.
+fn kernel_with(desired: &Desired) -> Observed {
+    applied(&plan(desired, &Observed::default()), &Observed::default())
 }
 
 #[test]
@@ -319,20 +339,18 @@ fn another_mode_takes_the_routes_over_before_it_leaves_the_link() {
     let view = view(&[("n2", net("172.30.0.12", &["10.244.2.0/24"]))]);
     let [vxlan, direct] =
         [Mode::Vxlan, Mode::Direct].map(|mode| desired(&in_mode(mode), &view, &facts(false)).unwrap());
-    let fresh = |desired: &Desired| applied(&plan(desired, &Observed::default()), &Observed::default());
+
     assert_eq!(
-        plan(&direct, &fresh(&vxlan)).to_string(),
+        plan(&direct, &kernel_with(&vxlan)).to_string(),
         "set route 10.244.2.0/24 via 172.30.0.12 onlink dev the nodes' link\n\
          masquerade 10.244.1.0/24 except to 10.244.0.0/16 10.96.0.0/12\n\
          node addresses: add 172.30.0.12\n\
          accept 10.244.0.0/16 in iptables' table filter\n\
          delete link svcnet.1\n"
     );
-    let back = plan(&vxlan, &fresh(&direct)).to_string();
-    let (first, last) = (
-        back.find("add link").unwrap(),
-        back.find("set route 10.244.2.0/24 via 10.244.2.0").unwrap(),
-    );
+    let back = plan(&vxlan, &kernel_with(&direct)).to_string();
+    let first = back.find("add link").unwrap();
+    let last = back.find("set route 10.244.2.0/24 via 10.244.2.0").unwrap();
     assert!(first < last && !back.contains("delete route"), "{back}");
 }
 
@@ -342,22 +360,26 @@ fn a_smaller_path_mtu_reaches_routes_and_tcp() {
     let facts = facts(false);
     let mut vxlan = desired(&config(), &view, &facts).unwrap();
     let smaller = vxlan.update_path_mtu(&config(), &mut view, &facts, "n2", Some(1400));
+
     assert_eq!(
         smaller.to_string(),
         "set route 10.244.2.0/24 via 10.244.2.0 onlink dev svcnet.1 mtu 1350\n\
          masquerade 10.244.1.0/24 except to 10.244.0.0/16 10.96.0.0/12, clamp MSS\n\
          node addresses: add 172.30.0.12\n"
     );
-    let whole = vxlan.update_path_mtu(&config(), &mut view, &facts, "n2", None);
+    let restored = vxlan.update_path_mtu(&config(), &mut view, &facts, "n2", None);
     assert!(
-        whole.to_string().contains("onlink dev svcnet.1\nmasquerade") && !whole.to_string().contains("clamp")
+        restored.to_string().contains("onlink dev svcnet.1\nmasquerade")
+            && !restored.to_string().contains("clamp")
     );
+
     let mut direct = desired(&in_mode(Mode::Direct), &view, &facts).unwrap();
     let smaller = direct.update_path_mtu(&in_mode(Mode::Direct), &mut view, &facts, "n2", Some(1400));
     assert!(
         smaller.to_string().contains("dev the nodes' link mtu 1400\n"),
         "{smaller}"
     );
+
     // A path that is large enough for the pods changes nothing.
     let small_pods = Config {
         mtu: Some(1200),
@@ -374,18 +396,20 @@ fn a_smaller_path_mtu_reaches_routes_and_tcp() {
 #[test]
 fn corrupted_checksums_are_not_offloaded() {
     let view = view(&[]);
-    let wrong = Facts {
+    let corrupting = Facts {
         corrupts: true,
         ..facts(false)
     };
-    let desired = desired(&config(), &view, &wrong).unwrap();
+    let desired = desired(&config(), &view, &corrupting).unwrap();
     let plan_text = plan(&desired, &Observed::default()).to_string();
+
     assert!(
         plan_text.contains("change link svcnet.1 tx-checksumming off"),
         "{plan_text}"
     );
     let after = applied(&plan(&desired, &Observed::default()), &Observed::default());
     assert!(plan(&desired, &after).is_empty());
+
     // Someone has switched it on again.
     let mut on = after;
     on.link.as_mut().unwrap().has_checksum_offload = true;
@@ -399,8 +423,9 @@ fn corrupted_checksums_are_not_offloaded() {
 fn links_of_other_kinds_are_replaced_and_duplicates_removed() {
     let view = view(&[("n2", net("172.30.0.12", &["10.244.2.0/24"]))]);
     let desired = desired(&config(), &view, &facts(false)).unwrap();
-    let right = applied(&plan(&desired, &Observed::default()), &Observed::default());
-    let mut other_port = right.clone();
+    let converged = applied(&plan(&desired, &Observed::default()), &Observed::default());
+    let mut other_port = converged.clone();
+
     other_port.link.as_mut().unwrap().vxlan.as_mut().unwrap().port = 4789;
     let text = plan(&desired, &other_port).to_string();
     assert!(
@@ -409,17 +434,18 @@ fn links_of_other_kinds_are_replaced_and_duplicates_removed() {
     );
     assert!(!text.contains("delete route"), "goes with its link: {text}");
 
-    let mut twice = right.clone();
+    let mut duplicated = converged.clone();
     let mac = crate::desired::vxlan_mac("n2");
-    twice.entries.insert(Entry::Fdb {
+    duplicated.entries.insert(Entry::Fdb {
         mac,
         destination: "172.30.0.99".parse().unwrap(),
     });
     assert_eq!(
-        plan(&desired, &twice).to_string(),
+        plan(&desired, &duplicated).to_string(),
         format!("delete fdb {mac} dst 172.30.0.99 dev svcnet.1\n")
     );
-    let mut moved = right;
+
+    let mut moved = converged;
     moved.entries.remove(&Entry::Fdb {
         mac,
         destination: "172.30.0.12".parse().unwrap(),
@@ -452,6 +478,7 @@ fn a_node_with_flannel_is_reached_as_it_announces() {
          set fdb c6:3e:32:b2:0a:7f dst 172.30.0.12 dev svcnet.1\n\
          set neigh 10.244.2.0 lladdr c6:3e:32:b2:0a:7f dev svcnet.1\n\
          set route 10.244.2.0/24 via 10.244.2.0 onlink dev svcnet.1\n";
+
     assert!(text.contains(expected), "{text}");
     assert!(
         text.contains("node addresses: add 172.30.0.12 198.51.100.7\n"),
@@ -459,52 +486,67 @@ fn a_node_with_flannel_is_reached_as_it_announces() {
     );
 }
 
+fn flannel_node(n: u8, mac: &str, vni: u16) -> NodeNet {
+    with_flannel(&format!("172.30.0.{n}"), &format!("10.244.{n}.0/24"), mac, vni)
+}
+
 #[test]
 fn a_node_with_flannel_cannot_take_over_the_packets_of_another() {
-    let (mine, of_n3) = ("c6:3e:32:b2:0a:7f", crate::desired::vxlan_mac("n3").to_string());
-    let at =
-        |n: u8, mac: &str, vni| with_flannel(&format!("172.30.0.{n}"), &format!("10.244.{n}.0/24"), mac, vni);
+    let flannel_mac = "c6:3e:32:b2:0a:7f";
+    let n3_mac = crate::desired::vxlan_mac("n3").to_string();
     let view = view(&[
-        ("a4", at(4, &of_n3, 1)),
-        ("a5", at(5, mine, 1)),
-        ("a6", at(6, mine, 1)),
-        ("a7", at(7, "c6:3e:32:b2:0a:80", 9)),
+        ("a4", flannel_node(4, &n3_mac, 1)),
+        ("a5", flannel_node(5, flannel_mac, 1)),
+        ("a6", flannel_node(6, flannel_mac, 1)),
+        ("a7", flannel_node(7, "c6:3e:32:b2:0a:80", 9)),
         ("n3", net("172.30.0.3", &["10.244.3.0/24"])),
     ]);
-    let why = |name: &str| peer(&config(), &view, &facts(false), name, view.node(name).unwrap()).unreachable;
-    assert_eq!(why("n3"), None);
-    assert_eq!(why("a4"), Some(Unreachable::SameMac(of_n3.parse().unwrap())));
-    assert_eq!(why("a5"), None);
-    assert_eq!(why("a6"), Some(Unreachable::SameMac(mine.parse().unwrap())));
-    assert_eq!(why("a7"), Some(Unreachable::OtherVni(9)));
+    let unreachable =
+        |name: &str| peer(&config(), &view, &facts(false), name, view.node(name).unwrap()).unreachable;
+
+    assert_eq!(unreachable("n3"), None);
+    assert_eq!(
+        unreachable("a4"),
+        Some(Unreachable::SameMac(n3_mac.parse().unwrap()))
+    );
+    assert_eq!(unreachable("a5"), None);
+    assert_eq!(
+        unreachable("a6"),
+        Some(Unreachable::SameMac(flannel_mac.parse().unwrap()))
+    );
+    assert_eq!(unreachable("a7"), Some(Unreachable::OtherVni(9)));
+}
+
+/// This node's flannel annotations, as lines of `name=value`.
+fn annotations(view: &View, config: &Config) -> String {
+    let all = announcement(config, view, &facts(false)).unwrap().annotations();
+    let all = all.into_iter().filter_map(|(name, text)| {
+        let name = name.strip_prefix("flannel.alpha.coreos.com/")?;
+        Some(format!("{name}={}\n", text?))
+    });
+    all.collect::<String>()
 }
 
 #[test]
 fn this_node_announces_every_family_of_its_pods() {
     let mut view = view(&[]);
-    let text = |view: &View, config: &Config| {
-        let all = announcement(config, view, &facts(false)).unwrap().annotations();
-        let all = all.into_iter().filter_map(|(name, text)| {
-            let name = name.strip_prefix("flannel.alpha.coreos.com/")?;
-            Some(format!("{name}={}\n", text?))
-        });
-        all.collect::<String>()
-    };
     let v4 = "backend-data={\"VNI\":1,\"VtepMAC\":\"66:6b:8b:b8:4c:e7\"}\nbackend-type=vxlan\nkube-subnet-manager=true\n\
               public-ip=172.30.0.11\n";
-    assert_eq!(text(&view, &config()), v4);
+
+    assert_eq!(annotations(&view, &config()), v4);
     let direct = Config {
         mode: Mode::Direct,
         ..config()
     };
     assert_eq!(
-        text(&view, &direct),
+        annotations(&view, &direct),
         "backend-data=null\nbackend-type=host-gw\nkube-subnet-manager=true\npublic-ip=172.30.0.11\n"
     );
+
     let mut dual = net("172.30.0.11", &["10.244.1.0/24", "fd00:10:244:1::/64"]);
     dual.addresses.push("fd00::11".parse().unwrap());
     view.set("n1", Some(dual));
-    let both = text(&view, &config());
+    let both = annotations(&view, &config());
     assert!(both.contains("backend-v6-data={\"VNI\":1,"), "{both}");
     assert!(both.contains("public-ipv6=fd00::11\n"), "{both}");
 }
@@ -560,13 +602,16 @@ fn any_change() -> impl Strategy<Value = Change> {
     ]
 }
 
+fn node_address(a: u8, b: u8) -> std::net::IpAddr {
+    std::net::IpAddr::from([172, 30, a, b])
+}
+
 fn any_entry() -> impl Strategy<Value = Entry> {
     let node = (2..6u8).prop_map(|n| crate::desired::vxlan_mac(&format!("n{n}")));
-    let address = |a: u8, b: u8| std::net::IpAddr::from([172, 30, a, b]);
     prop_oneof![
-        (node.clone(), 11..16u8).prop_map(move |(mac, b)| Entry::Fdb {
+        (node.clone(), 11..16u8).prop_map(|(mac, b)| Entry::Fdb {
             mac,
-            destination: address(0, b)
+            destination: node_address(0, b)
         }),
         (node, 1..6u8).prop_map(|(mac, c)| Entry::Neighbour {
             address: [10, 244, c, 0].into(),
@@ -579,10 +624,10 @@ fn any_entry() -> impl Strategy<Value = Entry> {
             source: None,
             mtu: (g == 3).then_some(1300),
         }),
-        (1..6u8, 1..6u8).prop_map(move |(c, g)| Entry::Route {
+        (1..6u8, 1..6u8).prop_map(|(c, g)| Entry::Route {
             destination: format!("10.244.{c}.0/24").parse().unwrap(),
             over: RouteLink::Underlay,
-            gateway: Some(address(0, g)),
+            gateway: Some(node_address(0, g)),
             source: None,
             mtu: None,
         }),
@@ -590,33 +635,38 @@ fn any_entry() -> impl Strategy<Value = Entry> {
     ]
 }
 
-/// The pod networks of peers that packets reach.
-fn reached(kernel: &Observed) -> BTreeSet<ipnet::IpNet> {
-    let arrives = |gateway: &std::net::IpAddr| {
-        kernel.entries.iter().any(|n| {
-            let Entry::Neighbour { address, mac } = n else {
-                return false;
-            };
-            let sent = |f: &Entry| matches!(f, Entry::Fdb { mac: of, .. } if of == mac);
-            address == gateway && kernel.link.is_some() && kernel.entries.iter().any(sent)
+/// Whether the VXLAN link exists, and has a neighbour and a forwarding entry for the gateway.
+fn is_resolved(kernel: &Observed, gateway: std::net::IpAddr) -> bool {
+    kernel.link.is_some()
+        && kernel.entries.iter().any(|entry| match *entry {
+            Entry::Neighbour { address, mac } if address == gateway => {
+                kernel.entries.iter().any(|other| other.key() == Key::Fdb(mac))
+            }
+            _ => false,
         })
-    };
+}
+
+/// The pod networks of peers that packets reach.
+fn reachable_networks(kernel: &Observed) -> BTreeSet<ipnet::IpNet> {
     let routes = kernel.entries.iter().filter_map(|entry| match entry {
         Entry::Route {
             destination,
             over,
             gateway: Some(gateway),
             ..
-        } if *over == RouteLink::Underlay || arrives(gateway) => Some(*destination),
+        } if *over == RouteLink::Underlay || is_resolved(kernel, *gateway) => Some(*destination),
         _ => None,
     });
     routes.collect()
 }
 
 /// Applies a plan step by step. Networks that are reachable before and after must be reachable in between.
-fn applied_without_a_gap(plan: &Plan, before: &Observed) -> Observed {
+fn applied_without_outage(plan: &Plan, before: &Observed) -> Observed {
     let after = applied(plan, before);
-    let stay: BTreeSet<_> = reached(before).intersection(&reached(&after)).copied().collect();
+    let preserved: BTreeSet<_> = reachable_networks(before)
+        .intersection(&reachable_networks(&after))
+        .copied()
+        .collect();
     let mut kernel = before.clone();
     for op in &plan.ops {
         kernel = applied(
@@ -625,8 +675,11 @@ fn applied_without_a_gap(plan: &Plan, before: &Observed) -> Observed {
             },
             &kernel,
         );
-        let now = reached(&kernel);
-        assert!(stay.is_subset(&now), "{op} leaves {now:?} of {stay:?}:\n{plan}");
+        let now = reachable_networks(&kernel);
+        assert!(
+            preserved.is_subset(&now),
+            "{op} leaves {now:?} of {preserved:?}:\n{plan}"
+        );
     }
     after
 }
@@ -643,6 +696,7 @@ proptest! {
         let mut view = view(&[]);
         let mut current = desired(&config, &view, &facts).unwrap();
         let mut kernel = applied(&plan(&current, &Observed::default()), &Observed::default());
+
         for (n, next) in changes {
             let name = format!("n{n}");
             let change = match next {
@@ -650,7 +704,7 @@ proptest! {
                 Change::Path(_) if view.node(&name).is_none() => continue,
                 Change::Path(path) => current.update_path_mtu(&config, &mut view, &facts, &name, path),
             };
-            kernel = applied_without_a_gap(&change, &kernel);
+            kernel = applied_without_outage(&change, &kernel);
             let scratch = desired(&config, &view, &facts).unwrap();
             prop_assert_eq!(&current, &scratch);
             prop_assert!(plan(&scratch, &kernel).is_empty());
@@ -669,7 +723,7 @@ proptest! {
         }
         let [from, to] = [modes.0, modes.1].map(|mode| desired(&in_mode(mode), &view, &facts(true)).unwrap());
         let kernel = applied(&plan(&from, &Observed::default()), &Observed::default());
-        let after = applied_without_a_gap(&plan(&to, &kernel), &kernel);
+        let after = applied_without_outage(&plan(&to, &kernel), &kernel);
         prop_assert!(plan(&to, &after).is_empty());
     }
 
@@ -685,12 +739,13 @@ proptest! {
         for (n, net) in nets.into_iter().enumerate() {
             view.set(&format!("n{}", n + 2), Some(net));
         }
+
         let config = Config { mode, ..config() };
-        let right = crate::desired::desired(&self::config(), &view, &facts(false)).unwrap().link.unwrap();
+        let converged = crate::desired::desired(&self::config(), &view, &facts(false)).unwrap().link.unwrap();
         let desired = desired(&config, &view, &facts(false)).unwrap();
         let observed = Observed {
-            link: link.map(|(is_right, up)| ObservedLink {
-                vxlan: is_right.then(|| right.vxlan.clone()),
+            link: link.map(|(matches_desired, up)| ObservedLink {
+                vxlan: matches_desired.then(|| converged.vxlan.clone()),
                 mac: None,
                 mtu: 1500,
                 up,
@@ -699,6 +754,7 @@ proptest! {
             entries: entries.into_iter().filter(|e| link.is_some() || !e.is_over_vxlan()).collect(),
             ..Observed::default()
         };
+
         let next = applied(&plan(&desired, &observed), &observed);
         let again = plan(&desired, &next);
         prop_assert!(again.is_empty(), "{}", again);

@@ -7,7 +7,7 @@ use svcnet_netlink::monitor::{ChangeKind, Event};
 use svcnet_netlink::route::{PROTOCOL_KERNEL, PROTOCOL_SVCNET};
 use svcnet_netlink::rt;
 
-use super::{Current, Overlay};
+use super::{Overlay, SyncedState};
 use crate::desired::{Desired, Entry, Key};
 use crate::observe::{Links, is_foreign, on_link_net};
 use crate::wireguard::ROUTING_TABLE;
@@ -15,9 +15,9 @@ use crate::{Mode, observe};
 
 impl Overlay {
     /// Whether a notification contradicts or may change the desired state.
-    pub(super) fn concerns(&self, notification: &Notification) -> bool {
+    pub(super) fn is_relevant(&self, notification: &Notification) -> bool {
         match notification {
-            Notification::Event(event) => self.concerns_event(event),
+            Notification::Event(event) => self.is_relevant_event(event),
             Notification::Route(ChangeKind::Deleted, route) => {
                 let is_on_own_link = self
                     .current
@@ -43,8 +43,8 @@ impl Overlay {
         Ok(())
     }
 
-    fn concerns_event(&self, event: &Event) -> bool {
-        let Some(Current {
+    fn is_relevant_event(&self, event: &Event) -> bool {
+        let Some(SyncedState {
             facts,
             desired,
             links,
@@ -78,7 +78,7 @@ impl Overlay {
             }
             Event::Route(change, route) => {
                 let is_set = *change == ChangeKind::Set;
-                let moves_peers = matches!(self.config.mode, Mode::Direct | Mode::Auto)
+                let changes_on_link_peers = matches!(self.config.mode, Mode::Direct | Mode::Auto)
                     && route.link == links.underlay
                     && on_link_net(route).is_some_and(|net| facts.on_link.contains(&net) != is_set);
 
@@ -91,17 +91,17 @@ impl Overlay {
                         .map_or(is_set, |entry| contradicts(desired, *change, entry));
 
                 let is_known = facts.foreign.iter().any(|(net, _)| *net == route.destination);
-                let is_elsewhere = ![links.vxlan, links.bridge].contains(&Some(route.link));
-                let is_diverted = is_elsewhere && is_known != is_set && is_foreign(&self.config, route);
+                let is_on_other_link = ![links.vxlan, links.bridge].contains(&Some(route.link));
+                let is_diverted = is_on_other_link && is_known != is_set && is_foreign(&self.config, route);
 
-                moves_peers || is_diverted || has_drifted
+                changes_on_link_peers || is_diverted || has_drifted
             }
         }
     }
 
     /// Whether the nftables rules are intact. Assumes so if the kernel does not respond.
-    pub(super) fn holds_tables(&mut self) -> bool {
-        let Some(Current { desired, .. }) = &self.current else {
+    pub(super) fn are_tables_intact(&mut self) -> bool {
+        let Some(SyncedState { desired, .. }) = &self.current else {
             return true;
         };
 
@@ -111,12 +111,12 @@ impl Overlay {
             return true;
         }
 
-        let holds_overlay = observe::holds_masquerade(nft, desired)
-            .and_then(|holds| Ok(holds && observe::holds_shared_filter(nft, desired)?))
+        let is_overlay_intact = observe::holds_masquerade(nft, desired)
+            .and_then(|is_intact| Ok(is_intact && observe::holds_shared_filter(nft, desired)?))
             .unwrap_or(true);
-        let holds = holds_overlay && self.mesh.as_ref().is_none_or(|mesh| mesh.holds_rules(nft));
-        self.checked_generation = if holds { generation } else { None };
-        holds
+        let is_intact = is_overlay_intact && self.mesh.as_ref().is_none_or(|mesh| mesh.are_rules_intact(nft));
+        self.checked_generation = if is_intact { generation } else { None };
+        is_intact
     }
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use svcnet_netlink::underlay::vxlan_overhead;
 
-use super::{Current, Overlay};
+use super::{Overlay, SyncedState};
 use crate::desired::{
-    Entry, Facts, RouteLink, Unreachable, disagreement, is_ipv6, lacks_ipv6, peer, tunnel, vxlan_address,
+    Entry, Facts, RouteLink, Unreachable, disagreement, ipv6_mtu_error, is_ipv6, peer, tunnel, vxlan_address,
     vxlan_mac, vxlan_mtu,
 };
 use crate::disagreement::route_conflict;
-use crate::path_mtu::{Encapsulated, ProbePath, Target, TunnelEndpoint};
+use crate::path_mtu::{ProbePath, Target, TunnelEndpoint, VxlanPath};
 use crate::status::OverlayStatus;
 use crate::view::NodeNet;
 use crate::wireguard::Mesh;
@@ -22,7 +22,7 @@ impl Overlay {
     /// Warns if this node keeps sending from an address that its Node does not list, as it briefly does after
     /// a change of address.
     pub(super) fn check_sender(&mut self) {
-        let Some(Current { facts, desired, .. }) = &self.current else {
+        let Some(SyncedState { facts, desired, .. }) = &self.current else {
             return;
         };
         let is_guarded = desired.link.is_none() || desired.masquerade.guard.is_some();
@@ -43,7 +43,7 @@ impl Overlay {
 
     /// Updates `/status` and the targets of the probes, at most once a second.
     pub(super) fn report(&mut self) {
-        let Some(Current { facts, .. }) = &self.current else {
+        let Some(SyncedState { facts, .. }) = &self.current else {
             return;
         };
 
@@ -54,8 +54,8 @@ impl Overlay {
             mtu: facts.underlay.mtu,
             checksums: self.probes.checksums,
             limited: self.view.path_mtus().clone(),
-            lacks_ipv6: self.lacks_ipv6(facts),
-            lacks_wireguard: self.lacks_wireguard(),
+            lacks_ipv6: self.ipv6_disabled_reason(facts),
+            lacks_wireguard: self.unencrypted_reason(),
             wireguard: self.mesh.as_deref().and_then(Mesh::status),
             ..self.status.clone()
         };
@@ -86,20 +86,20 @@ impl Overlay {
     }
 
     /// Why pods have no IPv6 although this node has an IPv6 pod CIDR.
-    fn lacks_ipv6(&self, facts: &Facts) -> Option<String> {
+    fn ipv6_disabled_reason(&self, facts: &Facts) -> Option<String> {
         if !self.view.own()?.pod_cidrs.iter().any(is_ipv6) {
             return None;
         }
-        Some(lacks_ipv6(&self.config, facts)?.to_string())
+        Some(ipv6_mtu_error(&self.config, facts)?.to_string())
     }
 
-    fn lacks_wireguard(&self) -> Option<String> {
+    fn unencrypted_reason(&self) -> Option<String> {
         if self.mesh.is_some() {
             return None;
         }
 
         let other = self
-            .encrypting
+            .wireguard_nodes
             .iter()
             .map(|(key, ())| &key.name)
             .find(|name| **name != self.view.own_name)?;
@@ -118,8 +118,8 @@ impl Overlay {
             if let Some(reason) = peer.unreachable {
                 let text = reason.to_string();
                 // Every new node briefly has no address or pod CIDR.
-                let is_lasting = matches!(reason, Unreachable::NotOnLink(_) | Unreachable::Outside(..));
-                if is_lasting && previous.get(name) != Some(&text) {
+                let is_persistent = matches!(reason, Unreachable::NotOnLink(_) | Unreachable::Outside(..));
+                if is_persistent && previous.get(name) != Some(&text) {
                     tracing::warn!(node = name, reason = text, "pods of a node are not reachable");
                 }
                 status.unreachable.insert(name.to_string(), text);
@@ -191,7 +191,7 @@ impl Overlay {
             .find(|from| from.is_ipv4() == to.is_ipv4())?;
 
         Some(Target {
-            path: ProbePath::Encapsulated(Encapsulated {
+            path: ProbePath::Encapsulated(VxlanPath {
                 local: TunnelEndpoint {
                     outer: own_address,
                     inner: from,

@@ -15,7 +15,7 @@ use crate::observe::Links;
 
 /// How long to wait for ServiceCIDRs after an upgrade from a release that may not have cached them.
 const SERVICE_CIDR_TIMEOUT: Duration = Duration::from_secs(2);
-const OURS: RouteFilter = RouteFilter {
+const OWN_ROUTES: RouteFilter = RouteFilter {
     protocol: Some(PROTOCOL_SVCNET),
     link: None,
 };
@@ -23,21 +23,21 @@ const OURS: RouteFilter = RouteFilter {
 /// Delays the first sync until the ServiceCIDRs are listed: without them, it would delete their routes and
 /// masquerade their traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wait {
+pub(super) enum ServiceCidrWait {
     /// Waits without a timeout. An API without ServiceCIDRs counts as an empty list.
     ForList,
     /// The timeout starts when the Nodes arrive.
     ForNodes,
     Until(Instant),
-    Over,
+    Done,
 }
 
-impl Wait {
+impl ServiceCidrWait {
     /// A host without svcnet routes does not need to wait.
     pub(super) fn new(cache: &Cache) -> Result<Self, rt::Error> {
-        let is_new = Rtnl::open()?.routes(OURS)?.is_empty();
+        let is_new = Rtnl::open()?.routes(OWN_ROUTES)?.is_empty();
         if is_new {
-            Ok(Self::Over)
+            Ok(Self::Done)
         } else if cache.is_exhaustive() {
             Ok(Self::ForList)
         } else {
@@ -52,8 +52,8 @@ impl Wait {
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        *self == Self::Over
+    pub(super) fn is_done(&self) -> bool {
+        *self == Self::Done
     }
 
     /// Completes once, at the deadline.
@@ -64,7 +64,7 @@ impl Wait {
             None
         };
         if_any(deadline.map(sleep_until)).await;
-        *self = Self::Over;
+        *self = Self::Done;
     }
 }
 
@@ -73,7 +73,7 @@ impl Overlay {
     /// find them again.
     pub(super) async fn adopt_path_mtus(&mut self, facts: &Facts) -> Result<(), rt::Error> {
         let vxlan = Links::read(&mut self.kernel.rt, facts).await?.vxlan;
-        for route in self.kernel.rt.routes(OURS).await? {
+        for route in self.kernel.rt.routes(OWN_ROUTES).await? {
             let Some(mtu) = route.mtu else { continue };
             let path_mtu = match route.link {
                 link if Some(link) == vxlan => mtu.saturating_add(vxlan_overhead(facts.underlay.address)),

@@ -115,6 +115,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let listener = UnixListener::bind(svcnet_wireguard::control_socket(dir.path(), "wg")).unwrap();
         let mut control = Control::new(dir.path(), "wg");
+
         control.is_stalled = true;
         let device = Handle {
             name: "wg",
@@ -125,6 +126,7 @@ mod tests {
         let mut first = Box::pin(control.read(device));
         assert!((&mut first).now_or_never().is_none(), "the call has blocked");
         assert!(first.await.unwrap_err().to_string().contains("does not respond"));
+
         let second = control.read(device).now_or_never().unwrap();
         assert!(second.unwrap_err().to_string().contains("does not respond"));
 

@@ -9,8 +9,8 @@ use svcnet_netlink::nft::Family;
 use svcnet_netlink::underlay::IPV6_MTU_MIN;
 
 use super::addresses::AddressKind;
-use super::endpoints::{is_behind_nat, is_foreign};
-use super::peer_state::{Carrier, Health, PeerState};
+use super::endpoints::{is_behind_nat, is_remote_private};
+use super::peer_state::{Health, PeerState, Transport};
 use super::view::{Cluster, Member};
 use super::{Channel, TunnelRoute, Tunnels};
 use crate::desired::vxlan_address;
@@ -46,7 +46,7 @@ pub(super) struct DesiredDevice {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Desired {
     pub(super) devices: BTreeMap<Channel, DesiredDevice>,
-    pub(super) carriers: BTreeMap<String, Carrier>,
+    pub(super) transports: BTreeMap<String, Transport>,
     pub(super) tunnels: Tunnels,
     /// The routes from pods to the peers' own addresses. The host cannot use them: they would capture the
     /// tunnels' own packets.
@@ -79,11 +79,13 @@ pub(super) fn desired(cluster: &Cluster, states: &States) -> Desired {
         }
         desired.add_peer(&peer, &networks);
 
-        let Some(carrier) = peer.carrier() else { continue };
-        desired.carriers.insert(name.clone(), carrier);
-        match carrier {
-            Carrier::Through(channel) => desired.add_routes(&peer, channel, &networks, &endpoints),
-            Carrier::Unencrypted => {
+        let Some(transport) = peer.transport() else {
+            continue;
+        };
+        desired.transports.insert(name.clone(), transport);
+        match transport {
+            Transport::Wireguard(channel) => desired.add_routes(&peer, channel, &networks, &endpoints),
+            Transport::Unencrypted => {
                 desired.tunnels.unencrypted.insert(name.clone());
             }
         }
@@ -134,7 +136,7 @@ fn sends_unencrypted(cluster: &Cluster, member: &Member) -> bool {
 }
 
 /// Whether a node that has switched to another mode can remove WireGuard.
-pub(super) fn may_leave(cluster: &Cluster, desired: &Desired) -> bool {
+pub(super) fn can_remove_wireguard(cluster: &Cluster, desired: &Desired) -> bool {
     cluster
         .peers
         .iter()
@@ -154,7 +156,7 @@ pub(super) fn clients(cluster: &Cluster) -> BTreeMap<&str, Vec<&VpnClient>> {
         .collect();
     members.insert(&cluster.host.name, &cluster.own);
 
-    let mut taken = BTreeSet::new();
+    let mut reserved = BTreeSet::new();
     let mut valid = BTreeMap::new();
     for (name, member) in &members {
         if member.vpn_clients.is_empty() {
@@ -163,7 +165,7 @@ pub(super) fn clients(cluster: &Cluster) -> BTreeMap<&str, Vec<&VpnClient>> {
 
         let mut clients = Vec::new();
         for client in &member.vpn_clients {
-            if reserve_addresses(cluster, &members, client, &mut taken) {
+            if reserve_addresses(cluster, &members, client, &mut reserved) {
                 clients.push(client);
             }
         }
@@ -172,22 +174,22 @@ pub(super) fn clients(cluster: &Cluster) -> BTreeMap<&str, Vec<&VpnClient>> {
     valid
 }
 
-/// Adds a client's addresses to `taken`. Stops and returns false at the first address that is invalid or taken.
+/// Adds a client's addresses to `reserved`. Stops and returns false at the first address that is invalid or taken.
 fn reserve_addresses(
     cluster: &Cluster,
     members: &BTreeMap<&str, &Member>,
     client: &VpnClient,
-    taken: &mut BTreeSet<IpAddr>,
+    reserved: &mut BTreeSet<IpAddr>,
 ) -> bool {
     for &address in &client.addresses {
         let is_in_pod_cidr = members
             .values()
             .flat_map(|member| &member.pod_cidrs)
             .any(|pods| pods.contains(address));
-        if !cluster.host.cluster_cidr.contains(address) || is_in_pod_cidr || taken.contains(&address) {
+        if !cluster.host.cluster_cidr.contains(address) || is_in_pod_cidr || reserved.contains(&address) {
             return false;
         }
-        taken.insert(address);
+        reserved.insert(address);
     }
 
     true
@@ -223,7 +225,7 @@ pub(super) fn observations(cluster: &Cluster, states: &States) -> Relay {
             Health::Responsive => direct
                 .endpoint
                 .filter(|endpoint| !member.has_address(endpoint.ip())),
-            Health::Silent | Health::Unknown => published.seen.get(name).copied(),
+            Health::Unresponsive | Health::Unknown => published.seen.get(name).copied(),
         };
         if let Some(seen) = seen {
             relay.seen.insert(name.clone(), seen);
@@ -231,7 +233,7 @@ pub(super) fn observations(cluster: &Cluster, states: &States) -> Relay {
 
         let is_silent = match direct.health() {
             Health::Responsive => false,
-            Health::Silent => true,
+            Health::Unresponsive => true,
             Health::Unknown => published.silent.contains(name),
         };
         if is_silent {
@@ -250,7 +252,7 @@ struct Peer<'a> {
 }
 
 impl Peer<'_> {
-    fn carrier(&self) -> Option<Carrier> {
+    fn transport(&self) -> Option<Transport> {
         let Self {
             cluster,
             member,
@@ -259,34 +261,34 @@ impl Peer<'_> {
         } = self;
         let is_leaving = cluster.host.is_leaving;
         if member.key().is_none() {
-            return (member.has_vxlan || is_leaving).then_some(Carrier::Unencrypted);
+            return (member.has_vxlan || is_leaving).then_some(Transport::Unencrypted);
         }
 
         let peer_is_leaving = member
             .announced
             .as_ref()
             .is_some_and(|announced| announced.leaving);
-        let is_untested = state.carrier == Some(Carrier::Unencrypted) && !state.answers();
+        let is_untested = state.transport == Some(Transport::Unencrypted) && !state.is_responsive();
         let are_both_leaving = is_leaving && peer_is_leaving;
         let prefers_vxlan = member.has_vxlan && (is_leaving || peer_is_leaving || is_untested);
         if are_both_leaving || prefers_vxlan {
-            return Some(Carrier::Unencrypted);
+            return Some(Transport::Unencrypted);
         }
 
         cluster.key(self.name)?;
         if cluster.relay_to(self.name).is_none() {
-            return Some(Carrier::Through(Channel::Direct));
+            return Some(Transport::Wireguard(Channel::Direct));
         }
 
-        let channel = match (state.direct.health(), state.carrier) {
+        let channel = match (state.direct.health(), state.transport) {
             (Health::Responsive, _) => Channel::Direct,
-            (Health::Silent, _) => Channel::Relayed,
-            (Health::Unknown, Some(Carrier::Through(channel))) => channel,
+            (Health::Unresponsive, _) => Channel::Relayed,
+            (Health::Unknown, Some(Transport::Wireguard(channel))) => channel,
             (Health::Unknown, _) if state.relayed.health() == Health::Responsive => Channel::Relayed,
             (Health::Unknown, _) if cluster.is_at_same_site(self.name) => Channel::Direct,
             (Health::Unknown, _) => Channel::Relayed,
         };
-        Some(Carrier::Through(channel))
+        Some(Transport::Wireguard(channel))
     }
 
     /// The route to a network of the peer, while `channel` carries its packets.
@@ -324,19 +326,23 @@ impl Peer<'_> {
     /// networks use the same subnet.
     fn is_ambiguous(&self, address: IpAddr) -> bool {
         let direct = &self.state.direct;
-        let answers_there =
+        let responds_at_address =
             direct.health() == Health::Responsive && direct.endpoint.is_some_and(|end| end.ip() == address);
-        self.cluster.host.is_on_link(address) && !self.cluster.is_at_same_site(self.name) && !answers_there
+        self.cluster.host.is_on_link(address)
+            && !self.cluster.is_at_same_site(self.name)
+            && !responds_at_address
     }
 
     /// Whether this host reaches an address of the peer only through the tunnel.
-    fn is_out_of_reach(&self, address: IpAddr) -> bool {
+    fn needs_tunnel(&self, address: IpAddr) -> bool {
         let Self {
             cluster, name, state, ..
         } = self;
         // A cloud server also has a private address, although its packets to the relays are not translated.
-        let answers_elsewhere = state.direct.health() == Health::Responsive && !cluster.is_at_same_site(name);
-        is_behind_nat(cluster, name, address) || answers_elsewhere && is_foreign(cluster, address)
+        let responds_from_other_site =
+            state.direct.health() == Health::Responsive && !cluster.is_at_same_site(name);
+        is_behind_nat(cluster, name, address)
+            || responds_from_other_site && is_remote_private(cluster, address)
     }
 }
 
@@ -498,7 +504,7 @@ impl Desired {
             if !peer.is_shadowed(address) {
                 self.pod_routes.insert(to, route);
             }
-            if peer.is_out_of_reach(address) && !endpoints.contains(&address) {
+            if peer.needs_tunnel(address) && !endpoints.contains(&address) {
                 self.tunnels.routes.insert(to, route);
             }
         }

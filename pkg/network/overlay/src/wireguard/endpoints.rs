@@ -55,7 +55,9 @@ pub(super) fn own_port(cluster: &Cluster, current: Option<u16>) -> u16 {
     }
     must_move |= current == configured
         && !taken.is_empty()
-        && cluster.seen(&host.name).any(|seen| seen.port() != current);
+        && cluster
+            .public_endpoints(&host.name)
+            .any(|seen| seen.port() != current);
     if !must_move {
         return current;
     }
@@ -97,7 +99,7 @@ pub(super) fn candidates(cluster: &Cluster, name: &str, member: &Member) -> Vec<
         all.extend(own.clone());
     }
     if !are_neighbours {
-        all.extend(cluster.seen(name));
+        all.extend(cluster.public_endpoints(name));
     }
 
     if member.is_server && !member.addresses.iter().any(|address| host.api.contains(address)) {
@@ -131,11 +133,11 @@ fn is_usable(cluster: &Cluster, address: IpAddr) -> bool {
 
 /// Whether an address of a peer is in the private network of another site, to which this host has no route.
 pub(super) fn is_behind_nat(cluster: &Cluster, name: &str, address: IpAddr) -> bool {
-    cluster.site(name).is_some() && !cluster.is_at_same_site(name) && is_foreign(cluster, address)
+    cluster.site(name).is_some() && !cluster.is_at_same_site(name) && is_remote_private(cluster, address)
 }
 
 /// Whether an address is private and not part of this host's own networks.
-pub(super) fn is_foreign(cluster: &Cluster, address: IpAddr) -> bool {
+pub(super) fn is_remote_private(cluster: &Cluster, address: IpAddr) -> bool {
     let is_private = match address {
         // Include 100.64.0.0/10, used for carrier-grade NAT (RFC 6598).
         IpAddr::V4(v4) => v4.is_private() || matches!(v4.octets(), [100, 64..128, ..]),

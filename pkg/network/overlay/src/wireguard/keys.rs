@@ -45,7 +45,7 @@ impl Keys {
     }
 
     /// Removes the VPN key, which a clone also shares with its original.
-    pub(super) fn forget_vpn(&mut self) -> std::io::Result<()> {
+    pub(super) fn remove_vpn(&mut self) -> std::io::Result<()> {
         self.vpn = None;
         svcnet_files::remove(&self.directory.join(VPN))
     }

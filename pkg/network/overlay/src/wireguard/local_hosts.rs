@@ -14,7 +14,7 @@ use super::ROUTING_TABLE;
 const INTERVAL_SECONDS: u32 = 30;
 /// Seconds to wait before reading the neighbour state. The kernel gives up after three requests, a second
 /// apart.
-const ANSWER_SECONDS: u32 = 4;
+const REPLY_TIMEOUT_SECONDS: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct LocalHosts {
@@ -76,12 +76,12 @@ impl Probe {
     async fn advance(&mut self, rt: &mut Rtnl<Shared>, link: u32, address: IpAddr) -> Result<(), rt::Error> {
         let seconds = self.seconds;
         self.seconds = (seconds + 1) % INTERVAL_SECONDS;
-        if seconds != 0 && seconds != ANSWER_SECONDS {
+        if seconds != 0 && seconds != REPLY_TIMEOUT_SECONDS {
             return Ok(());
         }
 
         let resolution = rt.resolution(link, address).await?;
-        if seconds == ANSWER_SECONDS {
+        if seconds == REPLY_TIMEOUT_SECONDS {
             // Other packets to the address may have restarted a resolution that failed.
             self.is_absent = matches!(resolution, None | Some(Resolution::Asking | Resolution::Failed));
         } else if !matches!(resolution, Some(Resolution::Permanent(_))) {

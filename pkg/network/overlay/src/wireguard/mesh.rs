@@ -28,16 +28,16 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::control::Control;
 use super::desired::{
-    Desired, RELAY_OVERHEAD, States, ambiguous_addresses, desired, may_leave, observations,
+    Desired, RELAY_OVERHEAD, States, ambiguous_addresses, can_remove_wireguard, desired, observations,
 };
 use super::keys::Keys;
 use super::local_hosts::LocalHosts;
-use super::peer_state::{Attempt, Carrier, PeerState};
+use super::peer_state::{HandshakeAttempt, PeerState, Transport};
 use super::prober::Prober;
 use super::view::{Cluster, Host, Member};
 use super::vpn_access::{Frontend, VpnAccess};
 use super::{Channel, Settings, Tunnels, apply, endpoints, plan, rules};
-use crate::desired::{Facts, routable, service_ranges};
+use crate::desired::{Facts, routable_cidrs, service_ranges};
 use crate::observe::on_link_net;
 use crate::path_mtu::Probes;
 use crate::view::View;
@@ -73,7 +73,7 @@ pub(crate) struct Mesh {
     local_hosts: LocalHosts,
     handles: BTreeMap<Channel, Handle>,
     /// The result of the last sync.
-    current: Option<Current>,
+    current: Option<SyncedState>,
     prober: Prober,
     path_mtu: Probes,
     ticks: u64,
@@ -111,7 +111,7 @@ impl ClockReading {
 struct PeerAttempt {
     channel: Channel,
     key: PublicKey,
-    attempt: Attempt,
+    attempt: HandshakeAttempt,
 }
 
 /// The transport that this node is migrating away from: VXLAN, or WireGuard if the node is leaving that mode.
@@ -119,7 +119,7 @@ struct PeerAttempt {
 enum PreviousTransport {
     Needed,
     UnusedSince(Instant),
-    Gone,
+    Removed,
 }
 
 impl PreviousTransport {
@@ -131,7 +131,7 @@ impl PreviousTransport {
         match self {
             Self::Needed => Self::UnusedSince(Instant::now()),
             Self::UnusedSince(since) if since.elapsed() < GRACE => self,
-            Self::UnusedSince(_) | Self::Gone => Self::Gone,
+            Self::UnusedSince(_) | Self::Removed => Self::Removed,
         }
     }
 }
@@ -146,7 +146,7 @@ enum Tick {
     Done,
 }
 
-struct Current {
+struct SyncedState {
     cluster: Cluster,
     desired: Desired,
     key: PublicKey,
@@ -185,7 +185,7 @@ impl Mesh {
             tick: Tick::Done,
             api: None,
             clock: ClockReading::now(),
-            previous_transport: PreviousTransport::Gone.next(is_leaving || rt.link(VXLAN_NAME)?.is_some()),
+            previous_transport: PreviousTransport::Removed.next(is_leaving || rt.link(VXLAN_NAME)?.is_some()),
             has_replaced_key: false,
             cloned_from: None,
         }))
@@ -214,7 +214,7 @@ impl Mesh {
         let mut cluster = self.cluster(overlay, &mut kernel.rt).await?;
         let is_replaced = self.replace_key_if_due(&cluster).await?;
         self.observe_devices().await;
-        let renewed = self.update_states(&cluster).await;
+        let rekeyed = self.update_states(&cluster).await;
 
         let link = overlay.facts.underlay.link;
         let ambiguous = ambiguous_addresses(&cluster, &self.states);
@@ -222,13 +222,13 @@ impl Mesh {
         let mut desired = desired(&cluster, &self.states);
 
         let is_needed = if cluster.host.is_leaving {
-            !may_leave(&cluster, &desired)
+            !can_remove_wireguard(&cluster, &desired)
         } else {
             desired.tunnels.needs_vxlan
         };
 
         self.previous_transport = self.previous_transport.next(is_needed);
-        if cluster.host.is_leaving && self.previous_transport == PreviousTransport::Gone {
+        if cluster.host.is_leaving && self.previous_transport == PreviousTransport::Removed {
             apply::remove_all(kernel).await?;
             tracing::info!(
                 "no node sends to this node over WireGuard any more: removed the WireGuard interfaces"
@@ -236,7 +236,7 @@ impl Mesh {
             return Ok(None);
         }
 
-        desired.tunnels.needs_vxlan = self.previous_transport != PreviousTransport::Gone;
+        desired.tunnels.needs_vxlan = self.previous_transport != PreviousTransport::Removed;
 
         let services: Vec<IpNet> = service_ranges(overlay.config, overlay.view).into_iter().collect();
         let rulesets = rules::rulesets(
@@ -252,7 +252,7 @@ impl Mesh {
         self.apply(&cluster, &desired, &mut kernel.rt).await?;
 
         for (name, state) in &mut self.states {
-            state.carrier = desired.carriers.get(name).copied();
+            state.transport = desired.transports.get(name).copied();
         }
         let tunnels = desired.tunnels.clone();
         let vpn_key = if desired.devices.contains_key(&Channel::Vpn) {
@@ -260,7 +260,7 @@ impl Mesh {
         } else {
             None
         };
-        self.current = Some(Current {
+        self.current = Some(SyncedState {
             vpn_key,
             key: self.keys.of(Channel::Direct)?.public(),
             vpn: self.current.take().map(|current| current.vpn).unwrap_or_default(),
@@ -269,9 +269,9 @@ impl Mesh {
             rulesets,
         });
 
-        self.probe_now(|name| is_replaced || renewed.iter().any(|renewed| renewed == name));
+        self.probe_now(|name| is_replaced || rekeyed.iter().any(|rekeyed| rekeyed == name));
         self.path_mtu
-            .send_from(overlay.facts, overlay.config.verify_every);
+            .set_source(overlay.facts, overlay.config.verify_every);
         self.path_mtu.set_targets(self.path_mtu_targets());
         Ok(Some(tunnels))
     }
@@ -350,7 +350,7 @@ impl Mesh {
         let mut peers = BTreeMap::new();
         for (key, member) in self.members.iter() {
             let member = Member {
-                pod_cidrs: routable(config, view, facts, &key.name),
+                pod_cidrs: routable_cidrs(config, view, facts, &key.name),
                 ..member.clone()
             };
             peers.insert(key.name.clone(), member);
@@ -394,7 +394,7 @@ impl Mesh {
 
     /// Records the peers' announcements, and returns the peers with a new key.
     async fn update_states(&mut self, cluster: &Cluster) -> Vec<String> {
-        let mut renewed = Vec::new();
+        let mut rekeyed = Vec::new();
         let mut attempts = Vec::new();
         for (name, member) in &cluster.peers {
             let Some(state) = self.states.get_mut(name) else {
@@ -408,7 +408,7 @@ impl Mesh {
             }
             if state.key != key {
                 state.key = key;
-                renewed.push(name.clone());
+                rekeyed.push(name.clone());
             }
 
             if let Some(announced) = &member.announced {
@@ -429,8 +429,8 @@ impl Mesh {
             }
         }
 
-        self.make_attempts(&attempts).await;
-        renewed
+        self.attempt_handshakes(&attempts).await;
+        rekeyed
     }
 
     async fn apply(
@@ -470,21 +470,21 @@ impl Mesh {
         Ok(apply::pod_routes(rt, &sources, &desired.pod_routes, &self.handles).await?)
     }
 
-    pub(crate) fn holds_rules(&self, nft: &mut nft::Socket) -> bool {
+    pub(crate) fn are_rules_intact(&self, nft: &mut nft::Socket) -> bool {
         self.current
             .iter()
             .flat_map(|current| &current.rulesets)
             .all(|ruleset| ruleset.holds(nft, |_| false).unwrap_or(true))
     }
 
-    /// Adds WireGuard's annotations to those of this node. `plain` is what it would announce to flannel
+    /// Adds WireGuard's annotations to those of this node. `vxlan` is what it would announce to flannel
     /// without WireGuard.
     pub(crate) fn announce(
         &self,
-        plain: &svcnet_model::flannel::Announcement,
+        vxlan: &svcnet_model::flannel::Announcement,
         annotations: &mut BTreeMap<&'static str, Option<String>>,
     ) {
-        let Some(Current {
+        let Some(SyncedState {
             cluster,
             desired,
             key,
@@ -528,7 +528,7 @@ impl Mesh {
         }
 
         if !host.is_leaving && !desired.tunnels.needs_vxlan {
-            let [v4, v6] = [plain.v4, plain.v6].map(|end| {
+            let [v4, v6] = [vxlan.v4, vxlan.v6].map(|end| {
                 let address = end?.address;
                 match host.settings.endpoint {
                     Some(outer) if outer.is_ipv4() == address.is_ipv4() => Some(outer.ip()),
@@ -545,12 +545,12 @@ impl Mesh {
         const STEP_SECONDS: u64 = 30;
         let expected = SystemTime::from(self.clock.wall) + self.clock.read_at.elapsed();
         let step = expected.elapsed().unwrap_or_else(|ahead| ahead.duration());
-        let was_set = step.as_secs() > STEP_SECONDS;
+        let has_stepped = step.as_secs() > STEP_SECONDS;
 
-        if was_set {
+        if has_stepped {
             self.clock = ClockReading::now();
         }
-        was_set
+        has_stepped
     }
 }
 
@@ -561,10 +561,10 @@ fn initial_state(route: Option<(&Route, &String)>, mtu: u32) -> PeerState {
         return PeerState::new(Prober::new_id(), None);
     };
     let Some(channel) = Channel::ALL.into_iter().find(|channel| channel.link() == link) else {
-        return PeerState::new(Prober::new_id(), Some(Carrier::Unencrypted));
+        return PeerState::new(Prober::new_id(), Some(Transport::Unencrypted));
     };
 
-    let mut state = PeerState::new(Prober::new_id(), Some(Carrier::Through(channel)));
+    let mut state = PeerState::new(Prober::new_id(), Some(Transport::Wireguard(channel)));
     let overhead = if channel == Channel::Relayed {
         RELAY_OVERHEAD
     } else {

@@ -8,7 +8,7 @@ use svcnet_netlink::wireguard::Peer;
 
 use super::Channel;
 
-/// Consecutive lost probes after which a channel counts as silent. They are sent a second apart.
+/// Consecutive lost probes after which a channel counts as unresponsive. They are sent a second apart.
 const MISSES_MAX: u32 = 3;
 /// Probes per endpoint: WireGuard retries a handshake after 5 seconds.
 const MISSES_PER_ENDPOINT: u32 = 6;
@@ -24,19 +24,19 @@ const KEYLESS_SECONDS_MAX: u32 = 10;
 pub(super) enum Health {
     Unknown,
     Responsive,
-    Silent,
+    Unresponsive,
 }
 
 /// How packets reach a peer's pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Carrier {
+pub(super) enum Transport {
     Unencrypted,
-    Through(Channel),
+    Wireguard(Channel),
 }
 
 /// The next attempt at a handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Attempt {
+pub(super) struct HandshakeAttempt {
     /// The endpoint to try; `None` keeps the current one.
     pub(super) endpoint: Option<SocketAddr>,
     /// Whether to remove the peer from the device first. That resets WireGuard's delay between handshakes,
@@ -51,7 +51,7 @@ pub(super) struct ChannelState {
     history: u64,
     probes: u32,
     misses: u32,
-    has_answered: bool,
+    has_replied: bool,
     is_waiting: bool,
     pub(super) round_trip: Option<Duration>,
     /// The path MTU, if smaller than the channel's MTU.
@@ -74,8 +74,8 @@ pub(super) struct ChannelState {
 impl ChannelState {
     pub(super) fn health(&self) -> Health {
         if self.misses >= MISSES_MAX {
-            Health::Silent
-        } else if self.has_answered {
+            Health::Unresponsive
+        } else if self.has_replied {
             Health::Responsive
         } else {
             Health::Unknown
@@ -84,7 +84,7 @@ impl ChannelState {
 
     /// Whether the last probe was answered.
     pub(super) fn is_stable(&self) -> bool {
-        self.has_answered && self.misses == 0 && !self.is_waiting
+        self.has_replied && self.misses == 0 && !self.is_waiting
     }
 
     /// Whether a channel that has never responded is still in its first pass over all endpoints, plus one
@@ -92,7 +92,7 @@ impl ChannelState {
     /// blocked port.
     pub(super) fn is_in_first_attempts(&self) -> bool {
         let passes = u32::try_from(self.candidates.len() + 1).unwrap_or(u32::MAX);
-        !self.has_answered && self.misses < MISSES_PER_ENDPOINT.saturating_mul(passes)
+        !self.has_replied && self.misses < MISSES_PER_ENDPOINT.saturating_mul(passes)
     }
 
     /// Counts the last probe as lost, unless it was answered.
@@ -104,11 +104,11 @@ impl ChannelState {
         }
     }
 
-    pub(super) fn sent(&mut self) {
+    pub(super) fn record_sent(&mut self) {
         self.is_waiting = true;
     }
 
-    pub(super) fn answered(&mut self, round_trip: Duration) {
+    pub(super) fn record_reply(&mut self, round_trip: Duration) {
         // Do not count an outage towards the loss rate of the path that follows it.
         if self.health() != Health::Responsive {
             self.history = 0;
@@ -121,7 +121,7 @@ impl ChannelState {
 
         self.misses_at_handshake = 0;
         self.misses = 0;
-        self.has_answered = true;
+        self.has_replied = true;
         self.round_trip = Some(round_trip);
     }
 
@@ -134,7 +134,7 @@ impl ChannelState {
     pub(super) fn clear_results(&mut self) {
         self.misses_at_handshake = 0;
         self.misses = 0;
-        self.has_answered = false;
+        self.has_replied = false;
         self.is_waiting = false;
     }
 
@@ -162,13 +162,14 @@ impl ChannelState {
     }
 
     /// Sets the endpoints to try. Unless the channel is healthy, a new one is tried immediately.
-    pub(super) fn set_candidates(&mut self, candidates: Vec<SocketAddr>) -> Option<Attempt> {
-        let former = std::mem::replace(&mut self.candidates, candidates);
+    pub(super) fn set_candidates(&mut self, candidates: Vec<SocketAddr>) -> Option<HandshakeAttempt> {
+        let previous = std::mem::replace(&mut self.candidates, candidates);
         let new = self
             .candidates
             .iter()
-            .position(|endpoint| !former.contains(endpoint))?;
-        let is_failing = self.misses > 0 && (self.received_bytes == 0 || self.health() == Health::Silent);
+            .position(|endpoint| !previous.contains(endpoint))?;
+        let is_failing =
+            self.misses > 0 && (self.received_bytes == 0 || self.health() == Health::Unresponsive);
         let endpoint = self.candidates.get(new).copied();
         if !is_failing || endpoint == self.endpoint {
             return None;
@@ -179,24 +180,23 @@ impl ChannelState {
     }
 
     /// The next attempt after a lost probe, if any.
-    pub(super) fn next_attempt(&mut self) -> Option<Attempt> {
-        let is_early =
-            self.received_bytes == 0 && !self.has_answered && EARLY_RESTARTS.contains(&self.misses);
-        let is_silent = self.health() == Health::Silent;
+    pub(super) fn next_attempt(&mut self) -> Option<HandshakeAttempt> {
+        let is_early = self.received_bytes == 0 && !self.has_replied && EARLY_RESTARTS.contains(&self.misses);
+        let is_unresponsive = self.health() == Health::Unresponsive;
         let has_received = std::mem::take(&mut self.has_received);
 
         // Prefer the endpoint that packets arrive from over any candidate.
         if has_received && !is_early {
             return None;
         }
-        if is_silent && self.may_reject_peer {
+        if is_unresponsive && self.may_reject_peer {
             self.may_reject_peer = false;
             return Some(self.attempt(self.endpoint, true));
         }
 
         let is_due =
             self.misses == MISSES_MAX || self.misses % MISSES_PER_ENDPOINT == MISSES_PER_ENDPOINT - 1;
-        if !(is_early || is_silent && is_due) {
+        if !(is_early || is_unresponsive && is_due) {
             return None;
         }
 
@@ -215,9 +215,9 @@ impl ChannelState {
         Some(self.attempt(endpoint.or(self.endpoint), is_early))
     }
 
-    fn attempt(&mut self, endpoint: Option<SocketAddr>, restarts: bool) -> Attempt {
+    fn attempt(&mut self, endpoint: Option<SocketAddr>, restarts: bool) -> HandshakeAttempt {
         self.endpoint = endpoint;
-        Attempt { endpoint, restarts }
+        HandshakeAttempt { endpoint, restarts }
     }
 }
 
@@ -228,20 +228,20 @@ pub(super) struct PeerState {
     pub(super) direct: ChannelState,
     pub(super) relayed: ChannelState,
     /// The carrier of the current route, which an earlier agent may have installed.
-    pub(super) carrier: Option<Carrier>,
+    pub(super) transport: Option<Transport>,
     /// The key that the peer last announced.
     pub(super) key: Option<PublicKey>,
     pub(super) keyless_seconds: u32,
     time: Option<i64>,
     /// How many seconds the peer's clock was last set back. Cleared when the peer responds again.
-    pub(super) clock_set_back: Option<i64>,
+    pub(super) clock_rollback_seconds: Option<i64>,
 }
 
 impl PeerState {
-    pub(super) fn new(id: u32, carrier: Option<Carrier>) -> Self {
+    pub(super) fn new(id: u32, transport: Option<Transport>) -> Self {
         Self {
             id,
-            carrier,
+            transport,
             ..Self::default()
         }
     }
@@ -260,27 +260,27 @@ impl PeerState {
         }
     }
 
-    pub(super) fn lacks_key(&self) -> bool {
+    pub(super) fn is_key_overdue(&self) -> bool {
         self.keyless_seconds > KEYLESS_SECONDS_MAX
     }
 
     /// Whether any channel is responding.
-    pub(super) fn answers(&self) -> bool {
+    pub(super) fn is_responsive(&self) -> bool {
         self.direct.health() == Health::Responsive || self.relayed.health() == Health::Responsive
     }
 
     /// Records the time in the peer's announcement, which changes when its agent starts or its clock is
     /// stepped.
     pub(super) fn set_time(&mut self, time: i64) {
-        let Some(former) = self.time.replace(time) else {
+        let Some(previous) = self.time.replace(time) else {
             return;
         };
-        if former == time {
+        if previous == time {
             return;
         }
 
-        self.clock_set_back = if former > time {
-            Some(former.saturating_sub(time))
+        self.clock_rollback_seconds = if previous > time {
+            Some(previous.saturating_sub(time))
         } else {
             None
         };

@@ -7,7 +7,7 @@ use svcnet_model::wireguard::PublicKey;
 use svcnet_netlink::wireguard::{Change, Device, Key, Peer, PeerChange};
 
 use super::desired::{DesiredDevice, DesiredPeer, Endpoint};
-use super::peer_state::Attempt;
+use super::peer_state::HandshakeAttempt;
 
 /// A key with which no handshake succeeds. The kernel can remove individual allowed IPs only since Linux
 /// 6.16, and replacing all of them drops packets in between. So obsolete networks are moved to this peer,
@@ -73,7 +73,7 @@ fn update(key: PublicKey, desired: &DesiredPeer, observed: Option<&Peer>) -> Opt
 }
 
 /// The changes for another attempt at a handshake.
-pub(super) fn attempt(key: PublicKey, desired: &DesiredPeer, attempt: Attempt) -> Vec<Change> {
+pub(super) fn attempt(key: PublicKey, desired: &DesiredPeer, attempt: HandshakeAttempt) -> Vec<Change> {
     let change = PeerChange {
         key: key.0,
         endpoint: match desired.endpoint {

@@ -8,7 +8,7 @@ use svcnet_model::wireguard::PublicKey;
 
 use super::Channel;
 use super::desired::channel_mtu;
-use super::peer_state::{Carrier, ChannelState, Health, PeerState};
+use super::peer_state::{ChannelState, Health, PeerState, Transport};
 use super::view::{Cluster, Member};
 use super::{Path, PeerStatus};
 
@@ -26,14 +26,14 @@ pub(super) enum Cause {
         seconds: i64,
     },
     /// Handshakes succeed, and probes are lost.
-    DroppedInside,
+    DroppedInTunnel,
     /// The relay has no path to `node`, which is one of the two peers.
-    RelayMisses {
+    RelayHasNoPath {
         relay: String,
         node: String,
     },
     /// Neither channel responds, although this relay has reported no fault.
-    RelaySilent(String),
+    RelayUnresponsive(String),
     /// One or both nodes are behind NAT.
     Nat {
         tried: Vec<SocketAddr>,
@@ -76,15 +76,15 @@ impl fmt::Display for Cause {
                 "its clock was set back by {seconds} seconds, so WireGuard rejects its handshakes as \
                  replays: correct its clock"
             ),
-            Self::DroppedInside => f.write_str(
+            Self::DroppedInTunnel => f.write_str(
                 "handshakes succeed, but pings in the tunnel are lost: a firewall on one of the nodes \
                  drops packets on svcnet's interfaces",
             ),
-            Self::RelaySilent(relay) => write!(
+            Self::RelayUnresponsive(relay) => write!(
                 f,
                 "no answer directly or through the relay {relay}: see svcnet status on {relay}"
             ),
-            Self::RelayMisses { relay, node } => {
+            Self::RelayHasNoPath { relay, node } => {
                 write!(
                     f,
                     "the relay {relay} has no path to {node}: see svcnet status on {node}"
@@ -142,19 +142,19 @@ pub(super) fn peer(
     state: &PeerState,
     now: SystemTime,
 ) -> PeerStatus {
-    let channel = match state.carrier {
-        Some(Carrier::Through(channel)) => channel,
+    let channel = match state.transport {
+        Some(Transport::Wireguard(channel)) => channel,
         _ => Channel::Direct,
     };
     let used = state.channel(channel);
 
-    let path = match (state.carrier, used.health(), cluster.relay_to(name)) {
-        (Some(Carrier::Unencrypted), ..) => Path::Unencrypted,
+    let path = match (state.transport, used.health(), cluster.relay_to(name)) {
+        (Some(Transport::Unencrypted), ..) => Path::Unencrypted,
         // Every new node briefly has no key.
-        (None, ..) if member.key().is_none() && !state.lacks_key() => Path::Connecting,
+        (None, ..) if member.key().is_none() && !state.is_key_overdue() => Path::Connecting,
         // The routes are about to move to the relay.
-        (Some(_), Health::Silent, Some(_)) if channel == Channel::Direct => Path::Connecting,
-        (None, ..) | (_, Health::Silent, _) => Path::None,
+        (Some(_), Health::Unresponsive, Some(_)) if channel == Channel::Direct => Path::Connecting,
+        (None, ..) | (_, Health::Unresponsive, _) => Path::None,
         (_, Health::Unknown, _) => Path::Connecting,
         (.., Some(relay)) if channel == Channel::Relayed => Path::Relayed {
             relay: relay.to_string(),
@@ -166,8 +166,8 @@ pub(super) fn peer(
 
     let cause = match path {
         Path::Direct { .. } | Path::Connecting => None,
-        Path::Relayed { .. } if state.direct.health() == Health::Silent => {
-            Some(blocked(cluster, name, &state.direct))
+        Path::Relayed { .. } if state.direct.health() == Health::Unresponsive => {
+            Some(direct_path_cause(cluster, name, &state.direct))
         }
         Path::Relayed { .. } => None,
         Path::Unencrypted if cluster.host.is_leaving => Some(Cause::Leaving),
@@ -179,7 +179,7 @@ pub(super) fn peer(
         {
             Some(Cause::OtherMode)
         }
-        Path::Unencrypted if used.health() != Health::Silent => None,
+        Path::Unencrypted if used.health() != Health::Unresponsive => None,
         Path::Unencrypted | Path::None => Some(cause(cluster, key, name, member, state)),
     };
 
@@ -214,9 +214,9 @@ fn cause(cluster: &Cluster, key: PublicKey, name: &str, member: &Member, state: 
         return Cause::OwnKeyUnknown;
     }
     if state.direct.has_session() || state.relayed.has_session() {
-        return Cause::DroppedInside;
+        return Cause::DroppedInTunnel;
     }
-    if let Some(seconds) = state.clock_set_back {
+    if let Some(seconds) = state.clock_rollback_seconds {
         return Cause::ClockSetBack { seconds };
     }
 
@@ -224,15 +224,15 @@ fn cause(cluster: &Cluster, key: PublicKey, name: &str, member: &Member, state: 
         && let Some(observed) = cluster.peers.get(relay).and_then(Member::relay)
     {
         let relay = relay.to_string();
-        let missed = [&cluster.host.name, name]
+        let unreachable = [&cluster.host.name, name]
             .into_iter()
             .find(|node| observed.silent.contains(*node));
-        return match missed {
-            Some(node) => Cause::RelayMisses {
+        return match unreachable {
+            Some(node) => Cause::RelayHasNoPath {
                 relay,
                 node: node.to_string(),
             },
-            None => Cause::RelaySilent(relay),
+            None => Cause::RelayUnresponsive(relay),
         };
     }
 
@@ -240,10 +240,10 @@ fn cause(cluster: &Cluster, key: PublicKey, name: &str, member: &Member, state: 
         let tried = state.direct.candidates().to_vec();
         return Cause::FirstAttempts { tried };
     }
-    blocked(cluster, name, &state.direct)
+    direct_path_cause(cluster, name, &state.direct)
 }
 
-fn blocked(cluster: &Cluster, name: &str, direct: &ChannelState) -> Cause {
+fn direct_path_cause(cluster: &Cluster, name: &str, direct: &ChannelState) -> Cause {
     let tried = direct.candidates().to_vec();
     let is_relay = cluster
         .peers

@@ -12,10 +12,11 @@ use svcnet_netlink::wireguard::{Change, Device, Peer};
 
 use super::addresses::AddressKind;
 use super::desired::{
-    DesiredDevice, DesiredPeer, Endpoint, States, ambiguous_addresses, desired, may_leave, observations,
+    DesiredDevice, DesiredPeer, Endpoint, States, ambiguous_addresses, can_remove_wireguard, desired,
+    observations,
 };
 use super::endpoints::{candidates, own_port};
-use super::peer_state::{Carrier, ChannelState, PeerState};
+use super::peer_state::{ChannelState, PeerState, Transport};
 use super::plan::plan;
 use super::view::{Cluster, Host, Member};
 use super::{Channel, Settings, report};
@@ -26,32 +27,36 @@ fn parse<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
     text.parse().unwrap()
 }
 
+fn member(number: u8, address: &str) -> Member {
+    Member {
+        pod_cidrs: vec![parse(&format!("10.244.{number}.0/24"))],
+        internal_ips: vec![parse(address)],
+        addresses: vec![parse(address)],
+        announced: Some(Announcement {
+            key: PublicKey([number; 32]),
+            port: 51820,
+            address: parse(address),
+            endpoint: None,
+            time: 0,
+            relay: None,
+            vxlan_to: BTreeSet::new(),
+            leaving: false,
+            vpn_key: None,
+        }),
+        is_alive: true,
+        is_server: number == 1,
+        created: Timestamp::from_second(number.into()).unwrap(),
+        ..Member::default()
+    }
+}
+
 fn members() -> Members {
     let addresses = ["10.0.0.5", "192.168.1.12", "192.168.1.13", "192.168.7.14"];
-    let member = |(number, address): (u8, &str)| {
-        let member = Member {
-            pod_cidrs: vec![parse(&format!("10.244.{number}.0/24"))],
-            internal_ips: vec![parse(address)],
-            addresses: vec![parse(address)],
-            announced: Some(Announcement {
-                key: PublicKey([number; 32]),
-                port: 51820,
-                address: parse(address),
-                endpoint: None,
-                time: 0,
-                relay: None,
-                vxlan_to: BTreeSet::new(),
-                leaving: false,
-                vpn_key: None,
-            }),
-            is_alive: true,
-            is_server: number == 1,
-            created: Timestamp::from_second(number.into()).unwrap(),
-            ..Member::default()
-        };
-        (format!("n{number}"), member)
-    };
-    let mut members: Members = (1..).zip(addresses).map(member).collect();
+    let mut members = Members::new();
+    for (number, address) in (1..).zip(addresses) {
+        members.insert(format!("n{number}"), member(number, address));
+    }
+
     let seen = [
         ("n2", "198.51.100.1:51820"),
         ("n3", "198.51.100.1:4000"),
@@ -91,27 +96,27 @@ fn cluster(name: &str, members: &Members) -> Cluster {
     Cluster::new(host, own, peers)
 }
 
-fn miss(channel: &mut ChannelState, probes: u32) {
+fn lose_probes(channel: &mut ChannelState, probes: u32) {
     for _ in 0..probes {
-        channel.sent();
+        channel.record_sent();
         channel.expire_probe();
     }
 }
 
-/// The direct channels answer, except those of `silent`.
+/// The direct channels respond, except those of `silent`.
 fn states(cluster: &Cluster, silent: &[&str]) -> States {
-    let state = |(name, member): (&String, &Member)| {
-        let mut state = PeerState::new(0, Some(Carrier::Through(Channel::Direct)));
+    let mut states = States::new();
+    for (name, member) in &cluster.peers {
+        let mut state = PeerState::new(0, Some(Transport::Wireguard(Channel::Direct)));
         state.direct.set_candidates(candidates(cluster, name, member));
         state.direct.endpoint = state.direct.candidates().first().copied();
-        state.direct.answered(Duration::ZERO);
-        miss(
-            &mut state.direct,
-            if silent.contains(&name.as_str()) { 3 } else { 0 },
-        );
-        (name.clone(), state)
-    };
-    cluster.peers.iter().map(state).collect()
+        state.direct.record_reply(Duration::ZERO);
+        if silent.contains(&name.as_str()) {
+            lose_probes(&mut state.direct, 3);
+        }
+        states.insert(name.clone(), state);
+    }
+    states
 }
 
 fn texts(items: impl IntoIterator<Item = impl ToString>) -> String {
@@ -125,17 +130,19 @@ fn texts(items: impl IntoIterator<Item = impl ToString>) -> String {
 #[test]
 fn neighbours_take_the_short_way_and_others_the_address_of_the_router() {
     let members = members();
-    let of = |from, to: &str| texts(candidates(&cluster(from, &members), to, &members[to]));
-    assert_eq!(of("n2", "n3"), "192.168.1.13:51820");
-    assert_eq!(of("n4", "n3"), "198.51.100.1:4000");
-    assert_eq!(of("n2", "n1"), "203.0.113.1:51820 10.0.0.5:51820");
+    let endpoints = |from, to: &str| texts(candidates(&cluster(from, &members), to, &members[to]));
+    assert_eq!(endpoints("n2", "n3"), "192.168.1.13:51820");
+    assert_eq!(endpoints("n4", "n3"), "198.51.100.1:4000");
+    assert_eq!(endpoints("n2", "n1"), "203.0.113.1:51820 10.0.0.5:51820");
+}
+
+fn ports(members: &Members) -> [u16; 4] {
+    ["n1", "n2", "n3", "n4"].map(|name| own_port(&cluster(name, members), None))
 }
 
 #[test]
 fn nodes_behind_one_router_take_different_ports_and_keep_them() {
     let mut members = members();
-    let ports =
-        |members: &Members| ["n1", "n2", "n3", "n4"].map(|name| own_port(&cluster(name, members), None));
     assert_eq!(ports(&members), [51820, 51820, 51828, 51820]);
     announced(&mut members, "n3").port = 51828;
     members.get_mut("n2").unwrap().created = Timestamp::MAX;
@@ -145,7 +152,9 @@ fn nodes_behind_one_router_take_different_ports_and_keep_them() {
 #[test]
 fn a_silent_direct_channel_moves_only_routes() {
     let cluster = cluster("n2", &members());
-    let [direct, relayed] = [&[][..], &["n4"]].map(|silent| desired(&cluster, &states(&cluster, silent)));
+    let direct = desired(&cluster, &states(&cluster, &[]));
+    let relayed = desired(&cluster, &states(&cluster, &["n4"]));
+
     assert_eq!(direct.devices, relayed.devices);
     let routes = relayed.tunnels.routes.iter();
     let routes = routes.map(|(to, route)| format!("{to}:{:?}:{:?}", route.channel, route.mtu));
@@ -154,6 +163,7 @@ fn a_silent_direct_channel_moves_only_routes() {
         "10.0.0.5/32:Direct:None 10.244.1.0/24:Direct:None 10.244.3.0/24:Direct:None 10.244.4.0/24:Relayed:Some(1360) \
          192.168.7.14/32:Relayed:Some(1360)"
     );
+
     let relay = &relayed.devices[&Channel::Direct].peers[&PublicKey([1; 32])];
     assert_eq!(
         texts(&relay.allowed),
@@ -176,7 +186,10 @@ fn pods_reach_a_node_of_another_site_unless_a_local_machine_has_its_address() {
     let mut members = members();
     let address: IpAddr = parse("192.168.1.14");
     let shop = members.get_mut("n4").unwrap();
-    (shop.internal_ips, shop.addresses) = (vec![address], vec![address]);
+
+    shop.internal_ips = vec![address];
+    shop.addresses = vec![address];
+
     let mut cluster = cluster("n2", &members);
     let mut states = states(&cluster, &[]);
     states.get_mut("n4").unwrap().direct.endpoint = Some(parse("198.51.100.2:51820"));
@@ -184,26 +197,29 @@ fn pods_reach_a_node_of_another_site_unless_a_local_machine_has_its_address() {
     let is_tunnelled = |cluster: &Cluster| desired(cluster, &states).pod_routes.contains_key(&address.into());
     assert_eq!(texts(ambiguous_addresses(&cluster, &states)), "192.168.1.14");
     assert!(!is_tunnelled(&cluster));
+
     cluster.absent_locally.insert(address);
     assert!(is_tunnelled(&cluster));
+}
+
+/// The relays that n2 and n4 choose for each other.
+fn chosen_relays(members: &Members) -> [String; 2] {
+    [("n2", "n4"), ("n4", "n2")].map(|(from, to)| cluster(from, members).relay_to(to).unwrap().to_string())
 }
 
 #[test]
 fn both_ends_choose_the_relay_that_reaches_them() {
     let mut members = members();
     announced(&mut members, "n3").relay = Some(Relay::default());
-    let chosen = |members: &Members| {
-        [("n2", "n4"), ("n4", "n2")]
-            .map(|(from, to)| cluster(from, members).relay_to(to).unwrap().to_string())
-    };
-    assert_eq!(chosen(&members), ["n1", "n1"]);
+    assert_eq!(chosen_relays(&members), ["n1", "n1"]);
+
     announced(&mut members, "n1")
         .relay
         .as_mut()
         .unwrap()
         .silent
         .insert("n4".to_string());
-    assert_eq!(chosen(&members), ["n3", "n3"]);
+    assert_eq!(chosen_relays(&members), ["n3", "n3"]);
 }
 
 #[test]
@@ -213,6 +229,7 @@ fn a_relay_keeps_its_observations_over_a_restart() {
         .peers
         .keys()
         .map(|name| (name.clone(), PeerState::default()));
+
     assert_eq!(
         Some(&observations(&cluster, &fresh.collect())),
         cluster.own.relay()
@@ -223,16 +240,23 @@ fn a_relay_keeps_its_observations_over_a_restart() {
     );
 }
 
-#[test]
-fn clients_cannot_take_addresses_of_pods_or_of_other_networks() {
-    let mut members = members();
-    let client = |(number, address)| VpnClient {
+fn client(number: u8, address: &str) -> VpnClient {
+    VpnClient {
         name: format!("c{number}"),
         key: PublicKey([number; 32]),
         addresses: vec![parse(address)],
-    };
+    }
+}
+
+#[test]
+fn clients_cannot_take_addresses_of_pods_or_of_other_networks() {
+    let mut members = members();
     let addresses = ["10.244.255.254", "10.244.255.254", "10.244.2.7", "192.0.2.1"];
-    members.get_mut("n1").unwrap().vpn_clients = (10..).zip(addresses).map(client).collect();
+
+    members.get_mut("n1").unwrap().vpn_clients = (10..)
+        .zip(addresses)
+        .map(|(number, address)| client(number, address))
+        .collect();
     let cluster = cluster("n1", &members);
     assert_eq!(
         texts(desired(&cluster, &states(&cluster, &[])).tunnels.clients),
@@ -244,14 +268,23 @@ fn clients_cannot_take_addresses_of_pods_or_of_other_networks() {
 fn a_node_leaves_only_when_all_peers_send_without_wireguard() {
     let mut members = members();
     announced(&mut members, "n2").leaving = true;
+
     for name in ["n1", "n3", "n4"] {
         let cluster = cluster("n2", &members);
-        assert!(!may_leave(&cluster, &desired(&cluster, &states(&cluster, &[]))));
+        assert!(!can_remove_wireguard(
+            &cluster,
+            &desired(&cluster, &states(&cluster, &[]))
+        ));
+
         members.get_mut(name).unwrap().has_vxlan = true;
         announced(&mut members, name).vxlan_to.insert("n2".to_string());
     }
+
     let cluster = cluster("n2", &members);
-    assert!(may_leave(&cluster, &desired(&cluster, &states(&cluster, &[]))));
+    assert!(can_remove_wireguard(
+        &cluster,
+        &desired(&cluster, &states(&cluster, &[]))
+    ));
 }
 
 #[test]
@@ -261,66 +294,98 @@ fn an_encrypted_pair_never_falls_back_to_vxlan() {
     let cluster = cluster("n2", &members);
     let mut states = states(&cluster, &["n3"]);
     assert!(!desired(&cluster, &states).tunnels.needs_vxlan);
-    states.get_mut("n3").unwrap().carrier = Some(Carrier::Unencrypted);
+
+    states.get_mut("n3").unwrap().transport = Some(Transport::Unencrypted);
     assert_eq!(texts(desired(&cluster, &states).tunnels.unencrypted), "n3");
+}
+
+/// The cause that n2 reports for a peer whose channels are both unresponsive.
+fn cause(to: &str, edit_members: &dyn Fn(&mut Members), edit_state: &dyn Fn(&mut PeerState)) -> String {
+    let mut members = members();
+    edit_members(&mut members);
+    let cluster = cluster("n2", &members);
+
+    let mut state = states(&cluster, &[to]).remove(to).unwrap();
+    if cluster.relay_to(to).is_some() {
+        state.transport = Some(Transport::Wireguard(Channel::Relayed));
+    }
+    lose_probes(&mut state.relayed, 3);
+    edit_state(&mut state);
+
+    let status = report::peer(
+        &cluster,
+        PublicKey([2; 32]),
+        to,
+        &members[to],
+        &state,
+        SystemTime::now(),
+    );
+    status.cause.unwrap()
+}
+
+fn cause_after(to: &str, edit_members: &dyn Fn(&mut Members)) -> String {
+    cause(to, edit_members, &|_| ())
+}
+
+fn never_replied(misses: u32) -> impl Fn(&mut PeerState) {
+    move |state: &mut PeerState| {
+        state.direct.clear_results();
+        lose_probes(&mut state.direct, misses);
+    }
+}
+
+fn set_clock_back(state: &mut PeerState) {
+    state.set_time(5000);
+    state.set_time(1400);
+}
+
+fn complete_handshake(state: &mut PeerState) {
+    state.direct.observe(&Peer {
+        last_handshake: Some(SystemTime::now()),
+        ..Peer::default()
+    });
 }
 
 #[test]
 fn the_cause_of_a_missing_path_is_named() {
-    let cause = |to: &str, edit: &dyn Fn(&mut Members), learn: &dyn Fn(&mut PeerState)| {
-        let mut members = members();
-        edit(&mut members);
-        let cluster = cluster("n2", &members);
-        let mut state = states(&cluster, &[to]).remove(to).unwrap();
-        state.carrier = cluster
-            .relay_to(to)
-            .map_or(state.carrier, |_| Some(Carrier::Through(Channel::Relayed)));
-        miss(&mut state.relayed, 3);
-        learn(&mut state);
-        let status = report::peer(
-            &cluster,
-            PublicKey([2; 32]),
-            to,
-            &members[to],
-            &state,
-            SystemTime::now(),
-        );
-        status.cause.unwrap()
-    };
-    let of_nodes = |to, edit: &dyn Fn(&mut Members)| cause(to, edit, &|_| ());
-    let never_answered = |misses| {
-        move |state: &mut PeerState| {
-            state.direct.clear_results();
-            miss(&mut state.direct, misses);
-        }
-    };
     assert_eq!(
-        cause("n1", &|_| (), &never_answered(17)),
+        cause("n1", &|_| (), &never_replied(17)),
         "no answer yet from UDP 203.0.113.1:51820 or 10.0.0.5:51820: still trying"
     );
     let blocked = "no answer from UDP 203.0.113.1:51820 or 10.0.0.5:51820, although the node is up";
-    assert!(cause("n1", &|_| (), &never_answered(18)).starts_with(blocked));
-    assert!(of_nodes("n1", &|_| ()).starts_with(blocked));
+    assert!(cause("n1", &|_| (), &never_replied(18)).starts_with(blocked));
+    assert!(cause_after("n1", &|_| ()).starts_with(blocked));
     assert!(
-        of_nodes("n4", &|all| announced(all, "n4").key = PublicKey([3; 32])).contains("the same key as n3")
+        cause_after("n4", &|all| announced(all, "n4").key = PublicKey([3; 32]))
+            .contains("the same key as n3")
     );
     assert!(
-        of_nodes("n4", &|all| announced(all, "n2").key = PublicKey([9; 32]))
+        cause_after("n4", &|all| announced(all, "n2").key = PublicKey([9; 32]))
             .contains("do not know this node's key")
     );
-    assert!(of_nodes("n4", &|all| all.get_mut("n4").unwrap().is_alive = false).contains("the node is down"));
     assert!(
-        of_nodes("n4", &|all| all.get_mut("n4").unwrap().announced = None).contains("--overlay wireguard")
+        cause_after("n4", &|all| all.get_mut("n4").unwrap().is_alive = false).contains("the node is down")
     );
-    let set_back = |state: &mut PeerState| [5000, 1400].into_iter().for_each(|time| state.set_time(time));
-    assert!(cause("n4", &|_| (), &set_back).contains("its clock was set back by 3600 seconds"));
-    let shakes_hands = |state: &mut PeerState| {
-        state.direct.observe(&Peer {
-            last_handshake: Some(SystemTime::now()),
-            ..Peer::default()
-        });
-    };
-    assert!(cause("n4", &|_| (), &shakes_hands).contains("handshakes succeed"));
+    assert!(
+        cause_after("n4", &|all| all.get_mut("n4").unwrap().announced = None).contains("--overlay wireguard")
+    );
+    assert!(cause("n4", &|_| (), &set_clock_back).contains("its clock was set back by 3600 seconds"));
+    assert!(cause("n4", &|_| (), &complete_handshake).contains("handshakes succeed"));
+}
+
+/// Loses one probe per second, and lists the ports that are tried. `!` marks a restart.
+fn attempts(state: &mut PeerState, seconds: u32) -> String {
+    let mut ports = Vec::new();
+    for _ in 0..seconds {
+        lose_probes(&mut state.direct, 1);
+        if let Some(attempt) = state.direct.next_attempt()
+            && let Some(endpoint) = attempt.endpoint
+        {
+            let mark = if attempt.restarts { "!" } else { "" };
+            ports.push(format!("{}{mark}", endpoint.port()));
+        }
+    }
+    texts(ports)
 }
 
 #[test]
@@ -328,20 +393,8 @@ fn a_silent_channel_tries_each_endpoint_and_forgets_the_clock_of_a_restarted_pee
     let endpoints: Vec<SocketAddr> = vec![parse("192.0.2.1:1"), parse("192.0.2.2:2")];
     let mut state = PeerState::default();
     state.direct.set_candidates(endpoints);
-    let attempts = |state: &mut PeerState, seconds| {
-        let all = (0..seconds).filter_map(|_| {
-            miss(&mut state.direct, 1);
-            let attempt = state.direct.next_attempt()?;
-            Some(format!(
-                "{}{}",
-                attempt.endpoint?.port(),
-                if attempt.restarts { "!" } else { "" }
-            ))
-        });
-        texts(all)
-    };
     assert_eq!(attempts(&mut state, 18), "1! 2! 1! 2 1");
-    [5000, 1400].into_iter().for_each(|time| state.set_time(time));
+    set_clock_back(&mut state);
     assert_eq!(attempts(&mut state, 6), "1! 2");
 }
 
@@ -384,29 +437,44 @@ fn any_device() -> impl Strategy<Value = DesiredDevice> {
     })
 }
 
+fn networks(device: &Device) -> BTreeSet<IpNet> {
+    device
+        .peers
+        .iter()
+        .flat_map(|peer| peer.allowed.clone())
+        .collect()
+}
+
+fn tunnel_address(subnet: u16, is_ipv6: bool) -> IpAddr {
+    let [high, low] = subnet.to_be_bytes();
+    let pods = if is_ipv6 {
+        format!("fd00:10:244:{subnet:x}::/64")
+    } else {
+        format!("10.{high}.{low}.0/24")
+    };
+    AddressKind::Direct.address(parse(&pods))
+}
+
 proptest! {
     #[test]
     fn a_plan_converges_and_leaves_no_kept_network_without_a_peer(before in any_device(), after in any_device()) {
-        let networks = |device: &Device| -> BTreeSet<IpNet> { device.peers.iter().flat_map(|peer| peer.allowed.clone()).collect() };
         let mut device = Device::default();
-        plan(&before, &device).iter().for_each(|change| apply(&mut device, change));
-        let wanted: BTreeSet<IpNet> = after.peers.values().flat_map(|peer| peer.allowed.clone()).collect();
-        let kept = &networks(&device) & &wanted;
+        for change in plan(&before, &device) {
+            apply(&mut device, &change);
+        }
+        let desired_networks: BTreeSet<IpNet> = after.peers.values().flat_map(|peer| peer.allowed.clone()).collect();
+        let kept = &networks(&device) & &desired_networks;
         for change in plan(&after, &device) {
             apply(&mut device, &change);
             prop_assert!(networks(&device).is_superset(&kept));
         }
+
         prop_assert!(plan(&after, &device).is_empty());
-        prop_assert_eq!((networks(&device), device.peers.len()), (wanted, after.peers.len()));
+        prop_assert_eq!((networks(&device), device.peers.len()), (desired_networks, after.peers.len()));
     }
 
     #[test]
     fn nodes_have_different_addresses_in_the_tunnels(a: u16, b: u16, is_ipv6: bool) {
-        let address = |subnet: u16| {
-            let [high, low] = subnet.to_be_bytes();
-            let pods = if is_ipv6 { format!("fd00:10:244:{subnet:x}::/64") } else { format!("10.{high}.{low}.0/24") };
-            AddressKind::Direct.address(parse(&pods))
-        };
-        prop_assert_eq!(address(a) == address(b), a == b);
+        prop_assert_eq!(tunnel_address(a, is_ipv6) == tunnel_address(b, is_ipv6), a == b);
     }
 }

@@ -124,7 +124,7 @@ pub(super) struct Cluster {
     /// The oldest node with each key.
     key_holders: HashMap<PublicKey, String>,
     /// The addresses that several nodes have.
-    shared: BTreeSet<IpAddr>,
+    duplicate_addresses: BTreeSet<IpAddr>,
     relays: Vec<String>,
 }
 
@@ -136,14 +136,14 @@ impl Cluster {
 
         let mut key_holders = HashMap::new();
         let mut seen = BTreeSet::new();
-        let mut shared = BTreeSet::new();
+        let mut duplicate_addresses = BTreeSet::new();
         for (name, member) in all {
             if let Some(key) = member.key() {
                 key_holders.entry(key).or_insert_with(|| name.clone());
             }
             for &address in &member.internal_ips {
                 if !seen.insert(address) {
-                    shared.insert(address);
+                    duplicate_addresses.insert(address);
                 }
             }
         }
@@ -159,7 +159,7 @@ impl Cluster {
             peers,
             absent_locally: BTreeSet::new(),
             key_holders,
-            shared,
+            duplicate_addresses,
         }
     }
 
@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     /// Another node that has this host's key and takes precedence.
-    pub(super) fn competitor(&self, key: PublicKey) -> Option<&str> {
+    pub(super) fn older_key_holder(&self, key: PublicKey) -> Option<&str> {
         let holder = self.key_holders.get(&key)?;
         if *holder == self.host.name {
             None
@@ -209,14 +209,14 @@ impl Cluster {
         self.relays()
             .filter(|(relay, ..)| self.key(relay).is_some())
             .min_by_key(|(_, member, relay)| {
-                let misses_one = relay.silent.contains(name) || relay.silent.contains(&self.host.name);
-                (!member.is_alive, misses_one)
+                let is_missing_path = relay.silent.contains(name) || relay.silent.contains(&self.host.name);
+                (!member.is_alive, is_missing_path)
             })
             .map(|(relay, ..)| relay)
     }
 
     /// The source addresses at which relays see a node that is behind NAT.
-    pub(super) fn seen(&self, name: &str) -> impl Iterator<Item = SocketAddr> {
+    pub(super) fn public_endpoints(&self, name: &str) -> impl Iterator<Item = SocketAddr> {
         self.own
             .relay()
             .into_iter()
@@ -226,7 +226,7 @@ impl Cluster {
 
     /// The public address of a node's NAT.
     pub(super) fn site(&self, name: &str) -> Option<IpAddr> {
-        self.seen(name).next().map(|endpoint| endpoint.ip())
+        self.public_endpoints(name).next().map(|endpoint| endpoint.ip())
     }
 
     pub(super) fn is_at_same_site(&self, name: &str) -> bool {
@@ -236,7 +236,7 @@ impl Cluster {
     /// The InternalIPs that identify a peer uniquely.
     pub(super) fn unique_addresses<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = IpAddr> + 'a {
         member.internal_ips.iter().copied().filter(|address| {
-            !self.shared.contains(address)
+            !self.duplicate_addresses.contains(address)
                 && !self.host.addresses.contains(address)
                 && !self.host.cluster_cidr.contains(*address)
                 && !super::RANGE.contains(address)

@@ -1,4 +1,4 @@
-//! A node with the overlay and one that is set up by hand as flannel does it (pkg/backend/vxlan in flannel's
+//! A node with the overlay and one that is configured manually as flannel does it (pkg/backend/vxlan in flannel's
 //! source): packets between their pods.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use svcnet_runtime::Change;
 
-use crate::world::{Machine, Running, connect, eventually, pings};
+use crate::world::{Machine, OverlayThread, connect, eventually, pings};
 
 /// flannel's names and addresses for one address family.
 struct Family {
@@ -22,7 +22,7 @@ struct Family {
     pods: [&'static str; 2],
     prefix: u8,
     /// Prefix length of a single address.
-    single: u8,
+    host_prefix: u8,
     link: &'static str,
     data: &'static str,
     address: &'static str,
@@ -32,7 +32,7 @@ const V4: Family = Family {
     nodes: ["172.30.0.11", "172.30.0.12"],
     pods: ["10.244.1.", "10.244.2."],
     prefix: 24,
-    single: 32,
+    host_prefix: 32,
     link: "flannel.1",
     data: "flannel.alpha.coreos.com/backend-data",
     address: "flannel.alpha.coreos.com/public-ip",
@@ -41,31 +41,31 @@ const V6: Family = Family {
     nodes: ["fd00:30::11", "fd00:30::12"],
     pods: ["fd00:10:244:1::", "fd00:10:244:2::"],
     prefix: 64,
-    single: 128,
+    host_prefix: 128,
     link: "flannel-v6.1",
     data: "flannel.alpha.coreos.com/backend-v6-data",
     address: "flannel.alpha.coreos.com/public-ipv6",
 };
 
 impl Family {
-    fn network(&self, of: usize) -> String {
+    fn network(&self, node_index: usize) -> String {
         // An IPv4 network ends in 0, an IPv6 network in nothing.
         let zero = if self.prefix == 24 { "0" } else { "" };
-        format!("{}{zero}", self.pods[of])
+        format!("{}{zero}", self.pods[node_index])
     }
 
-    fn node(&self, of: usize, annotations: &BTreeMap<String, String>) -> Arc<Node> {
+    fn node(&self, node_index: usize, annotations: &BTreeMap<String, String>) -> Arc<Node> {
         let node = json!({
-            "metadata": { "name": format!("n{}", of + 1), "annotations": annotations },
-            "spec": { "podCIDRs": [format!("{}/{}", self.network(of), self.prefix)] },
-            "status": { "addresses": [{ "type": "InternalIP", "address": self.nodes[of] }] },
+            "metadata": { "name": format!("n{}", node_index + 1), "annotations": annotations },
+            "spec": { "podCIDRs": [format!("{}/{}", self.network(node_index), self.prefix)] },
+            "status": { "addresses": [{ "type": "InternalIP", "address": self.nodes[node_index] }] },
         });
         Arc::new(serde_json::from_value(node).unwrap())
     }
 }
 
-/// Answers one request at the address of the tests' API server, and returns its body.
-fn one_request(machine: &Machine) -> JoinHandle<Value> {
+/// Serves one request at the address of the tests' API server, and returns its body.
+fn serve_one_request(machine: &Machine) -> JoinHandle<Value> {
     let listener = machine.ns.run(|| TcpListener::bind("127.0.0.1:9").unwrap());
     let listener = listener.unwrap();
     thread::spawn(move || {
@@ -89,31 +89,33 @@ fn one_request(machine: &Machine) -> JoinHandle<Value> {
     })
 }
 
-fn must(machine: &Machine, commands: &[String]) {
+fn run_all(machine: &Machine, commands: &[String]) {
     for command in commands {
-        assert!(machine.run(command).0, "{command}");
+        assert!(machine.run(command).success, "{command}");
     }
 }
 
-/// Connects a pod as flannel's CNI plugin does, by way of the plugin bridge.
+/// Connects a pod as flannel's CNI plugin does, through the bridge plugin.
 fn pod(machine: &mut Machine, family: &Family) -> Machine {
     let mut pod = Machine::new("pod");
     machine.rt.add_bridge("cni0", None, None).unwrap();
-    let (pods, prefix) = (family.pods[1], family.prefix);
-    machine.address("cni0", &format!("{pods}1/{prefix}"));
+    let pods = family.pods[1];
+    let prefix = family.prefix;
+    machine.add_address("cni0", &format!("{pods}1/{prefix}"));
+
     let bridge = machine.rt.link("cni0").unwrap().map(|link| link.index);
     connect(machine, "veth", &mut pod, "eth0", bridge, Some(1430));
-    must(machine, &["ip link set veth up".to_string()]);
-    pod.address("eth0", &format!("{pods}2/{prefix}"));
-    must(&pod, &[format!("ip route add default via {pods}1")]);
+    run_all(machine, &["ip link set veth up".to_string()]);
+    pod.add_address("eth0", &format!("{pods}2/{prefix}"));
+    run_all(&pod, &[format!("ip route add default via {pods}1")]);
     pod
 }
 
 /// Sets up the other node and returns its annotations.
-fn run_flannel(machine: &Machine, family: &Family, of_peer: &Value) -> BTreeMap<String, String> {
+fn run_flannel(machine: &Machine, family: &Family, peer_annotations: &Value) -> BTreeMap<String, String> {
     let Family { link, nodes, .. } = family;
     let own = family.network(1);
-    must(
+    run_all(
         machine,
         &[
             format!(
@@ -121,7 +123,7 @@ fn run_flannel(machine: &Machine, family: &Family, of_peer: &Value) -> BTreeMap<
                 nodes[1]
             ),
             format!("ip link set {link} mtu 1430"),
-            format!("ip addr add {own}/{} dev {link}", family.single),
+            format!("ip addr add {own}/{} dev {link}", family.host_prefix),
             format!("ip link set {link} up"),
             "sysctl -qw net.ipv4.ip_forward=1".to_string(),
             "sysctl -qw net.ipv6.conf.all.forwarding=1".to_string(),
@@ -129,16 +131,19 @@ fn run_flannel(machine: &Machine, family: &Family, of_peer: &Value) -> BTreeMap<
     );
     let mac = machine.json(&format!("ip -j link show {link}"))[0]["address"].clone();
 
-    assert_eq!(of_peer["flannel.alpha.coreos.com/kube-subnet-manager"], "true");
-    assert_eq!(of_peer["flannel.alpha.coreos.com/backend-type"], "vxlan");
-    let data: Value = serde_json::from_str(of_peer[family.data].as_str().unwrap()).unwrap();
-    assert_eq!(data["VNI"], 1);
-    let (peer_mac, peer) = (
-        data["VtepMAC"].as_str().unwrap(),
-        of_peer[family.address].as_str().unwrap(),
+    assert_eq!(
+        peer_annotations["flannel.alpha.coreos.com/kube-subnet-manager"],
+        "true"
     );
-    let (net, prefix) = (family.network(0), family.prefix);
-    must(
+    assert_eq!(peer_annotations["flannel.alpha.coreos.com/backend-type"], "vxlan");
+    let data: Value = serde_json::from_str(peer_annotations[family.data].as_str().unwrap()).unwrap();
+    assert_eq!(data["VNI"], 1);
+
+    let peer_mac = data["VtepMAC"].as_str().unwrap();
+    let peer = peer_annotations[family.address].as_str().unwrap();
+    let net = family.network(0);
+    let prefix = family.prefix;
+    run_all(
         machine,
         &[
             format!("ip neigh replace {net} lladdr {peer_mac} dev {link} nud permanent"),
@@ -146,6 +151,7 @@ fn run_flannel(machine: &Machine, family: &Family, of_peer: &Value) -> BTreeMap<
             format!("ip route replace {net}/{prefix} via {net} dev {link} onlink"),
         ],
     );
+
     let data = format!("{{\"VNI\":1,\"VtepMAC\":{mac}}}");
     let texts = [
         ("flannel.alpha.coreos.com/kube-subnet-manager", "true"),
@@ -158,59 +164,64 @@ fn run_flannel(machine: &Machine, family: &Family, of_peer: &Value) -> BTreeMap<
         .into()
 }
 
-fn both_ways(family: &Family) {
-    let (mut a, mut b) = (Machine::new("a"), Machine::new("b"));
+fn assert_connectivity(family: &Family) {
+    let mut a = Machine::new("a");
+    let mut b = Machine::new("b");
     connect(&mut a, "eth0", &mut b, "eth0", None, None);
     for (machine, address) in [&mut a, &mut b].into_iter().zip(family.nodes) {
-        machine.address("eth0", &format!("{address}/{}", family.prefix));
-        must(machine, &["ip link set eth0 up".to_string()]);
+        machine.add_address("eth0", &format!("{address}/{}", family.prefix));
+        run_all(machine, &["ip link set eth0 up".to_string()]);
     }
-    let request = one_request(&a);
-    let overlay = Running::start(&a.ns, 1);
+
+    let request = serve_one_request(&a);
+    let overlay = OverlayThread::start(&a.ns, 1);
     let own = family.node(0, &BTreeMap::new());
-    overlay.tell(Change::Reset(vec![own]));
+    overlay.send(Change::Reset(vec![own]));
     let annotations = request.join().unwrap()["metadata"]["annotations"].take();
 
     // A pod of svcnet has a single address, and its node routes to it.
     a.rt.add_bridge("svcnet0", None, None).unwrap();
-    let (pods, prefix) = (family.pods[0], family.prefix);
-    a.address("svcnet0", &format!("{pods}1/{prefix}"));
+    let pods = family.pods[0];
+    let prefix = family.prefix;
+    a.add_address("svcnet0", &format!("{pods}1/{prefix}"));
     let bridge = a.rt.link("svcnet0").unwrap().map(|link| link.index);
+
     let mut pod_a = Machine::new("pod");
     connect(&mut a, "pod", &mut pod_a, "eth0", bridge, Some(1430));
-    must(&a, &["ip link set pod up".to_string()]);
-    pod_a.address("eth0", &format!("{pods}2/{}", family.single));
-    must(
+    run_all(&a, &["ip link set pod up".to_string()]);
+    pod_a.add_address("eth0", &format!("{pods}2/{}", family.host_prefix));
+    run_all(
         &pod_a,
         &[format!("ip route add default via {pods}1 dev eth0 onlink")],
     );
 
     let pod_b = pod(&mut b, family);
-    let of_flannel = run_flannel(&b, family, &annotations);
-    overlay.tell(Change::Apply(family.node(1, &of_flannel)));
-    let [at_a, at_b] = family.pods.map(|pods| format!("{pods}2"));
-    eventually("svcnet's pod reaches flannel's", || pings(&pod_a, &at_b));
-    eventually("flannel's pod reaches svcnet's", || pings(&pod_b, &at_a));
-    eventually("flannel's node reaches svcnet's pod", || pings(&b, &at_a));
-    eventually("svcnet's node reaches flannel's pod", || pings(&a, &at_b));
+    let flannel_annotations = run_flannel(&b, family, &annotations);
+    overlay.send(Change::Apply(family.node(1, &flannel_annotations)));
+
+    let [address_a, address_b] = family.pods.map(|pods| format!("{pods}2"));
+    eventually("svcnet's pod reaches flannel's", || pings(&pod_a, &address_b));
+    eventually("flannel's pod reaches svcnet's", || pings(&pod_b, &address_a));
+    eventually("flannel's node reaches svcnet's pod", || pings(&b, &address_a));
+    eventually("svcnet's node reaches flannel's pod", || pings(&a, &address_b));
     eventually("the path is probed", || overlay.status()["encapsulated"] == 1);
     assert_eq!(overlay.status()["limited"], json!({}));
 
     // The node moves to svcnet: its annotations are those of the overlay there.
-    overlay.tell(Change::Apply(family.node(1, &BTreeMap::new())));
+    overlay.send(Change::Apply(family.node(1, &BTreeMap::new())));
     let mac = svcnet_overlay::desired::vxlan_mac("n2").to_string();
     let [neighbours, fdb] = ["ip neigh", "bridge fdb"].map(|table| format!("{table} show dev svcnet.1"));
     eventually("its entries follow", || {
-        a.run(&neighbours).1.contains(&mac) && a.run(&fdb).1.contains(&mac)
+        a.run(&neighbours).stdout.contains(&mac) && a.run(&fdb).stdout.contains(&mac)
     });
 }
 
 #[test]
 fn pods_reach_those_of_a_node_with_flannel_over_ipv4() {
-    both_ways(&V4);
+    assert_connectivity(&V4);
 }
 
 #[test]
 fn pods_reach_those_of_a_node_with_flannel_over_ipv6() {
-    both_ways(&V6);
+    assert_connectivity(&V6);
 }

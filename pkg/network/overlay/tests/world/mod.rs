@@ -18,7 +18,7 @@ use svcnet_runtime::{Change, Context, Health, Informers};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn node(number: u8, address: &str, with_cidr: bool) -> Arc<Node> {
     let mut node = json!({
@@ -36,7 +36,7 @@ pub(crate) fn node(number: u8, address: &str, with_cidr: bool) -> Arc<Node> {
 }
 
 /// An overlay that runs in a namespace on its own thread.
-pub(crate) struct Running {
+pub(crate) struct OverlayThread {
     pub(crate) nodes: mpsc::Sender<Change<Node>>,
     pub(crate) health: Health,
     shutdown: CancellationToken,
@@ -44,18 +44,22 @@ pub(crate) struct Running {
     _run_dir: tempfile::TempDir,
 }
 
-impl Running {
+impl OverlayThread {
     pub(crate) fn start(ns: &NetNs, number: u8) -> Self {
         Self::start_in(ns, number, Mode::Vxlan)
     }
 
     pub(crate) fn start_in(ns: &NetNs, number: u8, mode: Mode) -> Self {
         let (nodes, receiver) = mpsc::channel(16);
-        let (health, shutdown) = (Health::default(), CancellationToken::new());
+        let health = Health::default();
+        let shutdown = CancellationToken::new();
+
         let ns = NetNs::open_path(ns.path()).unwrap();
-        let (its_health, its_shutdown) = (health.clone(), shutdown.clone());
+        let thread_health = health.clone();
+        let thread_shutdown = shutdown.clone();
         let run_dir = tempfile::tempdir().unwrap();
-        let its_run_dir = run_dir.path().to_path_buf();
+        let thread_run_dir = run_dir.path().to_path_buf();
+
         let thread = thread::spawn(move || {
             ns.enter_this_thread().unwrap();
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -63,17 +67,18 @@ impl Running {
                 .build()
                 .unwrap();
             runtime.block_on(async {
-                let nowhere = kube::Config::new("http://127.0.0.1:9".parse().unwrap());
-                let client = kube::Client::try_from(nowhere).unwrap();
+                let kube_config = kube::Config::new("http://127.0.0.1:9".parse().unwrap());
+                let client = kube::Client::try_from(kube_config).unwrap();
                 let context = Context {
                     node_name: format!("n{number}"),
-                    informers: Informers::new(client.clone(), None, its_shutdown.clone()),
+                    informers: Informers::new(client.clone(), None, thread_shutdown.clone()),
                     client,
-                    health: its_health,
-                    shutdown: its_shutdown,
+                    health: thread_health,
+                    shutdown: thread_shutdown,
                     data_dir: "/nonexistent".into(),
-                    run_dir: its_run_dir,
+                    run_dir: thread_run_dir,
                 };
+
                 let config = Config {
                     mode,
                     underlay: Choice::default(),
@@ -91,6 +96,7 @@ impl Running {
                     .unwrap();
             });
         });
+
         Self {
             nodes,
             health,
@@ -110,16 +116,22 @@ impl Running {
         status["overlay"]["facts"].clone()
     }
 
-    pub(crate) fn tell(&self, change: Change<Node>) {
+    pub(crate) fn send(&self, change: Change<Node>) {
         self.nodes.blocking_send(change).unwrap();
     }
 }
 
-impl Drop for Running {
+impl Drop for OverlayThread {
     fn drop(&mut self) {
         self.shutdown.cancel();
         let _ = self.thread.take().map(JoinHandle::join);
     }
+}
+
+/// The result of a command.
+pub(crate) struct Output {
+    pub(crate) success: bool,
+    pub(crate) stdout: String,
 }
 
 pub(crate) struct Machine {
@@ -135,7 +147,7 @@ impl Machine {
         Self { ns, rt }
     }
 
-    pub(crate) fn address(&mut self, link: &str, net: &str) {
+    pub(crate) fn add_address(&mut self, link: &str, net: &str) {
         let index = self.rt.link(link).unwrap().unwrap().index;
         self.rt.change_link(index, &LinkChange::up()).unwrap();
         self.rt
@@ -146,32 +158,34 @@ impl Machine {
             .unwrap();
     }
 
-    pub(crate) fn run(&self, words: &str) -> (bool, String) {
-        let mut parts = words.split(' ');
+    pub(crate) fn run(&self, command: &str) -> Output {
+        let mut parts = command.split(' ');
         let output = self
             .ns
             .run(|| Command::new(parts.next().unwrap()).args(parts).output().unwrap())
             .unwrap();
-        (
-            output.status.success(),
-            String::from_utf8_lossy(&output.stdout).into_owned(),
-        )
+        Output {
+            success: output.status.success(),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        }
     }
 
-    pub(crate) fn json(&self, words: &str) -> Value {
-        let (good, text) = self.run(words);
-        assert!(good, "{words}: {text}");
-        serde_json::from_str(&text).unwrap_or(Value::Null)
+    pub(crate) fn json(&self, command: &str) -> Value {
+        let Output { success, stdout } = self.run(command);
+        assert!(success, "{command}: {stdout}");
+        serde_json::from_str(&stdout).unwrap_or(Value::Null)
     }
 
     /// Creates the bridge and a pod like the CNI daemon.
     pub(crate) fn with_pod(&mut self, number: u8) -> Self {
         self.rt.add_bridge("svcnet0", None, None).unwrap();
-        self.address("svcnet0", &format!("10.244.{number}.1/24"));
+        self.add_address("svcnet0", &format!("10.244.{number}.1/24"));
+
         let mut pod = Self::new("pod");
         let bridge = self.rt.link("svcnet0").unwrap().map(|l| l.index);
         connect(self, "pod", &mut pod, "eth0", bridge, Some(1450));
-        pod.address("eth0", &format!("10.244.{number}.2/32"));
+        pod.add_address("eth0", &format!("10.244.{number}.2/32"));
+
         let link = pod.rt.link("eth0").unwrap().unwrap().index;
         let gateway: std::net::IpAddr = [10, 244, number, 1].into();
         pod.rt
@@ -207,15 +221,15 @@ pub(crate) fn connect(
 }
 
 pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < give_up, "not within {DEADLINE:?}: {what}");
+        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }
 
 pub(crate) fn pings(from: &Machine, to: &str) -> bool {
-    from.run(&format!("ping -c 1 -W 1 {to}")).0
+    from.run(&format!("ping -c 1 -W 1 {to}")).success
 }
 
 /// Two nodes with a pod each and running overlays that know both.
@@ -224,26 +238,32 @@ pub(crate) struct Pair {
     pub(crate) b: Machine,
     pub(crate) pod_a: Machine,
     pub(crate) pod_b: Machine,
-    pub(crate) overlay_a: Running,
-    pub(crate) overlay_b: Running,
+    pub(crate) overlay_a: OverlayThread,
+    pub(crate) overlay_b: OverlayThread,
 }
 
 pub(crate) fn pair() -> Pair {
-    let (mut a, mut b) = (Machine::new("a"), Machine::new("b"));
+    let mut a = Machine::new("a");
+    let mut b = Machine::new("b");
     connect(&mut a, "eth0", &mut b, "eth0", None, None);
     pair_of(a, b, ["172.30.0.11/24", "172.30.0.12/24"])
 }
 
 /// As [`pair`], of two connected machines with these addresses.
 pub(crate) fn pair_of(mut a: Machine, mut b: Machine, underlay: [&str; 2]) -> Pair {
-    a.address("eth0", underlay[0]);
-    b.address("eth0", underlay[1]);
-    let (overlay_a, overlay_b) = (Running::start(&a.ns, 1), Running::start(&b.ns, 2));
-    let (pod_a, pod_b) = (a.with_pod(1), b.with_pod(2));
-    let [of_a, of_b] = underlay.map(|net| net.split('/').next().unwrap());
-    let nodes = vec![node(1, of_a, true), node(2, of_b, true)];
-    overlay_a.tell(Change::Reset(nodes.clone()));
-    overlay_b.tell(Change::Reset(nodes));
+    a.add_address("eth0", underlay[0]);
+    b.add_address("eth0", underlay[1]);
+
+    let overlay_a = OverlayThread::start(&a.ns, 1);
+    let overlay_b = OverlayThread::start(&b.ns, 2);
+    let pod_a = a.with_pod(1);
+    let pod_b = b.with_pod(2);
+
+    let [address_a, address_b] = underlay.map(|net| net.split('/').next().unwrap());
+    let nodes = vec![node(1, address_a, true), node(2, address_b, true)];
+    overlay_a.send(Change::Reset(nodes.clone()));
+    overlay_b.send(Change::Reset(nodes));
+
     let pair = Pair {
         a,
         b,

@@ -10,12 +10,12 @@ use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Peer;
 use svcnet_runtime::if_any;
 
-use super::{Current, Mesh, PeerAttempt, PreviousTransport, Tick};
+use super::{Mesh, PeerAttempt, PreviousTransport, SyncedState, Tick};
 use crate::desired::vxlan_address;
-use crate::path_mtu::{Finding, ProbePath, Target};
+use crate::path_mtu::{ProbePath, ProbeResult, Target};
 use crate::wireguard::addresses::AddressKind;
 use crate::wireguard::desired::{channel_mtu, clients};
-use crate::wireguard::peer_state::{Carrier, Health, PeerState};
+use crate::wireguard::peer_state::{Health, PeerState, Transport};
 use crate::wireguard::prober::Reply;
 use crate::wireguard::report::{self, seconds_since};
 use crate::wireguard::view::Cluster;
@@ -56,7 +56,7 @@ impl Mesh {
         let api = self.api.as_mut().map(|resolver| resolver.addresses.changed());
         tokio::select! {
             reply = self.prober.receive() => reply.is_ok_and(|reply| self.handle_reply(&reply)),
-            finding = self.path_mtu.next() => self.handle_finding(finding),
+            result = self.path_mtu.next() => self.handle_probe_result(result),
             Ok(()) = if_any(api) => true,
             Some(change) = self.service_changes.recv() => {
                 let updates = self.frontends.take(change, |service| Some(frontends(service)));
@@ -71,19 +71,19 @@ impl Mesh {
         };
 
         let was_failing = state.channel(reply.channel).health() != Health::Responsive;
-        state.channel_mut(reply.channel).answered(reply.round_trip);
-        state.clock_set_back = None;
+        state.channel_mut(reply.channel).record_reply(reply.round_trip);
+        state.clock_rollback_seconds = None;
         was_failing
     }
 
-    fn handle_finding(&mut self, finding: Finding) -> bool {
-        let Finding::PathMtu { name, mtu } = finding else {
+    fn handle_probe_result(&mut self, result: ProbeResult) -> bool {
+        let ProbeResult::PathMtu { name, mtu } = result else {
             return false;
         };
         let Some(state) = self.states.get_mut(&name) else {
             return false;
         };
-        let Some(Carrier::Through(channel)) = state.carrier else {
+        let Some(Transport::Wireguard(channel)) = state.transport else {
             return false;
         };
 
@@ -162,7 +162,7 @@ impl Mesh {
     }
 
     async fn probe_due(&mut self) {
-        let Some(Current { cluster, .. }) = &self.current else {
+        let Some(SyncedState { cluster, .. }) = &self.current else {
             return;
         };
         let interval = INTERVAL_SECONDS.max(self.states.len() as u64 / PROBES_PER_SECOND);
@@ -193,7 +193,7 @@ impl Mesh {
                         });
                     }
 
-                    probed.sent();
+                    probed.record_sent();
                     probes.push(Probe {
                         peer: state.id,
                         channel,
@@ -206,7 +206,7 @@ impl Mesh {
             }
         }
 
-        self.make_attempts(&attempts).await;
+        self.attempt_handshakes(&attempts).await;
         for probe in probes {
             self.prober
                 .send(probe.peer, probe.channel, probe.source, probe.destination);
@@ -215,7 +215,7 @@ impl Mesh {
 
     /// Probes both channels of the chosen peers immediately, which also starts any handshakes that they need.
     pub(super) fn probe_now(&self, is_chosen: impl Fn(&str) -> bool) {
-        let Some(Current { cluster, .. }) = &self.current else {
+        let Some(SyncedState { cluster, .. }) = &self.current else {
             return;
         };
         for (name, state) in self
@@ -231,8 +231,8 @@ impl Mesh {
         }
     }
 
-    pub(super) async fn make_attempts(&mut self, attempts: &[PeerAttempt]) {
-        let Some(Current { desired, .. }) = &self.current else {
+    pub(super) async fn attempt_handshakes(&mut self, attempts: &[PeerAttempt]) {
+        let Some(SyncedState { desired, .. }) = &self.current else {
             return;
         };
 
@@ -257,13 +257,13 @@ impl Mesh {
     }
 
     pub(super) fn path_mtu_targets(&self) -> BTreeMap<String, Target> {
-        let Some(Current { cluster, .. }) = &self.current else {
+        let Some(SyncedState { cluster, .. }) = &self.current else {
             return BTreeMap::new();
         };
 
         let mut targets = BTreeMap::new();
         for (name, state) in &self.states {
-            if let Some(Carrier::Through(channel)) = state.carrier
+            if let Some(Transport::Wireguard(channel)) = state.transport
                 && state.channel(channel).health() == Health::Responsive
                 && let Some((from, to)) = probe_addresses(cluster, name, channel)
             {
@@ -278,7 +278,7 @@ impl Mesh {
     }
 
     pub(crate) fn status(&self) -> Option<WireguardStatus> {
-        let Current {
+        let SyncedState {
             cluster, key, vpn, ..
         } = self.current.as_ref()?;
 
@@ -312,7 +312,7 @@ impl Mesh {
             port: cluster.host.settings.port,
             key: *key,
             is_relay: self.settings.is_relay,
-            seen_as: cluster.seen(&self.name).next(),
+            seen_as: cluster.public_endpoints(&self.name).next(),
             is_leaving: cluster.host.is_leaving,
             cloned_from: self.cloned_from.clone(),
             peers,
@@ -333,15 +333,16 @@ impl Mesh {
             };
             *counts.entry(kind).or_default() += 1;
 
-            let former = before.and_then(|before| before.peers.get(node));
+            let previous = before.and_then(|before| before.peers.get(node));
             match &peer.path {
                 Path::None
-                    if former
-                        .is_none_or(|former| former.path != Path::None || former.cause != peer.cause) =>
+                    if previous.is_none_or(|previous| {
+                        previous.path != Path::None || previous.cause != peer.cause
+                    }) =>
                 {
                     tracing::warn!(node, reason = peer.cause, "no WireGuard path to a node");
                 }
-                path if former.is_some_and(|former| former.path == *path) => {}
+                path if previous.is_some_and(|previous| previous.path == *path) => {}
                 Path::Connecting | Path::None => {}
                 path => tracing::info!(node, %path, "the path to a node changed"),
             }

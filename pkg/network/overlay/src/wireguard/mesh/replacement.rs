@@ -20,9 +20,9 @@ impl Mesh {
     /// it.
     pub(super) async fn replace_key_if_due(&mut self, cluster: &Cluster) -> anyhow::Result<bool> {
         let key = self.keys.of(Channel::Direct)?.public();
-        if let Some(original) = cluster.competitor(key) {
+        if let Some(original) = cluster.older_key_holder(key) {
             if cluster.own.vpn_clients.is_empty() {
-                self.keys.forget_vpn()?;
+                self.keys.remove_vpn()?;
             }
             self.keys.replace()?;
             tracing::warn!(
