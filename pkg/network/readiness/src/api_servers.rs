@@ -97,7 +97,8 @@ mod tests {
     async fn a_failed_server_explains_a_failed_probe() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (up, down) = ("127.0.0.1", "127.0.0.2");
+        let up = "127.0.0.1";
+        let down = "127.0.0.2";
 
         assert!(is_any_down(&client(200, &[up, down], port)).await);
         assert!(is_any_down(&client(503, &[up], port)).await);

@@ -95,9 +95,9 @@ pub(crate) struct ProbeContext {
 pub(crate) async fn find(
     context: &ProbeContext,
     failed: &[ProbeTarget],
-    silent: &Peers,
+    unresponsive: &Peers,
 ) -> BTreeMap<ProbeTarget, Cause> {
-    match misrouted(context).await {
+    match find_conflicting_route(context).await {
         // No reply can arrive, so other causes do not matter.
         Ok(Some(cause)) => {
             return failed
@@ -132,7 +132,7 @@ pub(crate) async fn find(
         }
     }
 
-    match addresses_here(&context.hosts).await {
+    match find_duplicate_addresses(&context.hosts).await {
         Ok(found) => causes.extend(found),
         Err(error) => tracing::debug!(%error, "cannot read the addresses of this host"),
     }
@@ -143,16 +143,16 @@ pub(crate) async fn find(
         .collect();
     if !peers.is_empty() {
         let mut flows: Vec<Flow> = if probe_source.addresses().is_empty() {
-            silent
+            unresponsive
                 .iter()
-                .flat_map(|(_, addresses)| addresses)
+                .flat_map(|peer| &peer.addresses)
                 .map(|address| Flow::any().to(*address))
                 .collect()
         } else {
             context.flows(Flow::any())
         };
         flows.extend(&context.tunnels);
-        if let Some(obstacle) = trace(&flows, probes::ping(probe_source, silent)).await {
+        if let Some(obstacle) = trace(&flows, probes::ping(probe_source, unresponsive)).await {
             for peer in peers {
                 let obstacle = obstacle.clone();
                 causes.insert(peer.clone(), Cause::Firewall { obstacle });
@@ -191,7 +191,7 @@ async fn trace<T>(flows: &[Flow], probe: impl Future<Output = T>) -> Option<Obst
 }
 
 /// The link to which packets for the pod network are routed, if that is not the pod bridge.
-async fn misrouted(context: &ProbeContext) -> Result<Option<Cause>, rt::Error> {
+async fn find_conflicting_route(context: &ProbeContext) -> Result<Option<Cause>, rt::Error> {
     let mut rt = Rtnl::shared()?;
     for address in context.probe_source.addresses() {
         let RouteLookup::Along(route) = rt.way_of(Packet::to(*address)).await? else {
@@ -222,7 +222,9 @@ async fn misrouted(context: &ProbeContext) -> Result<Option<Cause>, rt::Error> {
 }
 
 /// The peers whose own address this host also has.
-async fn addresses_here(hosts: &[(String, IpAddr)]) -> Result<BTreeMap<ProbeTarget, Cause>, rt::Error> {
+async fn find_duplicate_addresses(
+    hosts: &[(String, IpAddr)],
+) -> Result<BTreeMap<ProbeTarget, Cause>, rt::Error> {
     let mut found = BTreeMap::new();
     if hosts.is_empty() {
         return Ok(found);
@@ -231,10 +233,10 @@ async fn addresses_here(hosts: &[(String, IpAddr)]) -> Result<BTreeMap<ProbeTarg
     let mut rt = Rtnl::shared()?;
     let addresses = rt.addresses(None).await?;
     for (node, address) in hosts {
-        let Some(here) = addresses.iter().find(|here| here.net.addr() == *address) else {
+        let Some(local) = addresses.iter().find(|local| local.net.addr() == *address) else {
             continue;
         };
-        let link = rt.link_at(here.link).await?.map(|link| link.name);
+        let link = rt.link_at(local.link).await?.map(|link| link.name);
         let cause = Cause::AddressHere {
             node: node.clone(),
             address: *address,

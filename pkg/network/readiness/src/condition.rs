@@ -15,15 +15,15 @@ pub const REASON_ADDRESS_TAKEN: &str = "AddressTaken";
 /// Builds the condition. `note` is a problem that does not make the node unready.
 pub(crate) fn condition(verdict: &NodeReadiness, note: Option<&str>) -> NodeCondition {
     let (status, reason, message) = match verdict {
-        NodeReadiness::Passing => (
+        NodeReadiness::Ready => (
             "True",
             "PacketsPass",
             note.unwrap_or("probes from the pod network succeed"),
         ),
-        NodeReadiness::Obstructed(why) => ("False", "Obstructed", why.as_str()),
-        NodeReadiness::CutOff(why) => ("False", REASON_NODES_UNREACHABLE, why.as_str()),
-        NodeReadiness::PeersSilent(why) => ("False", REASON_PEERS_SILENT, why.as_str()),
-        NodeReadiness::AddressTaken(why) => ("False", REASON_ADDRESS_TAKEN, why.as_str()),
+        NodeReadiness::ServicesUnreachable(message) => ("False", "Obstructed", message.as_str()),
+        NodeReadiness::NodesUnreachable(message) => ("False", REASON_NODES_UNREACHABLE, message.as_str()),
+        NodeReadiness::PeersSilent(message) => ("False", REASON_PEERS_SILENT, message.as_str()),
+        NodeReadiness::AddressTaken(message) => ("False", REASON_ADDRESS_TAKEN, message.as_str()),
     };
 
     NodeCondition {

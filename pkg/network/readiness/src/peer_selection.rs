@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use crate::failures::Failures;
-use crate::target::{Peers, ProbeTarget};
+use crate::target::{PeerAddresses, Peers, ProbeTarget};
 use crate::view::View;
 
 /// Peers in a round. With 1,000 nodes, each is probed every 100 seconds.
@@ -14,14 +14,17 @@ pub(crate) fn next(view: &View, failures: &Failures, cursor: &mut String) -> Pee
     let names: Vec<&String> = view.peers().map(|(name, _)| name).collect();
     let start = names.partition_point(|name| *name <= &*cursor);
 
-    let mut peers = silent(view, failures);
+    let mut peers = unresponsive(view, failures);
     for &name in names.iter().cycle().skip(start).take(names.len().min(PEERS_MAX)) {
         cursor.clone_from(name);
-        if !peers.iter().any(|(known, _)| known == name)
+        if !peers.iter().any(|known| known.node == *name)
             && let Some(peer) = view.peer(name)
         {
             let first = peer.addresses.iter().copied().take(1).collect();
-            peers.push((name.clone(), first));
+            peers.push(PeerAddresses {
+                node: name.clone(),
+                addresses: first,
+            });
         }
     }
 
@@ -29,11 +32,14 @@ pub(crate) fn next(view: &View, failures: &Failures, cursor: &mut String) -> Pee
 }
 
 /// The peers that did not reply last time, with all their addresses.
-pub(crate) fn silent(view: &View, failures: &Failures) -> Peers {
+pub(crate) fn unresponsive(view: &View, failures: &Failures) -> Peers {
     failures
         .targets()
         .filter_map(|target| match target {
-            ProbeTarget::Peer { node } => Some((node.clone(), view.peer(node)?.addresses.clone())),
+            ProbeTarget::Peer { node } => Some(PeerAddresses {
+                node: node.clone(),
+                addresses: view.peer(node)?.addresses.clone(),
+            }),
             _ => None,
         })
         .take(PEERS_MAX)
@@ -42,16 +48,19 @@ pub(crate) fn silent(view: &View, failures: &Failures) -> Peers {
 
 /// The peers of a retry: those that did not reply last time and, while the Service probe fails, the nodes with
 /// the host addresses `servers`. Their tunnel may have failed since their last regular round.
-pub(crate) fn retried(view: &View, failures: &Failures, servers: &[IpAddr]) -> Peers {
-    let mut peers = silent(view, failures);
+pub(crate) fn for_retry(view: &View, failures: &Failures, servers: &[IpAddr]) -> Peers {
+    let mut peers = unresponsive(view, failures);
     if failures
         .targets()
         .any(|target| matches!(target, ProbeTarget::Service { .. }))
     {
         for (name, peer) in view.peers() {
             let is_server = peer.host.is_some_and(|host| servers.contains(&host));
-            if is_server && !peers.iter().any(|(known, _)| known == name) {
-                peers.push((name.clone(), peer.addresses.clone()));
+            if is_server && !peers.iter().any(|known| known.node == *name) {
+                peers.push(PeerAddresses {
+                    node: name.clone(),
+                    addresses: peer.addresses.clone(),
+                });
             }
         }
     }
@@ -61,8 +70,8 @@ pub(crate) fn retried(view: &View, failures: &Failures, servers: &[IpAddr]) -> P
 
 /// Whether a peer with one of these host addresses did not reply last time. False if none of several peers
 /// replied, which suggests a problem on this host.
-pub(crate) fn is_any_silent(view: &View, failures: &Failures, hosts: &[IpAddr]) -> bool {
-    let silent: Vec<Option<IpAddr>> = failures
+pub(crate) fn is_any_unresponsive(view: &View, failures: &Failures, hosts: &[IpAddr]) -> bool {
+    let unresponsive: Vec<Option<IpAddr>> = failures
         .targets()
         .filter_map(|target| match target {
             ProbeTarget::Peer { node } => view.peer(node),
@@ -71,8 +80,8 @@ pub(crate) fn is_any_silent(view: &View, failures: &Failures, hosts: &[IpAddr]) 
         .map(|peer| peer.host)
         .collect();
 
-    let is_isolated = silent.len() > 1 && silent.len() == view.peers().count();
-    !is_isolated && hosts.iter().any(|host| silent.contains(&Some(*host)))
+    let is_isolated = unresponsive.len() > 1 && unresponsive.len() == view.peers().count();
+    !is_isolated && hosts.iter().any(|host| unresponsive.contains(&Some(*host)))
 }
 
 #[cfg(test)]
@@ -87,37 +96,49 @@ mod tests {
 
     #[test]
     fn rounds_are_bounded_and_reach_all_peers() {
-        let (view, failures, mut cursor) = (numbered(1001), Failures::default(), String::new());
-        let mut asked = BTreeSet::new();
+        let view = numbered(1001);
+        let failures = Failures::default();
+        let mut cursor = String::new();
+        let mut probed = BTreeSet::new();
+
         for _ in 0..10 {
             let round = next(&view, &failures, &mut cursor);
             assert_eq!(round.len(), PEERS_MAX);
-            asked.extend(round.into_iter().map(|(name, _)| name));
+            probed.extend(round.into_iter().map(|peer| peer.node));
         }
-        assert_eq!(asked.len(), 1000);
+
+        assert_eq!(probed.len(), 1000);
     }
 
     #[test]
     fn silent_peers_are_also_probed_at_their_bridge() {
-        let (view, mut failures, mut cursor) = (numbered(3), Failures::default(), String::new());
+        let view = numbered(3);
+        let mut failures = Failures::default();
+        let mut cursor = String::new();
         let peer = ProbeTarget::Peer {
             node: "n0002".to_string(),
         };
+
         failures.record(peer, Err(ProbeError::Timeout), Instant::now());
         let round = next(&view, &failures, &mut cursor);
-        let asked: Vec<(&str, usize)> = round.iter().map(|(name, at)| (name.as_str(), at.len())).collect();
-        assert_eq!(asked, [("n0002", 2), ("n0001", 1)]);
-        assert_eq!(silent(&view, &failures).len(), 1);
+        let probed: Vec<(&str, usize)> = round
+            .iter()
+            .map(|peer| (peer.node.as_str(), peer.addresses.len()))
+            .collect();
+        assert_eq!(probed, [("n0002", 2), ("n0001", 1)]);
+        assert_eq!(unresponsive(&view, &failures).len(), 1);
     }
 
     #[test]
     fn a_silent_server_is_the_cause_unless_all_peers_are_silent() {
-        let (view, mut failures) = (numbered(4), Failures::default());
+        let view = numbered(4);
+        let mut failures = Failures::default();
         let mut fail = |node: &str| {
             let peer = ProbeTarget::Peer { node: node.into() };
             failures.record(peer, Err(ProbeError::Timeout), Instant::now());
-            is_any_silent(&view, &failures, &[[172, 16, 0, 2].into()])
+            is_any_unresponsive(&view, &failures, &[[172, 16, 0, 2].into()])
         };
+
         assert_eq!(
             [fail("n0001"), fail("n0002"), fail("n0003")],
             [false, true, false]
@@ -126,12 +147,14 @@ mod tests {
 
     #[test]
     fn servers_are_pinged_with_each_retry_of_the_service_probe() {
-        let (view, mut failures) = (numbered(4), Failures::default());
+        let view = numbered(4);
+        let mut failures = Failures::default();
         let mut fail = |target: ProbeTarget| -> Vec<String> {
             failures.record(target, Err(ProbeError::Timeout), Instant::now());
-            let peers = retried(&view, &failures, &[[172, 16, 0, 2].into()]);
-            peers.into_iter().map(|(name, _)| name).collect()
+            let peers = for_retry(&view, &failures, &[[172, 16, 0, 2].into()]);
+            peers.into_iter().map(|peer| peer.node).collect()
         };
+
         let address = "10.96.0.1:443".parse().unwrap();
         assert_eq!(fail(ProbeTarget::Peer { node: "n0001".into() }), ["n0001"]);
         assert_eq!(fail(ProbeTarget::Service { address }), ["n0001", "n0002"]);

@@ -49,14 +49,18 @@ struct PingTarget<'a> {
 
 /// Pings nodes at all their addresses. Returns the names of the nodes that replied at any address.
 pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<String> {
-    let mut answered = BTreeSet::new();
-    for v6 in [false, true] {
+    let mut replied = BTreeSet::new();
+    for is_ipv6 in [false, true] {
         let mut targets = Vec::new();
-        for (number, (name, addresses)) in peers.iter().enumerate() {
-            for to in addresses.iter().filter(|address| address.is_ipv6() == v6) {
+        for (number, peer) in peers.iter().enumerate() {
+            for to in peer
+                .addresses
+                .iter()
+                .filter(|address| address.is_ipv6() == is_ipv6)
+            {
                 targets.push(PingTarget {
                     number: number as u64,
-                    node: name,
+                    node: &peer.node,
                     address: *to,
                 });
             }
@@ -66,7 +70,7 @@ pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<
         }
 
         let id = rand::random();
-        let socket = match open(probe_source, || EchoSocket::open(v6, id)) {
+        let socket = match open(probe_source, || EchoSocket::open(is_ipv6, id)) {
             Ok(socket) => socket,
             Err(error) => {
                 tracing::debug!(%error, "cannot ping other nodes");
@@ -77,29 +81,29 @@ pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<
         let own = probe_source
             .addresses()
             .iter()
-            .find(|address| address.is_ipv6() == v6);
+            .find(|address| address.is_ipv6() == is_ipv6);
         for target in &targets {
-            let ends = (own.copied().unwrap_or(target.address), target.address);
-            let request = echo::request(id, target.number.to_be_bytes(), ECHO_LENGTH, ends);
+            let addresses = (own.copied().unwrap_or(target.address), target.address);
+            let request = echo::request(id, target.number.to_be_bytes(), ECHO_LENGTH, addresses);
             // Sending fails without a route, which counts as no reply.
             _ = socket.send(&request, target.address);
         }
 
         let mut waiting: BTreeSet<&String> = targets.iter().map(|target| target.node).collect();
-        let answers = async {
+        let replies = async {
             while !waiting.is_empty() {
                 let Ok(token) = socket.receive().await else { return };
                 let number = usize::try_from(u64::from_be_bytes(token)).unwrap_or(usize::MAX);
-                if let Some((name, _)) = peers.get(number) {
-                    waiting.remove(name);
-                    answered.insert(name.clone());
+                if let Some(peer) = peers.get(number) {
+                    waiting.remove(&peer.node);
+                    replied.insert(peer.node.clone());
                 }
             }
         };
-        _ = timeout(TIMEOUT, answers).await;
+        _ = timeout(TIMEOUT, replies).await;
     }
 
-    answered
+    replied
 }
 
 /// Opens a TCP connection and closes it.
@@ -145,9 +149,9 @@ pub(crate) async fn resolve(
         message.add_query(Query::query(zone, RecordType::SOA));
         socket.send(&message.to_vec().map_err(io::Error::other)?).await?;
 
-        let mut answer = [0; 2];
-        while answer != id.to_be_bytes() {
-            socket.recv(&mut answer).await?;
+        let mut response_id = [0; 2];
+        while response_id != id.to_be_bytes() {
+            socket.recv(&mut response_id).await?;
         }
         Ok(())
     };

@@ -28,7 +28,7 @@ use crate::failures::Failures;
 use crate::peer_selection;
 use crate::probes::{self, ProbeError};
 use crate::status::Facts;
-use crate::target::{Peers, ProbeTarget};
+use crate::target::{PeerAddresses, Peers, ProbeTarget};
 use crate::view::View;
 use crate::{Config, round};
 
@@ -110,7 +110,7 @@ struct Diagnosis {
 /// Which probes a round sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProbeSelection {
-    /// Only the probes that this host answers itself, with this timeout: other nodes may still be starting,
+    /// Only the probes that this host serves itself, with this timeout: other nodes may still be starting,
     /// and the first packets on a new link may be lost.
     Local(Duration),
     /// Only the probes that have failed, and the pings that may explain them.
@@ -240,7 +240,7 @@ impl State {
             }
 
             let now = Instant::now();
-            let pause = if self.failures.is_undecided(now) {
+            let pause = if self.failures.has_unconfirmed(now) {
                 RETRY_INTERVAL
             } else if self.unready_since.is_some() || self.failures.targets().next().is_some() {
                 FAULTY_INTERVAL
@@ -288,8 +288,8 @@ impl State {
 
     /// Whether the API server responds to this host directly, without the proxy.
     async fn is_api_reachable(&self) -> bool {
-        let answer = timeout(API_TIMEOUT, self.client.apiserver_version()).await;
-        matches!(answer, Ok(Ok(_) | Err(kube::Error::Api(_))))
+        let response = timeout(API_TIMEOUT, self.client.apiserver_version()).await;
+        matches!(response, Ok(Ok(_) | Err(kube::Error::Api(_))))
     }
 
     fn is_due(&self, selection: ProbeSelection, target: &ProbeTarget) -> bool {
@@ -301,7 +301,7 @@ impl State {
             _ if !self.config.peers => Peers::new(),
             ProbeSelection::Local(_) => Peers::new(),
             ProbeSelection::Failed => {
-                peer_selection::retried(&self.view.lock(), &self.failures, &self.servers)
+                peer_selection::for_retry(&self.view.lock(), &self.failures, &self.servers)
             }
             ProbeSelection::Regular => {
                 peer_selection::next(&self.view.lock(), &self.failures, &mut self.cursor)
@@ -339,7 +339,7 @@ impl State {
             }
             results
         };
-        let (connected, resolved, answered) =
+        let (connected, resolved, replied) =
             tokio::join!(connect, resolve, probes::ping(&probe_source, &peers));
 
         if matches!(connected, Some((_, Err(_)))) {
@@ -355,8 +355,8 @@ impl State {
             results.push(connected);
         }
         results.extend(resolved);
-        for (node, _) in peers {
-            let result = if answered.contains(&node) {
+        for PeerAddresses { node, .. } in peers {
+            let result = if replied.contains(&node) {
                 Ok(())
             } else {
                 Err(ProbeError::Timeout)

@@ -10,7 +10,7 @@ use crate::cause::Cause;
 use crate::target::ProbeTarget;
 
 /// The maximum number of nodes listed in a message.
-const NAMED_MAX: usize = 3;
+const LISTED_NODES_MAX: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -85,7 +85,7 @@ impl fmt::Display for Fault {
         if self.cause.is_none()
             && let [first, rest @ ..] = &nodes[..]
         {
-            let (verb, there) = if rest.is_empty() {
+            let (verb, location) = if rest.is_empty() {
                 ("does", format!("on {first}"))
             } else {
                 ("do", "there".to_string())
@@ -93,7 +93,7 @@ impl fmt::Display for Fault {
             let all = list(&nodes);
             return write!(
                 f,
-                "{all} {verb} not answer pings from the pod network: run `svcnet status` {there}"
+                "{all} {verb} not answer pings from the pod network: run `svcnet status` {location}"
             );
         }
 
@@ -106,10 +106,10 @@ impl fmt::Display for Fault {
 }
 
 fn list(nodes: &[&str]) -> String {
-    let named: Vec<&str> = nodes.iter().copied().take(NAMED_MAX).collect();
-    let mut text = named.join(", ");
-    if nodes.len() > NAMED_MAX {
-        text += &format!(" and {} other nodes", nodes.len() - NAMED_MAX);
+    let listed: Vec<&str> = nodes.iter().copied().take(LISTED_NODES_MAX).collect();
+    let mut text = listed.join(", ");
+    if nodes.len() > LISTED_NODES_MAX {
+        text += &format!(" and {} other nodes", nodes.len() - LISTED_NODES_MAX);
     }
     text
 }
@@ -119,10 +119,12 @@ mod tests {
     use super::*;
 
     fn peers(names: &[&str]) -> Vec<ProbeTarget> {
-        let peer = |name: &&str| ProbeTarget::Peer {
-            node: (*name).to_string(),
-        };
-        names.iter().map(peer).collect()
+        names
+            .iter()
+            .map(|name| ProbeTarget::Peer {
+                node: name.to_string(),
+            })
+            .collect()
     }
 
     fn text(subjects: Vec<ProbeTarget>, cause: Option<Cause>) -> String {
@@ -158,6 +160,7 @@ mod tests {
             text(vec![service.clone()], None),
             "pods on n1 cannot reach Services (10.96.0.1:443): no answer"
         );
+
         let cause = Cause::Route {
             link: "br0".to_string(),
             network: "10.244.1.0/24".parse().unwrap(),

@@ -5,8 +5,14 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-/// Nodes to ping, with their addresses.
-pub(crate) type Peers = Vec<(String, Vec<IpAddr>)>;
+pub(crate) type Peers = Vec<PeerAddresses>;
+
+/// A node to ping, and the addresses to ping it at.
+#[derive(Debug)]
+pub(crate) struct PeerAddresses {
+    pub(crate) node: String,
+    pub(crate) addresses: Vec<IpAddr>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "PascalCase")]

@@ -17,11 +17,11 @@ const ISOLATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Whether this node is ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NodeReadiness {
-    Passing,
+    Ready,
     /// This host prevents pods from reaching Services or DNS.
-    Obstructed(String),
+    ServicesUnreachable(String),
     /// This host prevents pods from reaching other nodes.
-    CutOff(String),
+    NodesUnreachable(String),
     /// No other node replies, for an unknown reason.
     PeersSilent(String),
     /// Another node registered this node's address first.
@@ -32,10 +32,11 @@ impl NodeReadiness {
     /// Why the node is not ready.
     pub(crate) fn reason(&self) -> Option<&str> {
         match self {
-            Self::Passing => None,
-            Self::Obstructed(why) | Self::CutOff(why) | Self::PeersSilent(why) | Self::AddressTaken(why) => {
-                Some(why)
-            }
+            Self::Ready => None,
+            Self::ServicesUnreachable(reason)
+            | Self::NodesUnreachable(reason)
+            | Self::PeersSilent(reason)
+            | Self::AddressTaken(reason) => Some(reason),
         }
     }
 
@@ -44,25 +45,25 @@ impl NodeReadiness {
     pub(crate) fn with_shared_address(self, shared: Option<&SharedAddress>, node: &str) -> Self {
         match (self, shared) {
             (_, Some(shared)) if shared.is_taken_from(node) => Self::AddressTaken(shared.to_string()),
-            (Self::PeersSilent(why), Some(shared)) => Self::PeersSilent(format!("{why}: {shared}")),
+            (Self::PeersSilent(reason), Some(shared)) => Self::PeersSilent(format!("{reason}: {shared}")),
             (verdict, _) => verdict,
         }
     }
 }
 
-/// Groups the failures that count by cause. A target that is not expected to reply is a fault only if the
+/// Groups the confirmed failures by cause. A target that is not expected to reply is a fault only if the
 /// cause is on this host.
 pub(crate) fn faults(
     node: &str,
     failures: &Failures,
     causes: &BTreeMap<ProbeTarget, Cause>,
-    should_answer: impl Fn(&ProbeTarget) -> bool,
+    should_reply: impl Fn(&ProbeTarget) -> bool,
     now: Instant,
 ) -> Vec<Fault> {
     let mut faults: Vec<Fault> = Vec::new();
-    for (target, failing) in failures.failed(now) {
+    for (target, streak) in failures.confirmed(now) {
         let cause = causes.get(target);
-        if cause.is_none() && !should_answer(target) {
+        if cause.is_none() && !should_reply(target) {
             continue;
         }
 
@@ -77,7 +78,7 @@ pub(crate) fn faults(
             None => faults.push(Fault {
                 node: node.to_string(),
                 subjects: vec![target.clone()],
-                how: failing.how.clone(),
+                how: streak.last_error.clone(),
                 cause: cause.cloned(),
             }),
         }
@@ -98,9 +99,9 @@ pub(crate) fn verdict(
         let texts: Vec<String> = local.iter().map(ToString::to_string).collect();
         let reason = texts.join("; ");
         return if local.iter().any(|fault| !fault.nodes().is_empty()) {
-            NodeReadiness::CutOff(reason)
+            NodeReadiness::NodesUnreachable(reason)
         } else {
-            NodeReadiness::Obstructed(reason)
+            NodeReadiness::ServicesUnreachable(reason)
         };
     }
 
@@ -113,7 +114,7 @@ pub(crate) fn verdict(
         return NodeReadiness::PeersSilent("no other node answers pings from the pod network".to_string());
     }
 
-    NodeReadiness::Passing
+    NodeReadiness::Ready
 }
 
 /// Whether this host is at fault. An unresponsive node may itself be the cause.
@@ -123,7 +124,7 @@ fn is_local(fault: &Fault) -> bool {
 
 /// Whether a peer has not replied for [`ISOLATION_TIMEOUT`].
 fn has_timed_out(peer: &str, failures: &Failures, now: Instant) -> bool {
-    failures.failed(now).any(|(target, streak)| {
+    failures.confirmed(now).any(|(target, streak)| {
         matches!(target, ProbeTarget::Peer { node } if node == peer)
             && now.duration_since(streak.since) >= ISOLATION_TIMEOUT
     })
@@ -155,7 +156,8 @@ mod tests {
 
     /// Failures that began this long before `now`.
     fn failed(subjects: &[ProbeTarget], since: Duration) -> (Failures, Instant) {
-        let (mut failures, start) = (Failures::default(), Instant::now());
+        let mut failures = Failures::default();
+        let start = Instant::now();
         for target in subjects {
             for _ in 0..3 {
                 failures.record(target.clone(), Err(ProbeError::Timeout), start);
@@ -164,7 +166,7 @@ mod tests {
         (failures, start + since)
     }
 
-    fn judge(
+    fn readiness(
         subjects: &[ProbeTarget],
         causes: &[(ProbeTarget, Cause)],
         seconds: u64,
@@ -179,18 +181,18 @@ mod tests {
     #[test]
     fn one_silent_node_is_not_held_against_this_one() {
         assert_eq!(
-            judge(&[peer("n2")], &[], 3600, &["n2", "n3"]),
-            NodeReadiness::Passing
+            readiness(&[peer("n2")], &[], 3600, &["n2", "n3"]),
+            NodeReadiness::Ready
         );
-        assert_eq!(judge(&[], &[], 0, &[]), NodeReadiness::Passing);
+        assert_eq!(readiness(&[], &[], 0, &[]), NodeReadiness::Ready);
     }
 
     #[test]
     fn a_node_without_any_answer_is_cut_off_once_the_others_cannot_be_down() {
         let both = [peer("n2"), peer("n3")];
-        assert_eq!(judge(&both, &[], 30, &["n2", "n3"]), NodeReadiness::Passing);
+        assert_eq!(readiness(&both, &[], 30, &["n2", "n3"]), NodeReadiness::Ready);
         assert!(matches!(
-            judge(&both, &[], 60, &["n2", "n3"]),
+            readiness(&both, &[], 60, &["n2", "n3"]),
             NodeReadiness::PeersSilent(_)
         ));
     }
@@ -198,12 +200,12 @@ mod tests {
     #[test]
     fn an_obstacle_on_this_host_or_a_failing_service_is_a_fault_of_this_node() {
         assert!(matches!(
-            judge(&[dns()], &[], 5, &["n2", "n3"]),
-            NodeReadiness::Obstructed(_)
+            readiness(&[dns()], &[], 5, &["n2", "n3"]),
+            NodeReadiness::ServicesUnreachable(_)
         ));
-        let found = judge(&[peer("n2")], &[(peer("n2"), cause())], 5, &["n2", "n3"]);
+        let found = readiness(&[peer("n2")], &[(peer("n2"), cause())], 5, &["n2", "n3"]);
         assert!(
-            found.reason().is_some_and(|why| why.contains("cni0")),
+            found.reason().is_some_and(|reason| reason.contains("cni0")),
             "{found:?}"
         );
     }
@@ -219,17 +221,22 @@ mod tests {
         };
         let both = [peer("n2"), peer("n3")];
         let causes = both.clone().map(|peer| (peer, cause.clone()));
-        let healthy = judge(&both, &causes, 3600, &[]);
-        assert_eq!(healthy.with_shared_address(None, "n1"), NodeReadiness::Passing);
-        // The first one is ready while others answer, the second one never.
-        let of = |node: &str, silent: &[ProbeTarget]| {
-            judge(silent, &[], 3600, &["n1"]).with_shared_address(Some(&shared), node)
+        let healthy = readiness(&both, &causes, 3600, &[]);
+
+        assert_eq!(healthy.with_shared_address(None, "n1"), NodeReadiness::Ready);
+
+        // The first one is ready while others reply, the second one never.
+        let readiness_of = |node: &str, unresponsive: &[ProbeTarget]| {
+            readiness(unresponsive, &[], 3600, &["n1"]).with_shared_address(Some(&shared), node)
         };
-        assert_eq!(of("n2", &[]), NodeReadiness::Passing);
+        assert_eq!(readiness_of("n2", &[]), NodeReadiness::Ready);
         assert!(
-            matches!(of("n2", &[peer("n1")]), NodeReadiness::PeersSilent(why) if why.contains("10.0.2.15"))
+            matches!(readiness_of("n2", &[peer("n1")]), NodeReadiness::PeersSilent(reason) if reason.contains("10.0.2.15"))
         );
-        assert_eq!(of("n3", &[]), NodeReadiness::AddressTaken(shared.to_string()));
+        assert_eq!(
+            readiness_of("n3", &[]),
+            NodeReadiness::AddressTaken(shared.to_string())
+        );
     }
 
     #[test]
@@ -243,15 +250,19 @@ mod tests {
             .iter()
             .map(|f| f.subjects.len())
             .collect();
+
         assert_eq!(grouped, [2, 2]);
     }
+
     #[test]
     fn a_node_that_need_not_answer_is_a_fault_only_if_this_host_drops_the_packets() {
         let (failures, now) = failed(&[peer("n2")], Duration::from_secs(5));
-        let of = |causes: &[(ProbeTarget, Cause)]| {
+        let fault_count = |causes: &[(ProbeTarget, Cause)]| {
             let causes = causes.iter().cloned().collect();
             faults("n1", &failures, &causes, |_| false, now).len()
         };
-        assert_eq!((of(&[]), of(&[(peer("n2"), cause())])), (0, 1));
+
+        assert_eq!(fault_count(&[]), 0);
+        assert_eq!(fault_count(&[(peer("n2"), cause())]), 1);
     }
 }

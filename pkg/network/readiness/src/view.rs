@@ -75,7 +75,7 @@ impl View {
     }
 
     /// Whether a missing reply is a fault even without a known cause.
-    pub(crate) fn should_answer(&self, target: &ProbeTarget) -> bool {
+    pub(crate) fn should_reply(&self, target: &ProbeTarget) -> bool {
         match target {
             ProbeTarget::Peer { node } => self.peer(node).is_some_and(|peer| peer.healthy),
             ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => true,
@@ -90,7 +90,7 @@ impl View {
 
         let shared = match self.holders.shared_by(node) {
             Some(shared) => shared,
-            None if self.should_answer(target) => self.shared_address()?,
+            None if self.should_reply(target) => self.shared_address()?,
             None => return None,
         };
         Some(Cause::SharedAddress { shared })
@@ -168,33 +168,48 @@ pub(crate) mod tests {
         Arc::new(serde_json::from_value(node).unwrap())
     }
 
+    fn network_fault(reason: &str) -> serde_json::Value {
+        json!({ "type": "PodNetworkReady", "status": "False", "reason": reason })
+    }
+
+    /// Whether n1 considers a node with these conditions healthy; `None` if it is not a peer.
+    fn is_healthy(conditions: serde_json::Value) -> Option<bool> {
+        let mut view = View::new("n1");
+        view.observe(Change::Reset(vec![
+            node("n1", json!([{ "type": "Ready", "status": "True" }])),
+            node("n2", conditions),
+        ]));
+        view.peer("n2").map(|peer| peer.healthy)
+    }
+
     #[test]
     fn only_the_silence_of_a_node_that_should_answer_counts() {
         let ready = json!({ "type": "Ready", "status": "True" });
         let not_ready = json!({ "type": "Ready", "status": "False" });
-        let away = json!({ "type": "Ready", "status": "Unknown" });
-        let of = |reason: &str| json!({ "type": "PodNetworkReady", "status": "False", "reason": reason });
-        let peer = |conditions| {
-            let mut view = View::new("n1");
-            view.observe(Change::Reset(vec![
-                node("n1", json!([ready])),
-                node("n2", conditions),
-            ]));
-            view.peer("n2").map(|peer| peer.healthy)
-        };
-        assert_eq!(peer(json!([ready])), Some(true));
-        assert_eq!(peer(json!([not_ready])), Some(false));
-        assert_eq!((peer(json!([away])), peer(json!([]))), (None, None));
+        let unknown = json!({ "type": "Ready", "status": "Unknown" });
+
+        assert_eq!(is_healthy(json!([ready])), Some(true));
+        assert_eq!(is_healthy(json!([not_ready])), Some(false));
+        assert_eq!(is_healthy(json!([unknown])), None);
+        assert_eq!(is_healthy(json!([])), None);
+
         // A kubelet's Ready does not cover the pod network.
-        assert_eq!(peer(json!([ready, of("Obstructed")])), Some(false));
-        assert_eq!(peer(json!([not_ready, of("PeersSilent")])), Some(true));
-        assert_eq!(peer(json!([away, of("PeersSilent")])), None);
+        assert_eq!(
+            is_healthy(json!([ready, network_fault("Obstructed")])),
+            Some(false)
+        );
+        assert_eq!(
+            is_healthy(json!([not_ready, network_fault("PeersSilent")])),
+            Some(true)
+        );
+        assert_eq!(is_healthy(json!([unknown, network_fault("PeersSilent")])), None);
     }
 
     #[test]
     fn peers_are_probed_at_the_agents_address_and_the_bridge() {
         let mut view = View::new("n1");
         let ready = json!([{ "type": "Ready", "status": "True" }]);
+
         view.observe(Change::Apply(node("n2", ready.clone())));
         let addresses: Vec<String> = view
             .peer("n2")
@@ -204,26 +219,31 @@ pub(crate) mod tests {
             .map(IpAddr::to_string)
             .collect();
         assert_eq!(addresses, ["10.244.2.254", "10.244.2.1"]);
+
         let mut with_flannel = (*node("n2", ready.clone())).clone();
-        let vtep = |address: [u8; 4]| FlannelEndpoint {
-            address: address.into(),
+        let endpoint = FlannelEndpoint {
+            address: [172, 30, 0, 12].into(),
             vtep: Some(Vtep {
                 mac: MacAddr::new([2, 0, 0, 0, 0, 9]),
                 vni: Some(1),
             }),
         };
         let announced = Announcement {
-            v4: Some(vtep([172, 30, 0, 12])),
+            v4: Some(endpoint),
             v6: None,
         };
+
         let annotations = announced.annotations().into_iter();
         let annotations = annotations.filter_map(|(name, text)| Some((name.to_string(), text?)));
         with_flannel.metadata.annotations = Some(annotations.collect());
+
         view.observe(Change::Apply(Arc::new(with_flannel)));
         let addresses = &view.peer("n2").unwrap().addresses;
         assert_eq!(addresses.last(), Some(&[10, 244, 2, 0].into()));
+
         view.observe(Change::Delete(node("n2", ready.clone())));
         assert!(view.peer("n2").is_none());
+
         view.range = Some("10.250.0.0/16".parse().unwrap());
         view.observe(Change::Apply(node("n2", ready)));
         assert!(view.peer("n2").is_none(), "its pod network lies outside");

@@ -18,7 +18,7 @@ use crate::view::View;
 
 impl State {
     /// Forgets the failures of targets that are no longer probed.
-    fn forget_obsolete_failures(&mut self) {
+    fn remove_obsolete_failures(&mut self) {
         let view = self.view.lock();
         let probe_source = self.config.probe_source.borrow();
 
@@ -37,7 +37,7 @@ impl State {
     /// Evaluates the recorded failures.
     pub(super) async fn evaluate(&mut self) {
         let now = Instant::now();
-        self.forget_obsolete_failures();
+        self.remove_obsolete_failures();
         self.find_causes(now).await;
 
         let (faults, expected, shared) = {
@@ -47,7 +47,7 @@ impl State {
                 &self.node,
                 &self.failures,
                 &causes,
-                |target| self.should_answer(&view, target),
+                |target| self.should_reply(&view, target),
                 now,
             );
             if self.config.peers {
@@ -64,14 +64,14 @@ impl State {
             && matches!(verdict, NodeReadiness::PeersSilent(_))
             && !self.is_api_reachable().await
         {
-            verdict = NodeReadiness::Passing;
+            verdict = NodeReadiness::Ready;
         }
         let verdict = verdict.with_shared_address(shared.as_ref(), &self.node);
 
-        // At startup, failures on this host are undecided until they are retried.
+        // At startup, failures on this host are unconfirmed until they are retried.
         let is_starting = self.condition.borrow().is_none();
         let has_local_failures = self.failures.targets().any(|target| !target.is_peer());
-        if is_starting && verdict == NodeReadiness::Passing && has_local_failures {
+        if is_starting && verdict == NodeReadiness::Ready && has_local_failures {
             return;
         }
 
@@ -89,14 +89,14 @@ impl State {
             faults,
             leftovers: self.leftovers.clone(),
         };
-        let broken = self.broken_role(now).map(NodeReadiness::Obstructed);
-        self.report(facts, &verdict, broken.as_ref(), shared);
+        let role_fault = self.unready_role(now).map(NodeReadiness::ServicesUnreachable);
+        self.report(facts, &verdict, role_fault.as_ref(), shared);
     }
 
     /// The causes found on this host, and those that the Nodes explain.
     fn known_causes(&self, view: &View, now: Instant) -> BTreeMap<ProbeTarget, Cause> {
         let mut causes = self.causes.clone();
-        for (target, _) in self.failures.failed(now) {
+        for (target, _) in self.failures.confirmed(now) {
             if let Some(cause) = view.cause(target) {
                 causes.insert(target.clone(), cause);
             }
@@ -105,27 +105,27 @@ impl State {
     }
 
     /// Whether a missing reply is a fault even without a known cause.
-    fn should_answer(&self, view: &View, target: &ProbeTarget) -> bool {
+    fn should_reply(&self, view: &View, target: &ProbeTarget) -> bool {
         match target {
             // The probe crosses the tunnel to a server's node, whose end may have failed.
             ProbeTarget::Service { .. }
-                if peer_selection::is_any_silent(view, &self.failures, &self.servers) =>
+                if peer_selection::is_any_unresponsive(view, &self.failures, &self.servers) =>
             {
                 false
             }
-            _ => view.should_answer(target),
+            _ => view.should_reply(target),
         }
     }
 
     /// A role that pods need and that has been unready for a while. Probes may still succeed: a single node
     /// has no peers, and the kernel keeps the rules of an earlier run.
-    fn broken_role(&mut self, now: Instant) -> Option<String> {
-        let broken = self
+    fn unready_role(&mut self, now: Instant) -> Option<String> {
+        let role_fault = self
             .config
             .parts
             .iter()
             .find_map(|part| Some(format!("{part}: {}", self.health.reason(part)?)));
-        if broken.is_none() {
+        if role_fault.is_none() {
             self.unready_since = None;
             return None;
         }
@@ -134,7 +134,7 @@ impl State {
         if now.duration_since(since) < START_TIMEOUT {
             return None;
         }
-        broken
+        role_fault
     }
 
     /// Searches for the causes of failures when the failures change, and periodically.
@@ -142,7 +142,7 @@ impl State {
         let failed: Vec<ProbeTarget> = {
             let view = self.view.lock();
             self.failures
-                .failed(now)
+                .confirmed(now)
                 .map(|(target, _)| target)
                 .filter(|target| view.cause(target).is_none())
                 .cloned()
@@ -173,8 +173,8 @@ impl State {
             },
         };
 
-        let silent = peer_selection::silent(&self.view.lock(), &self.failures);
-        self.causes = cause::find(&context, &failed, &silent).await;
+        let unresponsive = peer_selection::unresponsive(&self.view.lock(), &self.failures);
+        self.causes = cause::find(&context, &failed, &unresponsive).await;
         self.last_diagnosis = Some(Diagnosis {
             targets: failed,
             at: now,
@@ -214,13 +214,13 @@ impl State {
             .collect()
     }
 
-    /// Publishes the result. `broken` makes the Node unready; on this host, the role itself reports the
+    /// Publishes the result. `role_fault` makes the Node unready; on this host, the role itself reports the
     /// problem. `shared` is this node's address, if another node has it too.
     fn report(
         &mut self,
         facts: Facts,
         verdict: &NodeReadiness,
-        broken: Option<&NodeReadiness>,
+        role_fault: Option<&NodeReadiness>,
         shared: Option<SharedAddress>,
     ) {
         match verdict.reason() {
@@ -242,12 +242,12 @@ impl State {
         #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 nodes")]
         metrics::gauge!("svcnet_probe_failing").set(failing as f64);
 
-        let decisive = match broken {
-            Some(broken) if *verdict == NodeReadiness::Passing => broken,
+        let effective = match role_fault {
+            Some(role_fault) if *verdict == NodeReadiness::Ready => role_fault,
             _ => verdict,
         };
         let note = shared.as_ref().map(ToString::to_string);
-        let condition = Some(condition(decisive, note.as_deref()));
+        let condition = Some(condition(effective, note.as_deref()));
         if shared != self.shared {
             match &note {
                 Some(reason) => tracing::warn!(reason, "another node has the same address"),
