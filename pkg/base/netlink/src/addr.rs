@@ -105,7 +105,7 @@ impl<S: Socket> Rtnl<S> {
         message.header.index = link.unwrap_or(0);
         let what = link.map_or("all links".to_string(), |link| format!("dev #{link}"));
         let message = RouteNetlinkMessage::GetAddress(message);
-        self.dump(("list addresses of", what), message, |response| match response {
+        self.dump("list addresses of", what, message, |response| match response {
             RouteNetlinkMessage::NewAddress(m) => Address::from_message(&m),
             _ => None,
         })
@@ -116,7 +116,8 @@ impl<S: Socket> Rtnl<S> {
     pub fn lasting_addresses(&mut self) -> Answer<'_, S, Vec<Address>> {
         let message = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         self.dump(
-            ("list addresses of", "all links"),
+            "list addresses of",
+            "all links",
             message,
             |response| match response {
                 RouteNetlinkMessage::NewAddress(m) if is_stable(&m) => Address::from_message(&m),
@@ -128,7 +129,7 @@ impl<S: Socket> Rtnl<S> {
     /// Adds an address to a link. Succeeds if the link already has it.
     pub fn replace_address(&mut self, address: Address) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewAddress(address.message());
-        self.request(("set address", address), message, NLM_F_CREATE | NLM_F_REPLACE)
+        self.request("set address", address, message, NLM_F_CREATE | NLM_F_REPLACE)
     }
 
     /// Adds an address that the kernel removes unless this is called again in time. It is deprecated from the
@@ -140,7 +141,7 @@ impl<S: Socket> Rtnl<S> {
         message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
 
         let message = RouteNetlinkMessage::NewAddress(message);
-        self.request(("set address", address), message, NLM_F_CREATE | NLM_F_REPLACE)
+        self.request("set address", address, message, NLM_F_CREATE | NLM_F_REPLACE)
     }
 
     /// The links with a global IPv6 address that expires unless a router or DHCP server renews it.
@@ -150,12 +151,16 @@ impl<S: Socket> Rtnl<S> {
         let message = RouteNetlinkMessage::GetAddress(message);
 
         self.run(|mut rt| async move {
-            let context = ("list addresses of", "all links");
             let links = rt
-                .dump(context, message, |response| match response {
-                    RouteNetlinkMessage::NewAddress(m) if is_autoconfigured(&m) => Some(m.header.index),
-                    _ => None,
-                })
+                .dump(
+                    "list addresses of",
+                    "all links",
+                    message,
+                    |response| match response {
+                        RouteNetlinkMessage::NewAddress(m) if is_autoconfigured(&m) => Some(m.header.index),
+                        _ => None,
+                    },
+                )
                 .await?;
             Ok(links.into_iter().collect())
         })
@@ -166,13 +171,14 @@ impl<S: Socket> Rtnl<S> {
         let mut message = address.message();
         message.header.scope = AddressScope::Link;
         let message = RouteNetlinkMessage::NewAddress(message);
-        self.request(("set address", address), message, NLM_F_CREATE | NLM_F_REPLACE)
+        self.request("set address", address, message, NLM_F_CREATE | NLM_F_REPLACE)
     }
 
     /// Deletes an address from a link, if the link has it.
     pub fn delete_address(&mut self, address: Address) -> Answer<'_, S, ()> {
         self.delete(
-            ("delete address", address),
+            "delete address",
+            address,
             RouteNetlinkMessage::DelAddress(address.message()),
         )
     }

@@ -40,10 +40,10 @@ impl<'a> Writer<'a> {
         self.raw(kind, &value.to_be_bytes())
     }
 
-    /// Appends a nested attribute whose contents `inside` writes.
-    pub(crate) fn nest(&mut self, kind: u16, inside: impl FnOnce(&mut Writer<'_>)) -> &mut Self {
+    /// Appends a nested attribute whose contents `contents` writes.
+    pub(crate) fn nest(&mut self, kind: u16, contents: impl FnOnce(&mut Writer<'_>)) -> &mut Self {
         let start = open(self.bytes, kind);
-        inside(&mut Writer { bytes: self.bytes });
+        contents(&mut Writer { bytes: self.bytes });
         close(self.bytes, start);
         self
     }
@@ -112,7 +112,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The value of an attribute within an attribute.
-    pub(crate) fn within(&self, kind: u16, inner: u16) -> Option<&'a [u8]> {
+    pub(crate) fn find_nested(&self, kind: u16, inner: u16) -> Option<&'a [u8]> {
         self.nested(kind)?.find(inner)
     }
 
@@ -179,16 +179,18 @@ mod tests {
             w.raw(1, &[1, 2, 3]).be64(2, 9);
         });
         assert_eq!(bytes.len() % 4, 0);
+
         let reader = Reader::new(&bytes);
         assert_eq!((reader.text(1), reader.be32(2)), (Some("svcnet"), Some(7)));
+
         let inner = reader.nested(3).unwrap();
         assert_eq!((inner.find(1), inner.be64(2)), (Some(&[1, 2, 3][..]), Some(9)));
     }
 
     #[test]
     fn garbage_ends_the_reading() {
-        for cut in [&[][..], &[9][..], &[9, 0, 1, 0, 1][..], &[0, 0, 0, 0][..]] {
-            assert_eq!(Reader::new(cut).count(), 0);
+        for truncated in [&[][..], &[9][..], &[9, 0, 1, 0, 1][..], &[0, 0, 0, 0][..]] {
+            assert_eq!(Reader::new(truncated).count(), 0);
         }
     }
 }

@@ -58,7 +58,7 @@ impl BridgeFilter {
 impl<S: Socket> Rtnl<S> {
     pub fn bridge_filters(&mut self) -> Answer<'_, S, Vec<BridgeFilter>> {
         let message = RouteNetlinkMessage::GetLink(LinkMessage::default());
-        self.dump(("list", "bridges"), message, |response| match response {
+        self.dump("list", "bridges", message, |response| match response {
             RouteNetlinkMessage::NewLink(m) => BridgeFilter::from_message(&m),
             _ => None,
         })
@@ -79,7 +79,8 @@ impl<S: Socket> Rtnl<S> {
 
         let what = format_args!("#{index} {family}: {on}");
         self.request(
-            ("set bridge filter", what),
+            "set bridge filter",
+            what,
             RouteNetlinkMessage::NewLink(message),
             0,
         )
@@ -88,12 +89,12 @@ impl<S: Socket> Rtnl<S> {
 
 /// The key under which [`crate::sysctls::Sysctls`] records a bridge's previous setting.
 pub fn note(bridge: &str, family: Family) -> String {
-    format!("{NOTE}{bridge}/{family}")
+    format!("{KEY_PREFIX}{bridge}/{family}")
 }
 
 /// Parses a key from [`note`] into its bridge and family.
 pub fn of_note(note: &str) -> Option<(&str, Family)> {
-    let (bridge, family) = note.strip_prefix(NOTE)?.rsplit_once('/')?;
+    let (bridge, family) = note.strip_prefix(KEY_PREFIX)?.rsplit_once('/')?;
     let family = [Family::Ip, Family::Ip6]
         .into_iter()
         .find(|known| known.to_string() == family)?;
@@ -101,7 +102,7 @@ pub fn of_note(note: &str) -> Option<(&str, Family)> {
 }
 
 /// This prefix cannot collide with a sysctl: `/proc/sys` has no such directory.
-const NOTE: &str = "bridge-filter/";
+const KEY_PREFIX: &str = "bridge-filter/";
 
 #[cfg(test)]
 mod tests {
@@ -113,14 +114,17 @@ mod tests {
         let netns = OwnedNetNs::unique("svcnet-brf").unwrap();
         let mut rt = Rtnl::open_in(&netns).unwrap();
         rt.add_bridge("br1", None, None).unwrap();
+
         let [before] = rt.bridge_filters().unwrap().try_into().unwrap();
         assert_eq!(
             (before.name.as_str(), before.ip, before.ip6),
             ("br1", false, false)
         );
+
         rt.set_bridge_filter(before.index, Family::Ip, true).unwrap();
         let [after] = rt.bridge_filters().unwrap().try_into().unwrap();
         assert_eq!((after.ip, after.ip6), (true, false));
+
         assert_eq!(of_note(&note("br1", Family::Ip6)), Some(("br1", Family::Ip6)));
         assert_eq!(of_note("net/ipv4/ip_forward"), None);
     }

@@ -120,18 +120,23 @@ mod tests {
 
     #[test]
     fn a_socket_outlives_its_first_owner() {
-        let (here, there) = UnixStream::pair().unwrap();
+        let (sender, receiver) = UnixStream::pair().unwrap();
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
-        send(&here, &[socket.as_fd()]).unwrap();
-        drop((socket, here));
+
+        send(&sender, &[socket.as_fd()]).unwrap();
+        drop((socket, sender));
+
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.send_to(b"queued", address).unwrap();
-        let mut received = receive(&there).unwrap();
+
+        let mut received = receive(&receiver).unwrap();
         let socket = UdpSocket::from(received.pop().unwrap());
         assert!(received.is_empty());
+
         let mut bytes = [0; 16];
         assert_eq!(socket.recv(&mut bytes).unwrap(), 6);
-        assert!(receive(&there).unwrap().is_empty(), "closed");
+
+        assert!(receive(&receiver).unwrap().is_empty(), "closed");
     }
 }

@@ -58,8 +58,8 @@ impl Ethtool {
 
         // SAFETY: the link's name is NUL-terminated, and the pointed-to value outlives the call; for these
         // two commands the kernel accesses only that value.
-        let done = unsafe { libc::ioctl(self.0.as_raw_fd(), SIOCETHTOOL, &raw mut request) };
-        if done < 0 {
+        let result = unsafe { libc::ioctl(self.0.as_raw_fd(), SIOCETHTOOL, &raw mut request) };
+        if result < 0 {
             return Err(io::Error::last_os_error());
         }
 
@@ -88,13 +88,17 @@ mod tests {
             .unwrap()
             .add_vxlan("vx", &vxlan, None, 1450)
             .unwrap();
+
         let ethtool = netns.run(Ethtool::open).unwrap().unwrap();
         assert!(ethtool.tx_checksum("vx").unwrap());
+
         ethtool.set_tx_checksum("vx", false).unwrap();
         assert!(!ethtool.tx_checksum("vx").unwrap());
+
         ethtool.set_tx_checksum("vx", true).unwrap();
         assert!(ethtool.tx_checksum("vx").unwrap());
-        let absent = ethtool.tx_checksum("nosuch").unwrap_err();
-        assert_eq!(absent.raw_os_error(), Some(libc::ENODEV));
+
+        let error = ethtool.tx_checksum("nosuch").unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::ENODEV));
     }
 }

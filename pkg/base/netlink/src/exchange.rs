@@ -27,7 +27,7 @@ pub(crate) enum Failure {
         source: io::Error,
     },
     Receive(io::Error),
-    Refused {
+    Rejected {
         /// The index of the rejected message among those sent.
         index: usize,
         errno: Errno,
@@ -41,7 +41,7 @@ impl Failure {
     pub(crate) fn into_parts(self) -> (io::Error, Option<String>) {
         match self {
             Self::Send { source, .. } | Self::Receive(source) => (source, None),
-            Self::Refused { errno, detail, .. } => (errno.into(), detail),
+            Self::Rejected { errno, detail, .. } => (errno.into(), detail),
         }
     }
 }
@@ -174,12 +174,12 @@ impl Exchange {
             return;
         }
 
-        let wanted = bytes + (bytes / 8) + (1 << 20);
+        let size = bytes + (bytes / 8) + (1 << 20);
         // Without CAP_NET_ADMIN in the initial user namespace only the plain option works, up to
         // net.core.wmem_max.
-        let forced = setsockopt(&self.socket, sockopt::SndBufForce, &wanted);
-        if forced.is_ok() || setsockopt(&self.socket, sockopt::SndBuf, &wanted).is_ok() {
-            self.send_buffer = wanted;
+        let forced = setsockopt(&self.socket, sockopt::SndBufForce, &size);
+        if forced.is_ok() || setsockopt(&self.socket, sockopt::SndBuf, &size).is_ok() {
+            self.send_buffer = size;
         }
     }
 
@@ -240,7 +240,7 @@ impl RawMessage<'_> {
             return None;
         }
 
-        Some(Failure::Refused {
+        Some(Failure::Rejected {
             index,
             errno: Errno::from_raw(-code),
             detail: self.extended_ack().map(str::to_string),
@@ -308,6 +308,7 @@ mod tests {
         let mut bytes = [message(20, 1, b"five5"), message(21, 2, b"")].concat();
         let lengths: Vec<usize> = messages(&bytes).map(<[u8]>::len).collect();
         assert_eq!(lengths, [NLMSG_HEADER + 5, NLMSG_HEADER]);
+
         bytes.extend(&message(22, 3, b"truncated")[..18]);
         let kinds: Vec<(u16, u32, &[u8])> = Messages(&bytes).map(|m| (m.kind, m.sequence, m.body)).collect();
         assert_eq!(kinds, [(20, 1, &b"five5"[..]), (21, 2, &b""[..])]);
@@ -315,16 +316,18 @@ mod tests {
 
     #[test]
     fn only_refusals_are_errors() {
-        let refused = message(NLMSG_ERROR, 1, &(-libc::EPERM).to_ne_bytes());
+        let rejected = message(NLMSG_ERROR, 1, &(-libc::EPERM).to_ne_bytes());
         let acknowledged = message(NLMSG_ERROR, 1, &0i32.to_ne_bytes());
         let other = message(20, 1, &(-libc::EPERM).to_ne_bytes());
-        let refusals = [refused, acknowledged, other].map(|bytes| {
+
+        let rejections = [rejected, acknowledged, other].map(|bytes| {
             let rejection = Messages(&bytes).next().and_then(|message| message.rejection(7));
             rejection.map(|rejection| match rejection {
-                Failure::Refused { index, errno, .. } => (index, errno),
+                Failure::Rejected { index, errno, .. } => (index, errno),
                 other => panic!("{other:?}"),
             })
         });
-        assert_eq!(refusals, [Some((7, Errno::EPERM)), None, None]);
+
+        assert_eq!(rejections, [Some((7, Errno::EPERM)), None, None]);
     }
 }

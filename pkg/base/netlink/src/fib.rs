@@ -194,11 +194,15 @@ impl Rtnl {
     /// address.
     pub fn fib_lookup(&mut self, flow: &Flow) -> Result<Lookup, Error> {
         let message = RouteNetlinkMessage::GetRoute(lookup_message(flow));
-        let context = ("look up the route to", flow.destination);
-        let found = self.get(context, message, |response| match response {
-            RouteNetlinkMessage::NewRoute(route) => next_hop(&route),
-            _ => None,
-        });
+        let found = self.get(
+            "look up the route to",
+            flow.destination,
+            message,
+            |response| match response {
+                RouteNetlinkMessage::NewRoute(route) => next_hop(&route),
+                _ => None,
+            },
+        );
 
         let found = found.map(|found| match found {
             Ok(hop) => Ok(hop.map_or(Lookup::Rejected, Lookup::Found)),
@@ -243,7 +247,7 @@ impl Rtnl {
             message.header.address_family = family;
             let message = RouteNetlinkMessage::GetRoute(message);
 
-            let routes = self.dump(("list", "routes"), message, |response| match response {
+            let routes = self.dump("list", "routes", message, |response| match response {
                 // A kernel without IPv6 responds with the routes of all families.
                 RouteNetlinkMessage::NewRoute(route) if route.header.address_family == family => {
                     AnyRoute::read(&route, &links).filter(&is_wanted)

@@ -82,6 +82,8 @@ fn is_relevant(event: &Event, own_links: &[&str]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::timeout;
+
     use super::*;
     use crate::addr::Address;
     use crate::netns::OwnedNetNs;
@@ -92,25 +94,34 @@ mod tests {
         let mut rt = Rtnl::open_in(&netns).unwrap();
         rt.add_bridge("eth0", None, None).unwrap();
         let link = rt.link("eth0").unwrap().unwrap().index;
-        let address = |text: &str| Address {
+
+        let old = Address {
             link,
-            net: text.parse().unwrap(),
+            net: "172.30.0.11/24".parse().unwrap(),
         };
-        rt.replace_address(address("172.30.0.11/24")).unwrap();
-        let follow = || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.unwrap().block_on(async {
-                let mut follow = Follow::new(Choice::default(), &[]).unwrap();
-                assert_eq!(follow.next().await.to_string(), "172.30.0.11");
-                rt.delete_address(address("172.30.0.11/24")).unwrap();
-                let none = tokio::time::timeout(Duration::from_millis(30), follow.next()).await;
-                assert!(none.is_err(), "there is no address");
-                rt.replace_address(address("172.30.0.21/24")).unwrap();
-                let wait = Duration::from_secs(30);
-                let found = tokio::time::timeout(wait, follow.next()).await.unwrap();
-                assert_eq!(found.to_string(), "172.30.0.21");
-            });
+        let new = Address {
+            link,
+            net: "172.30.0.21/24".parse().unwrap(),
         };
-        netns.run(follow).unwrap();
+        rt.replace_address(old).unwrap();
+
+        let scenario = async {
+            let mut follow = Follow::new(Choice::default(), &[]).unwrap();
+            assert_eq!(follow.next().await.to_string(), "172.30.0.11");
+
+            rt.delete_address(old).unwrap();
+            let result = timeout(Duration::from_millis(30), follow.next()).await;
+            assert!(result.is_err(), "there is no address");
+
+            rt.replace_address(new).unwrap();
+            let found = timeout(Duration::from_secs(30), follow.next()).await.unwrap();
+            assert_eq!(found.to_string(), "172.30.0.21");
+        };
+        netns
+            .run(|| {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+                runtime.unwrap().block_on(scenario);
+            })
+            .unwrap();
     }
 }

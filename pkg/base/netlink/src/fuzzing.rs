@@ -2,6 +2,8 @@
 //! hosts, and messages from a kernel that may be newer than svcnet.
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a panic is a finding")]
 
+use std::net::Ipv6Addr;
+
 use crate::packet::arp::Arp;
 use crate::packet::icmpv6_checksum;
 use crate::packet::ndp::Ndp;
@@ -9,38 +11,49 @@ use crate::{conntrack, exchange, ipvs, monitor, nft, rt};
 
 pub fn frame(data: &[u8]) {
     if let Some(arp) = Arp::parse(data) {
-        let again = Arp::parse(&arp.encode()).expect("parses what it encodes");
+        let reparsed = Arp::parse(&arp.encode()).expect("parses what it encodes");
         assert_eq!(
-            (again.sender, again.target, again.operation),
+            (reparsed.sender, reparsed.target, reparsed.operation),
             (arp.sender, arp.target, arp.operation)
         );
         arp.answer([2; 6]).encode();
     }
+
     if let Some(ndp) = Ndp::parse(data) {
-        let again = Ndp::parse(&ndp.encode()).expect("parses what it encodes");
-        assert_eq!((again.target, again.link_address), (ndp.target, ndp.link_address));
+        let reparsed = Ndp::parse(&ndp.encode()).expect("parses what it encodes");
+        assert_eq!(
+            (reparsed.target, reparsed.link_address),
+            (ndp.target, ndp.link_address)
+        );
         ndp.answer([2; 6]).encode();
     }
-    // With a valid checksum the parser continues.
-    let mut whole = data.to_vec();
+
+    // Set a valid checksum, so that the input reaches the rest of the parser.
+    let mut frame = data.to_vec();
     let length = data
         .get(18..20)
         .map_or(0, |b| usize::from(b[0]) << 8 | usize::from(b[1]));
-    if length >= 24 && whole.len() >= 54 + length {
-        whole[56..58].fill(0);
-        let address = |at: usize| <[u8; 16]>::try_from(&whole[at..at + 16]).unwrap().into();
-        let sum = icmpv6_checksum(address(22), address(38), &whole[54..54 + length]);
-        whole[56..58].copy_from_slice(&sum.to_be_bytes());
-        _ = Ndp::parse(&whole);
+    if length >= 24 && frame.len() >= 54 + length {
+        frame[56..58].fill(0);
+        let source = ipv6_at(&frame, 22);
+        let destination = ipv6_at(&frame, 38);
+        let sum = icmpv6_checksum(source, destination, &frame[54..54 + length]);
+        frame[56..58].copy_from_slice(&sum.to_be_bytes());
+        _ = Ndp::parse(&frame);
     }
 }
 
-/// Messages of a netlink socket, and bodies of messages.
+fn ipv6_at(frame: &[u8], offset: usize) -> Ipv6Addr {
+    <[u8; 16]>::try_from(&frame[offset..offset + 16]).unwrap().into()
+}
+
+/// Parses the input as a netlink datagram, and as the body of a message.
 pub fn netlink(data: &[u8]) {
     exchange::messages(data).for_each(drop);
     for message in exchange::Messages(data) {
         rt::parse(&message).map(monitor::Event::from_message);
     }
+
     conntrack::read(data);
     nft::read_any(data);
     ipvs::read_any(data);

@@ -44,13 +44,13 @@ impl Error {
         }
     }
 
-    /// `what` describes the request at an index.
-    fn from_failure(failure: Failure, what: impl FnOnce(usize) -> String) -> Self {
+    /// `describe` formats the request at an index.
+    fn from_failure(failure: Failure, describe: impl FnOnce(usize) -> String) -> Self {
         match failure {
             Failure::Send { source, .. } => Self::Send(source),
             Failure::Receive(error) => Self::Receive(error),
-            Failure::Refused { index, errno, detail } => {
-                let what = what(index);
+            Failure::Rejected { index, errno, detail } => {
+                let what = describe(index);
                 Self::Refused { what, errno, detail }
             }
         }
@@ -116,7 +116,7 @@ impl Socket {
     pub(crate) fn transact<T>(
         &mut self,
         mut request: Vec<u8>,
-        what: &str,
+        description: &str,
         read: impl Fn(&[u8]) -> Option<T>,
     ) -> Result<Option<T>, Error> {
         let mut found = None;
@@ -131,7 +131,7 @@ impl Socket {
 
         outcome
             .flatten()
-            .map_err(|failure| Error::from_failure(failure, |_| what.to_string()))?;
+            .map_err(|failure| Error::from_failure(failure, |_| description.to_string()))?;
 
         Ok(found)
     }
@@ -141,7 +141,7 @@ impl Socket {
     pub(crate) fn request_all(
         &mut self,
         requests: &[Vec<u8>],
-        what: impl Fn(usize) -> String,
+        describe: impl Fn(usize) -> String,
     ) -> Result<usize, Error> {
         let Some(last) = requests.len().checked_sub(1) else {
             return Ok(0);
@@ -162,7 +162,7 @@ impl Socket {
         });
 
         match outcome.err().or(failure) {
-            Some(failure) => Err(Error::from_failure(failure, what)),
+            Some(failure) => Err(Error::from_failure(failure, describe)),
             None => Ok(bytes.len()),
         }
     }
@@ -172,7 +172,7 @@ impl Socket {
     pub(crate) fn dump<T>(
         &mut self,
         mut request: Vec<u8>,
-        what: &str,
+        description: &str,
         read: impl Fn(&[u8]) -> Option<T>,
     ) -> Result<Vec<T>, Error> {
         let mut found = Vec::new();
@@ -184,7 +184,7 @@ impl Socket {
                 }
             });
             let is_consistent =
-                outcome.map_err(|failure| Error::from_failure(failure, |_| what.to_string()))?;
+                outcome.map_err(|failure| Error::from_failure(failure, |_| description.to_string()))?;
             if is_consistent {
                 break;
             }
@@ -205,6 +205,10 @@ mod tests {
 
     use super::*;
 
+    fn read_name(body: &[u8]) -> Option<String> {
+        Reader::new(body).text(2).map(str::to_string)
+    }
+
     #[test]
     fn families_are_found_by_name() {
         let mut socket = Socket::open().unwrap();
@@ -222,19 +226,19 @@ mod tests {
     fn lists_are_complete_and_refusals_name_the_request() {
         let mut socket = Socket::open().unwrap();
         let request = message(16, 3, 1, NLM_F_DUMP, |_| {});
-        let name = |body: &[u8]| Reader::new(body).text(2).map(str::to_string);
-        let names = socket.dump(request, "list families", name).unwrap();
+        let names = socket.dump(request, "list families", read_name).unwrap();
         assert!(names.iter().any(|name| name == "nlctrl"), "{names:?}");
 
-        let good = message(16, 3, 1, NLM_F_ACK, |w| {
+        let valid = message(16, 3, 1, NLM_F_ACK, |w| {
             w.text(2, "nlctrl");
         });
-        let requests = [message(16, 200, 1, 0, |_| {}), good.clone()];
+        let requests = [message(16, 200, 1, 0, |_| {}), valid.clone()];
         let error = socket
             .request_all(&requests, |index| format!("do number {index}"))
             .unwrap_err();
         assert_eq!(error.errno(), Some(Errno::EOPNOTSUPP));
         assert!(error.to_string().contains("do number 0"), "{error}");
-        socket.request_all(&[good], |_| String::new()).unwrap();
+
+        socket.request_all(&[valid], |_| String::new()).unwrap();
     }
 }

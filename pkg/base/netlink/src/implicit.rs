@@ -168,7 +168,7 @@ impl<S: Socket> Rtnl<S> {
                 let message = RouteNetlinkMessage::GetRoute(message);
 
                 let routes = rt
-                    .dump(("list", "routes"), message, |response| match response {
+                    .dump("list", "routes", message, |response| match response {
                         RouteNetlinkMessage::NewRoute(m) => AnyRoute::from_message(&m),
                         _ => None,
                     })
@@ -191,8 +191,13 @@ impl<S: Socket> Rtnl<S> {
         message.header.flags = NeighbourFlags::Own;
         message.attributes = vec![NeighbourAttribute::LinkLayerAddress(mac.to_vec())];
 
-        let context = ("set the FDB entry of bridge", format_args!("#{bridge}"));
-        self.request(context, RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
+        let object = format_args!("#{bridge}");
+        self.request(
+            "set the FDB entry of bridge",
+            object,
+            RouteNetlinkMessage::NewNeighbour(message),
+            NLM_F_CREATE,
+        )
     }
 }
 
@@ -221,11 +226,11 @@ async fn restore_route(
     }
 
     let message = RouteNetlinkMessage::NewRoute(route_message(route, net.addr()));
-    let context = (
-        "restore route",
-        format!("{} dev #{}", route.destination, route.link),
-    );
-    match rt.request(context, message, NLM_F_CREATE | NLM_F_APPEND).await {
+    let object = format!("{} dev #{}", route.destination, route.link);
+    match rt
+        .request("restore route", object, message, NLM_F_CREATE | NLM_F_APPEND)
+        .await
+    {
         Err(error) if error.is_exists() => Ok(()),
         other => other,
     }
@@ -236,8 +241,8 @@ async fn address_messages(rt: &mut Rtnl<Shared>, link: u32) -> Result<Vec<(IpNet
     message.header.index = link;
     let message = RouteNetlinkMessage::GetAddress(message);
 
-    let context = ("list addresses of", format!("dev #{link}"));
-    rt.dump(context, message, |response| match response {
+    let object = format!("dev #{link}");
+    rt.dump("list addresses of", object, message, |response| match response {
         RouteNetlinkMessage::NewAddress(m) => Some((Address::from_message(&m)?.net, m)),
         _ => None,
     })

@@ -285,7 +285,7 @@ pub(crate) fn read_link(response: RouteNetlinkMessage) -> Option<Link> {
 impl<S: Socket> Rtnl<S> {
     pub fn links(&mut self) -> Answer<'_, S, Vec<Link>> {
         let message = RouteNetlinkMessage::GetLink(LinkMessage::default());
-        self.dump(("list", "links"), message, read_link)
+        self.dump("list", "links", message, read_link)
     }
 
     pub fn link(&mut self, name: &str) -> Answer<'_, S, Option<Link>> {
@@ -299,11 +299,11 @@ impl<S: Socket> Rtnl<S> {
     fn find_link(
         &mut self,
         link: LinkMessageBuilder<LinkUnspec>,
-        what: fmt::Arguments<'_>,
+        object: fmt::Arguments<'_>,
     ) -> Answer<'_, S, Option<Link>> {
         let message = RouteNetlinkMessage::GetLink(link.build());
-        let found = self.get(("look up", what), message, read_link);
-        S::output(found.or_else(|error| ready(error.unless_gone())).boxed())
+        let found = self.get("look up", object, message, read_link);
+        S::output(found.or_else(|error| ready(error.ignore_not_found())).boxed())
     }
 
     pub fn change_link(&mut self, index: u32, change: &Change) -> Answer<'_, S, ()> {
@@ -315,16 +315,17 @@ impl<S: Socket> Rtnl<S> {
             .with(change.master, LinkMessageBuilder::controller);
 
         let message = RouteNetlinkMessage::SetLink(link.build());
-        self.request(("change link", format_args!("#{index}:{change}")), message, 0)
+        self.request("change link", format_args!("#{index}:{change}"), message, 0)
     }
 
     pub(crate) fn add_link<T>(
         &mut self,
-        context: (&'static str, impl fmt::Display),
+        operation: &'static str,
+        object: impl fmt::Display,
         link: LinkMessageBuilder<T>,
     ) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewLink(link.build());
-        self.request(context, message, NLM_F_CREATE | NLM_F_EXCL)
+        self.request(operation, object, message, NLM_F_CREATE | NLM_F_EXCL)
     }
 
     /// Adds a bridge without spanning tree and multicast snooping, and sets it up. A fixed Ethernet address
@@ -336,12 +337,12 @@ impl<S: Socket> Rtnl<S> {
             .mcast_snooping(false)
             .with(mac, |bridge, mac| bridge.address(mac.to_vec()))
             .with(mtu, LinkMessageBuilder::mtu);
-        self.add_link(("add bridge", name), bridge)
+        self.add_link("add bridge", name, bridge)
     }
 
     /// Adds a dummy link, down: it holds addresses and has no traffic. The kernel loads the module.
     pub fn add_dummy(&mut self, name: &str) -> Answer<'_, S, ()> {
-        self.add_link(("add dummy", name), LinkDummy::new(name))
+        self.add_link("add dummy", name, LinkDummy::new(name))
     }
 
     /// Adds a VXLAN link and sets it up. It also fails with [`Error::is_exists`] if another link uses the
@@ -358,7 +359,7 @@ impl<S: Socket> Rtnl<S> {
             .with(mac, |link, mac| link.address(mac.to_vec()))
             .mtu(mtu)
             .up();
-        self.add_link(("add vxlan", name), link)
+        self.add_link("add vxlan", name, link)
     }
 
     /// Adds a veth pair with the near end up. The far end is created down in its own namespace, where the
@@ -398,22 +399,23 @@ impl<S: Socket> Rtnl<S> {
         let pair = end(kind, near, mtu).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
 
         let names = format_args!("{} with peer {}", near.name, far.name);
-        self.add_link(("add veth", names), configure_near(pair))
+        self.add_link("add veth", names, configure_near(pair))
     }
 
     /// Moves a link into another namespace, where it keeps its name.
     pub fn move_link(&mut self, index: u32, netns: &NetNs) -> Answer<'_, S, ()> {
         let link = LinkUnspec::new_with_index(index).setns_by_fd(netns.as_raw_fd());
-        let what = format_args!("#{index} to {}", netns.path().display());
-        self.request(("move link", what), RouteNetlinkMessage::SetLink(link.build()), 0)
+        let object = format_args!("#{index} to {}", netns.path().display());
+        self.request("move link", object, RouteNetlinkMessage::SetLink(link.build()), 0)
     }
 
     /// Changes the settings of a bridge port.
     pub fn set_port(&mut self, index: u32, port: Port) -> Answer<'_, S, ()> {
         let link = with_port(LinkBridgePort::new(index), port);
-        let what = format_args!("#{index}: {port}");
+        let object = format_args!("#{index}: {port}");
         self.request(
-            ("set bridge port", what),
+            "set bridge port",
+            object,
             RouteNetlinkMessage::NewLink(link.build()),
             0,
         )
@@ -424,16 +426,16 @@ impl<S: Socket> Rtnl<S> {
     pub fn open_port<'a>(&'a mut self, name: &'a str, port: Port) -> Answer<'a, S, ()> {
         let no_address = vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)];
         let no_address = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(no_address)]);
-        let context = ("open bridge port", format!("{name}: {port}"));
+        let object = format!("{name}: {port}");
 
         self.run(move |mut rt| async move {
             let link = port_up(name, port).append_extra_attribute(no_address);
             let message = RouteNetlinkMessage::NewLink(link.build());
-            match rt.request(context.clone(), message, 0).await {
+            match rt.request("open bridge port", object.clone(), message, 0).await {
                 // There is no IPv6, or the link's MTU is too small for it.
                 Err(error) if error.is_unsupported() => {
                     let message = RouteNetlinkMessage::NewLink(port_up(name, port).build());
-                    rt.request(context, message, 0).await
+                    rt.request("open bridge port", object, message, 0).await
                 }
                 other => other,
             }
@@ -444,7 +446,8 @@ impl<S: Socket> Rtnl<S> {
     pub fn delete_link(&mut self, index: u32) -> Answer<'_, S, ()> {
         let link = LinkUnspec::new_with_index(index).build();
         self.delete(
-            ("delete link", format_args!("#{index}")),
+            "delete link",
+            format_args!("#{index}"),
             RouteNetlinkMessage::DelLink(link),
         )
     }
@@ -452,7 +455,7 @@ impl<S: Socket> Rtnl<S> {
     /// Deletes the link of that name, if it exists.
     pub fn delete_link_named(&mut self, name: &str) -> Answer<'_, S, ()> {
         let link = LinkUnspec::new_with_name(name).build();
-        self.delete(("delete link", name), RouteNetlinkMessage::DelLink(link))
+        self.delete("delete link", name, RouteNetlinkMessage::DelLink(link))
     }
 
     pub fn set_loopback_up(&mut self) -> Answer<'_, S, ()> {

@@ -148,8 +148,21 @@ fn read(body: &[u8], protocol: Protocol) -> Option<Listener> {
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream, UdpSocket};
+    use std::path::Path;
 
     use super::*;
+
+    fn contains(listeners: &BTreeSet<Listener>, protocol: Protocol, address: SocketAddr) -> bool {
+        listeners
+            .iter()
+            .any(|listener| listener.protocol == protocol && listener.port == address.port())
+    }
+
+    fn socket_inode(descriptor: &Path) -> Option<u32> {
+        let target = std::fs::read_link(descriptor).ok()?;
+        let number = target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?;
+        number.parse().ok()
+    }
 
     #[test]
     fn clients_are_listed_before_they_are_accepted() {
@@ -173,22 +186,24 @@ mod tests {
         let connected = UdpSocket::bind("127.0.0.1:0").unwrap();
         connected.connect(udp.local_addr().unwrap()).unwrap();
         let client = TcpStream::connect(tcp.local_addr().unwrap()).unwrap();
+
         let all = list().unwrap();
-        let has =
-            |protocol: Protocol, port: u16| all.iter().any(|l| (l.protocol, l.port) == (protocol, port));
-        assert!(has(Protocol::Tcp, tcp.local_addr().unwrap().port()));
-        assert!(has(Protocol::Tcp, tcp6.local_addr().unwrap().port()));
-        assert!(has(Protocol::Udp, udp.local_addr().unwrap().port()));
-        assert!(!has(Protocol::Udp, connected.local_addr().unwrap().port()));
-        assert!(!has(Protocol::Tcp, client.local_addr().unwrap().port()));
-        let inode = std::fs::read_dir("/proc/self/fd").unwrap().find_map(|fd| {
-            let to = std::fs::read_link(fd.ok()?.path()).ok()?;
-            let text = to.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?;
-            let inode: u32 = text.parse().ok()?;
+
+        assert!(contains(&all, Protocol::Tcp, tcp.local_addr().unwrap()));
+        assert!(contains(&all, Protocol::Tcp, tcp6.local_addr().unwrap()));
+        assert!(contains(&all, Protocol::Udp, udp.local_addr().unwrap()));
+        assert!(!contains(&all, Protocol::Udp, connected.local_addr().unwrap()));
+        assert!(!contains(&all, Protocol::Tcp, client.local_addr().unwrap()));
+
+        let own_inodes: Vec<u32> = std::fs::read_dir("/proc/self/fd")
+            .unwrap()
+            .flatten()
+            .filter_map(|entry| socket_inode(&entry.path()))
+            .collect();
+        assert!(
             all.iter()
-                .any(|l| l.inode == inode && l.protocol == Protocol::Tcp)
-                .then_some(inode)
-        });
-        assert!(inode.is_some(), "our own socket is listed with its inode");
+                .any(|listener| listener.protocol == Protocol::Tcp && own_inodes.contains(&listener.inode)),
+            "our own socket is listed with its inode"
+        );
     }
 }

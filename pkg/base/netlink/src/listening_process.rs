@@ -39,7 +39,7 @@ impl ListeningProcess {
 
 /// The processes whose listeners conflict with this address: on the same port, the addresses are equal or one
 /// is the wildcard address.
-pub fn listening_processes(wanted: SocketAddr) -> Vec<ListeningProcess> {
+pub fn listening_processes(target: SocketAddr) -> Vec<ListeningProcess> {
     let mut found = Vec::new();
     for (file, protocol) in [("tcp", "tcp"), ("tcp6", "tcp"), ("udp", "udp"), ("udp6", "udp")] {
         let Ok(text) = fs::read_to_string(format!("/proc/thread-self/net/{file}")) else {
@@ -47,9 +47,9 @@ pub fn listening_processes(wanted: SocketAddr) -> Vec<ListeningProcess> {
         };
 
         for (address, inode) in text.lines().filter_map(|line| listener(line, protocol)) {
-            let is_shared =
-                address.ip() == wanted.ip() || address.ip().is_unspecified() || wanted.ip().is_unspecified();
-            if address.port() != wanted.port() || !is_shared {
+            let overlaps =
+                address.ip() == target.ip() || address.ip().is_unspecified() || target.ip().is_unspecified();
+            if address.port() != target.port() || !overlaps {
                 continue;
             }
 
@@ -114,11 +114,11 @@ fn owner(inode: u64) -> Option<(u32, String)> {
         let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
-        let Ok(open) = fs::read_dir(process.path().join("fd")) else {
+        let Ok(descriptors) = fs::read_dir(process.path().join("fd")) else {
             continue;
         };
 
-        let has_socket = open
+        let has_socket = descriptors
             .flatten()
             .any(|file| fs::metadata(file.path()).is_ok_and(|meta| meta.ino() == inode));
         if has_socket {
@@ -145,12 +145,14 @@ mod tests {
                 (found[0].pid, found[0].protocol),
                 (Some(std::process::id()), "tcp")
             );
+
             let socket = std::net::UdpSocket::bind((address.ip(), 0)).unwrap();
             let found = listening_processes(socket.local_addr().unwrap());
             assert_eq!(
                 (found[0].pid, found[0].protocol),
                 (Some(std::process::id()), "udp")
             );
+
             let any = (Ipv4Addr::UNSPECIFIED, socket.local_addr().unwrap().port()).into();
             assert!(listening_processes(any).contains(&found[0]));
         }

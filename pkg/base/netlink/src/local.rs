@@ -98,7 +98,8 @@ impl Rtnl {
 
             let message = RouteNetlinkMessage::GetRoute(message);
             found.extend(self.dump(
-                ("list routes of", "the local table"),
+                "list routes of",
+                "the local table",
                 message,
                 |response| match response {
                     RouteNetlinkMessage::NewRoute(m) => address_of(purpose, &m),
@@ -136,7 +137,7 @@ impl Rtnl {
         flags: u16,
     ) -> Result<(), Error> {
         let message = RouteNetlinkMessage::NewRoute(message(purpose, address, source));
-        match self.request(("add local address", address), message, flags) {
+        match self.request("add local address", address, message, flags) {
             Err(error) if error.is_exists() => Ok(()),
             other => other,
         }
@@ -145,6 +146,6 @@ impl Rtnl {
     /// Undoes [`Self::add_local_address`], if necessary.
     pub fn delete_local_address(&mut self, purpose: LocalFor, address: IpAddr) -> Result<(), Error> {
         let message = RouteNetlinkMessage::DelRoute(message(purpose, address, None));
-        self.delete(("delete local address", address), message)
+        self.delete("delete local address", address, message)
     }
 }

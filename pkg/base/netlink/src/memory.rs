@@ -115,13 +115,39 @@ pub fn held_kib() -> Option<u64> {
 mod tests {
     use super::*;
 
+    /// Parses an smaps entry with these sizes in KiB.
+    fn ranges(mapping: &str, anonymous: u32, swap: u32) -> Vec<Range<usize>> {
+        unmodified_ranges(&format!(
+            "555555555000-555555560000 {mapping}\nRss: 8 kB\nAnonymous: {anonymous} kB\nSwap: {swap} kB\nVmFlags: rd mr\n"
+        ))
+    }
+
+    fn is_intact(constants: &[u8]) -> bool {
+        std::hint::black_box(constants)
+            .iter()
+            .step_by(4096)
+            .all(|byte| *byte == 1)
+    }
+
+    /// The resident size of the mapping that contains the constants.
+    fn resident_kib(constants: &[u8]) -> u64 {
+        let smaps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let address = constants.as_ptr() as usize;
+        let range = unmodified_ranges(&smaps)
+            .into_iter()
+            .find(|range| range.contains(&address))
+            .unwrap();
+
+        let (_, mapping) = smaps.split_once(&format!("{:x}-", range.start)).unwrap();
+        let rss = mapping
+            .lines()
+            .find_map(|line| line.strip_prefix("Rss:"))
+            .unwrap();
+        rss.trim().trim_end_matches(" kB").parse().unwrap()
+    }
+
     #[test]
     fn only_unmodified_pages_of_files_are_dropped() {
-        let ranges = |mapping: &str, anonymous: u32, swap: u32| {
-            unmodified_ranges(&format!(
-                "555555555000-555555560000 {mapping}\nRss: 8 kB\nAnonymous: {anonymous} kB\nSwap: {swap} kB\nVmFlags: rd mr\n"
-            ))
-        };
         for mapping in [
             "r-xp 00001000 fe:00 1234  /bin/svcnet",
             "r--p 00000000 fe:00 1234  /bin/svcnet",
@@ -133,6 +159,7 @@ mod tests {
             assert!(ranges(mapping, 4, 0).is_empty());
             assert!(ranges(mapping, 0, 4).is_empty());
         }
+
         for other in [
             "rw-p 00001000 fe:00 1234  /bin/svcnet",
             "rwxp 00001000 fe:00 1234  /bin/svcnet",
@@ -148,28 +175,13 @@ mod tests {
     #[test]
     fn dropped_pages_are_mapped_again() {
         static CONSTANTS: [u8; 8 << 20] = [1; 8 << 20];
-        let is_intact = || {
-            let constants = std::hint::black_box(&CONSTANTS);
-            constants.iter().step_by(4096).all(|byte| *byte == 1)
-        };
-        let resident = || {
-            let smaps = std::fs::read_to_string("/proc/self/smaps").unwrap();
-            let here = CONSTANTS.as_ptr() as usize;
-            let mut ranges = unmodified_ranges(&smaps).into_iter();
-            let range = ranges.find(|range| range.contains(&here)).unwrap();
-            let (_, mapping) = smaps.split_once(&format!("{:x}-", range.start)).unwrap();
-            let rss = mapping
-                .lines()
-                .find_map(|line| line.strip_prefix("Rss:"))
-                .unwrap();
-            rss.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
-        };
 
-        assert!(is_intact());
-        let before = resident();
+        assert!(is_intact(&CONSTANTS));
+        let before = resident_kib(&CONSTANTS);
+
         drop_code_pages();
-        assert!(resident() < before);
-        assert!(is_intact());
+        assert!(resident_kib(&CONSTANTS) < before);
+        assert!(is_intact(&CONSTANTS));
     }
 
     /// Without the configuration, the first block raises the thresholds, and the second one stays resident.

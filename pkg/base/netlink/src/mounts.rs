@@ -94,10 +94,12 @@ mod tests {
     #[test]
     fn a_copy_made_outside_a_namespace_gets_its_place_inside() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         fs::create_dir(&from).unwrap();
         fs::create_dir(&to).unwrap();
         fs::write(from.join("file"), "text").unwrap();
+
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let copy = DetachedMount::of(&from, true).unwrap();
@@ -110,12 +112,15 @@ mod tests {
                     None::<&str>,
                 )
                 .unwrap();
+
                 copy.attach(File::open(&to).unwrap()).unwrap();
                 assert_eq!(fs::read_to_string(to.join("file")).unwrap(), "text");
-                let refused = fs::write(to.join("file"), "other").unwrap_err();
-                assert_eq!(refused.kind(), io::ErrorKind::ReadOnlyFilesystem);
+
+                let error = fs::write(to.join("file"), "other").unwrap_err();
+                assert_eq!(error.kind(), io::ErrorKind::ReadOnlyFilesystem);
             });
         });
+
         assert_eq!(fs::read_dir(&to).unwrap().count(), 0);
     }
 }

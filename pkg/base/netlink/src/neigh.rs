@@ -162,12 +162,13 @@ fn mac(message: &NeighbourMessage) -> Option<Mac> {
 impl<S: Socket> Rtnl<S> {
     fn list_neighbours<'a, T: Send + 'a>(
         &'a mut self,
-        context: (&'static str, impl fmt::Display),
+        operation: &'static str,
+        object: impl fmt::Display,
         message: NeighbourMessage,
         read: impl Fn(&NeighbourMessage) -> Option<T> + Send + 'a,
     ) -> Answer<'a, S, Vec<T>> {
         let message = RouteNetlinkMessage::GetNeighbour(message);
-        self.dump(context, message, move |response| match response {
+        self.dump(operation, object, message, move |response| match response {
             RouteNetlinkMessage::NewNeighbour(m) => read(&m),
             _ => None,
         })
@@ -177,8 +178,8 @@ impl<S: Socket> Rtnl<S> {
     pub fn neighbours(&mut self, link: u32) -> Answer<'_, S, Vec<Neighbour>> {
         let mut message = NeighbourMessage::default();
         message.attributes.push(NeighbourAttribute::IfIndex(link));
-        let context = ("list neighbours of", format_args!("dev #{link}"));
-        self.list_neighbours(context, message, move |m| {
+        let object = format_args!("dev #{link}");
+        self.list_neighbours("list neighbours of", object, message, move |m| {
             Neighbour::from_message(m).filter(|n| n.link == link)
         })
     }
@@ -189,11 +190,11 @@ impl<S: Socket> Rtnl<S> {
         let mut message = NeighbourMessage::default();
         message.header.family = family(address);
         message.attributes.push(NeighbourAttribute::IfIndex(link));
-        let context = ("find neighbour", format!("{address} dev #{link}"));
+        let object = format!("{address} dev #{link}");
 
         self.run(move |mut rt| async move {
             let found = rt
-                .list_neighbours(context, message, move |m| {
+                .list_neighbours("find neighbour", object, message, move |m| {
                     if m.header.ifindex != link || destination(m) != Some(address) {
                         return None;
                     }
@@ -214,23 +215,24 @@ impl<S: Socket> Rtnl<S> {
             .attributes
             .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
 
-        let context = ("resolve neighbour", format_args!("{address} dev #{link}"));
-        self.request(context, RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
+        let object = format_args!("{address} dev #{link}");
+        self.request(
+            "resolve neighbour",
+            object,
+            RouteNetlinkMessage::NewNeighbour(message),
+            NLM_F_CREATE,
+        )
     }
 
     pub fn replace_neighbour(&mut self, neighbour: Neighbour) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewNeighbour(neighbour.message());
-        self.request(
-            ("set neighbour", neighbour),
-            message,
-            NLM_F_CREATE | NLM_F_REPLACE,
-        )
+        self.request("set neighbour", neighbour, message, NLM_F_CREATE | NLM_F_REPLACE)
     }
 
     /// Deletes a neighbour, if it exists.
     pub fn delete_neighbour(&mut self, neighbour: Neighbour) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::DelNeighbour(neighbour.message());
-        self.delete(("delete neighbour", neighbour), message)
+        self.delete("delete neighbour", neighbour, message)
     }
 
     /// The entries of a VXLAN link's forwarding database that have a tunnel endpoint.
@@ -238,8 +240,8 @@ impl<S: Socket> Rtnl<S> {
         let mut message = NeighbourMessage::default();
         message.header.family = AddressFamily::Bridge;
         message.header.ifindex = link;
-        let context = ("list forwarding entries of", format_args!("dev #{link}"));
-        self.list_neighbours(context, message, move |m| {
+        let object = format_args!("dev #{link}");
+        self.list_neighbours("list forwarding entries of", object, message, move |m| {
             FdbEntry::from_message(m).filter(|e| e.link == link)
         })
     }
@@ -248,7 +250,8 @@ impl<S: Socket> Rtnl<S> {
     pub fn replace_fdb(&mut self, entry: FdbEntry) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewNeighbour(entry.message());
         self.request(
-            ("set forwarding entry", entry),
+            "set forwarding entry",
+            entry,
             message,
             NLM_F_CREATE | NLM_F_REPLACE,
         )
@@ -257,7 +260,7 @@ impl<S: Socket> Rtnl<S> {
     /// Deletes a forwarding entry, if it exists.
     pub fn delete_fdb(&mut self, entry: FdbEntry) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::DelNeighbour(entry.message());
-        self.delete(("delete forwarding entry", entry), message)
+        self.delete("delete forwarding entry", entry, message)
     }
 }
 
@@ -298,7 +301,8 @@ impl Rtnl {
         key.header.state = NeighbourState::None;
         let request = RouteNetlinkMessage::GetNeighbour(key);
         let found = self.get(
-            ("look up", "a neighbour"),
+            "look up",
+            "a neighbour",
             request,
             move |response| match response {
                 RouteNetlinkMessage::NewNeighbour(found) => read(&found),
@@ -306,7 +310,7 @@ impl Rtnl {
             },
         );
 
-        Blocking::output(found.map(|found| found.or_else(Error::unless_gone)).boxed())
+        Blocking::output(found.map(|found| found.or_else(Error::ignore_not_found)).boxed())
     }
 }
 

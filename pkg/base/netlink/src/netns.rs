@@ -315,20 +315,23 @@ mod tests {
     #[test]
     fn a_visit_ends_with_its_thread_and_panics_reach_the_caller() {
         let ns = OwnedNetNs::unique("svcnet-ns").unwrap();
-        let home = NetNs::current().unwrap().id().unwrap();
-        let there = ns.run(|| NetNs::current().unwrap().id().unwrap()).unwrap();
-        assert_eq!(there, ns.id().unwrap());
+        let original = NetNs::current().unwrap().id().unwrap();
+
+        let entered = ns.run(|| NetNs::current().unwrap().id().unwrap()).unwrap();
+        assert_eq!(entered, ns.id().unwrap());
+
         let caught = panic::catch_unwind(panic::AssertUnwindSafe(|| ns.run(|| panic!("within"))));
         assert!(caught.is_err());
-        assert_eq!(NetNs::current().unwrap().id().unwrap(), home);
+        assert_eq!(NetNs::current().unwrap().id().unwrap(), original);
     }
 
     #[test]
     fn a_namespace_without_a_name_is_a_new_one() {
         let ns = NetNs::unnamed().unwrap();
         assert_ne!(ns.id().unwrap(), NetNs::current().unwrap().id().unwrap());
-        let there = ns.run(|| NetNs::current().unwrap().id().unwrap()).unwrap();
-        assert_eq!(there, ns.id().unwrap());
+
+        let entered = ns.run(|| NetNs::current().unwrap().id().unwrap()).unwrap();
+        assert_eq!(entered, ns.id().unwrap());
     }
 
     #[test]
@@ -337,6 +340,7 @@ mod tests {
         let name = ns.name().to_string();
         assert!(list().unwrap().contains(&name));
         assert!(matches!(NetNs::create(&name), Err(Error::Exists(_))));
+
         drop(ns);
         assert!(!list().unwrap().contains(&name));
         assert!(NetNs::open(&name).unwrap_err().is_gone());

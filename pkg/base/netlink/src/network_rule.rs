@@ -78,7 +78,7 @@ impl<S: Socket> Rtnl<S> {
                 message.header.family = family;
                 let message = RouteNetlinkMessage::GetRule(message);
 
-                let listed = rt.dump(("list", "routing rules"), message, |response| match response {
+                let listed = rt.dump("list", "routing rules", message, |response| match response {
                     RouteNetlinkMessage::NewRule(rule) => read(&rule),
                     _ => None,
                 });
@@ -96,12 +96,12 @@ impl<S: Socket> Rtnl<S> {
 
     pub fn add_network_rule(&mut self, rule: NetworkRule) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewRule(rule.message());
-        self.request(("add routing rule", rule), message, NLM_F_CREATE | NLM_F_EXCL)
+        self.request("add routing rule", rule, message, NLM_F_CREATE | NLM_F_EXCL)
     }
 
     /// Deletes a rule, if it exists.
     pub fn delete_network_rule(&mut self, rule: NetworkRule) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::DelRule(rule.message());
-        self.delete(("delete routing rule", rule), message)
+        self.delete("delete routing rule", rule, message)
     }
 }

@@ -24,15 +24,20 @@ impl Rtnl {
             return Ok(None);
         };
 
-        let context = ("read the peer of", link.name.as_str());
+        let object = link.name.as_str();
         self.run(|mut rt| async move {
             let mut message = LinkMessage::default();
             message.header.index = index;
             message.attributes.push(LinkAttribute::IfNetnsId(netns));
             let peer = rt
-                .get(context, RouteNetlinkMessage::GetLink(message), read_link)
+                .get(
+                    "read the peer of",
+                    object,
+                    RouteNetlinkMessage::GetLink(message),
+                    read_link,
+                )
                 .await;
-            let Some(peer) = peer.or_else(Error::unless_gone)? else {
+            let Some(peer) = peer.or_else(Error::ignore_not_found)? else {
                 return Ok(None);
             };
 
@@ -40,7 +45,12 @@ impl Rtnl {
             message.header.index = index;
             message.attributes.push(AddressAttribute::TargetNetNsId(netns));
             let addresses = rt
-                .dump(context, RouteNetlinkMessage::GetAddress(message), read_net)
+                .dump(
+                    "read the peer of",
+                    object,
+                    RouteNetlinkMessage::GetAddress(message),
+                    read_net,
+                )
                 .await?;
             Ok(Some((peer, addresses)))
         })
@@ -52,11 +62,16 @@ impl Rtnl {
         message
             .attributes
             .push(NsidAttribute::Fd(netns.as_raw_fd().unsigned_abs()));
-        let context = ("look up the ID of", netns.path().display().to_string());
+        let object = netns.path().display().to_string();
 
         self.run(|mut rt| async move {
-            rt.get(context, RouteNetlinkMessage::GetNsId(message), read_id)
-                .await
+            rt.get(
+                "look up the ID of",
+                object,
+                RouteNetlinkMessage::GetNsId(message),
+                read_id,
+            )
+            .await
         })
     }
 }

@@ -39,10 +39,10 @@ impl fmt::Display for TooSmallForIpv6 {
 
         let needed = IPV6_MTU_MIN + overhead;
         if *link_mtu < needed {
-            let left = link_mtu.saturating_sub(*overhead);
+            let available = link_mtu.saturating_sub(*overhead);
             write!(
                 f,
-                "{link} with its MTU of {link_mtu} has room for {left}: set that MTU to {needed} or more"
+                "{link} with its MTU of {link_mtu} has room for {available}: set that MTU to {needed} or more"
             )
         } else {
             write!(f, "--mtu allows {pod_mtu}: set it to {IPV6_MTU_MIN} or more")
@@ -54,39 +54,48 @@ impl fmt::Display for TooSmallForIpv6 {
 mod tests {
     use crate::underlay::Underlay;
 
-    #[test]
-    fn the_mtu_of_pods_fits_the_tunnel() {
-        let underlay = |mtu, address: &str| Underlay {
+    fn underlay(mtu: u32, address: &str) -> Underlay {
+        Underlay {
             link: 2,
             name: "eth0".into(),
             address: address.parse().unwrap(),
             mtu,
+        }
+    }
+
+    fn ipv6_error(underlay: &Underlay, configured: Option<u32>, encapsulates: bool) -> Option<String> {
+        let mtu = if encapsulates {
+            underlay.pod_mtu(configured)
+        } else {
+            underlay.mtu
         };
+        underlay
+            .lacks_ipv6(mtu, encapsulates)
+            .map(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_mtu_of_pods_fits_the_tunnel() {
         let ethernet = underlay(1500, "172.30.0.11");
-        let mtus = [None, Some(1400), Some(1500), Some(9000)].map(|wanted| ethernet.pod_mtu(wanted));
+        let mtus = [None, Some(1400), Some(1500), Some(9000)].map(|configured| ethernet.pod_mtu(configured));
         assert_eq!(mtus, [1450, 1400, 1450, 1450]);
         assert_eq!(ethernet.lacks_ipv6(1280, true), None);
-        let text = |underlay: &Underlay, wanted, encapsulates| {
-            let mtu = if encapsulates {
-                underlay.pod_mtu(wanted)
-            } else {
-                underlay.mtu
-            };
-            underlay.lacks_ipv6(mtu, encapsulates).map(|why| why.to_string())
-        };
-        let small = text(&ethernet, Some(1200), true).unwrap();
+
+        let small = ipv6_error(&ethernet, Some(1200), true).unwrap();
         assert!(
             small.ends_with("and --mtu allows 1200: set it to 1280 or more"),
             "{small}"
         );
+
         let vpn = underlay(1280, "100.64.0.1");
         let expected = "IPv6 needs packets of 1280 bytes inside the tunnel, and eth0 with its MTU of 1280 has room for 1230: set that \
                         MTU to 1330 or more";
-        for wanted in [None, Some(1280)] {
-            assert_eq!(text(&vpn, wanted, true).as_deref(), Some(expected));
+        for configured in [None, Some(1280)] {
+            assert_eq!(ipv6_error(&vpn, configured, true).as_deref(), Some(expected));
         }
-        assert_eq!(text(&vpn, None, false), None);
-        let over_ipv6 = text(&underlay(1280, "fd7a::1"), None, true).unwrap();
+        assert_eq!(ipv6_error(&vpn, None, false), None);
+
+        let over_ipv6 = ipv6_error(&underlay(1280, "fd7a::1"), None, true).unwrap();
         assert!(
             over_ipv6.ends_with("has room for 1210: set that MTU to 1350 or more"),
             "{over_ipv6}"

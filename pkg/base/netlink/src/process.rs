@@ -186,6 +186,7 @@ mod tests {
     fn a_terminal_has_the_size_that_it_was_given() {
         let terminal = nix::pty::openpty(None, None).unwrap();
         resize_terminal(&terminal.master, 132, 50).unwrap();
+
         let mut size = libc::winsize {
             ws_row: 0,
             ws_col: 0,

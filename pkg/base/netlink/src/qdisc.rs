@@ -88,29 +88,30 @@ impl Rtnl {
     /// Adds an `ifb` link and sets it up. Traffic redirected to it passes its queue and then resumes its
     /// original path.
     pub fn add_ifb(&mut self, name: &str, mtu: u32) -> Result<(), Error> {
-        self.add_link(("add ifb", name), LinkIfb::new(name).mtu(mtu).up())
+        self.add_link("add ifb", name, LinkIfb::new(name).mtu(mtu).up())
     }
 
     /// Limits the rate of a link's outgoing traffic.
     pub fn limit_link(&mut self, link: u32, bucket: TokenBucket) -> Result<(), Error> {
         let handle = TcHandle { major: 1, minor: 0 };
-        let message = discipline(link, TcHandle::ROOT, handle, "tbf", bucket.options());
+        let message = tc_message(link, TcHandle::ROOT, handle, "tbf", bucket.options());
         let message = RouteNetlinkMessage::NewQueueDiscipline(message);
         let what = format_args!("#{link}: {bucket}");
-        self.request(("set token bucket", what), message, NLM_F_CREATE | NLM_F_REPLACE)
+        self.request("set token bucket", what, message, NLM_F_CREATE | NLM_F_REPLACE)
     }
 
     /// Redirects a link's incoming traffic through another link.
-    pub fn redirect_ingress(&mut self, link: u32, over: u32) -> Result<(), Error> {
-        let context = format!("#{link} over #{over}");
+    pub fn redirect_ingress(&mut self, link: u32, target: u32) -> Result<(), Error> {
+        let context = format!("#{link} over #{target}");
         let handle = TcHandle {
             major: 0xffff,
             minor: 0,
         };
-        let ingress = discipline(link, TcHandle::INGRESS, handle, "ingress", Vec::new());
+        let ingress = tc_message(link, TcHandle::INGRESS, handle, "ingress", Vec::new());
         let ingress = RouteNetlinkMessage::NewQueueDiscipline(ingress);
         self.request(
-            ("set ingress discipline", &context),
+            "set ingress discipline",
+            &context,
             ingress,
             NLM_F_CREATE | NLM_F_REPLACE,
         )?;
@@ -120,7 +121,7 @@ impl Rtnl {
         parms.extend_from_slice(&ACT_STOLEN.to_ne_bytes());
         parms.extend_from_slice(&[0; 8]);
         parms.extend_from_slice(&EGRESS_REDIRECT.to_ne_bytes());
-        parms.extend_from_slice(&over.to_ne_bytes());
+        parms.extend_from_slice(&target.to_ne_bytes());
         let action_options = attributes(|w| {
             w.raw(TCA_MIRRED_PARMS, &parms);
         });
@@ -141,11 +142,12 @@ impl Rtnl {
             w.raw(TCA_U32_SEL, &selector).raw(TCA_U32_ACT, &actions);
         });
 
-        let mut filter = discipline(link, handle, TcHandle::UNSPEC, "u32", options);
+        let mut filter = tc_message(link, handle, TcHandle::UNSPEC, "u32", options);
         filter.header.info = 1 << 16 | ALL_PROTOCOLS;
         let filter = RouteNetlinkMessage::NewTrafficFilter(filter);
         self.request(
-            ("redirect incoming traffic of", &context),
+            "redirect incoming traffic of",
+            &context,
             filter,
             NLM_F_CREATE | NLM_F_EXCL,
         )
@@ -157,19 +159,28 @@ impl Rtnl {
             return Ok(());
         }
 
-        let ingress = discipline(link, TcHandle::INGRESS, TcHandle::UNSPEC, "ingress", Vec::new());
-        let context = ("delete ingress discipline", format_args!("#{link}"));
-        self.delete(context, RouteNetlinkMessage::DelQueueDiscipline(ingress))
+        let ingress = tc_message(link, TcHandle::INGRESS, TcHandle::UNSPEC, "ingress", Vec::new());
+        let object = format_args!("#{link}");
+        self.delete(
+            "delete ingress discipline",
+            object,
+            RouteNetlinkMessage::DelQueueDiscipline(ingress),
+        )
     }
 
     pub fn qdiscs(&mut self, link: u32) -> Result<Vec<Qdisc>, Error> {
         let index = i32::try_from(link).unwrap_or(i32::MAX);
         let message = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::with_index(index));
-        let context = ("list queueing disciplines of", format_args!("#{link}"));
-        self.dump(context, message, |response| match response {
-            RouteNetlinkMessage::NewQueueDiscipline(m) if m.header.index == index => Some(read(&m)),
-            _ => None,
-        })
+        let object = format_args!("#{link}");
+        self.dump(
+            "list queueing disciplines of",
+            object,
+            message,
+            |response| match response {
+                RouteNetlinkMessage::NewQueueDiscipline(m) if m.header.index == index => Some(read(&m)),
+                _ => None,
+            },
+        )
     }
 }
 
@@ -209,7 +220,7 @@ fn rate_of(options: &[TcOption]) -> Option<u64> {
     }
 }
 
-fn discipline(link: u32, parent: TcHandle, handle: TcHandle, kind: &str, options: Vec<u8>) -> TcMessage {
+fn tc_message(link: u32, parent: TcHandle, handle: TcHandle, kind: &str, options: Vec<u8>) -> TcMessage {
     let header = TcHeader {
         index: i32::try_from(link).unwrap_or(i32::MAX),
         handle,
@@ -241,11 +252,13 @@ mod tests {
             burst_bytes: 65_536,
         };
         let options = bucket.options();
+
         // Header, then rate (its number at 8), peak rate, limit at 24: a queue of 25 ms and the burst.
         assert_eq!(options[..4], [40, 0, 1, 0]);
         assert_eq!(options[4 + 8..4 + 12], 1_250_000u32.to_ne_bytes());
         assert_eq!(options[4 + 24..4 + 28], (31_250u32 + 65_536).to_ne_bytes());
         assert_eq!(options[40..44], [8, 0, 6, 0]);
+
         let fast = TokenBucket {
             rate_bytes: 5_000_000_000,
             burst_bytes: 1 << 20,

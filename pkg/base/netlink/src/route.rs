@@ -339,7 +339,8 @@ impl<S: Socket> Rtnl<S> {
 
                 let message = RouteNetlinkMessage::GetRoute(message);
                 let routes = rt.dump(
-                    ("list routes of", "the main table"),
+                    "list routes of",
+                    "the main table",
                     message,
                     |response| match response {
                         RouteNetlinkMessage::NewRoute(m) => Route::from_message(&m),
@@ -397,7 +398,8 @@ impl<S: Socket> Rtnl<S> {
     ) -> Answer<'a, Shared, Option<T>> {
         let message = RouteNetlinkMessage::GetRoute(packet.message());
         self.get(
-            ("look up the route to", packet),
+            "look up the route to",
+            packet,
             message,
             move |response| match response {
                 RouteNetlinkMessage::NewRoute(m) => read(m),
@@ -419,13 +421,13 @@ impl<S: Socket> Rtnl<S> {
     /// [`Self::replace_route`] in another table.
     pub fn replace_route_in(&mut self, table: u32, route: Route) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewRoute(route.message(table));
-        self.request(("set route", route), message, NLM_F_CREATE | NLM_F_REPLACE)
+        self.request("set route", route, message, NLM_F_CREATE | NLM_F_REPLACE)
     }
 
     /// [`Self::delete_route`] in another table.
     pub fn delete_route_in(&mut self, table: u32, route: Route) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::DelRoute(route.message(table));
-        self.delete(("delete route", route), message)
+        self.delete("delete route", route, message)
     }
 
     /// The unicast routes of another table than the main one.
@@ -438,7 +440,8 @@ impl<S: Socket> Rtnl<S> {
                 message.attributes.push(RouteAttribute::Table(table));
                 let message = RouteNetlinkMessage::GetRoute(message);
                 let routes = rt.dump(
-                    ("list routes of table", table),
+                    "list routes of table",
+                    table,
                     message,
                     |response| match response {
                         RouteNetlinkMessage::NewRoute(m) if table_of(&m) == table => {
@@ -478,7 +481,7 @@ impl<S: Socket> Rtnl<S> {
                 let message = RouteNetlinkMessage::GetRoute(message);
 
                 let routes = rt
-                    .dump(("list", "routes"), message, |response| match response {
+                    .dump("list", "routes", message, |response| match response {
                         // A kernel without IPv6 responds with the routes of all families.
                         RouteNetlinkMessage::NewRoute(m) if m.header.address_family == family => {
                             let table = table_of(&m);

@@ -97,12 +97,12 @@ impl Rtnl {
 
     pub fn add_routing_rule(&mut self, rule: RoutingRule) -> Result<(), Error> {
         let message = RouteNetlinkMessage::NewRule(rule.message());
-        self.request(("add routing rule", rule), message, NLM_F_CREATE | NLM_F_EXCL)
+        self.request("add routing rule", rule, message, NLM_F_CREATE | NLM_F_EXCL)
     }
 
     /// Deletes a rule, if it exists.
     pub fn delete_routing_rule(&mut self, rule: RoutingRule) -> Result<(), Error> {
         let message = RouteNetlinkMessage::DelRule(rule.message());
-        self.delete(("delete routing rule", rule), message)
+        self.delete("delete routing rule", rule, message)
     }
 }

@@ -87,7 +87,7 @@ impl Error {
     }
 
     /// The default if the object does not exist, and the error otherwise.
-    pub(crate) fn unless_gone<T: Default>(self) -> Result<T, Self> {
+    pub(crate) fn ignore_not_found<T: Default>(self) -> Result<T, Self> {
         if self.is_gone() {
             Ok(T::default())
         } else {
@@ -315,12 +315,13 @@ impl<S: Socket> Rtnl<S> {
     /// Sends a request and waits for its acknowledgement.
     pub(crate) fn request(
         &mut self,
-        context: (&'static str, impl Display),
+        operation: &'static str,
+        object: impl Display,
         message: RouteNetlinkMessage,
         flags: u16,
     ) -> Answer<'_, S, ()> {
         let done = self
-            .list(context, message, NLM_F_ACK | flags, ignore_response)
+            .list(operation, object, message, NLM_F_ACK | flags, ignore_response)
             .inspect(|_| forwarding::notify())
             .map(|found| found.map(drop));
         S::output(done.boxed())
@@ -329,24 +330,26 @@ impl<S: Socket> Rtnl<S> {
     /// Sends a delete request. Succeeds if the object does not exist.
     pub(crate) fn delete(
         &mut self,
-        context: (&'static str, impl Display),
+        operation: &'static str,
+        object: impl Display,
         message: RouteNetlinkMessage,
     ) -> Answer<'_, S, ()> {
         let deleted = self
-            .list(context, message, NLM_F_ACK, ignore_response)
+            .list(operation, object, message, NLM_F_ACK, ignore_response)
             .inspect(|_| forwarding::notify())
-            .map(|found| found.map(drop).or_else(Error::unless_gone));
+            .map(|found| found.map(drop).or_else(Error::ignore_not_found));
         S::output(deleted.boxed())
     }
 
     /// Sends a request and returns the first response that `read` accepts.
     pub(crate) fn get<'a, T: Send + 'a>(
         &'a mut self,
-        context: (&'static str, impl Display),
+        operation: &'static str,
+        object: impl Display,
         message: RouteNetlinkMessage,
         read: impl FnMut(RouteNetlinkMessage) -> Option<T> + Send + 'a,
     ) -> Answer<'a, Shared, Option<T>> {
-        self.list(context, message, NLM_F_ACK, read)
+        self.list(operation, object, message, NLM_F_ACK, read)
             .map(|found| Ok(found?.into_iter().next()))
             .boxed()
     }
@@ -354,17 +357,19 @@ impl<S: Socket> Rtnl<S> {
     /// Lists the objects that `read` accepts.
     pub(crate) fn dump<'a, T: Send + 'a>(
         &'a mut self,
-        context: (&'static str, impl Display),
+        operation: &'static str,
+        object: impl Display,
         message: RouteNetlinkMessage,
         read: impl FnMut(RouteNetlinkMessage) -> Option<T> + Send + 'a,
     ) -> Answer<'a, S, Vec<T>> {
-        S::output(self.list(context, message, NLM_F_DUMP, read))
+        S::output(self.list(operation, object, message, NLM_F_DUMP, read))
     }
 
     /// Sends a request and reads the response. An interrupted dump is retried.
     fn list<'a, T: Send + 'a>(
         &'a mut self,
-        (operation, object): (&'static str, impl Display),
+        operation: &'static str,
+        object: impl Display,
         message: RouteNetlinkMessage,
         flags: u16,
         mut read: impl FnMut(RouteNetlinkMessage) -> Option<T> + Send + 'a,

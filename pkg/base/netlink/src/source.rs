@@ -41,7 +41,7 @@ impl Rtnl<Shared> {
     pub(crate) async fn addresses_by_preference(&mut self, routes: &[Route]) -> Result<Vec<Address>, Error> {
         let message = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         let found = self
-            .dump(("list addresses of", "all links"), message, read_ranked)
+            .dump("list addresses of", "all links", message, read_ranked)
             .await?;
         Ok(sort_by_preference(found, routes))
     }
@@ -101,12 +101,25 @@ mod tests {
     use crate::netns::OwnedNetNs;
     use crate::underlay::{Choice, find};
 
+    fn address(text: &str) -> Address {
+        Address {
+            link: 2,
+            net: text.parse().unwrap(),
+        }
+    }
+
+    fn ranked(text: &str, flags: AddressHeaderFlags) -> (Address, SourceRank) {
+        let address = address(text);
+        (address, SourceRank::of(flags, address))
+    }
+
     /// The address that is found on `eth0` after these commands.
-    fn chosen(commands: &str) -> String {
+    fn selected_address(commands: &str) -> String {
         let netns = OwnedNetNs::unique("svcnet-source").unwrap();
         let script = format!("ip link add eth0 type bridge && ip link set eth0 up\n{commands}");
-        let made = netns.run(|| std::process::Command::new("sh").args(["-ec", &script]).status());
-        assert!(made.unwrap().unwrap().success(), "{commands}");
+        let status = netns.run(|| std::process::Command::new("sh").args(["-ec", &script]).status());
+        assert!(status.unwrap().unwrap().success(), "{commands}");
+
         let mut rt = Rtnl::open_in(&netns).unwrap();
         let found = find(&mut rt, &Choice::default(), &[]).unwrap();
         found.unwrap().address.to_string()
@@ -116,18 +129,22 @@ mod tests {
     fn a_virtual_address_is_not_the_nodes_own() {
         let both = "ip address add 172.30.0.50/32 dev eth0
             ip address add 172.30.0.12/24 dev eth0";
-        assert_eq!(chosen(both), "172.30.0.12");
+        assert_eq!(selected_address(both), "172.30.0.12");
+
         let gateway = format!("{both}\nip route add default via 172.30.0.1");
-        assert_eq!(chosen(&gateway), "172.30.0.12");
-        let elsewhere = format!("ip address add 10.9.0.2/16 dev eth0\n{gateway}");
-        assert_eq!(chosen(&elsewhere), "172.30.0.12");
+        assert_eq!(selected_address(&gateway), "172.30.0.12");
+
+        let other_network = format!("ip address add 10.9.0.2/16 dev eth0\n{gateway}");
+        assert_eq!(selected_address(&other_network), "172.30.0.12");
+
         let explicit = format!("{both}\nip route add default via 172.30.0.1 src 172.30.0.50");
-        assert_eq!(chosen(&explicit), "172.30.0.50");
+        assert_eq!(selected_address(&explicit), "172.30.0.50");
+
         // As in some clouds.
-        let alone = "ip address add 10.128.0.2/32 dev eth0
+        let host_only = "ip address add 10.128.0.2/32 dev eth0
             ip route add 10.128.0.1 dev eth0
             ip route add default via 10.128.0.1";
-        assert_eq!(chosen(alone), "10.128.0.2");
+        assert_eq!(selected_address(host_only), "10.128.0.2");
     }
 
     #[test]
@@ -138,40 +155,33 @@ mod tests {
             "2001:db8::50/64 dev eth0 nodad preferred_lft 0",
         ] {
             assert_eq!(
-                chosen(&format!("{own}\nip address add {other}")),
+                selected_address(&format!("{own}\nip address add {other}")),
                 "2001:db8::12",
                 "{other}"
             );
             assert_eq!(
-                chosen(&format!("ip address add {other}\n{own}")),
+                selected_address(&format!("ip address add {other}\n{own}")),
                 "2001:db8::12",
                 "{other}"
             );
         }
         assert_eq!(
-            chosen("ip address add 2001:db8::50/128 dev eth0 nodad"),
+            selected_address("ip address add 2001:db8::50/128 dev eth0 nodad"),
             "2001:db8::50"
         );
     }
 
     #[test]
     fn temporary_and_unconfirmed_addresses_come_last() {
-        let address = |text: &str| Address {
-            link: 2,
-            net: text.parse().unwrap(),
-        };
-        let of = |text: &str, flags| {
-            let address = address(text);
-            (address, SourceRank::of(flags, address))
-        };
         let found = sort_by_preference(
             vec![
-                of("2001:db8::1/64", AddressHeaderFlags::Tentative),
-                of("2001:db8::2/64", AddressHeaderFlags::Secondary),
-                of("2001:db8::3/128", AddressHeaderFlags::empty()),
+                ranked("2001:db8::1/64", AddressHeaderFlags::Tentative),
+                ranked("2001:db8::2/64", AddressHeaderFlags::Secondary),
+                ranked("2001:db8::3/128", AddressHeaderFlags::empty()),
             ],
             &[],
         );
+
         let expected = ["2001:db8::3/128", "2001:db8::2/64", "2001:db8::1/64"];
         assert_eq!(found, expected.map(address));
     }

@@ -62,14 +62,14 @@ fn program(calls: &[Refused]) -> Vec<sock_filter> {
         instruction(BPF_JMP | BPF_JEQ | BPF_K, ARCHITECTURE, 1, 0),
         error(libc::ENOSYS),
         load(NUMBER_AT),
-        only_if(BPF_JSET, X32, 1),
+        skip_unless(BPF_JSET, X32, 1),
         error(libc::ENOSYS),
     ];
 
     for call in calls {
         match *call {
             Refused::Always(number, reason) => {
-                program.extend([only_if(BPF_JEQ, call_number(number), 1), error(reason)]);
+                program.extend([skip_unless(BPF_JEQ, call_number(number), 1), error(reason)]);
             }
             Refused::WithFlags(number, value, reason) | Refused::WithValue(number, value, reason) => {
                 let operator = match call {
@@ -77,17 +77,17 @@ fn program(calls: &[Refused]) -> Vec<sock_filter> {
                     _ => BPF_JEQ,
                 };
                 program.extend([
-                    only_if(BPF_JEQ, call_number(number), 4),
+                    skip_unless(BPF_JEQ, call_number(number), 4),
                     load(FIRST_ARGUMENT_AT),
-                    only_if(operator, value, 1),
+                    skip_unless(operator, value, 1),
                     error(reason),
-                    returns(libc::SECCOMP_RET_ALLOW),
+                    return_action(libc::SECCOMP_RET_ALLOW),
                 ]);
             }
         }
     }
 
-    program.push(returns(libc::SECCOMP_RET_ALLOW));
+    program.push(return_action(libc::SECCOMP_RET_ALLOW));
     program
 }
 
@@ -95,16 +95,16 @@ fn load(offset: u32) -> sock_filter {
     instruction(BPF_LD | BPF_W | BPF_ABS, offset, 0, 0)
 }
 
-fn returns(action: u32) -> sock_filter {
+fn return_action(action: u32) -> sock_filter {
     instruction(BPF_RET | BPF_K, action, 0, 0)
 }
 
 fn error(errno: libc::c_int) -> sock_filter {
-    returns(libc::SECCOMP_RET_ERRNO | errno.cast_unsigned())
+    return_action(libc::SECCOMP_RET_ERRNO | errno.cast_unsigned())
 }
 
 /// Runs the next `count` instructions only if the loaded value is this one, or has one of these bits.
-fn only_if(operator: u32, value: u32, count: u8) -> sock_filter {
+fn skip_unless(operator: u32, value: u32, count: u8) -> sock_filter {
     instruction(BPF_JMP | operator | BPF_K, value, 0, count)
 }
 
@@ -131,35 +131,41 @@ mod tests {
 
     use super::*;
 
+    fn open_socket(domain: libc::c_int) -> libc::c_int {
+        // SAFETY: takes numbers only; the test's process closes the descriptor.
+        unsafe { libc::socket(domain, libc::SOCK_STREAM, 0) }
+    }
+
+    fn install_and_check_filter() {
+        set_no_new_privs().unwrap();
+        refuse(&[
+            Refused::Always(libc::SYS_getsid, libc::EACCES),
+            Refused::WithFlags(
+                libc::SYS_unshare,
+                libc::CLONE_NEWUSER.cast_unsigned(),
+                libc::EPERM,
+            ),
+            Refused::WithValue(libc::SYS_socket, libc::AF_VSOCK.cast_unsigned(), libc::EPERM),
+        ])
+        .unwrap();
+
+        assert_eq!(getsid(None), Err(Errno::EACCES));
+        assert!(getpid().as_raw() > 0);
+
+        assert_eq!(unshare(CloneFlags::CLONE_NEWUSER), Err(Errno::EPERM));
+        unshare(CloneFlags::CLONE_FS).unwrap();
+
+        assert_eq!(open_socket(libc::AF_VSOCK), -1);
+        assert!(open_socket(libc::AF_UNIX) >= 0);
+    }
+
     /// A filter applies to the calling thread and its children.
     #[test]
     fn only_the_calls_named_are_refused() {
-        let filtered = || {
-            set_no_new_privs().unwrap();
-            refuse(&[
-                Refused::Always(libc::SYS_getsid, libc::EACCES),
-                Refused::WithFlags(
-                    libc::SYS_unshare,
-                    libc::CLONE_NEWUSER.cast_unsigned(),
-                    libc::EPERM,
-                ),
-                Refused::WithValue(libc::SYS_socket, libc::AF_VSOCK.cast_unsigned(), libc::EPERM),
-            ])
-            .unwrap();
-            assert_eq!(getsid(None), Err(Errno::EACCES));
-            assert!(getpid().as_raw() > 0);
-            assert_eq!(unshare(CloneFlags::CLONE_NEWUSER), Err(Errno::EPERM));
-            unshare(CloneFlags::CLONE_FS).unwrap();
-            let socket = |domain| {
-                // SAFETY: takes numbers only; the test's process closes the descriptor.
-                unsafe { libc::socket(domain, libc::SOCK_STREAM, 0) }
-            };
-            assert_eq!(socket(libc::AF_VSOCK), -1);
-            assert!(socket(libc::AF_UNIX) >= 0);
-        };
         std::thread::scope(|scope| {
-            scope.spawn(filtered);
+            scope.spawn(install_and_check_filter);
         });
+
         assert!(getsid(None).is_ok());
     }
 }

@@ -104,9 +104,9 @@ impl Sysctls {
 
     /// The previous values in restore order: a parameter that sets others comes before them.
     pub fn former_in_order(&self) -> Vec<(String, String)> {
-        let mut former: Vec<_> = self.former().into_iter().collect();
-        former.compact_sort_by_key(|(name, _)| ![IPV4_FORWARD, IPV6_FORWARD].contains(&name.as_str()));
-        former
+        let mut previous: Vec<_> = self.former().into_iter().collect();
+        previous.compact_sort_by_key(|(name, _)| ![IPV4_FORWARD, IPV6_FORWARD].contains(&name.as_str()));
+        previous
     }
 
     /// Sets a parameter, and records its previous value.
@@ -118,16 +118,16 @@ impl Sysctls {
         }
 
         let before = self.former();
-        let mut former = before.clone();
-        former.entry(name.into()).or_insert(current);
+        let mut previous = before.clone();
+        previous.entry(name.into()).or_insert(current);
         for dependent in dependent_parameters(name) {
             if let Ok(current) = sysctl::read(&dependent) {
-                former.entry(dependent).or_insert(current);
+                previous.entry(dependent).or_insert(current);
             }
         }
 
-        if former != before {
-            self.write(&former)?;
+        if previous != before {
+            self.write(&previous)?;
         }
 
         if let Err(error) = sysctl::set(name, value) {
@@ -142,21 +142,21 @@ impl Sysctls {
     /// Records the previous value of a setting other than a sysctl, unless one is already recorded.
     pub fn note(&self, name: &str, value: &str) -> Result<(), Error> {
         let _lock = Lock::of(&self.path);
-        let mut former = self.former();
-        if former.contains_key(name) {
+        let mut previous = self.former();
+        if previous.contains_key(name) {
             return Ok(());
         }
 
-        former.insert(name.into(), value.into());
-        self.write(&former)
+        previous.insert(name.into(), value.into());
+        self.write(&previous)
     }
 
     /// Removes a record.
     pub fn strike(&self, name: &str) -> Result<(), Error> {
         let _lock = Lock::of(&self.path);
-        let mut former = self.former();
-        match former.remove(name) {
-            Some(_) => self.write(&former),
+        let mut previous = self.former();
+        match previous.remove(name) {
+            Some(_) => self.write(&previous),
             None => Ok(()),
         }
     }
@@ -164,7 +164,7 @@ impl Sysctls {
     /// Restores parameters, and returns whether any changed. Links that are gone are skipped.
     pub fn restore(&self, names: &[&str]) -> Result<bool, Error> {
         let _lock = Lock::of(&self.path);
-        let mut former = self.former();
+        let mut previous = self.former();
         let mut changed = false;
 
         for (name, value) in self.former_in_order() {
@@ -174,27 +174,27 @@ impl Sysctls {
                     Err(error) if error.is_gone() => {}
                     Err(error) => return Err(error.into()),
                 }
-                former.remove(&name);
-                self.write(&former)?;
+                previous.remove(&name);
+                self.write(&previous)?;
             }
         }
 
         Ok(changed)
     }
 
-    fn write(&self, former: &BTreeMap<String, String>) -> Result<(), Error> {
-        write_record(&self.path, former).map_err(|source| Error::Write {
+    fn write(&self, previous: &BTreeMap<String, String>) -> Result<(), Error> {
+        write_record(&self.path, previous).map_err(|source| Error::Write {
             path: self.path.clone(),
             source,
         })
     }
 }
 
-fn write_record(path: &Path, former: &BTreeMap<String, String>) -> io::Result<()> {
-    if former.is_empty() {
+fn write_record(path: &Path, previous: &BTreeMap<String, String>) -> io::Result<()> {
+    if previous.is_empty() {
         return svcnet_files::remove(path);
     }
-    svcnet_files::replace(path, &serde_json::to_vec(former)?, READABLE)
+    svcnet_files::replace(path, &serde_json::to_vec(previous)?, READABLE)
 }
 
 /// The parameters that the kernel sets together with this one.
@@ -224,15 +224,22 @@ mod tests {
     use super::*;
     use crate::netns::OwnedNetNs;
 
+    fn read_all(names: &[&str]) -> Vec<String> {
+        names.iter().map(|name| sysctl::read(name).unwrap()).collect()
+    }
+
     #[test]
     fn former_values_are_restored() {
         let netns = OwnedNetNs::unique("svcnet-sys").unwrap();
         let dir = tempfile::tempdir().unwrap();
-        let (ignore, announce) = ("net/ipv4/conf/all/arp_ignore", "net/ipv4/conf/all/arp_announce");
+        let ignore = "net/ipv4/conf/all/arp_ignore";
+        let announce = "net/ipv4/conf/all/arp_announce";
+
         netns
             .run(|| {
                 sysctl::set(ignore, "8").unwrap();
                 sysctl::set(announce, "0").unwrap();
+
                 let sysctls = Sysctls::new(&dir.path().join("run"), "proxy");
                 sysctls.set(ignore, "1").unwrap();
                 sysctls.set(ignore, "2").unwrap();
@@ -242,6 +249,7 @@ mod tests {
                     1,
                     "an unchanged parameter is not recorded"
                 );
+
                 // Another process finds the records.
                 let [other] = Sysctls::all(&dir.path().join("run")).try_into().unwrap();
                 assert!(other.restore(&[ignore, announce]).unwrap());
@@ -259,6 +267,7 @@ mod tests {
         let mut rt = crate::Rtnl::open_in(&netns).unwrap();
         rt.add_bridge("br1", None, None).unwrap();
         rt.add_bridge("br2", None, None).unwrap();
+
         netns
             .run(|| {
                 let names = [
@@ -270,6 +279,7 @@ mod tests {
                     "net/ipv6/conf/default/forwarding",
                     "net/ipv6/conf/br1/forwarding",
                 ];
+
                 // An operator's settings: one link forwards, and redirects are ignored.
                 for (name, value) in [
                     (IPV4_FORWARD, "0"),
@@ -279,17 +289,19 @@ mod tests {
                 ] {
                     sysctl::set(name, value).unwrap();
                 }
-                let read = || names.map(|name| sysctl::read(name).unwrap());
-                let before = read();
+
+                let before = read_all(&names);
+
                 let sysctls = Sysctls::new(dir.path(), "overlay");
                 sysctls.set(IPV4_FORWARD, "1").unwrap();
                 sysctls.set(IPV6_FORWARD, "1").unwrap();
-                assert_ne!(read(), before);
+                assert_ne!(read_all(&names), before);
+
                 rt.delete_link_named("br2").unwrap();
-                let former = sysctls.former();
-                let all: Vec<&str> = former.keys().map(String::as_str).collect();
+                let previous = sysctls.former();
+                let all: Vec<&str> = previous.keys().map(String::as_str).collect();
                 assert!(sysctls.restore(&all).unwrap());
-                assert_eq!(read(), before);
+                assert_eq!(read_all(&names), before);
                 assert!(!sysctls.path().exists());
             })
             .unwrap();

@@ -134,35 +134,43 @@ mod tests {
     use crate::netns::NetNs;
     use crate::{Rtnl, sysctl};
 
-    /// Whether port 80 answers on IPv4 and on IPv6, which must not depend on the sysctl.
-    fn families(open: impl Fn() -> Vec<TcpListener> + Sync) -> [bool; 2] {
-        let with = |bindv6only| {
-            let inside = || {
+    /// Returns whether port 80 accepts IPv4 and IPv6 connections in a new namespace with this sysctl value.
+    fn probe(bindv6only: &str, open: &(impl Fn() -> Vec<TcpListener> + Sync)) -> [bool; 2] {
+        let netns = NetNs::unnamed().unwrap();
+        netns
+            .run(|| {
                 Rtnl::open().unwrap().set_loopback_up().unwrap();
                 sysctl::set("net/ipv6/bindv6only", bindv6only).unwrap();
+
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_io()
                     .build()
                     .unwrap();
                 let _entered = runtime.enter();
                 let _listeners = open();
+
                 ["127.0.0.1:80", "[::1]:80"].map(|address| TcpStream::connect(address).is_ok())
-            };
-            NetNs::unnamed().unwrap().run(inside).unwrap()
-        };
-        let answers = with("0");
-        assert_eq!(answers, with("1"));
-        answers
+            })
+            .unwrap()
+    }
+
+    /// Like [`probe`], and asserts that the result does not depend on the sysctl.
+    fn families(open: impl Fn() -> Vec<TcpListener> + Sync) -> [bool; 2] {
+        let reachable = probe("0", &open);
+        assert_eq!(reachable, probe("1", &open));
+        reachable
     }
 
     #[test]
     fn the_families_of_a_listener_do_not_depend_on_bindv6only() {
         let both = ["0.0.0.0:80", "[::]:80"].map(|address| address.parse().unwrap());
         let [v4, v6] = both;
+
         assert_eq!(families(|| vec![listen(v4).unwrap()]), [true, false]);
         assert_eq!(families(|| vec![listen(v6).unwrap()]), [true, true]);
         assert_eq!(families(|| vec![listen_dual_stack(v4).unwrap()]), [true, true]);
-        let each = || both.map(|address| listen_beside(address, &both).unwrap()).into();
-        assert_eq!(families(each), [true, true]);
+
+        let reachable = families(|| both.map(|address| listen_beside(address, &both).unwrap()).into());
+        assert_eq!(reachable, [true, true]);
     }
 }

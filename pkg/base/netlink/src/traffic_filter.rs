@@ -33,7 +33,8 @@ impl Rtnl {
         let request = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
         let clsact = TcAttribute::Kind("clsact".to_string());
         self.dump(
-            ("list", "queueing disciplines"),
+            "list",
+            "queueing disciplines",
             request,
             |response| match response {
                 RouteNetlinkMessage::NewQueueDiscipline(qdisc) if qdisc.attributes.contains(&clsact) => {
@@ -48,14 +49,16 @@ impl Rtnl {
         let mut filters = Vec::new();
         for is_ingress in [true, false] {
             let request = RouteNetlinkMessage::GetTrafficFilter(message(link, hook(is_ingress)));
-            let context = ("list filters of", format_args!("#{link}"));
-            filters.extend(self.dump(context, request, |response| match response {
-                RouteNetlinkMessage::NewTrafficFilter(filter) => Some(TrafficFilter {
-                    is_ingress,
-                    priority: (filter.header.info >> 16) as u16,
-                }),
-                _ => None,
-            })?);
+            let object = format_args!("#{link}");
+            filters.extend(
+                self.dump("list filters of", object, request, |response| match response {
+                    RouteNetlinkMessage::NewTrafficFilter(filter) => Some(TrafficFilter {
+                        is_ingress,
+                        priority: (filter.header.info >> 16) as u16,
+                    }),
+                    _ => None,
+                })?,
+            );
         }
 
         filters.dedup();
@@ -65,13 +68,17 @@ impl Rtnl {
     pub fn delete_traffic_filter(&mut self, link: u32, filter: TrafficFilter) -> Result<(), Error> {
         let mut message = message(link, hook(filter.is_ingress));
         message.header.info = u32::from(filter.priority) << 16;
-        let context = ("delete a filter of", format_args!("#{link}"));
-        self.delete(context, RouteNetlinkMessage::DelTrafficFilter(message))
+        let object = format_args!("#{link}");
+        self.delete(
+            "delete a filter of",
+            object,
+            RouteNetlinkMessage::DelTrafficFilter(message),
+        )
     }
 
     /// Deletes the qdisc `clsact` with its filters.
     pub fn delete_clsact(&mut self, link: u32) -> Result<(), Error> {
         let request = RouteNetlinkMessage::DelQueueDiscipline(message(link, TcHandle::INGRESS));
-        self.delete(("delete the qdisc clsact of", format_args!("#{link}")), request)
+        self.delete("delete the qdisc clsact of", format_args!("#{link}"), request)
     }
 }

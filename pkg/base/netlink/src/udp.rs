@@ -243,15 +243,16 @@ mod tests {
     fn replies_reach_their_clients() {
         for address in ["127.0.0.1:0", "[::1]:0"] {
             let server = UdpSocket::bind(address).unwrap();
-            let there = server.local_addr().unwrap();
+            let server_address = server.local_addr().unwrap();
             let clients: Vec<UdpSocket> = (0..3).map(|_| UdpSocket::bind(address).unwrap()).collect();
             for (number, client) in clients.iter().enumerate() {
-                client.send_to(&[number as u8; 3], there).unwrap();
+                client.send_to(&[number as u8; 3], server_address).unwrap();
             }
+
             let mut batch = Batch::new(16);
-            let mut seen = 0;
-            while seen < 3 {
-                seen += batch.receive(server.as_fd()).unwrap();
+            let mut received = 0;
+            while received < 3 {
+                received += batch.receive(server.as_fd()).unwrap();
                 for datagram in batch.iter_mut() {
                     let from = datagram.peer().unwrap();
                     let number = usize::from(datagram.bytes[0]);
@@ -263,11 +264,13 @@ mod tests {
                 }
                 assert_eq!(batch.reply(server.as_fd()), 0);
             }
+
             let mut byte = [0; 4];
             assert_eq!(clients[0].recv(&mut byte).unwrap(), 1);
             assert_eq!(byte[0], 10);
             assert_eq!(clients[2].recv(&mut byte).unwrap(), 1);
             assert_eq!(byte[0], 12);
+
             clients[1].set_nonblocking(true).unwrap();
             assert!(clients[1].recv(&mut byte).is_err());
         }
@@ -278,14 +281,16 @@ mod tests {
         let server = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = server.local_addr().unwrap();
         let other = server.try_clone().unwrap();
-        let waiting = std::thread::spawn(move || {
+        let receiver = std::thread::spawn(move || {
             assert_eq!(Batch::new(16).receive(other.as_fd()).unwrap(), 0);
         });
-        while !waiting.is_finished() {
-            crate::signal::interrupt(&waiting);
+
+        while !receiver.is_finished() {
+            crate::signal::interrupt(&receiver);
             std::thread::yield_now();
         }
-        waiting.join().unwrap();
+        receiver.join().unwrap();
+
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.send_to(&[7], address).unwrap();
         assert_eq!(Batch::new(16).receive(server.as_fd()).unwrap(), 1);
@@ -296,21 +301,24 @@ mod tests {
         let server = UdpSocket::bind("127.0.0.1:0").unwrap();
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.send_to(&[7; 40], server.local_addr().unwrap()).unwrap();
+
         let mut batch = Batch::new(16);
         assert_eq!(batch.receive(server.as_fd()).unwrap(), 1);
         let datagram = batch.iter_mut().next().unwrap();
         assert!(datagram.cut && datagram.bytes.len() == 16);
+
         let other = server.try_clone().unwrap();
-        let waiting = std::thread::spawn(move || {
+        let receiver = std::thread::spawn(move || {
             let count = batch.receive(other.as_fd()).unwrap();
             (count, batch.iter_mut().next().unwrap().peer())
         });
-        while !waiting.is_finished() {
+
+        while !receiver.is_finished() {
             // SAFETY: a call on a descriptor that `server` keeps open. It fails with ENOTCONN, and still
             // wakes the reader.
             unsafe { libc::shutdown(server.as_raw_fd(), libc::SHUT_RD) };
             std::thread::yield_now();
         }
-        assert_eq!(waiting.join().unwrap(), (1, None));
+        assert_eq!(receiver.join().unwrap(), (1, None));
     }
 }

@@ -32,9 +32,9 @@ pub struct Underlay {
 impl Underlay {
     /// The pod MTU: this link's MTU less the VXLAN overhead, or the configured value if that is smaller. The
     /// kernel rejects a larger one.
-    pub fn pod_mtu(&self, wanted: Option<u32>) -> u32 {
+    pub fn pod_mtu(&self, configured: Option<u32>) -> u32 {
         let mtu_max = self.mtu.saturating_sub(vxlan_overhead(self.address));
-        wanted.map_or(mtu_max, |wanted| wanted.min(mtu_max))
+        configured.map_or(mtu_max, |configured| configured.min(mtu_max))
     }
 
     /// Why pods with this MTU get no IPv6 addresses, if so. `encapsulates` is false if their packets need no
@@ -45,17 +45,17 @@ impl Underlay {
         } else {
             0
         };
-        self.too_small(pod_mtu, overhead)
+        self.check_ipv6_mtu(pod_mtu, overhead)
     }
 
     /// [`Self::pod_mtu`] and [`Self::lacks_ipv6`] with WireGuard instead of VXLAN.
-    pub fn with_wireguard(&self, wanted: Option<u32>) -> (u32, Option<TooSmallForIpv6>) {
+    pub fn with_wireguard(&self, configured: Option<u32>) -> (u32, Option<TooSmallForIpv6>) {
         let mtu_max = self.mtu.saturating_sub(WIREGUARD_OVERHEAD);
-        let mtu = wanted.map_or(mtu_max, |wanted| wanted.min(mtu_max));
-        (mtu, self.too_small(mtu, WIREGUARD_OVERHEAD))
+        let mtu = configured.map_or(mtu_max, |configured| configured.min(mtu_max));
+        (mtu, self.check_ipv6_mtu(mtu, WIREGUARD_OVERHEAD))
     }
 
-    fn too_small(&self, pod_mtu: u32, overhead: u32) -> Option<TooSmallForIpv6> {
+    fn check_ipv6_mtu(&self, pod_mtu: u32, overhead: u32) -> Option<TooSmallForIpv6> {
         if pod_mtu >= IPV6_MTU_MIN {
             return None;
         }
@@ -196,15 +196,15 @@ pub enum NoUnderlay {
     Ambiguous(String),
 }
 
-/// Finds the underlay among all links but `ours`.
+/// Finds the underlay among all links but `excluded`.
 pub fn find<'a, S: Socket>(
     rt: &'a mut Rtnl<S>,
     choice: &'a Choice,
-    ours: &'a [&'a str],
+    excluded: &'a [&'a str],
 ) -> Answer<'a, S, Result<Underlay, NoUnderlay>> {
     rt.run(|mut rt| async move {
         let mut links = rt.links().await?;
-        links.retain(|l| !ours.contains(&l.name.as_str()));
+        links.retain(|l| !excluded.contains(&l.name.as_str()));
         let mut routes = rt.routes(RouteFilter::default()).await?;
         let mut addresses = rt.addresses_by_preference(&routes).await?;
 
@@ -452,13 +452,53 @@ mod tests {
         }
     }
 
-    /// Chooses among `eth0` and `eth1`; `routed` is the link of the route.
-    fn pick(choice: &Choice, routed: Option<u32>) -> Result<(u32, String), String> {
-        let links = [link(1, "lo"), link(2, "eth0"), link(3, "eth1")];
-        let address = |link, net: &str| Address {
+    fn veth_port(index: u32, master: u32) -> Link {
+        Link {
+            kind: Kind::Veth,
+            master: Some(master),
+            ..link(index, "veth1a2b")
+        }
+    }
+
+    fn address(link: u32, net: &str) -> Address {
+        Address {
             link,
             net: net.parse().unwrap(),
-        };
+        }
+    }
+
+    fn route(link: u32, metric: u32) -> Route {
+        Route {
+            metric,
+            ..Route::on_link("::/0".parse().unwrap(), link)
+        }
+    }
+
+    fn by_address(text: &str) -> Choice {
+        Choice {
+            address: Some(text.parse().unwrap()),
+            ..Choice::default()
+        }
+    }
+
+    fn by_interface(text: &str) -> Choice {
+        Choice {
+            interfaces: text.split(',').map(|part| part.parse().unwrap()).collect(),
+            ..Choice::default()
+        }
+    }
+
+    fn by_pattern(text: &str) -> Choice {
+        Choice {
+            pattern: Some(text.parse().unwrap()),
+            ..Choice::default()
+        }
+    }
+
+    /// Chooses among `eth0` and `eth1`; `routed` is the link of the route.
+    fn select(choice: &Choice, routed: Option<u32>) -> Result<(u32, String), String> {
+        let links = [link(1, "lo"), link(2, "eth0"), link(3, "eth1")];
+
         let addresses = [
             address(1, "127.0.0.1/8"),
             address(2, "fe80::1/64"),
@@ -466,11 +506,12 @@ mod tests {
             address(2, "172.30.0.11/24"),
             address(3, "192.168.1.5/24"),
         ];
-        let all = Candidates {
+        let candidates = Candidates {
             links: &links,
             addresses: &addresses,
         };
-        let found = all.choose(choice, routed);
+
+        let found = candidates.choose(choice, routed);
         found
             .map(|u| (u.link, u.address.to_string()))
             .map_err(|e| e.to_string())
@@ -486,70 +527,68 @@ mod tests {
 
     #[test]
     fn an_address_then_the_default_route() {
-        let by_address = |text: &str| Choice {
-            address: Some(text.parse().unwrap()),
-            ..Choice::default()
-        };
-        assert_eq!(pick(&by_address("192.168.1.5"), Some(2)), eth1());
-        let absent = pick(&by_address("10.0.0.1"), None).unwrap_err();
+        assert_eq!(select(&by_address("192.168.1.5"), Some(2)), eth1());
+
+        let error = select(&by_address("10.0.0.1"), None).unwrap_err();
         assert!(
-            absent.starts_with("no link has the node's address 10.0.0.1 (--node-ip)"),
-            "{absent}"
+            error.starts_with("no link has the node's address 10.0.0.1 (--node-ip)"),
+            "{error}"
         );
-        assert_eq!(pick(&Choice::default(), Some(3)), eth1());
-        let none = pick(&Choice::default(), None).unwrap_err();
+
+        assert_eq!(select(&Choice::default(), Some(3)), eth1());
+
+        let error = select(&Choice::default(), None).unwrap_err();
         assert!(
-            none.contains("choose among eth0, eth1") && none.contains("--iface"),
-            "{none}"
+            error.contains("choose among eth0, eth1") && error.contains("--iface"),
+            "{error}"
         );
+
         let only = [link(1, "lo"), link(2, "eth0")];
         let address = Address {
             link: 2,
             net: "172.30.0.11/24".parse().unwrap(),
         };
-        let all = Candidates {
+        let candidates = Candidates {
             links: &only,
             addresses: &[address],
         };
-        assert_eq!(all.choose(&Choice::default(), None).unwrap().name, "eth0");
+        assert_eq!(candidates.choose(&Choice::default(), None).unwrap().name, "eth0");
     }
 
-    #[test]
-    fn a_bridge_of_containers_is_not_chosen_while_dhcp_is_pending() {
+    /// Chooses between an uplink without an address and Docker's bridge.
+    fn select_with_docker(uplink: Link) -> Result<String, NoUnderlay> {
         let bridge = Link {
             kind: Kind::Bridge,
             ..link(3, "docker0")
         };
-        let port = |index, master| Link {
-            kind: Kind::Veth,
-            master: Some(master),
-            ..link(index, "veth1a2b")
+        // The second port is one of svcnet's bridge, which is not among these links.
+        let links = [link(1, "lo"), uplink, bridge, veth_port(4, 3), veth_port(5, 9)];
+        let candidates = Candidates {
+            links: &links,
+            addresses: &[address(3, "172.17.0.1/16")],
         };
-        let address = Address {
-            link: 3,
-            net: "172.17.0.1/16".parse().unwrap(),
-        };
-        let choose = |uplink: Link| {
-            // The second port is one of svcnet's bridge, which is not among these links.
-            let links = [link(1, "lo"), uplink, bridge.clone(), port(4, 3), port(5, 9)];
-            let all = Candidates {
-                links: &links,
-                addresses: &[address],
-            };
-            all.choose(&Choice::default(), None).map(|u| u.name)
-        };
-        assert_eq!(choose(link(2, "eth0")), Err(NoUnderlay::NoLink));
+
+        candidates
+            .choose(&Choice::default(), None)
+            .map(|underlay| underlay.name)
+    }
+
+    #[test]
+    fn a_bridge_of_containers_is_not_chosen_while_dhcp_is_pending() {
+        assert_eq!(select_with_docker(link(2, "eth0")), Err(NoUnderlay::NoLink));
+
         let unplugged = Link {
             lower_up: false,
             ..link(2, "eth0")
         };
-        assert_eq!(choose(unplugged), Ok("docker0".to_string()));
+        assert_eq!(select_with_docker(unplugged), Ok("docker0".to_string()));
+
         // The host's own link is a port of the bridge.
         let uplink = Link {
             master: Some(3),
             ..link(2, "eth0")
         };
-        assert_eq!(choose(uplink), Ok("docker0".to_string()));
+        assert_eq!(select_with_docker(uplink), Ok("docker0".to_string()));
     }
 
     #[test]
@@ -559,52 +598,47 @@ mod tests {
             link: 2,
             net: "2001:db8::2/64".parse().unwrap(),
         };
-        let all = Candidates {
+        let candidates = Candidates {
             links: &links,
             addresses: &[address],
         };
-        let route = |link, metric| Route {
-            metric,
-            ..Route::on_link("::/0".parse().unwrap(), link)
-        };
-        assert_eq!(all.default_route_link(&[route(3, 1), route(2, 1024)]), Some(2));
-        assert_eq!(all.default_route_link(&[route(3, 1)]), Some(3));
-        assert_eq!(all.default_route_link(&[route(9, 1)]), None);
+
+        assert_eq!(
+            candidates.default_route_link(&[route(3, 1), route(2, 1024)]),
+            Some(2)
+        );
+        assert_eq!(candidates.default_route_link(&[route(3, 1)]), Some(3));
+        assert_eq!(candidates.default_route_link(&[route(9, 1)]), None);
     }
 
     #[test]
     fn the_first_existing_interface() {
-        let by_interface = |text: &str| Choice {
-            interfaces: text.split(',').map(|part| part.parse().unwrap()).collect(),
-            ..Choice::default()
-        };
-        assert_eq!(pick(&by_interface("eth0"), None), eth0());
-        assert_eq!(pick(&by_interface("wlan0,192.168.1.5,eth0"), None), eth1());
-        assert_eq!(pick(&by_interface("fd00::2"), None), Ok((2, "fd00::2".into())));
+        assert_eq!(select(&by_interface("eth0"), None), eth0());
+        assert_eq!(select(&by_interface("wlan0,192.168.1.5,eth0"), None), eth1());
+        assert_eq!(select(&by_interface("fd00::2"), None), Ok((2, "fd00::2".into())));
         assert_eq!(
-            pick(&by_interface("wlan0,10.1.1.1"), None).unwrap_err(),
+            select(&by_interface("wlan0,10.1.1.1"), None).unwrap_err(),
             "no link matches --iface wlan0,10.1.1.1; available: eth0 (172.30.0.11, fd00::2), eth1 (192.168.1.5)"
         );
     }
 
     #[test]
     fn an_expression_or_a_route() {
-        let by_pattern = |text: &str| Choice {
-            pattern: Some(text.parse().unwrap()),
-            ..Choice::default()
-        };
-        assert_eq!(pick(&by_pattern("^eth[1-9]$"), None), eth1());
-        assert_eq!(pick(&by_pattern(r"^192\.168\."), None), eth1());
-        assert_eq!(pick(&by_pattern(r"th\d"), None), eth0());
-        let none = pick(&by_pattern("^th"), None).unwrap_err();
-        assert!(none.starts_with("no link matches --iface-regex ^th"), "{none}");
+        assert_eq!(select(&by_pattern("^eth[1-9]$"), None), eth1());
+        assert_eq!(select(&by_pattern(r"^192\.168\."), None), eth1());
+        assert_eq!(select(&by_pattern(r"th\d"), None), eth0());
+
+        let error = select(&by_pattern("^th"), None).unwrap_err();
+        assert!(error.starts_with("no link matches --iface-regex ^th"), "{error}");
+
         let by_reach = Choice {
             reach: Some("192.168.7.1".parse().unwrap()),
             ..Choice::default()
         };
-        assert_eq!(pick(&by_reach, Some(3)), eth1());
-        let none = pick(&by_reach, Some(1)).unwrap_err();
-        assert!(none.starts_with("no route to 192.168.7.1"), "{none}");
+        assert_eq!(select(&by_reach, Some(3)), eth1());
+
+        let error = select(&by_reach, Some(1)).unwrap_err();
+        assert!(error.starts_with("no route to 192.168.7.1"), "{error}");
     }
 
     #[test]
@@ -616,6 +650,7 @@ mod tests {
                 .contains("neither a link name")
         );
         assert!("much-too-long-for-a-link".parse::<LinkSelector>().is_err());
+
         let error = "eth(".parse::<Pattern>().unwrap_err();
         assert!(
             error.contains("is not a regular expression") && error.contains("unclosed group"),

@@ -94,7 +94,7 @@ impl<S: rt::Socket> Rtnl<S> {
     /// [`is_unsupported`](rt::Error::is_unsupported).
     pub fn add_wireguard(&mut self, name: &str) -> Answer<'_, S, ()> {
         let link = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Wireguard);
-        self.add_link(("add wireguard", name), link.name(name))
+        self.add_link("add wireguard", name, link.name(name))
     }
 }
 
@@ -289,13 +289,16 @@ mod tests {
                 keepalive_seconds: 25,
                 allowed: hosts.chain(["fd00::/64".parse().unwrap()]).collect(),
             };
+
             let parts = split(&Change::Peer(peer.clone()));
             assert_eq!(parts.len(), 3);
+
             let read = parts.iter().map(|part| {
                 let mut body = Vec::new();
                 write_change(&mut Writer::new(&mut body), part);
                 read_device(&body)
             });
+
             let expected = Peer {
                 key: peer.key,
                 endpoint: peer.endpoint,

@@ -33,22 +33,25 @@ fn listing(ns: &OwnedNetNs) -> String {
         "nft -j: {}",
         String::from_utf8_lossy(&json.stderr)
     );
+
     let text = nft(ns, &["list", "ruleset"]);
     assert!(
         text.status.success(),
         "nft: {}",
         String::from_utf8_lossy(&text.stderr)
     );
+
     String::from_utf8(text.stdout).unwrap()
 }
 
-fn balancer(family: Family) -> Ruleset {
+fn load_balancer(family: Family) -> Ruleset {
     const V4: [DataType; 3] = [DataType::Ipv4, DataType::Proto, DataType::Port];
     const V6: [DataType; 3] = [DataType::Ipv6, DataType::Proto, DataType::Port];
     const ENDPOINT_KEY_V4: [DataType; 4] =
         [DataType::Ipv4, DataType::Proto, DataType::Port, DataType::Integer];
     const ENDPOINT_KEY_V6: [DataType; 4] =
         [DataType::Ipv6, DataType::Proto, DataType::Port, DataType::Integer];
+
     let v6 = family == Family::Ip6;
     let endpoint = if v6 {
         Set::map(
@@ -81,6 +84,7 @@ fn balancer(family: Family) -> Ruleset {
             &[TypeOf::IpDaddr, TypeOf::ThDport],
         )
     };
+
     Ruleset::new(Table::new(family, "t"), "a test")
         .set(
             Set::map(
@@ -152,7 +156,7 @@ fn balancer(family: Family) -> Ruleset {
 fn a_ruleset_is_created_once_and_printed_by_nft() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
     for family in [Family::Ip, Family::Ip6] {
-        let ruleset = balancer(family);
+        let ruleset = load_balancer(family);
         let mut socket = ns.run(|| Socket::open().unwrap()).unwrap();
         assert!(socket.ensure(&ruleset).unwrap(), "the table is created");
         assert!(!socket.ensure(&ruleset).unwrap(), "the table exists");
@@ -179,6 +183,7 @@ fn a_ruleset_is_created_once_and_printed_by_nft() {
             "a deleted table is created again"
         );
         assert_ne!(socket.table(ruleset.table()).unwrap().unwrap().handle, handle);
+
         assert!(socket.remove(ruleset.table()).unwrap());
         assert!(!socket.remove(ruleset.table()).unwrap());
     }
@@ -189,14 +194,16 @@ fn a_listing_loads_again() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
     let mut socket = ns.run(|| Socket::open().unwrap()).unwrap();
     for family in [Family::Ip, Family::Ip6] {
-        socket.ensure(&balancer(family)).unwrap();
+        socket.ensure(&load_balancer(family)).unwrap();
     }
+
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(
         file.path(),
         listing(&ns).replace("counter packets 0 bytes 0 ", ""),
     )
     .unwrap();
+
     assert!(nft(&ns, &["flush", "ruleset"]).status.success());
     let loaded = nft(&ns, &["-f", file.path().to_str().unwrap()]);
     assert!(
@@ -210,11 +217,12 @@ fn a_listing_loads_again() {
 fn elements_are_replaced_in_one_batch_and_read_back() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
     let mut socket = ns.run(|| Socket::open().unwrap()).unwrap();
-    let ruleset = balancer(Family::Ip);
+    let ruleset = load_balancer(Family::Ip);
     let table = ruleset.table().clone();
     socket.ensure(&ruleset).unwrap();
 
     let key = Concat::new().ip("10.96.0.1".parse().unwrap()).proto(6).port(443);
+
     let mut batch = Batch::new();
     let goto = Verdict::Goto("n2".into());
     batch.add_element(
@@ -269,6 +277,7 @@ fn elements_are_replaced_in_one_batch_and_read_back() {
             Some("default/k:new".to_string())
         )]
     );
+
     let mut verdicts = Vec::new();
     socket
         .elements(&table, "dispatch", || {}, |e| verdicts.push(e.verdict()))
@@ -281,10 +290,11 @@ fn elements_are_replaced_in_one_batch_and_read_back() {
 fn a_refused_batch_changes_nothing_and_names_the_cause() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
     let mut socket = ns.run(|| Socket::open().unwrap()).unwrap();
-    let ruleset = balancer(Family::Ip);
+    let ruleset = load_balancer(Family::Ip);
     let table = ruleset.table().clone();
     socket.ensure(&ruleset).unwrap();
     let key = Concat::new().ip("10.96.0.1".parse().unwrap()).proto(6).port(443);
+
     for _ in 0..3 {
         let mut batch = Batch::new();
         batch.add_element(
@@ -293,6 +303,7 @@ fn a_refused_batch_changes_nothing_and_names_the_cause() {
             &Element::value(key.as_bytes(), &2u32.to_ne_bytes()),
         );
         batch.delete_element(&table, "none", key.as_bytes(), None);
+
         let error = socket.commit(batch).unwrap_err();
         assert_eq!(error.errno(), Some(nix::errno::Errno::ENOENT));
         assert!(
@@ -300,6 +311,7 @@ fn a_refused_batch_changes_nothing_and_names_the_cause() {
             "{error}"
         );
     }
+
     let mut count = 0;
     socket.elements(&table, "svc", || {}, |_| count += 1).unwrap();
     assert_eq!(count, 0);
@@ -309,6 +321,7 @@ fn a_refused_batch_changes_nothing_and_names_the_cause() {
 fn a_rule_that_writes_a_map_prints() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
     let mut socket = ns.run(|| Socket::open().unwrap()).unwrap();
+
     const V4: [DataType; 4] = [DataType::Ipv4, DataType::Ipv4, DataType::Proto, DataType::Port];
     const V6: [DataType; 4] = [DataType::Ipv6, DataType::Ipv6, DataType::Proto, DataType::Port];
     let key = [
@@ -317,21 +330,24 @@ fn a_rule_that_writes_a_map_prints() {
         Field::L4Proto,
         Field::OriginalDport,
     ];
+
     for family in [Family::Ip, Family::Ip6] {
         let set = match family {
             Family::Ip => Set::map("affinity", &V4, MapOf::Data(&[DataType::Ipv4, DataType::Port])),
             Family::Ip6 => Set::map("affinity", &V6, MapOf::Data(&[DataType::Ipv6, DataType::Port])),
         };
-        let ruleset = balancer(family)
-            .set(set.dynamic(1024))
-            .rule(Rule::new("post").l4proto(17).update(
-                family,
-                "affinity",
-                &key,
-                10_800_000,
-                &[Field::Daddr, Field::Dport],
-            ));
+        let ruleset =
+            load_balancer(family)
+                .set(set.dynamic(1024))
+                .rule(Rule::new("post").l4proto(17).update(
+                    family,
+                    "affinity",
+                    &key,
+                    10_800_000,
+                    &[Field::Daddr, Field::Dport],
+                ));
         socket.ensure(&ruleset).unwrap();
+
         let text = listing(&ns);
         let line = format!(
             "update @affinity {{ {family} saddr . ct original {family} daddr . meta l4proto . ct original proto-dst \
@@ -344,11 +360,12 @@ fn a_rule_that_writes_a_map_prints() {
 #[test]
 fn changes_by_other_programs_are_distinguished_from_our_own() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
-    let (mut socket, mut watch) = ns
-        .run(|| (Socket::open().unwrap(), Watch::open().unwrap()))
-        .unwrap();
-    let ruleset = balancer(Family::Ip);
+    let mut socket = ns.run(|| Socket::open().unwrap()).unwrap();
+    let mut watch = ns.run(|| Watch::open().unwrap()).unwrap();
+
+    let ruleset = load_balancer(Family::Ip);
     socket.ensure(&ruleset).unwrap();
+
     let mut events = Vec::new();
     watch.drain(|event| events.push(event)).unwrap();
     assert!(
@@ -362,17 +379,21 @@ fn changes_by_other_programs_are_distinguished_from_our_own() {
     assert!(nft(&ns, &["flush", "ruleset"]).status.success());
     events.clear();
     watch.drain(|event| events.push(event)).unwrap();
-    let foreign = |e: &Event| matches!(e, Event::Changed { table, port } if table == ruleset.table() && *port != socket.port());
-    assert!(events.iter().any(foreign), "{events:?}");
+    let has_foreign_change = events.iter().any(|event| match event {
+        Event::Changed { table, port } => table == ruleset.table() && *port != socket.port(),
+        Event::Overrun => false,
+    });
+    assert!(has_foreign_change, "{events:?}");
 }
 
 #[test]
 fn a_hundred_thousand_elements_go_in_one_batch() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
     let mut socket = ns.run(|| Socket::open().unwrap()).unwrap();
-    let ruleset = balancer(Family::Ip);
+    let ruleset = load_balancer(Family::Ip);
     let table = ruleset.table().clone();
     socket.ensure(&ruleset).unwrap();
+
     let mut batch = Batch::new();
     for number in 0..100_000u32 {
         let address = std::net::Ipv4Addr::from(0x0a60_0000 + number);
@@ -384,6 +405,7 @@ fn a_hundred_thousand_elements_go_in_one_batch() {
         );
     }
     socket.commit(batch).unwrap();
+
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let mut seen = BTreeSet::new();
@@ -401,41 +423,53 @@ fn a_hundred_thousand_elements_go_in_one_batch() {
         if seen.len() == 100_000 {
             break;
         }
+
         // The kernel may enlarge the hash table during a listing, which then misses elements.
         assert!(Instant::now() < deadline, "{} elements", seen.len());
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
+fn service_key(last_octet: u8) -> Concat {
+    Concat::new()
+        .ip([10, 96, 0, last_octet].into())
+        .proto(6)
+        .port(443)
+}
+
 #[test]
 fn contents_are_changed_by_what_differs() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
     let mut socket = ns.run(|| Socket::open().unwrap()).unwrap();
-    let ruleset = balancer(Family::Ip);
+    let ruleset = load_balancer(Family::Ip);
     let table = ruleset.table();
     socket.ensure(&ruleset).unwrap();
-    let key = |last| Concat::new().ip([10, 96, 0, last].into()).proto(6).port(443);
-    let mut held = Contents::default();
-    for (services, refused) in [
+
+    let mut observed = Contents::default();
+    for (services, without_endpoints) in [
         (vec![(1, 1), (2, 1)], vec![3]),
         (vec![(1, 2), (3, 1)], vec![]),
         (vec![], vec![1]),
     ] {
-        let mut wanted = Contents::default();
+        let mut desired = Contents::default();
         for (last, endpoints) in services {
-            wanted.map("svc", key(last), Concat::new().number(endpoints));
+            desired.map("svc", service_key(last), Concat::new().number(endpoints));
             let goto = Value::Verdict(Verdict::Goto("n2".into()));
-            wanted.0.insert(("dispatch".into(), vec![last, 0, 0, 0]), goto);
+            desired.0.insert(("dispatch".into(), vec![last, 0, 0, 0]), goto);
         }
-        refused.into_iter().for_each(|last| wanted.add("none", key(last)));
+        for last in without_endpoints {
+            desired.add("none", service_key(last));
+        }
+
         let mut batch = Batch::new();
-        for change in wanted.changes_from(&held) {
+        for change in desired.changes_from(&observed) {
             batch.change(table, &change);
         }
         socket.commit(batch).unwrap();
-        held = socket
+
+        observed = socket
             .contents(table, &["svc", "dispatch", "none", "missing"])
             .unwrap();
-        assert_eq!(held, wanted);
+        assert_eq!(observed, desired);
     }
 }

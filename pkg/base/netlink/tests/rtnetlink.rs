@@ -21,15 +21,39 @@ use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_netlink::qdisc::TokenBucket;
 use svcnet_netlink::route::{PROTOCOL_SVCNET, Packet, Route, RouteFilter, RouteLookup};
 
-fn json(ns: &OwnedNetNs, program: &str, arguments: &str) -> Value {
-    let run = || Command::new(program).args(arguments.split(' ')).output().unwrap();
-    let output = ns.run(run).unwrap();
+/// Runs a program in the namespace, and returns its standard output.
+fn run(ns: &OwnedNetNs, program: &str, arguments: &str) -> String {
+    let output = ns
+        .run(|| Command::new(program).args(arguments.split(' ')).output().unwrap())
+        .unwrap();
     assert!(
         output.status.success(),
         "{program} {arguments}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
-    serde_json::from_slice(&output.stdout).unwrap()
+
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn json(ns: &OwnedNetNs, program: &str, arguments: &str) -> Value {
+    serde_json::from_str(&run(ns, program, arguments)).unwrap()
+}
+
+/// Runs a future on a new runtime in the namespace.
+fn block_on<T: Send>(ns: &OwnedNetNs, future: impl Future<Output = T> + Send) -> T {
+    ns.run(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.unwrap().block_on(future)
+    })
+    .unwrap()
+}
+
+fn ip(text: &str) -> IpAddr {
+    text.parse().unwrap()
+}
+
+fn is_link_deleted(event: &Event, name: &str) -> bool {
+    matches!(event, Event::Link(ChangeKind::Deleted, link) if link.name == name)
 }
 
 fn end(name: &str) -> VethEnd<'_> {
@@ -68,12 +92,14 @@ fn a_veth_pair_is_plugged_in_with_its_peer_in_another_namespace() {
         netns: Some(&pod),
         ..end("eth0")
     };
+
     rt.add_veth(near, far, Some(1450)).unwrap();
     let veth = rt.link("veth0").unwrap().unwrap();
     assert_eq!(
         (veth.kind, veth.master, veth.mtu, veth.up),
         (Kind::Veth, Some(bridge), 1450, true)
     );
+
     rt.set_port(
         veth.index,
         Port {
@@ -89,28 +115,29 @@ fn a_veth_pair_is_plugged_in_with_its_peer_in_another_namespace() {
             hairpin: false
         })
     );
-    let shown = json(&node, "ip", "-j -d link show dev veth0");
-    assert_eq!(shown[0]["linkinfo"]["info_slave_data"]["isolated"], true);
+    let output = json(&node, "ip", "-j -d link show dev veth0");
+    assert_eq!(output[0]["linkinfo"]["info_slave_data"]["isolated"], true);
 
-    let shown = json(&pod, "ip", "-j link show dev eth0");
+    let output = json(&pod, "ip", "-j link show dev eth0");
     assert_eq!(
-        (shown[0]["address"].as_str(), shown[0]["mtu"].as_u64()),
+        (output[0]["address"].as_str(), output[0]["mtu"].as_u64()),
         (Some("0a:58:0a:f4:01:02"), Some(1450))
     );
-    let again = rt.add_veth(end("veth0"), end("x"), None).unwrap_err();
-    assert!(again.is_exists(), "{again}");
+
+    let error = rt.add_veth(end("veth0"), end("x"), None).unwrap_err();
+    assert!(error.is_exists(), "{error}");
 
     rt.delete_link(veth.index).unwrap();
     rt.delete_link(veth.index).unwrap();
     rt.delete_link_named("veth0").unwrap();
-    let left: Vec<String> = Rtnl::open_in(&pod)
+    let remaining: Vec<String> = Rtnl::open_in(&pod)
         .unwrap()
         .links()
         .unwrap()
         .into_iter()
         .map(|l| l.name)
         .collect();
-    assert_eq!(left, ["lo"]);
+    assert_eq!(remaining, ["lo"]);
 }
 
 /// The same with a VXLAN link `svcnet.1` on a veth.
@@ -124,6 +151,7 @@ fn with_vxlan() -> (OwnedNetNs, Rtnl, u32, u32) {
         net: "172.30.0.11/24".parse().unwrap(),
     })
     .unwrap();
+
     let vxlan = Vxlan {
         vni: 1,
         port: 8472,
@@ -151,23 +179,26 @@ fn routes_read_back_as_set() {
         source: Some("10.244.1.1".parse().unwrap()),
         ..Route::on_link("10.96.0.0/12".parse().unwrap(), bridge)
     };
+
     for route in [route, service, route] {
         rt.replace_route(route).unwrap();
     }
-    let ours = RouteFilter {
+
+    let by_protocol = RouteFilter {
         protocol: Some(PROTOCOL_SVCNET),
         link: None,
     };
-    let mut routes = rt.routes(ours).unwrap();
+    let mut routes = rt.routes(by_protocol).unwrap();
     routes.sort();
     assert_eq!(routes, [service, route]);
-    let over = RouteFilter {
+
+    let by_link = RouteFilter {
         link: Some(link),
         protocol: None,
     };
-    assert!(rt.routes(over).unwrap().contains(&route));
-    let shown = json(&node, "ip", "-j route show 10.244.2.0/24");
-    assert_eq!(shown[0]["flags"], serde_json::json!(["onlink"]));
+    assert!(rt.routes(by_link).unwrap().contains(&route));
+    let output = json(&node, "ip", "-j route show 10.244.2.0/24");
+    assert_eq!(output[0]["flags"], serde_json::json!(["onlink"]));
 
     let to = rt.route_to("10.244.2.9".parse().unwrap()).unwrap().unwrap();
     assert_eq!((to.link, to.gateway), (link, Some("10.244.2.0".parse().unwrap())));
@@ -175,7 +206,7 @@ fn routes_read_back_as_set() {
 
     rt.delete_route(route).unwrap();
     rt.delete_route(route).unwrap();
-    assert_eq!(rt.routes(ours).unwrap(), [service]);
+    assert_eq!(rt.routes(by_protocol).unwrap(), [service]);
 }
 
 #[test]
@@ -192,12 +223,14 @@ fn neighbours_and_forwarding_entries_read_back_as_set() {
         mac,
         destination: "172.30.0.12".parse().unwrap(),
     };
+
     rt.replace_neighbour(neighbour).unwrap();
     rt.replace_fdb(entry).unwrap();
     entry.destination = "172.30.0.13".parse().unwrap();
     rt.replace_fdb(entry).unwrap();
     assert_eq!(rt.neighbours(link).unwrap(), [neighbour]);
     assert_eq!(rt.fdb(link).unwrap(), [entry]);
+
     rt.delete_fdb(entry).unwrap();
     rt.delete_fdb(entry).unwrap();
     rt.delete_neighbour(neighbour).unwrap();
@@ -208,7 +241,7 @@ fn neighbours_and_forwarding_entries_read_back_as_set() {
 #[test]
 fn a_refusal_names_operation_object_and_reason() {
     let (_node, mut rt, bridge) = with_bridge();
-    let nowhere = Route {
+    let invalid = Route {
         onlink: false,
         ..Route::via(
             "10.9.0.0/16".parse().unwrap(),
@@ -216,12 +249,14 @@ fn a_refusal_names_operation_object_and_reason() {
             bridge,
         )
     };
-    let error = rt.replace_route(nowhere).unwrap_err().to_string();
-    let wanted = format!("set route 10.9.0.0/16 via 10.8.0.1 dev #{bridge}: ");
+
+    let error = rt.replace_route(invalid).unwrap_err().to_string();
+    let expected = format!("set route 10.9.0.0/16 via 10.8.0.1 dev #{bridge}: ");
     assert!(
-        error.starts_with(&wanted) && error.contains("Nexthop has invalid gateway"),
+        error.starts_with(&expected) && error.contains("Nexthop has invalid gateway"),
         "{error}"
     );
+
     assert_eq!(rt.link("nosuch").unwrap(), None);
     let gone = rt.change_link(4711, &Change::up()).unwrap_err();
     assert!(gone.is_gone(), "{gone}");
@@ -231,26 +266,25 @@ fn a_refusal_names_operation_object_and_reason() {
 fn tasks_share_a_connection_and_get_the_same_answers() {
     let (node, mut rt, bridge) = with_bridge();
     let links = rt.links().unwrap();
-    let nowhere = Address {
+    let invalid = Address {
         link: 99,
         net: "10.9.0.1/32".parse().unwrap(),
     };
-    let refused = rt.replace_address(nowhere).unwrap_err();
-    let in_tasks = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.unwrap().block_on(async {
-            let shared = Rtnl::shared().unwrap();
-            let (mut one, mut other) = (shared.clone(), shared);
-            let (listed, found) = tokio::join!(one.links(), other.link("br"));
-            assert_eq!(listed.unwrap(), links);
-            assert_eq!(found.unwrap().unwrap().index, bridge);
-            assert_eq!(other.link("gone").await.unwrap(), None);
-            assert_eq!(other.route_to([192, 0, 2, 1].into()).await.unwrap(), None);
-            let error = other.replace_address(nowhere).await.unwrap_err();
-            assert_eq!(error.to_string(), refused.to_string());
-        });
-    };
-    node.run(in_tasks).unwrap();
+    let blocking_error = rt.replace_address(invalid).unwrap_err();
+
+    block_on(&node, async {
+        let mut other = Rtnl::shared().unwrap();
+        let mut one = other.clone();
+
+        let (listed, found) = tokio::join!(one.links(), other.link("br"));
+        assert_eq!(listed.unwrap(), links);
+        assert_eq!(found.unwrap().unwrap().index, bridge);
+
+        assert_eq!(other.link("gone").await.unwrap(), None);
+        assert_eq!(other.route_to([192, 0, 2, 1].into()).await.unwrap(), None);
+        let error = other.replace_address(invalid).await.unwrap_err();
+        assert_eq!(error.to_string(), blocking_error.to_string());
+    });
 }
 
 #[test]
@@ -263,6 +297,7 @@ fn addresses_come_and_go_in_both_families() {
     rt.replace_address(v6).unwrap();
     rt.replace_address(v6).unwrap();
     assert!(rt.addresses(Some(bridge)).unwrap().contains(&v6));
+
     let v6_route = Route::via(
         "fd00:10:244:2::/64".parse().unwrap(),
         "fd00:10:244:2::".parse().unwrap(),
@@ -277,6 +312,7 @@ fn addresses_come_and_go_in_both_families() {
         .unwrap()
         .contains(&v6_route)
     );
+
     rt.delete_address(v6).unwrap();
     rt.delete_address(v6).unwrap();
     assert!(!rt.addresses(None).unwrap().contains(&v6));
@@ -285,63 +321,52 @@ fn addresses_come_and_go_in_both_families() {
 #[test]
 fn changes_by_other_programs_are_reported() {
     let (node, _rt, bridge) = with_bridge();
-    let seen = node
-        .run(|| {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap();
-            runtime.block_on(async {
-                let mut monitor =
-                    Monitor::open(&[Group::Link, Group::Address, Group::Route, Group::Neighbour]).unwrap();
-                for words in [
-                    "addr del 10.244.1.1/24 dev br",
-                    "link add v1 type veth peer name v2",
-                    "link set v1 master br up",
-                    "neigh add 10.244.1.9 lladdr 02:00:00:00:00:09 dev br nud permanent",
-                    "neigh del 10.244.1.9 dev br",
-                    "link del v1",
-                ] {
-                    assert!(
-                        Command::new("ip")
-                            .args(words.split(' '))
-                            .status()
-                            .unwrap()
-                            .success(),
-                        "{words}"
-                    );
-                }
-                let mut seen = Vec::new();
-                let gone = |e: &Event| matches!(e, Event::Link(ChangeKind::Deleted, l) if l.name == "v1");
-                while !seen.iter().any(gone) {
-                    let more = tokio::time::timeout(Duration::from_secs(30), monitor.next()).await;
-                    seen.extend(more.expect("notifications").unwrap());
-                }
-                seen
-            })
-        })
-        .unwrap();
+
+    let events = block_on(&node, async {
+        let mut monitor =
+            Monitor::open(&[Group::Link, Group::Address, Group::Route, Group::Neighbour]).unwrap();
+        for arguments in [
+            "addr del 10.244.1.1/24 dev br",
+            "link add v1 type veth peer name v2",
+            "link set v1 master br up",
+            "neigh add 10.244.1.9 lladdr 02:00:00:00:00:09 dev br nud permanent",
+            "neigh del 10.244.1.9 dev br",
+            "link del v1",
+        ] {
+            run(&node, "ip", arguments);
+        }
+
+        let mut events = Vec::new();
+        while !events.iter().any(|event| is_link_deleted(event, "v1")) {
+            let batch = tokio::time::timeout(Duration::from_secs(30), monitor.next()).await;
+            events.extend(batch.expect("notifications").unwrap());
+        }
+        events
+    });
+
     let address = Address {
         link: bridge,
         net: "10.244.1.1/24".parse().unwrap(),
     };
     assert!(
-        seen.contains(&Event::Address(ChangeKind::Deleted, address)),
-        "{seen:?}"
+        events.contains(&Event::Address(ChangeKind::Deleted, address)),
+        "{events:?}"
     );
+
     let neighbour: IpAddr = "10.244.1.9".parse().unwrap();
     assert!(
-        seen.iter().any(
+        events.iter().any(
             |e| matches!(e, Event::Neighbour(ChangeKind::Set, l, a, Some(_)) if (*l, *a) == (bridge, neighbour))
         ),
-        "{seen:?}"
+        "{events:?}"
     );
     assert!(
-        seen.contains(&Event::Neighbour(ChangeKind::Deleted, bridge, neighbour, None)),
-        "{seen:?}"
+        events.contains(&Event::Neighbour(ChangeKind::Deleted, bridge, neighbour, None)),
+        "{events:?}"
     );
     assert!(
-        seen.iter()
+        events
+            .iter()
             .any(|e| matches!(e, Event::Link(ChangeKind::Set, l) if l.master == Some(bridge)))
     );
 }
@@ -361,6 +386,7 @@ fn sysctls_are_those_of_the_thread() {
         assert!(svcnet_netlink::sysctl::set(forward, flipped).unwrap().is_none());
     })
     .unwrap();
+
     assert_eq!(svcnet_netlink::sysctl::read(forward).unwrap(), outside);
     assert!(
         svcnet_netlink::sysctl::read("net/ipv4/nosuch")
@@ -377,14 +403,17 @@ fn addresses_are_made_local_and_removed_again() {
     ns.run(|| {
         let mut rt = Rtnl::open().unwrap();
         rt.set_loopback_up().unwrap();
-        let (v4, v6): (IpAddr, IpAddr) = ("10.96.0.9".parse().unwrap(), "fd00:96::9".parse().unwrap());
+
+        let v4 = ip("10.96.0.9");
+        let v6 = ip("fd00:96::9");
         let source: IpAddr = "127.0.0.7".parse().unwrap();
         for (address, source) in [(v4, Some(source)), (v6, None), (v4, None)] {
             rt.add_local_address(LocalFor::Relays, address, source).unwrap();
         }
-        let mut there = rt.local_addresses(LocalFor::Relays).unwrap();
-        there.sort();
-        assert_eq!(there, [v4, v6]);
+        let mut local_addresses = rt.local_addresses(LocalFor::Relays).unwrap();
+        local_addresses.sort();
+        assert_eq!(local_addresses, [v4, v6]);
+
         for address in [v4, v6] {
             let domain = socket2::Domain::for_address(SocketAddr::new(address, 0));
             let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None).unwrap();
@@ -394,27 +423,24 @@ fn addresses_are_made_local_and_removed_again() {
             socket.bind(&SocketAddr::new(address, 80).into()).unwrap();
             socket.listen(1).unwrap();
             let listener = TcpListener::from(socket);
+
             let stream = TcpStream::connect(SocketAddr::new(address, 80)).unwrap();
             if address.is_ipv4() {
                 assert_eq!(stream.local_addr().unwrap().ip(), source);
             }
-            let (served, _) = listener.accept().unwrap();
-            assert_eq!(served.local_addr().unwrap().ip(), address);
+            let (accepted, _) = listener.accept().unwrap();
+            assert_eq!(accepted.local_addr().unwrap().ip(), address);
         }
+
         let own: IpAddr = "10.96.0.7".parse().unwrap();
-        assert!(
-            Command::new("ip")
-                .args(["address", "add", "10.96.0.7/32", "dev", "lo"])
-                .status()
-                .unwrap()
-                .success()
-        );
+        run(&ns, "ip", "address add 10.96.0.7/32 dev lo");
         rt.add_local_address(LocalFor::Relays, own, None).unwrap();
         rt.delete_local_address(LocalFor::Relays, own).unwrap();
         assert!(
             TcpListener::bind(SocketAddr::new(own, 80)).is_ok(),
             "the host's own stays"
         );
+
         for address in [v4, v6, v4] {
             rt.delete_local_address(LocalFor::Relays, address).unwrap();
         }
@@ -435,6 +461,7 @@ fn the_last_address_of_a_network_is_claimed_for_each_purpose() {
         let link =
             "ip link add b0 type bridge && ip address add 10.244.1.1/24 brd + dev b0 && ip link set b0 up";
         assert!(Command::new("sh").args(["-ec", link]).status().unwrap().success());
+
         let last: IpAddr = "10.244.1.255".parse().unwrap();
         for _ in 0..2 {
             rt.claim_local_address(LocalFor::RelaySource, last).unwrap();
@@ -443,9 +470,11 @@ fn the_last_address_of_a_network_is_claimed_for_each_purpose() {
         let stream = TcpStream::connect(SocketAddr::new(last, 80)).unwrap();
         assert_eq!(stream.peer_addr().unwrap(), listener.local_addr().unwrap());
         assert_eq!(rt.local_addresses(LocalFor::RelaySource).unwrap(), [last]);
+
         // Two purposes for one address: it stays as long as one of them needs it.
         let last6: IpAddr = "fd00:10:244:1:ffff:ffff:ffff:ffff".parse().unwrap();
-        let [relay, ingress] = [LocalFor::RelaySource, LocalFor::IngressSource];
+        let relay = LocalFor::RelaySource;
+        let ingress = LocalFor::IngressSource;
         rt.claim_local_address(relay, last6).unwrap();
         for (first, second) in [(relay, ingress), (ingress, relay)] {
             for address in [last, last6] {
@@ -457,6 +486,7 @@ fn the_last_address_of_a_network_is_claimed_for_each_purpose() {
                 assert!(address.is_ipv6() || TcpListener::bind(SocketAddr::new(address, 81)).is_ok());
             }
         }
+
         rt.delete_local_address(relay, last6).unwrap();
         rt.delete_local_address(LocalFor::RelaySource, last).unwrap();
         assert!(
@@ -474,9 +504,11 @@ fn a_thread_receives_changes_without_an_async_runtime() {
         .run(|| Listener::open(&[Group::Link, Group::Address]))
         .unwrap()
         .unwrap();
-    let mut heard = Vec::new();
-    listener.drain(|event| heard.push(event)).unwrap();
-    assert_eq!(heard, [], "nothing has happened");
+
+    let mut events = Vec::new();
+    listener.drain(|event| events.push(event)).unwrap();
+    assert_eq!(events, [], "nothing has happened");
+
     let address = Address {
         link: bridge,
         net: "10.9.0.1/32".parse().unwrap(),
@@ -484,10 +516,10 @@ fn a_thread_receives_changes_without_an_async_runtime() {
     let mut rt = Rtnl::open_in(&node).unwrap();
     rt.replace_address(address).unwrap();
     rt.delete_address(address).unwrap();
-    // The kernel sends notifications before it answers the request.
-    listener.drain(|event| heard.push(event)).unwrap();
-    let expected = [ChangeKind::Set, ChangeKind::Deleted].map(|happened| Event::Address(happened, address));
-    assert_eq!(heard, expected);
+    // The kernel sends notifications before it responds to the request.
+    listener.drain(|event| events.push(event)).unwrap();
+    let expected = [ChangeKind::Set, ChangeKind::Deleted].map(|change| Event::Address(change, address));
+    assert_eq!(events, expected);
 }
 
 #[test]
@@ -513,40 +545,38 @@ fn the_kernel_reports_the_route_of_a_packet() {
     rt.set_loopback_up().unwrap();
     ns.run(|| svcnet_netlink::sysctl::set("net/ipv4/ip_forward", "1").unwrap())
         .unwrap();
-    let address = |text: &str| -> IpAddr { text.parse().unwrap() };
-    let (pod, far) = (address("10.244.1.5"), address("10.244.2.5"));
+
+    let pod = ip("10.244.1.5");
+    let far = ip("10.244.2.5");
     let far_net = "10.244.2.0/24".parse().unwrap();
     assert_eq!(rt.way_of(Packet::to(far)).unwrap(), RouteLookup::NoRoute);
     assert_eq!(
-        rt.way_of(Packet::to(address("10.244.1.1"))).unwrap(),
+        rt.way_of(Packet::to(ip("10.244.1.1"))).unwrap(),
         RouteLookup::Here
     );
-    rt.replace_route(Route::via(far_net, address("10.244.1.9"), bridge))
+
+    rt.replace_route(Route::via(far_net, ip("10.244.1.9"), bridge))
         .unwrap();
     for packet in [Packet::to(far), Packet::through(pod, bridge, far)] {
         let RouteLookup::Along(route) = rt.way_of(packet).unwrap() else {
             panic!("{packet}");
         };
-        assert_eq!((route.gateway, route.link), (Some(address("10.244.1.9")), bridge));
+        assert_eq!((route.gateway, route.link), (Some(ip("10.244.1.9")), bridge));
     }
-    let run = || {
-        Command::new("ip")
-            .args(["route", "add", "blackhole", "10.244.3.0/24"])
-            .status()
-    };
-    assert!(ns.run(run).unwrap().unwrap().success());
+
+    run(&ns, "ip", "route add blackhole 10.244.3.0/24");
     assert_eq!(
-        rt.way_of(Packet::to(address("10.244.3.1"))).unwrap(),
+        rt.way_of(Packet::to(ip("10.244.3.1"))).unwrap(),
         RouteLookup::Refused
     );
+
     // A mark selects another table.
-    for arguments in [
-        "rule add fwmark 7 table 100",
+    run(&ns, "ip", "rule add fwmark 7 table 100");
+    run(
+        &ns,
+        "ip",
         "route add 10.244.2.0/24 via 10.244.1.8 dev br table 100",
-    ] {
-        let run = || Command::new("ip").args(arguments.split(' ')).status();
-        assert!(ns.run(run).unwrap().unwrap().success(), "{arguments}");
-    }
+    );
     let marked = Packet {
         mark: 7,
         ..Packet::to(far)
@@ -554,7 +584,7 @@ fn the_kernel_reports_the_route_of_a_packet() {
     let RouteLookup::Along(route) = rt.way_of(marked).unwrap() else {
         panic!("{marked}");
     };
-    assert_eq!(route.gateway, Some(address("10.244.1.8")));
+    assert_eq!(route.gateway, Some(ip("10.244.1.8")));
 }
 
 #[test]
@@ -563,6 +593,7 @@ fn the_state_of_a_neighbour_is_reported() {
     rt.change_link(bridge, &Change::up()).unwrap();
     let address: IpAddr = "10.244.1.7".parse().unwrap();
     assert_eq!(rt.resolution(bridge, address).unwrap(), None);
+
     let mac = [2, 0, 0, 0, 0, 7];
     rt.replace_neighbour(Neighbour {
         link: bridge,
@@ -574,6 +605,7 @@ fn the_state_of_a_neighbour_is_reported() {
         rt.resolution(bridge, address).unwrap(),
         Some(Resolution::Permanent(mac))
     );
+
     let other: IpAddr = "10.244.1.8".parse().unwrap();
     assert_eq!(rt.resolution(bridge, other).unwrap(), None);
 }
@@ -582,16 +614,13 @@ fn the_state_of_a_neighbour_is_reported() {
 fn links_are_slowed_down_both_ways() {
     let ns = OwnedNetNs::unique("svcnet-qdisc").unwrap();
     let mut rt = Rtnl::open_in(&ns).unwrap();
-    let end = |name| VethEnd {
-        name,
-        mac: None,
-        master: None,
-        netns: None,
-    };
+
     rt.add_veth(end("near"), end("far"), None).unwrap();
     rt.add_ifb("ifb-near", 1450).unwrap();
     assert!(rt.add_ifb("ifb-near", 1450).unwrap_err().is_exists());
-    let [near, ifb] = ["near", "ifb-near"].map(|name| rt.link(name).unwrap().unwrap().index);
+
+    let near = rt.link("near").unwrap().unwrap().index;
+    let ifb = rt.link("ifb-near").unwrap().unwrap().index;
     for rate_bytes in [1_250_000, 6_000_000_000] {
         let bucket = TokenBucket {
             rate_bytes,
@@ -605,13 +634,9 @@ fn links_are_slowed_down_both_ways() {
             ("tbf", Some(rate_bytes))
         );
     }
+
     rt.redirect_ingress(near, ifb).unwrap();
     assert!(rt.qdiscs(near).unwrap().iter().any(|q| q.kind == "ingress"));
-    let show = || {
-        Command::new("tc")
-            .args(["filter", "show", "dev", "near", "ingress"])
-            .output()
-    };
-    let shown = String::from_utf8(ns.run(show).unwrap().unwrap().stdout).unwrap();
-    assert!(shown.contains("Redirect to device ifb-near"), "{shown}");
+    let output = run(&ns, "tc", "filter show dev near ingress");
+    assert!(output.contains("Redirect to device ifb-near"), "{output}");
 }

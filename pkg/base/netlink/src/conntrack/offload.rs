@@ -35,7 +35,7 @@ const SOURCE_NAT: u32 = 1 << 4;
 /// `IPS_DST_NAT`
 const DESTINATION_NAT: u32 = 1 << 5;
 /// `IPS_SEQ_ADJUST` and `IPS_OFFLOAD`: another feature processes the packets.
-const OTHERWISE_PROCESSED: u32 = 1 << 6 | 1 << 14;
+const SEQ_ADJUST_OR_OFFLOAD: u32 = 1 << 6 | 1 << 14;
 
 /// The timeouts of the calling thread's network namespace, in seconds.
 #[derive(Debug, Clone, Copy)]
@@ -105,7 +105,7 @@ impl Entry {
 
         (self.original.protocol == UDP || self.tcp_state == Some(TCP_ESTABLISHED))
             && !self.has_helper
-            && self.status & OTHERWISE_PROCESSED == 0
+            && self.status & SEQ_ADJUST_OR_OFFLOAD == 0
             && source_is_consistent
             && destination_is_consistent
     }

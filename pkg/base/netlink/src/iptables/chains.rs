@@ -58,7 +58,7 @@ pub fn remove_legacy_chains(
 
     let layout = Layout::of(family);
     let before = parse(&layout, current.entries());
-    let Some(after) = without(&layout, current.entries(), &before, should_remove) else {
+    let Some(after) = remove_chains(&layout, current.entries(), &before, should_remove) else {
         return Ok(false);
     };
 
@@ -86,7 +86,7 @@ fn parse(layout: &Layout, table: &[u8]) -> Vec<Entry> {
         entries.push(Entry {
             at,
             length,
-            chain_name: head(layout, entry),
+            chain_name: chain_name(layout, entry),
             target: verdict.and_then(|verdict| usize::try_from(verdict).ok()),
         });
         at += length;
@@ -100,7 +100,7 @@ fn parse(layout: &Layout, table: &[u8]) -> Vec<Entry> {
 }
 
 /// The name of a chain, if the entry has the target `ERROR`, which contains it.
-fn head(layout: &Layout, entry: &[u8]) -> Option<String> {
+fn chain_name(layout: &Layout, entry: &[u8]) -> Option<String> {
     let target = entry.get(offset_at(entry, layout.offsets)?..)?;
     if c_string(target.get(2..31)?)? != "ERROR" {
         return None;
@@ -117,22 +117,24 @@ fn c_string(bytes: &[u8]) -> Option<&str> {
 struct Contents {
     entries: Vec<u8>,
     /// The old and the new offset of each remaining entry.
-    moved: Vec<(usize, usize)>,
+    offset_map: Vec<(usize, usize)>,
     counters: Vec<u8>,
 }
 
 impl Contents {
     /// The new offset of an entry, or that of the next entry if it was removed.
-    fn find(&self, former: usize) -> usize {
-        let next = self.moved.partition_point(|(before, _)| *before < former);
-        self.moved
+    fn new_offset(&self, old_offset: usize) -> usize {
+        let next = self
+            .offset_map
+            .partition_point(|(before, _)| *before < old_offset);
+        self.offset_map
             .get(next)
             .map_or(self.entries.len(), |(_, after)| *after)
     }
 }
 
 /// Returns the table without the selected chains and the jumps to them, or `None` if no chain is selected.
-fn without(
+fn remove_chains(
     layout: &Layout,
     table: &[u8],
     entries: &[Entry],
@@ -157,7 +159,7 @@ fn without(
 
     let mut contents = Contents {
         entries: Vec::new(),
-        moved: Vec::new(),
+        offset_map: Vec::new(),
         counters: Vec::new(),
     };
     let mut jumps = Vec::new();
@@ -169,7 +171,7 @@ fn without(
 
         let at = contents.entries.len();
         let bytes = table.get(entry.at..entry.at + entry.length)?;
-        contents.moved.push((entry.at, at));
+        contents.offset_map.push((entry.at, at));
         contents
             .counters
             .extend(bytes.get(layout.counters..layout.counters + COUNTERS)?);
@@ -183,7 +185,7 @@ fn without(
     }
 
     for (verdict, target) in jumps {
-        let target = u32::try_from(contents.find(target)).ok()?;
+        let target = u32::try_from(contents.new_offset(target)).ok()?;
         contents.entries[verdict..verdict + 4].copy_from_slice(&target.to_ne_bytes());
     }
 
@@ -198,7 +200,7 @@ fn replace(
     old_count: usize,
     after: &Contents,
 ) -> io::Result<()> {
-    let count = to_u32(after.moved.len())?;
+    let count = to_u32(after.offset_map.len())?;
 
     // The kernel returns the old counters here.
     let mut counters = vec![0u64; old_count * 2];
@@ -212,7 +214,7 @@ fn replace(
     // First and last entry of each built-in chain.
     for at in (INFO_HOOK_ENTRY_AT..INFO_NUM_ENTRIES_AT).step_by(4) {
         let offset = u32_at(&current.info, at).unwrap_or_default() as usize;
-        request.extend(to_u32(after.find(offset))?.to_ne_bytes());
+        request.extend(to_u32(after.new_offset(offset))?.to_ne_bytes());
     }
 
     request.extend(to_u32(old_count)?.to_ne_bytes());

@@ -5,12 +5,12 @@ use super::*;
 /// Netlink and generic netlink headers.
 const HEADERS: usize = 20;
 
-fn at(text: &str, protocol: u8) -> Identity {
-    let at: SocketAddr = text.parse().unwrap();
+fn identity(text: &str, protocol: u8) -> Identity {
+    let address: SocketAddr = text.parse().unwrap();
     Identity::Address(Virtual {
-        ip: at.ip(),
+        ip: address.ip(),
         protocol,
-        port: at.port(),
+        port: address.port(),
     })
 }
 
@@ -19,7 +19,7 @@ fn at(text: &str, protocol: u8) -> Identity {
 #[test]
 fn messages_are_what_the_kernel_reads() {
     let service = Service {
-        identity: at("10.96.0.1:80", 6),
+        identity: identity("10.96.0.1:80", 6),
         scheduler: "rr".into(),
         flags: Flags::default(),
         persistence: Some(Persistence {
@@ -28,7 +28,7 @@ fn messages_are_what_the_kernel_reads() {
         }),
     };
     #[rustfmt::skip]
-    let expected: Vec<u8> = [
+    let mut expected: Vec<u8> = [
         // Length 128, type 0x1c (the family), flags request and ack, sequence and port zero.
         &[128, 0, 0, 0, 0x1c, 0, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0][..],
         // NEW_SERVICE, version 1.
@@ -44,12 +44,12 @@ fn messages_are_what_the_kernel_reads() {
         &[8, 0, 8, 0, 0x30, 0x2a, 0, 0],
         &[8, 0, 9, 0, 0xff, 0xff, 0xff, 0xff],
     ].concat();
-    let mut expected = expected;
     let length = u8::try_from(expected.len()).unwrap();
-    (expected[0], expected[20]) = (length, length - 20);
+    expected[0] = length;
+    expected[20] = length - 20;
     assert_eq!(op(0x1c, &Operation::AddService(service), NLM_F_ACK), expected);
 
-    let to = Destination::masquerade("[fd00::5]:8080".parse().unwrap(), 3);
+    let destination = Destination::masquerade("[fd00::5]:8080".parse().unwrap(), 3);
     #[rustfmt::skip]
     let mut expected: Vec<u8> = [
         &[0, 0, 0, 0, 0x1c, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0][..],
@@ -70,42 +70,55 @@ fn messages_are_what_the_kernel_reads() {
         &[8, 0, 6, 0, 0, 0, 0, 0],
     ].concat();
     expected[0] = u8::try_from(expected.len()).unwrap();
-    let message = op(0x1c, &Operation::SetDestination(at("[fd00::1]:53", 17), to), 0);
+    let message = op(
+        0x1c,
+        &Operation::SetDestination(identity("[fd00::1]:53", 17), destination),
+        0,
+    );
     assert_eq!(message, expected);
+}
+
+/// Encodes a service, and returns its netmask attribute.
+fn netmask(identity: Identity, persistence: Option<Persistence>) -> Vec<u8> {
+    let service = Service {
+        identity,
+        scheduler: "rr".into(),
+        flags: Flags::default(),
+        persistence,
+    };
+    let message = op(1, &Operation::AddService(service), 0);
+
+    let body = Reader::new(&message[HEADERS..]).find(command::SERVICE).unwrap();
+    Reader::new(body).find(service::NETMASK).unwrap().to_vec()
+}
+
+fn persistent(prefix: u8) -> Option<Persistence> {
+    Some(Persistence { seconds: 1, prefix })
 }
 
 #[test]
 fn netmasks_are_masks_for_ipv4_and_lengths_for_ipv6() {
-    let netmask = |identity, persistence| {
-        let service = Service {
-            identity,
-            scheduler: "rr".into(),
-            flags: Flags::default(),
-            persistence,
-        };
-        let message = op(1, &Operation::AddService(service), 0);
-        let body = Reader::new(&message[HEADERS..]).find(command::SERVICE).unwrap();
-        Reader::new(body).find(service::NETMASK).unwrap().to_vec()
-    };
-    let stay = |prefix| Some(Persistence { seconds: 1, prefix });
-    let (v4, v6) = (at("10.0.0.1:1", 6), at("[fd00::1]:1", 6));
+    let v4 = identity("10.0.0.1:1", 6);
     assert_eq!(netmask(v4, None), [255, 255, 255, 255]);
-    assert_eq!(netmask(v4, stay(24)), [255, 255, 255, 0]);
-    assert_eq!(netmask(v4, stay(0)), [0; 4]);
+    assert_eq!(netmask(v4, persistent(24)), [255, 255, 255, 0]);
+    assert_eq!(netmask(v4, persistent(0)), [0; 4]);
+
+    let v6 = identity("[fd00::1]:1", 6);
     assert_eq!(netmask(v6, None), 128u32.to_ne_bytes());
-    assert_eq!(netmask(v6, stay(64)), 64u32.to_ne_bytes());
+    assert_eq!(netmask(v6, persistent(64)), 64u32.to_ne_bytes());
 }
 
 #[test]
 fn truncated_messages_are_not_read() {
     let service = Service {
-        identity: at("10.96.0.1:80", 6),
+        identity: identity("10.96.0.1:80", 6),
         scheduler: "wlc".into(),
         flags: Flags::SCHED_1,
         persistence: None,
     };
     let message = op(1, &Operation::AddService(service.clone()), 0);
     let body = &message[HEADERS..];
+
     assert_eq!(read_service(body), Some(service));
     for length in 0..body.len() {
         assert_eq!(read_service(&body[..length]), None, "{length} bytes");
@@ -136,6 +149,7 @@ proptest! {
             flags: Flags(flags << 2),
             persistence: seconds.map(|seconds| Persistence { seconds, prefix }),
         };
+
         let message = op(1, &Operation::SetService(service.clone()), 0);
         prop_assert_eq!(read_service(&message[HEADERS..]), Some(service));
     }
@@ -143,20 +157,24 @@ proptest! {
     #[test]
     fn destinations_come_back(
         identity in identities(),
-        at in any::<SocketAddr>(),
+        address in any::<SocketAddr>(),
         weight in any::<u32>(),
-        bounds in any::<(u32, u32)>(),
+        thresholds in any::<(u32, u32)>(),
     ) {
         // Addresses in a message have no scope and flow.
-        let at = SocketAddr::new(at.ip(), at.port());
-        let to = Destination { weight, upper: bounds.0, lower: bounds.1, ..Destination::masquerade(at, 0) };
-        let message = op(1, &Operation::AddDestination(identity, to), 0);
+        let address = SocketAddr::new(address.ip(), address.port());
+        let destination = Destination { weight, upper: thresholds.0, lower: thresholds.1, ..Destination::masquerade(address, 0) };
+
+        let message = op(1, &Operation::AddDestination(identity, destination), 0);
         let read = read_destination(&message[HEADERS..], Family::Ip);
-        prop_assert_eq!(read, Some((to, Connections::default())));
+        prop_assert_eq!(read, Some((destination, Connections::default())));
     }
 
     #[test]
     fn no_bytes_cause_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let _ = (read_service(&bytes), read_destination(&bytes, Family::Ip6), read_info(&bytes), read_timeouts(&bytes));
+        _ = read_service(&bytes);
+        _ = read_destination(&bytes, Family::Ip6);
+        _ = read_info(&bytes);
+        _ = read_timeouts(&bytes);
     }
 }

@@ -26,7 +26,7 @@ use crate::nft::Family;
 
 /// The number of requests per send. The kernel may respond to each with an error of a few hundred bytes, and
 /// all must fit into the receive buffer.
-const REQUESTS_AT_ONCE: usize = 64;
+const REQUESTS_PER_SEND: usize = 64;
 
 /// Reads the body of a message as each kind of object.
 #[cfg(any(test, fuzzing))]
@@ -294,7 +294,7 @@ impl Socket {
     /// ones may still be applied.
     pub fn apply(&mut self, ops: &[Operation]) -> Result<usize, Error> {
         let mut bytes = 0;
-        for chunk in ops.chunks(REQUESTS_AT_ONCE) {
+        for chunk in ops.chunks(REQUESTS_PER_SEND) {
             let last = chunk.len() - 1;
             let mut requests = Vec::with_capacity(chunk.len());
             for (index, op) in chunk.iter().enumerate() {

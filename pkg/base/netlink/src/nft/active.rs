@@ -56,12 +56,12 @@ impl<'a> Attributes<'a> {
 
     /// The constant in a nested `NFTA_DATA_VALUE`.
     pub fn value(&self, kind: u16) -> Option<&'a [u8]> {
-        self.0.within(kind, NFTA_DATA_VALUE)
+        self.0.find_nested(kind, NFTA_DATA_VALUE)
     }
 
     /// The verdict in a nested `NFTA_DATA_VERDICT`; none for `continue` and `break`.
     pub fn verdict(&self, kind: u16) -> Option<Verdict> {
-        Verdict::decode(self.0.within(kind, NFTA_DATA_VERDICT)?)
+        Verdict::decode(self.0.find_nested(kind, NFTA_DATA_VERDICT)?)
     }
 }
 

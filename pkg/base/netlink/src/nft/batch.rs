@@ -21,7 +21,7 @@ const BATCH_END: u16 = 0x11;
 /// Netlink header and `struct nfgenmsg`.
 pub(crate) const MESSAGE_HEADER: usize = NLMSG_HEADER + 4;
 /// An element list of this size is closed; one more element, at most 700 bytes, still fits the attribute.
-const ELEMENT_LIST_FULL: usize = 60_000;
+const ELEMENT_LIST_BYTES_MAX: usize = 60_000;
 
 /// `NFT_MSG_…`
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -327,7 +327,7 @@ impl Batch {
             open.message == message
                 && open.set == set
                 && open.table == *table
-                && self.bytes.len() - open.list_start < ELEMENT_LIST_FULL
+                && self.bytes.len() - open.list_start < ELEMENT_LIST_BYTES_MAX
         });
         if !fits {
             self.open_element_list(message, table, set);
@@ -504,6 +504,7 @@ mod tests {
             );
         }
         batch.delete_element(&TABLE, "s", &[0; 4], None);
+
         let bytes = batch.finish();
         let sizes: Vec<usize> = messages(&bytes).map(<[u8]>::len).collect();
         assert!((8..20).contains(&sizes.len()), "{sizes:?}");
@@ -519,9 +520,11 @@ mod tests {
     fn the_last_message_before_the_end_asks_for_an_answer() {
         let mut batch = Batch::new();
         assert!(batch.is_empty());
+
         batch.add_table(&TABLE, None);
         batch.flush_chain(&TABLE, "c");
         assert!(!batch.is_empty());
+
         let bytes = batch.finish();
         let flags: Vec<u16> = messages(&bytes)
             .map(|message| u16::from_ne_bytes([message[6], message[7]]))
@@ -537,10 +540,11 @@ mod tests {
         let mut batch = Batch::new();
         batch.add_chain(&TABLE, &Chain::regular("c"));
         batch.add_element(&TABLE, "s", &Element::key(&[1, 2, 3, 4]));
+
         let bytes = batch.finish();
-        let words: Vec<String> = messages(&bytes).map(describe).collect();
+        let descriptions: Vec<String> = messages(&bytes).map(describe).collect();
         assert_eq!(
-            words,
+            descriptions,
             ["commit", "add chain ip t c", "add elements to ip t s", "commit"]
         );
     }

@@ -121,6 +121,7 @@ mod tests {
         for address in ["10.96.0.1", "fd00::1"] {
             let address: IpAddr = address.parse().unwrap();
             let key = Concat::new().ip(address).proto(6).port(443).number(7);
+
             let mut fields = Fields(key.as_bytes());
             assert_eq!(fields.ip(address.is_ipv6()), Some(address));
             assert_eq!(

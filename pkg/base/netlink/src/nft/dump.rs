@@ -79,10 +79,10 @@ impl<'a> ObservedElement<'a> {
     pub(super) fn read(bytes: &'a [u8]) -> Option<Self> {
         let attributes = Reader::new(bytes);
         Some(Self {
-            key: attributes.within(NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE)?,
-            key_end: attributes.within(NFTA_SET_ELEM_KEY_END, NFTA_DATA_VALUE),
-            value: attributes.within(NFTA_SET_ELEM_DATA, NFTA_DATA_VALUE),
-            verdict: attributes.within(NFTA_SET_ELEM_DATA, NFTA_DATA_VERDICT),
+            key: attributes.find_nested(NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE)?,
+            key_end: attributes.find_nested(NFTA_SET_ELEM_KEY_END, NFTA_DATA_VALUE),
+            value: attributes.find_nested(NFTA_SET_ELEM_DATA, NFTA_DATA_VALUE),
+            verdict: attributes.find_nested(NFTA_SET_ELEM_DATA, NFTA_DATA_VERDICT),
             comment: attributes
                 .find(NFTA_SET_ELEM_USERDATA)
                 .and_then(userdata::read_comment),

@@ -88,32 +88,42 @@ fn jhash(key: &[u8], seed: u32) -> u32 {
 
     let mut rounds = words.chunks(3).peekable();
     while let Some(round) = rounds.next() {
-        for (word, with) in state.iter_mut().zip(round) {
-            *word = word.wrapping_add(*with);
+        for (word, input) in state.iter_mut().zip(round) {
+            *word = word.wrapping_add(*input);
         }
 
-        let [a, b, c] = &mut state;
-        let is_last = rounds.peek().is_none();
-        if is_last {
-            for bits in [[14, 11, 25], [16, 4, 14]] {
-                *c = (*c ^ *b).wrapping_sub(b.rotate_left(bits[0]));
-                *a = (*a ^ *c).wrapping_sub(c.rotate_left(bits[1]));
-                *b = (*b ^ *a).wrapping_sub(a.rotate_left(bits[2]));
-            }
-            *c = (*c ^ *b).wrapping_sub(b.rotate_left(24));
+        if rounds.peek().is_some() {
+            jhash_mix(&mut state);
         } else {
-            for bits in [[4, 6, 8], [16, 19, 4]] {
-                *a = a.wrapping_sub(*c) ^ c.rotate_left(bits[0]);
-                *c = c.wrapping_add(*b);
-                *b = b.wrapping_sub(*a) ^ a.rotate_left(bits[1]);
-                *a = a.wrapping_add(*c);
-                *c = c.wrapping_sub(*b) ^ b.rotate_left(bits[2]);
-                *b = b.wrapping_add(*a);
-            }
+            jhash_final(&mut state);
         }
     }
 
     state[2]
+}
+
+/// `__jhash_mix`
+fn jhash_mix(state: &mut [u32; 3]) {
+    let [a, b, c] = state;
+    for bits in [[4, 6, 8], [16, 19, 4]] {
+        *a = a.wrapping_sub(*c) ^ c.rotate_left(bits[0]);
+        *c = c.wrapping_add(*b);
+        *b = b.wrapping_sub(*a) ^ a.rotate_left(bits[1]);
+        *a = a.wrapping_add(*c);
+        *c = c.wrapping_sub(*b) ^ b.rotate_left(bits[2]);
+        *b = b.wrapping_add(*a);
+    }
+}
+
+/// `__jhash_final`
+fn jhash_final(state: &mut [u32; 3]) {
+    let [a, b, c] = state;
+    for bits in [[14, 11, 25], [16, 4, 14]] {
+        *c = (*c ^ *b).wrapping_sub(b.rotate_left(bits[0]));
+        *a = (*a ^ *c).wrapping_sub(c.rotate_left(bits[1]));
+        *b = (*b ^ *a).wrapping_sub(a.rotate_left(bits[2]));
+    }
+    *c = (*c ^ *b).wrapping_sub(b.rotate_left(24));
 }
 
 impl Rule {
@@ -196,13 +206,16 @@ impl Rule {
 mod tests {
     use super::*;
 
-    /// The kernel's results for the same bytes, by `numgen`'s sibling in a rule: see `tests/nft.rs`.
+    fn key(port: u16) -> Concat {
+        Concat::new()
+            .ip([10, 0, 0, 1].into())
+            .ip([10, 96, 0, 1].into())
+            .proto(6)
+            .port(port)
+    }
+
     #[test]
     fn hashes_depend_on_every_field_and_the_seed() {
-        let key = |port| {
-            let key = Concat::new().ip([10, 0, 0, 1].into()).ip([10, 96, 0, 1].into());
-            key.proto(6).port(port)
-        };
         let hashes = [(80, 1), (81, 1), (80, 2)].map(|(port, seed)| client_hash(&key(port), seed));
         let distinct: std::collections::BTreeSet<u32> = hashes.into_iter().collect();
         assert_eq!(distinct.len(), 3);

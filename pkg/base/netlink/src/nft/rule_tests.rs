@@ -10,16 +10,33 @@ fn net(text: &str) -> IpNet {
     text.parse().unwrap()
 }
 
+fn rule() -> Rule {
+    Rule::new("c")
+}
+
+fn choice(by: ChosenBy) -> Field {
+    Field::Choice {
+        by,
+        modulus: 3,
+        offset: 5,
+    }
+}
+
+/// Loads a field between two others, which shows how many registers it occupies.
+fn load(family: Family, field: Field) -> Rule {
+    rule().load(family, &[Field::L4Proto, field, Field::L4Proto])
+}
+
 fn matches(family: Family) -> Vec<(&'static str, Rule)> {
-    let rule = || Rule::new("c");
-    let (host, wide) = match family {
+    let (host, network) = match family {
         Family::Ip => (net("10.96.0.1/32"), net("10.244.0.0/16")),
         Family::Ip6 => (net("fd00::1/128"), net("fd00:96::/64")),
     };
+
     vec![
         ("saddr", rule().saddr(host)),
-        ("daddr", rule().daddr(wide)),
-        ("original_daddr", rule().original_daddr(wide)),
+        ("daddr", rule().daddr(network)),
+        ("original_daddr", rule().original_daddr(network)),
         ("in_link", rule().in_link("svcnet0")),
         ("in_link_not", rule().in_link_not("lo")),
         ("out_link", rule().out_link("eth0")),
@@ -57,17 +74,13 @@ fn matches(family: Family) -> Vec<(&'static str, Rule)> {
 }
 
 fn statements(family: Family) -> Vec<(&'static str, Rule)> {
-    let rule = || Rule::new("c");
     let key = [Field::Saddr, Field::L4Proto];
-    let choice = |by| Field::Choice {
-        by,
-        modulus: 3,
-        offset: 5,
-    };
+
     let set_address = match family {
         Family::Ip => rule().set_saddr([10, 0, 0, 1]).set_daddr([10, 0, 0, 2]),
         Family::Ip6 => rule().set_saddr([1u16; 8]).set_daddr([2u16; 8]),
     };
+
     vec![
         ("map", rule().map(family, &key, "m")),
         ("vmap", rule().vmap(family, &key, "m")),
@@ -103,39 +116,39 @@ fn statements(family: Family) -> Vec<(&'static str, Rule)> {
 }
 
 fn fields(family: Family) -> Vec<(&'static str, Rule)> {
-    let load = |field| Rule::new("c").load(family, &[Field::L4Proto, field, Field::L4Proto]);
     vec![
-        ("load saddr", load(Field::Saddr)),
-        ("load daddr", load(Field::Daddr)),
-        ("load dport", load(Field::Dport)),
-        ("load original daddr", load(Field::OriginalDaddr)),
-        ("load original dport", load(Field::OriginalDport)),
-        ("load original saddr", load(Field::OriginalSaddr)),
-        ("load reply saddr", load(Field::ReplySaddr)),
-        ("load reply sport", load(Field::ReplySport)),
-        ("load in link", load(Field::InLink)),
-        ("load ether saddr", load(Field::EtherSaddr)),
-        ("load arp saddr ether", load(Field::ArpSaddrEther)),
-        ("load arp saddr ip", load(Field::ArpSaddrIp)),
-        ("load nd target", load(Field::NdTarget)),
-        ("load priority", load(Field::Priority)),
+        ("load saddr", load(family, Field::Saddr)),
+        ("load daddr", load(family, Field::Daddr)),
+        ("load dport", load(family, Field::Dport)),
+        ("load original daddr", load(family, Field::OriginalDaddr)),
+        ("load original dport", load(family, Field::OriginalDport)),
+        ("load original saddr", load(family, Field::OriginalSaddr)),
+        ("load reply saddr", load(family, Field::ReplySaddr)),
+        ("load reply sport", load(family, Field::ReplySport)),
+        ("load in link", load(family, Field::InLink)),
+        ("load ether saddr", load(family, Field::EtherSaddr)),
+        ("load arp saddr ether", load(family, Field::ArpSaddrEther)),
+        ("load arp saddr ip", load(family, Field::ArpSaddrIp)),
+        ("load nd target", load(family, Field::NdTarget)),
+        ("load priority", load(family, Field::Priority)),
     ]
 }
 
 #[test]
 fn rules_are_encoded_as_recorded() {
-    let mut found = String::new();
+    let mut actual = String::new();
     for family in [Family::Ip, Family::Ip6] {
         for (name, rule) in [matches(family), statements(family), fields(family)].concat() {
             let mut batch = Batch::new();
             batch.add_rule(&Table::new(family, "t"), &rule);
             let bytes: String = batch.finish().iter().map(|byte| format!("{byte:02x}")).collect();
-            writeln!(found, "{family} {name}: {bytes}").unwrap();
+            writeln!(actual, "{family} {name}: {bytes}").unwrap();
         }
     }
-    let wanted = include_str!("rule_tests.golden");
-    for (found, wanted) in found.lines().zip(wanted.lines()) {
-        assert_eq!(found, wanted);
+
+    let expected = include_str!("rule_tests.golden");
+    for (actual, expected) in actual.lines().zip(expected.lines()) {
+        assert_eq!(actual, expected);
     }
-    assert_eq!(found.lines().count(), wanted.lines().count());
+    assert_eq!(actual.lines().count(), expected.lines().count());
 }

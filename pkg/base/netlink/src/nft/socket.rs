@@ -65,7 +65,7 @@ impl Error {
         match failure {
             Failure::Send { bytes, source } => Self::Send { bytes, source },
             Failure::Receive(error) => Self::Receive(error),
-            Failure::Refused { index, errno, detail } => {
+            Failure::Rejected { index, errno, detail } => {
                 let what = what(index);
                 Self::Refused { what, errno, detail }
             }
@@ -156,8 +156,9 @@ impl Socket {
 
     /// Sends a request that the kernel only acknowledges.
     pub(crate) fn request(&mut self, request: &mut [u8], what: &str) -> Result<(), Error> {
-        self.transact(request, what, |message| {
-            (message.kind == NLMSG_ERROR).then_some(())
+        self.transact(request, what, |message| match message.kind {
+            NLMSG_ERROR => Some(()),
+            _ => None,
         })
     }
 
@@ -215,10 +216,10 @@ impl Socket {
             |family, body| {
                 let attributes = Reader::new(body);
                 // Kernels before 6.1 list the chains of all tables.
-                let wanted = names
+                let is_in_table = names
                     .first()
                     .is_none_or(|table| attributes.text(NFTA_TABLE_NAME) == Some(table));
-                if wanted && let Some(object) = read(family, &attributes) {
+                if is_in_table && let Some(object) = read(family, &attributes) {
                     found.borrow_mut().push(object);
                 }
             },

@@ -149,12 +149,14 @@ mod tests {
         let mut header = vec![
             0x45, 0, 0, 0, 0, 0, 0, 0, 64, 17, 0, 0, 10, 244, 1, 2, 10, 244, 2, 3,
         ];
+
         let found = packet(&header, &[0x1f, 0x90, 0, 53, 0, 0]).unwrap();
         assert_eq!(
             (found.from.to_string(), found.to.to_string()),
             ("10.244.1.2".into(), "10.244.2.3".into())
         );
         assert_eq!((found.protocol, found.ports), (17, Some((8080, 53))));
+
         header.truncate(19);
         assert_eq!(packet(&header, &[]), None);
         assert_eq!(read(&[]), None);

@@ -144,30 +144,32 @@ mod tests {
 
     #[test]
     fn answers_reach_the_sender_of_the_request() {
-        let asker = [2, 0, 0, 0, 0, 9];
+        let requester = [2, 0, 0, 0, 0, 9];
         let request = Arp {
             sender: Ipv4Addr::new(10, 0, 0, 1),
-            ..Arp::probe(Ipv4Addr::new(10, 0, 0, 7), asker)
+            ..Arp::probe(Ipv4Addr::new(10, 0, 0, 7), requester)
         };
-        let answer = request.answer(MAC);
-        assert_eq!((answer.destination, answer.target_mac), (asker, asker));
-        assert_eq!((answer.sender, answer.sender_mac), (request.target, MAC));
-        assert_eq!(answer.target, request.sender);
+
+        let reply = request.answer(MAC);
+        assert_eq!((reply.destination, reply.target_mac), (requester, requester));
+        assert_eq!((reply.sender, reply.sender_mac), (request.target, MAC));
+        assert_eq!(reply.target, request.sender);
     }
 
     proptest! {
         #[test]
         fn frames_survive_the_wire_and_noise_does_not_panic(
             sender: u32, target: u32, reply: bool, sender_mac: Mac, target_mac: Mac, destination: Mac,
-            noise in proptest::collection::vec(any::<u8>(), 0..64), cut in 0usize..FRAME_LENGTH,
+            noise in proptest::collection::vec(any::<u8>(), 0..64), length in 0usize..FRAME_LENGTH,
         ) {
             let operation = if reply { Operation::Reply } else { Operation::Request };
             let arp = Arp {
                 destination, operation, sender_mac, target_mac,
                 sender: sender.into(), target: target.into(),
             };
+
             prop_assert_eq!(Arp::parse(&arp.encode()), Some(arp));
-            prop_assert_eq!(Arp::parse(&arp.encode()[..cut]), None);
+            prop_assert_eq!(Arp::parse(&arp.encode()[..length]), None);
             _ = Arp::parse(&noise);
         }
     }

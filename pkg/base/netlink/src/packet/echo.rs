@@ -95,8 +95,8 @@ impl EchoSocket {
             (Domain::IPV4, Protocol::ICMPV4)
         };
         let socket = Socket::new(domain, Type::RAW.nonblocking().cloexec(), Some(protocol))?;
-        socket.attach_filter(&replies_to(v6, id))?;
-        never_fragment(&socket, v6)?;
+        socket.attach_filter(&reply_filter(v6, id))?;
+        disable_fragmentation(&socket, v6)?;
 
         // SAFETY: the socket owns its file descriptor, always returns the same one, and stays in the AsyncFd
         // until both are dropped.
@@ -145,11 +145,11 @@ pub fn uncut_udp(from: IpAddr) -> io::Result<Socket> {
     )?;
 
     socket.bind(&from.into())?;
-    never_fragment(&socket, from.is_ipv6())?;
+    disable_fragmentation(&socket, from.is_ipv6())?;
     Ok(socket)
 }
 
-fn never_fragment(socket: &Socket, v6: bool) -> io::Result<()> {
+fn disable_fragmentation(socket: &Socket, v6: bool) -> io::Result<()> {
     let (level, name) = if v6 {
         (libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER)
     } else {
@@ -159,9 +159,9 @@ fn never_fragment(socket: &Socket, v6: bool) -> io::Result<()> {
     let value = IP_PMTUDISC_PROBE;
     let length = size_of_val(&value) as libc::socklen_t;
     // SAFETY: the pointer and length are those of a local number, which the kernel only reads.
-    let done =
+    let result =
         unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), length) };
-    if done == 0 {
+    if result == 0 {
         Ok(())
     } else {
         Err(io::Error::last_os_error())
@@ -170,7 +170,7 @@ fn never_fragment(socket: &Socket, v6: bool) -> io::Result<()> {
 
 /// A classic BPF program that accepts echo replies with this ID. A raw IPv4 socket receives the IP header
 /// too, an IPv6 one does not.
-fn replies_to(v6: bool, id: u16) -> Vec<SockFilter> {
+fn reply_filter(v6: bool, id: u16) -> Vec<SockFilter> {
     const HEADER_LENGTH_TO_X: u16 = 0xb1;
     const ZERO_TO_X: u16 = 0x01;
     const BYTE_AFTER_X: u16 = 0x50;
@@ -192,8 +192,11 @@ fn replies_to(v6: bool, id: u16) -> Vec<SockFilter> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::Rtnl;
+    use crate::link::Change;
     use crate::netns::OwnedNetNs;
 
     #[test]
@@ -203,44 +206,49 @@ mod tests {
             !checksum(&[&[0x00, 0x01, 0xf2, 0x03, 0xf4, 0xf5, 0xf6, 0xf7]]),
             0xddf2
         );
+
         let ends = ("10.244.1.0".parse().unwrap(), "10.244.2.0".parse().unwrap());
-        let whole = packet(&request(7, *b"12345678", 100, ends), ends);
-        assert_eq!(whole.len(), 120);
-        assert_eq!((checksum(&[&whole[..20]]), checksum(&[&whole[20..]])), (0, 0));
+        let bytes = packet(&request(7, *b"12345678", 100, ends), ends);
+        assert_eq!(bytes.len(), 120);
+        assert_eq!((checksum(&[&bytes[..20]]), checksum(&[&bytes[20..]])), (0, 0));
+    }
+
+    async fn check_echo(loopback: IpAddr) {
+        let ends = (loopback, loopback);
+        let socket = EchoSocket::open(loopback.is_ipv6(), 7).unwrap();
+
+        for (id, token) in [(8, *b"anothers"), (7, *b"12345678")] {
+            socket.send(&request(id, token, 1000, ends), loopback).unwrap();
+        }
+        let reply = tokio::time::timeout(Duration::from_secs(30), socket.receive())
+            .await
+            .unwrap();
+        assert_eq!(&reply.unwrap(), b"12345678");
+
+        let change = Change {
+            mtu: Some(1500),
+            ..Change::default()
+        };
+        Rtnl::open().unwrap().change_link(1, &change).unwrap();
+        let oversized = request(7, *b"12345678", 1600, ends);
+        let error = socket.send(&oversized, loopback).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::EMSGSIZE));
     }
 
     #[test]
     fn replies_carry_the_token_of_the_request() {
         let netns = OwnedNetNs::unique("svcnet-echo").unwrap();
         Rtnl::open_in(&netns).unwrap().set_loopback_up().unwrap();
+
         netns
             .run(|| {
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_all()
                     .build()
                     .unwrap();
-                runtime.block_on(async {
-                    for here in ["127.0.0.1", "::1"] {
-                        let here: IpAddr = here.parse().unwrap();
-                        let socket = EchoSocket::open(here.is_ipv6(), 7).unwrap();
-                        for (id, token) in [(8, *b"anothers"), (7, *b"12345678")] {
-                            socket
-                                .send(&request(id, token, 1000, (here, here)), here)
-                                .unwrap();
-                        }
-                        let wait = std::time::Duration::from_secs(30);
-                        let answer = tokio::time::timeout(wait, socket.receive()).await.unwrap();
-                        assert_eq!(&answer.unwrap(), b"12345678");
-                        let change = crate::link::Change {
-                            mtu: Some(1500),
-                            ..Default::default()
-                        };
-                        Rtnl::open().unwrap().change_link(1, &change).unwrap();
-                        let large = request(7, *b"12345678", 1600, (here, here));
-                        let error = socket.send(&large, here).unwrap_err();
-                        assert_eq!(error.raw_os_error(), Some(libc::EMSGSIZE));
-                    }
-                });
+                for loopback in ["127.0.0.1", "::1"] {
+                    runtime.block_on(check_echo(loopback.parse().unwrap()));
+                }
             })
             .unwrap();
     }

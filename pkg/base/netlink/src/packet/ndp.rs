@@ -207,29 +207,32 @@ mod tests {
 
     #[test]
     fn answers_go_to_the_source_and_those_to_probes_to_all() {
-        let asked = Ndp {
+        let solicitation = Ndp {
             source: "fe80::9".parse().unwrap(),
             link_address: Some([2, 0, 0, 0, 0, 9]),
             ..Ndp::probe(address(), [2, 0, 0, 0, 0, 8])
         };
-        let answer = asked.answer(MAC);
-        assert_eq!(answer.destination, asked.source);
-        assert_eq!(answer.destination_mac, [2, 0, 0, 0, 0, 9]);
-        assert_eq!(answer.message, Message::Advertisement { solicited: true });
-        let to_probe = Ndp::probe(address(), [2, 0, 0, 0, 0, 8]).answer(MAC);
-        assert_eq!(to_probe, Ndp::unsolicited(address(), MAC));
+
+        let advertisement = solicitation.answer(MAC);
+        assert_eq!(advertisement.destination, solicitation.source);
+        assert_eq!(advertisement.destination_mac, [2, 0, 0, 0, 0, 9]);
+        assert_eq!(advertisement.message, Message::Advertisement { solicited: true });
+
+        let probe_reply = Ndp::probe(address(), [2, 0, 0, 0, 0, 8]).answer(MAC);
+        assert_eq!(probe_reply, Ndp::unsolicited(address(), MAC));
     }
 
     proptest! {
         #[test]
-        fn frames_survive_the_wire(target: u128, asker: u128, mac: Mac, cut in 0usize..78, at in 14usize..78) {
+        fn frames_survive_the_wire(target: u128, source_address: u128, mac: Mac, length in 0usize..78, at in 14usize..78) {
             let probe = Ndp::probe(target.into(), mac);
-            let asked = Ndp { source: asker.into(), link_address: Some(mac), ..probe };
-            for ndp in [probe, asked, asked.answer(MAC), Ndp::unsolicited(target.into(), MAC)] {
+            let solicitation = Ndp { source: source_address.into(), link_address: Some(mac), ..probe };
+
+            for ndp in [probe, solicitation, solicitation.answer(MAC), Ndp::unsolicited(target.into(), MAC)] {
                 let mut frame = ndp.encode();
                 prop_assert_eq!(Ndp::parse(&frame), Some(ndp));
-                if cut < frame.len() {
-                    prop_assert_eq!(Ndp::parse(&frame[..cut]), None);
+                if length < frame.len() {
+                    prop_assert_eq!(Ndp::parse(&frame[..length]), None);
                 }
                 // The checksum finds any single changed byte of the message.
                 if (ICMP_AT..frame.len()).contains(&at) {

@@ -42,7 +42,7 @@ fn run(program: &str, input: &str) -> String {
 }
 
 /// The table without comments. Policies always have new counters.
-fn saved(program: &str) -> Vec<String> {
+fn save_table(program: &str) -> Vec<String> {
     let text = run(&format!("{program}-save -c -t nat"), "");
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines
@@ -53,47 +53,76 @@ fn saved(program: &str) -> Vec<String> {
         .collect()
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Variant {
+    Nft,
+    Legacy,
+}
+
+fn program(variant: Variant, family: Family) -> &'static str {
+    match (variant, family) {
+        (Variant::Nft, Family::Ip) => "iptables-nft",
+        (Variant::Nft, Family::Ip6) => "ip6tables-nft",
+        (Variant::Legacy, Family::Ip) => "iptables-legacy",
+        (Variant::Legacy, Family::Ip6) => "ip6tables-legacy",
+    }
+}
+
+fn rules(family: Family) -> String {
+    match family {
+        Family::Ip => RULES.to_string(),
+        Family::Ip6 => RULES
+            .replace("/32", "/128")
+            .replace("/16 !", "/64 !")
+            .replace("10.244.1.2:80", "[fd00::2]:80")
+            .replace("172.17.0.0", "fd00::")
+            .replace("10.96.0.1", "fd00::")
+            .replace("192.0.2.1", "fd00::"),
+    }
+}
+
+fn is_kube_chain(name: &str) -> bool {
+    name.starts_with("KUBE-")
+}
+
+fn remove_kube_chains(variant: Variant, family: Family) -> bool {
+    match variant {
+        Variant::Legacy => remove_legacy_chains(family, "nat", is_kube_chain).unwrap(),
+        Variant::Nft => {
+            let table = Table::new(family, "nat");
+            Socket::open()
+                .unwrap()
+                .remove_chains(&table, is_kube_chain)
+                .unwrap()
+        }
+    }
+}
+
+fn check_removal(variant: Variant, family: Family) {
+    let program = program(variant, family);
+    run(&format!("{program}-restore -c"), &rules(family));
+    let mut others = save_table(program);
+    others.retain(|line| !line.contains("KUBE-"));
+    assert!(others.len() > 12, "{others:?}");
+
+    assert!(remove_kube_chains(variant, family));
+    assert_eq!(save_table(program), others, "{program}");
+    assert!(!remove_kube_chains(variant, family), "nothing is left");
+
+    if variant == Variant::Legacy {
+        assert_eq!(legacy_chains(family, "nat").unwrap(), ["DOCKER", "MINE"]);
+        assert!(legacy_chains(family, "mangle").unwrap().is_empty());
+    }
+}
+
 #[test]
 fn only_the_chosen_chains_disappear() {
-    let is_foreign = |name: &str| name.starts_with("KUBE-");
     for (variant, family) in [
-        ("-nft", Family::Ip),
-        ("-legacy", Family::Ip),
-        ("-legacy", Family::Ip6),
+        (Variant::Nft, Family::Ip),
+        (Variant::Legacy, Family::Ip),
+        (Variant::Legacy, Family::Ip6),
     ] {
-        let (program, rules) = match family {
-            Family::Ip => (format!("iptables{variant}"), RULES.to_string()),
-            Family::Ip6 => {
-                let v6 = RULES.replace("/32", "/128").replace("/16 !", "/64 !");
-                let v6 = v6.replace("10.244.1.2:80", "[fd00::2]:80");
-                let v6 = ["172.17.0.0", "10.96.0.1", "192.0.2.1"]
-                    .into_iter()
-                    .fold(v6, |text, address| text.replace(address, "fd00::"));
-                (format!("ip6tables{variant}"), v6)
-            }
-        };
         let netns = OwnedNetNs::unique("svcnet-chains").unwrap();
-        let check = || {
-            run(&format!("{program}-restore -c"), &rules);
-            let others = saved(&program);
-            let others: Vec<&String> = others.iter().filter(|line| !line.contains("KUBE-")).collect();
-            assert!(others.len() > 12, "{others:?}");
-            let remove = || {
-                if variant == "-legacy" {
-                    remove_legacy_chains(family, "nat", is_foreign).unwrap()
-                } else {
-                    let table = Table::new(family, "nat");
-                    Socket::open().unwrap().remove_chains(&table, is_foreign).unwrap()
-                }
-            };
-            assert!(remove());
-            assert_eq!(saved(&program).iter().collect::<Vec<_>>(), others, "{program}");
-            assert!(!remove(), "nothing is left");
-            if variant == "-legacy" {
-                assert_eq!(legacy_chains(family, "nat").unwrap(), ["DOCKER", "MINE"]);
-                assert!(legacy_chains(family, "mangle").unwrap().is_empty());
-            }
-        };
-        netns.run(check).unwrap();
+        netns.run(|| check_removal(variant, family)).unwrap();
     }
 }

@@ -9,12 +9,15 @@ use crate::attr::Reader;
 /// Reads the body of a message as every kind of object, and prints the result.
 pub(crate) fn read_any(body: &[u8]) {
     for family in [Family::Ip, Family::Ip6] {
-        let (table, attributes) = (Table::new(family, "any"), Reader::new(body));
+        let table = Table::new(family, "any");
+        let attributes = Reader::new(body);
+
         let mut sets: Vec<Set> = Set::read(&table, &attributes).into_iter().collect();
         for set in &mut sets {
             let elements = Reader::new(body).filter_map(|(_, element)| ObservedElement::read(element));
             set.set_elements(elements.map(|element| set.element(&element)).collect());
         }
+
         let rule = ObservedRule {
             family: table.family,
             chain: "any".to_string(),
@@ -33,6 +36,8 @@ pub(crate) fn read_any(body: &[u8]) {
             chains: vec![read_chain(&table, &attributes)],
             rules: vec![Rule::from_observed(&table, rule)],
         };
-        drop((listing.to_string(), listing.objects().count()));
+
+        _ = listing.to_string();
+        _ = listing.objects().count();
     }
 }

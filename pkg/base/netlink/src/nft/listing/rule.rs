@@ -170,7 +170,7 @@ fn matches_ipv6(expressions: &[u8]) -> bool {
         let name = expression.text(NFTA_EXPR_NAME);
         let body = Reader::new(expression.find(NFTA_EXPR_DATA).unwrap_or_default());
 
-        let constant = body.within(NFTA_CMP_DATA, NFTA_DATA_VALUE);
+        let constant = body.find_nested(NFTA_CMP_DATA, NFTA_DATA_VALUE);
         // NFPROTO_IPV6, ETH_P_IPV6
         if loads_family && name == Some("cmp") && matches!(constant, Some([10] | [0x86, 0xdd])) {
             return true;
@@ -339,14 +339,14 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
 
     let known = match name {
         "bitwise" => {
-            let mask = body.within(NFTA_BITWISE_MASK, NFTA_DATA_VALUE);
+            let mask = body.find_nested(NFTA_BITWISE_MASK, NFTA_DATA_VALUE);
             let source = register(body, NFTA_BITWISE_SREG)?;
             let loaded = registers.0.get_mut(&source)?;
             loaded.mask = mask.map(<[u8]>::to_vec);
             return None;
         }
         "cmp" => {
-            let data = body.within(NFTA_CMP_DATA, NFTA_DATA_VALUE)?;
+            let data = body.find_nested(NFTA_CMP_DATA, NFTA_DATA_VALUE)?;
             let loaded = registers.get(register(body, NFTA_CMP_SREG)?)?;
             return Some(compare(family, loaded, body.be32(NFTA_CMP_OP)?, data));
         }
@@ -536,9 +536,9 @@ fn network(family: Family, bytes: &[u8]) -> Expr {
         return address(family, bytes);
     }
 
-    let mut whole = bytes.to_vec();
-    whole.resize(length, 0);
-    prefix(address(family, &whole), bytes.len() as u32 * 8)
+    let mut padded = bytes.to_vec();
+    padded.resize(length, 0);
+    prefix(address(family, &padded), bytes.len() as u32 * 8)
 }
 
 fn set_name(body: &Reader<'_>, kind: u16) -> String {
@@ -566,11 +566,11 @@ fn lookup(body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> {
 }
 
 fn immediate(body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> {
-    if let Some(verdict) = body.within(NFTA_IMMEDIATE_DATA, NFTA_DATA_VERDICT) {
+    if let Some(verdict) = body.find_nested(NFTA_IMMEDIATE_DATA, NFTA_DATA_VERDICT) {
         return Some(Statement::Known(verdict_statement(Verdict::decode(verdict)?)));
     }
 
-    let value = match body.within(NFTA_IMMEDIATE_DATA, NFTA_DATA_VALUE)? {
+    let value = match body.find_nested(NFTA_IMMEDIATE_DATA, NFTA_DATA_VALUE)? {
         ipv6 if ipv6.len() == 16 => address(Family::Ip6, ipv6),
         bytes => number(bytes, Expr::Number),
     };

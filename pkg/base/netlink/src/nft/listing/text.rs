@@ -15,7 +15,12 @@ use super::set::{Details, Element, MapValue, Set};
 
 impl Display for Listing {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "table {} {} {{", word(&self.table.family), self.table.name)?;
+        writeln!(
+            f,
+            "table {} {} {{",
+            json_text(&self.table.family),
+            self.table.name
+        )?;
         if let Some(comment) = &self.table.comment {
             writeln!(f, "\tcomment \"{comment}\"")?;
         }
@@ -31,9 +36,9 @@ impl Display for Listing {
                 && let Some(priority) = chain.prio
                 && let Some(policy) = &chain.policy
             {
-                let kind = word(kind);
-                let hook = word(hook);
-                let policy = word(policy);
+                let kind = json_text(kind);
+                let hook = json_text(hook);
+                let policy = json_text(policy);
                 writeln!(
                     f,
                     "\t\ttype {kind} hook {hook} priority {priority}; policy {policy};"
@@ -137,7 +142,7 @@ impl Display for Statement {
 }
 
 /// The value of an enumeration or number in nft's JSON.
-fn word(value: &impl Serialize) -> String {
+fn json_text(value: &impl Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(Value::String(text)) => text,
         Ok(other) => other.to_string(),
@@ -169,7 +174,7 @@ fn statement(statement: &stmt::Statement<'_>) -> String {
                     format!("{left_text} {right_text}")
                 }
                 Operator::IN => format!("{left_text} {right_text}"),
-                op => format!("{left_text} {} {right_text}", word(op)),
+                op => format!("{left_text} {} {right_text}", json_text(op)),
             }
         }
         S::Mangle(Mangle { key, value }) => format!("{} set {}", expression(key), expression(value)),
@@ -190,7 +195,7 @@ fn statement(statement: &stmt::Statement<'_>) -> String {
         }
         S::XT(Some(extension)) => extension_text(extension),
         // `rule.rs` produces no other variants.
-        other => word(other),
+        other => json_text(other),
     }
 }
 
@@ -200,14 +205,14 @@ fn extension_text(extension: &Value) -> String {
     let name = extension.get("name").unwrap_or(&Value::Null);
 
     if kind == "expression" {
-        format!("({} expression)", word(name))
+        format!("({} expression)", json_text(name))
     } else {
-        format!("xt {} {name}", word(kind))
+        format!("xt {} {name}", json_text(kind))
     }
 }
 
 fn nat_text(nat: &NAT<'_>) -> String {
-    let family = nat.family.as_ref().map(word).unwrap_or_default();
+    let family = nat.family.as_ref().map(json_text).unwrap_or_default();
     let address = nat.addr.as_ref().map(expression).unwrap_or_default();
     let port = nat.port.as_ref().map(|port| format!(":{}", expression(port)));
     format!("{family} to {address}{}", port.unwrap_or_default())
@@ -226,9 +231,9 @@ fn expression(value: &Expression<'_>) -> String {
             BinaryOperation::AND(left, right) => {
                 return format!("{} & {}", expression(left), expression(right));
             }
-            other => return word(other),
+            other => return json_text(other),
         },
-        other => return word(other),
+        other => return json_text(other),
     };
 
     match named {
@@ -240,22 +245,22 @@ fn expression(value: &Expression<'_>) -> String {
         NamedExpression::Prefix(Prefix { addr, len }) => format!("{}/{len}", expression(addr)),
         NamedExpression::Payload(Payload::PayloadField(of)) => format!("{} {}", of.protocol, of.field),
         NamedExpression::Payload(Payload::PayloadRaw(of)) => {
-            format!("@{},{},{}", word(&of.base), of.offset, of.len)
+            format!("@{},{},{}", json_text(&of.base), of.offset, of.len)
         }
         NamedExpression::Meta(Meta { key }) => match key {
-            MetaKey::Iif | MetaKey::Oif | MetaKey::Iifname | MetaKey::Oifname => word(key),
-            other => format!("meta {}", word(other)),
+            MetaKey::Iif | MetaKey::Oif | MetaKey::Iifname | MetaKey::Oifname => json_text(key),
+            other => format!("meta {}", json_text(other)),
         },
         NamedExpression::CT(CT { key, dir, .. }) => match dir {
-            Some(direction) => format!("ct {} {key}", word(direction)),
+            Some(direction) => format!("ct {} {key}", json_text(direction)),
             None => format!("ct {key}"),
         },
         NamedExpression::Fib(Fib { result, flags }) => {
-            let flags: Vec<String> = flags.iter().map(word).collect();
-            format!("fib {} {}", flags.join(" . "), word(result))
+            let flags: Vec<String> = flags.iter().map(json_text).collect();
+            format!("fib {} {}", flags.join(" . "), json_text(result))
         }
         NamedExpression::Numgen(Numgen { mode, ng_mod, offset }) => {
-            format!("numgen {} mod {ng_mod}{}", word(mode), offset_text(*offset))
+            format!("numgen {} mod {ng_mod}{}", json_text(mode), offset_text(*offset))
         }
         NamedExpression::JHash(JHash {
             hash_mod,
@@ -271,7 +276,7 @@ fn expression(value: &Expression<'_>) -> String {
             )
         }
         // `rule.rs` produces no other variants.
-        other => word(other),
+        other => json_text(other),
     }
 }
 
