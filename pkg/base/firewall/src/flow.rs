@@ -74,7 +74,7 @@ impl Flow {
     }
 
     /// Whether such packets exist in a family.
-    pub(crate) fn is_of(&self, family: Family) -> bool {
+    pub(crate) fn has_family(&self, family: Family) -> bool {
         self.from
             .iter()
             .chain(&self.to)

@@ -108,18 +108,24 @@ impl fmt::Display for Owner {
 mod tests {
     use super::*;
 
+    fn owner(table: &str, chain: &str, chains: &[&str]) -> Owner {
+        Owner::of_chain(table, chain, chains.iter().copied())
+    }
+
     #[test]
     fn names_identify_the_owner() {
-        let of = |table, chain, chains: &[&str]| Owner::of_chain(table, chain, chains.iter().copied());
-        assert_eq!(of("firewalld", "filter_INPUT", &[]), Owner::Firewalld);
-        assert_eq!(of("filter", "ufw-before-input", &[]), Owner::Ufw);
-        assert_eq!(of("filter", "FORWARD", &["DOCKER-USER", "DOCKER"]), Owner::Docker);
+        assert_eq!(owner("firewalld", "filter_INPUT", &[]), Owner::Firewalld);
+        assert_eq!(owner("filter", "ufw-before-input", &[]), Owner::Ufw);
         assert_eq!(
-            of("filter", "FORWARD", &["DOCKER-USER", "ufw-user-input"]),
+            owner("filter", "FORWARD", &["DOCKER-USER", "DOCKER"]),
+            Owner::Docker
+        );
+        assert_eq!(
+            owner("filter", "FORWARD", &["DOCKER-USER", "ufw-user-input"]),
             Owner::Ufw
         );
-        assert_eq!(of("filter", "INPUT", &["DOCKER-USER"]), Owner::Unknown);
-        assert_eq!(of("svcnet-policy", "forward", &[]), Owner::Svcnet);
+        assert_eq!(owner("filter", "INPUT", &["DOCKER-USER"]), Owner::Unknown);
+        assert_eq!(owner("svcnet-policy", "forward", &[]), Owner::Svcnet);
         assert_eq!(Owner::of("KUBE-ROUTER-INPUT"), Owner::KubeRouter);
     }
 }

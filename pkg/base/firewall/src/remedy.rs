@@ -77,13 +77,13 @@ impl Remedy {
     }
 }
 
-pub(crate) fn remedy(place: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Remedy {
-    let rules = allow_rules(place.hook, flow, packet);
+pub(crate) fn remedy(drop_point: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Remedy {
+    let rules = allow_rules(drop_point.hook, flow, packet);
 
-    match place.owner {
+    match drop_point.owner {
         // This table guards the VXLAN port, so the sender is not a node, or its Node object has another
         // address.
-        Owner::Svcnet if place.table.name == "svcnet-overlay" => Remedy::persistent(format!(
+        Owner::Svcnet if drop_point.table.name == "svcnet-overlay" => Remedy::persistent(format!(
             "kubectl get nodes -o wide  # INTERNAL-IP must show {}",
             packet.from
         )),
@@ -100,18 +100,20 @@ pub(crate) fn remedy(place: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Reme
             commands.push("firewall-cmd --reload".to_string());
             Remedy::persistent(commands.join(" && "))
         }
-        Owner::Ufw => Remedy::persistent(join_commands(&rules, |rule| ufw(rule, place.hook))),
+        Owner::Ufw => Remedy::persistent(join_commands(&rules, |rule| ufw(rule, drop_point.hook))),
         // iptables manages these tables. Docker has a separate chain for the operator's rules.
-        _ if matches!(place.table.family, NfFamily::IP | NfFamily::IP6) && place.table.name == "filter" => {
-            let docker = place.owner == Owner::Docker && place.hook == "forward";
-            let chain = if docker { "DOCKER-USER" } else { place.base };
+        _ if matches!(drop_point.table.family, NfFamily::IP | NfFamily::IP6)
+            && drop_point.table.name == "filter" =>
+        {
+            let docker = drop_point.owner == Owner::Docker && drop_point.hook == "forward";
+            let chain = if docker { "DOCKER-USER" } else { drop_point.base };
             Remedy {
                 command: join_commands(&rules, |rule| iptables(rule, chain, IptablesVariant::Default)),
                 keep: Some("netfilter-persistent save".to_string()),
             }
         }
         _ => Remedy {
-            command: join_commands(&rules, |rule| nft(rule, place)),
+            command: join_commands(&rules, |rule| nft(rule, drop_point)),
             keep: Some("add the rule to /etc/nftables.conf".to_string()),
         },
     }
@@ -234,9 +236,9 @@ fn iptables(rule: &AllowRule, chain: &str, variant: IptablesVariant) -> String {
     command + " -j ACCEPT"
 }
 
-fn nft(rule: &AllowRule, place: DropPoint<'_>) -> String {
+fn nft(rule: &AllowRule, drop_point: DropPoint<'_>) -> String {
     let family = if rule.v6 { "ip6" } else { "ip" };
-    let mut command = format!("nft insert rule {} {}", place.table, place.base);
+    let mut command = format!("nft insert rule {} {}", drop_point.table, drop_point.base);
 
     if let Some(net) = rule.from {
         command += &format!(" {family} saddr {net}");
@@ -255,68 +257,50 @@ fn nft(rule: &AllowRule, place: DropPoint<'_>) -> String {
 mod tests {
     use super::*;
 
-    fn command(
-        owner: Owner,
-        (family, table): (NfFamily, &str),
-        (base, hook): (&str, &str),
-        flow: Flow,
-    ) -> String {
-        let table = Table {
+    fn table(family: NfFamily, name: &'static str) -> Table {
+        Table {
             family,
-            name: table.to_string().into(),
-        };
+            name: name.into(),
+        }
+    }
+
+    fn command(owner: Owner, table: &Table, base: &str, hook: &str, flow: Flow) -> String {
         let packet = Packet {
             from: [10, 244, 1, 2].into(),
             to: [10, 244, 2, 3].into(),
             protocol: 17,
             ports: Some((4000, 8472)),
         };
-        let place = DropPoint {
-            table: &table,
+        let drop_point = DropPoint {
+            table,
             base,
             hook,
             owner,
         };
-        remedy(place, &flow, &packet).command
+
+        remedy(drop_point, &flow, &packet).command
     }
 
     #[test]
     fn each_firewall_gets_its_own_syntax() {
         let pods = Flow::any().within("10.244.0.0/16".parse().unwrap());
         let tunnel = Flow::any().udp(8472);
-        let iptables = (NfFamily::IP, "filter");
-        let forward = ("FORWARD", "forward");
-        let input = ("INPUT", "input");
+        let iptables = table(NfFamily::IP, "filter");
+        let firewalld = table(NfFamily::INet, "firewalld");
+        let nftables = table(NfFamily::INet, "filter");
+        let policy = table(NfFamily::IP, "svcnet-policy");
+
         let commands = [
-            command(Owner::Docker, iptables, forward, pods),
-            command(Owner::Unknown, iptables, input, tunnel),
-            command(Owner::Ufw, iptables, forward, pods),
-            command(Owner::Ufw, iptables, input, tunnel),
-            command(
-                Owner::Firewalld,
-                (NfFamily::INet, "firewalld"),
-                ("filter_FORWARD", "forward"),
-                pods,
-            ),
-            command(
-                Owner::Firewalld,
-                (NfFamily::INet, "firewalld"),
-                ("filter_INPUT", "input"),
-                tunnel,
-            ),
-            command(
-                Owner::Unknown,
-                (NfFamily::INet, "filter"),
-                ("input", "input"),
-                tunnel,
-            ),
-            command(
-                Owner::Svcnet,
-                (NfFamily::IP, "svcnet-policy"),
-                ("forward", "forward"),
-                pods,
-            ),
+            command(Owner::Docker, &iptables, "FORWARD", "forward", pods),
+            command(Owner::Unknown, &iptables, "INPUT", "input", tunnel),
+            command(Owner::Ufw, &iptables, "FORWARD", "forward", pods),
+            command(Owner::Ufw, &iptables, "INPUT", "input", tunnel),
+            command(Owner::Firewalld, &firewalld, "filter_FORWARD", "forward", pods),
+            command(Owner::Firewalld, &firewalld, "filter_INPUT", "input", tunnel),
+            command(Owner::Unknown, &nftables, "input", "input", tunnel),
+            command(Owner::Svcnet, &policy, "forward", "forward", pods),
         ];
+
         let expected = "\
 iptables -I DOCKER-USER -s 10.244.0.0/16 -j ACCEPT && iptables -I DOCKER-USER -d 10.244.0.0/16 -j ACCEPT
 iptables -I INPUT -p udp --dport 8472 -j ACCEPT

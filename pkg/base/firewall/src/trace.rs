@@ -46,7 +46,7 @@ impl Trace {
         let mut batch = Batch::new();
 
         for family in [Family::Ip, Family::Ip6] {
-            let flows: Vec<&Flow> = flows.iter().filter(|flow| flow.is_of(family)).collect();
+            let flows: Vec<&Flow> = flows.iter().filter(|flow| flow.has_family(family)).collect();
             if flows.is_empty() {
                 continue;
             }
@@ -80,29 +80,32 @@ impl Trace {
         let start = Instant::now();
         // The packet of each trace ID, and the base chain that it is traversing.
         let mut packets = HashMap::new();
-        let mut bases = HashMap::new();
+        let mut base_chains = HashMap::new();
 
         loop {
             let mut dropped = None;
-            self.tracer.drain(|step| {
-                if let Some(packet) = step.packet {
-                    packets.insert(step.id, packet);
+            self.tracer.drain(|event| {
+                if let Some(packet) = event.packet {
+                    packets.insert(event.id, packet);
                 }
-                let base = bases.entry(step.id).or_insert_with(|| step.chain.clone()).clone();
-                if step.ends {
-                    bases.remove(&step.id);
+                let base = base_chains
+                    .entry(event.id)
+                    .or_insert_with(|| event.chain.clone())
+                    .clone();
+                if event.ends {
+                    base_chains.remove(&event.id);
                 }
 
-                if step.dropped
+                if event.dropped
                     && dropped.is_none()
-                    && let Some(&packet) = packets.get(&step.id)
+                    && let Some(&packet) = packets.get(&event.id)
                 {
-                    dropped = Some((step, base, packet));
+                    dropped = Some((event, base, packet));
                 }
             })?;
 
-            if let Some((step, base, packet)) = dropped {
-                return Ok(Some(self.obstacle(&step, &base, &packet)?));
+            if let Some((event, base, packet)) = dropped {
+                return Ok(Some(self.obstacle(&event, &base, &packet)?));
             }
 
             if start.elapsed() >= DRAIN_TIMEOUT {
@@ -119,7 +122,7 @@ impl Trace {
         let (family, policy) = legacy_policies()
             .into_iter()
             .find(|(family, policy)| self.has_dropped(*family, policy))?;
-        let flow = self.flows.iter().find(|flow| flow.is_of(family)).copied();
+        let flow = self.flows.iter().find(|flow| flow.has_family(family)).copied();
 
         Some(Obstacle {
             family: family.to_string(),
@@ -141,7 +144,7 @@ impl Trace {
     }
 
     /// Describes what dropped a packet that had entered a base chain.
-    fn obstacle(&mut self, step: &TraceEvent, base: &str, packet: &Packet) -> Result<Obstacle, Error> {
+    fn obstacle(&mut self, event: &TraceEvent, base: &str, packet: &Packet) -> Result<Obstacle, Error> {
         // After NAT, the packet may match none of the flows.
         let flow = self
             .flows
@@ -151,13 +154,13 @@ impl Trace {
             .copied()
             .unwrap_or_default();
 
-        let place = DroppedAt {
-            table: &step.table,
+        let drop_point = DroppedAt {
+            table: &event.table,
             base,
-            chain: &step.chain,
-            by: step.by,
+            chain: &event.chain,
+            by: event.by,
         };
-        place.obstacle(&mut self.socket, &flow, packet)
+        drop_point.obstacle(&mut self.socket, &flow, packet)
     }
 }
 
@@ -196,13 +199,13 @@ impl DroppedAt<'_> {
         };
 
         let owner = Owner::of_chain(&table.name, chain, chains.iter().map(|chain| chain.name.as_str()));
-        let place = DropPoint {
+        let drop_point = DropPoint {
             table,
             base,
             hook: hook.unwrap_or_default(),
             owner,
         };
-        let remedy = remedy(place, flow, packet);
+        let remedy = remedy(drop_point, flow, packet);
 
         Ok(Obstacle {
             family: table.family_name().to_string(),

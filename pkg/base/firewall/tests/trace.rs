@@ -22,9 +22,11 @@ fn sh(script: &str) -> String {
 /// Sends a datagram to port 8472 of this host, and returns what dropped it.
 fn send(to: &str) -> Option<Obstacle> {
     let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).unwrap();
-    // A refusal is an answer too.
-    let send = || _ = socket.send_to(b"svcnet", (to, 8472));
-    dropped_by(&[Flow::any().udp(8472)], send).unwrap()
+    dropped_by(&[Flow::any().udp(8472)], || {
+        // The send fails if a rule drops the datagram on output.
+        _ = socket.send_to(b"svcnet", (to, 8472));
+    })
+    .unwrap()
 }
 
 #[test]
@@ -53,10 +55,13 @@ fn the_policy_or_rule_that_drops_a_packet_is_named_with_its_remedy() {
                 assert_eq!(dropped.owner, Owner::Unknown);
                 assert!(dropped.rule.contains("th dport 8472") && dropped.rule.ends_with("reject"), "{dropped}");
                 assert_eq!(dropped.remedy, "nft insert rule inet filter input udp dport 8472 accept");
+
                 // The remedy works.
                 sh(&dropped.remedy);
                 assert_eq!(send(to), None);
+
                 sh("nft flush chain inet filter input; nft add rule inet filter input jump last");
+
                 let json = serde_json::to_string(&dropped).unwrap();
                 assert_eq!(serde_json::from_str::<Obstacle>(&json).unwrap(), dropped);
             }
@@ -80,12 +85,14 @@ fn rules_of_nft_read_as_nft_writes_them() {
             for rule in rules {
                 sh(&format!("nft 'add rule inet filter input {rule}'"));
             }
+
             let mut socket = Socket::open().unwrap();
             let table = socket.all_tables().unwrap().remove(0).table;
-            let read = socket.rules(&table).unwrap();
-            for (rule, read) in rules.into_iter().zip(read) {
-                // nft leaves out the match on the family.
-                assert!(read.text().ends_with(rule), "{rule}: {}", read.text());
+            let observed = socket.rules(&table).unwrap();
+
+            for (rule, observed) in rules.into_iter().zip(observed) {
+                // nft omits the match on the family.
+                assert!(observed.text().ends_with(rule), "{rule}: {}", observed.text());
             }
         })
         .unwrap();
@@ -103,11 +110,13 @@ fn the_policy_of_legacy_iptables_is_named_too() {
                 dropped.remedy,
                 "iptables-legacy -I INPUT -p udp --dport 8472 -j ACCEPT"
             );
+
             sh(&dropped.remedy);
             // Without a listener, the policy would drop the ICMP error that answers the datagram.
             let _listener = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 8472)).unwrap();
             assert_eq!(send("::ffff:127.0.0.1"), None);
             assert_eq!(send("::1"), None);
+
             sh("ip6tables-legacy -A FORWARD -s fd00::/48 -d fd01::/48 -j ACCEPT; ip6tables-legacy -A FORWARD -s fd02::/48 -j DROP");
             let forward = legacy_drop_policies(Family::Ip6).unwrap().remove(0);
             let accepted = vec!["fd00::/48".parse().unwrap()];

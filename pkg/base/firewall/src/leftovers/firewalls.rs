@@ -14,7 +14,7 @@ pub(super) fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover
     }
 
     for chain in &observed.chains {
-        if let Some(leftover) = closed_chain(settings, chain) {
+        if let Some(leftover) = dropping_chain(settings, chain) {
             found.push(leftover);
         }
     }
@@ -29,11 +29,11 @@ pub(super) fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover
 }
 
 fn firewalld(settings: &Settings, chains: &[ObservedChain]) -> Option<Leftover> {
-    let own_chains: Vec<&ObservedChain> = chains
+    let firewalld_chains: Vec<&ObservedChain> = chains
         .iter()
         .filter(|chain| chain.table.name == "firewalld")
         .collect();
-    if own_chains.is_empty() || own_chains.iter().any(|chain| chain.mentions_pods) {
+    if firewalld_chains.is_empty() || firewalld_chains.iter().any(|chain| chain.mentions_pods) {
         return None;
     }
 
@@ -56,7 +56,7 @@ fn firewalld(settings: &Settings, chains: &[ObservedChain]) -> Option<Leftover> 
 }
 
 /// Checks a chain that the operator has written, as in Debian's `/etc/nftables.conf`.
-fn closed_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> {
+fn dropping_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> {
     let ObservedChain { table, name, .. } = chain;
     let family = table.family;
     let is_shared = matches!(family, NfFamily::IP | NfFamily::IP6) && table.name == "filter";
@@ -109,20 +109,20 @@ fn closed_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> 
 /// table, which races with other programs.
 fn legacy_policy(settings: &Settings, family: Family, policy: &DropPolicy) -> Option<Leftover> {
     let DropPolicy { chain, accepted, .. } = policy;
-    let closed: Vec<&IpNet> = settings
+    let blocked: Vec<&IpNet> = settings
         .pods
         .iter()
         .filter(|net| {
             Family::of(net.addr()) == family && !accepted.iter().any(|source| source.contains(*net))
         })
         .collect();
-    if closed.is_empty() {
+    if blocked.is_empty() {
         return None;
     }
 
-    let mut rules: Vec<String> = closed.iter().map(|net| format!("-s {net}")).collect();
+    let mut rules: Vec<String> = blocked.iter().map(|net| format!("-s {net}")).collect();
     match *chain {
-        "FORWARD" => rules.extend(closed.iter().map(|net| format!("-d {net}"))),
+        "FORWARD" => rules.extend(blocked.iter().map(|net| format!("-d {net}"))),
         "INPUT" => rules.push(format!("-p udp --dport {}", settings.vxlan_port())),
         _ => return None,
     }

@@ -121,7 +121,7 @@ fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover> {
         found.push(leftover);
     }
     found.extend(firewalls::evaluate(settings, observed));
-    found.extend(rules_of_networks(&observed.chains));
+    found.extend(foreign_rules(&observed.chains));
 
     found.compact_sort_by_key(|leftover| !leftover.breaks);
     found
@@ -130,18 +130,18 @@ fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover> {
 /// Finds a configuration that takes precedence over svcnet's. Runtimes use the first file by name.
 fn cni_network(settings: &Settings, files: &[CniConfig]) -> Option<Leftover> {
     // Multus delegates to the next network.
-    let mut before: Vec<_> = files
+    let mut preceding: Vec<_> = files
         .iter()
         .filter(|config| config.file_name < settings.cni_conf_file && !config.plugin.starts_with("multus"))
         .collect();
-    before.compact_sort();
+    preceding.compact_sort();
 
     let CniConfig {
         file_name: first,
         plugin,
-    } = before.first()?;
+    } = preceding.first()?;
     let dir = settings.cni_conf_dir.display();
-    let paths: Vec<String> = before
+    let paths: Vec<String> = preceding
         .iter()
         .map(|config| format!("{dir}/{}", config.file_name))
         .collect();
@@ -204,15 +204,15 @@ fn conflicting_link(settings: &Settings, link: &ObservedLink) -> Option<Leftover
 
 fn dns_port(settings: &Settings, observed: &Observed) -> Option<Leftover> {
     let first = observed.dns.first()?;
-    let mut named: Vec<&ListeningProcess> = Vec::new();
-    for holder in &observed.dns {
+    let mut processes: Vec<&ListeningProcess> = Vec::new();
+    for process in &observed.dns {
         // A process has several sockets.
-        if holder.pid.is_none() || named.iter().all(|other| other.pid != holder.pid) {
-            named.push(holder);
+        if process.pid.is_none() || processes.iter().all(|other| other.pid != process.pid) {
+            processes.push(process);
         }
     }
 
-    let names: Vec<String> = named.into_iter().map(ToString::to_string).collect();
+    let names: Vec<String> = processes.into_iter().map(ToString::to_string).collect();
     let remedy = match first.name.as_str() {
         "dnsmasq" => dnsmasq_remedy(settings, &observed.links),
         "" => "configure it to listen on specific addresses, not on all".to_string(),
@@ -287,7 +287,7 @@ const FOREIGN_RULES: [ForeignRules; 4] = [
 ];
 
 /// Finds the rules of other container networks.
-fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
+fn foreign_rules(chains: &[ObservedChain]) -> Vec<Leftover> {
     let mut found = Vec::new();
     for ForeignRules {
         owner,

@@ -15,7 +15,7 @@ use crate::{Error, Owner};
 
 pub(super) fn observe(settings: &Settings) -> Result<Observed, Error> {
     Ok(Observed {
-        cni: container_networks(&settings.cni_conf_dir).unwrap_or_default(),
+        cni: cni_configs(&settings.cni_conf_dir).unwrap_or_default(),
         links: links(settings)?,
         chains: match chains(settings) {
             // Without nf_tables there are no rules.
@@ -23,12 +23,12 @@ pub(super) fn observe(settings: &Settings) -> Result<Observed, Error> {
             other => other?,
         },
         legacy: crate::trace::legacy_policies(),
-        dns: dns_port(settings),
+        dns: dns_listeners(settings),
     })
 }
 
 /// The configurations that libcni reads.
-fn container_networks(dir: &Path) -> io::Result<Vec<CniConfig>> {
+fn cni_configs(dir: &Path) -> io::Result<Vec<CniConfig>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)?.flatten() {
         let path = entry.path();
@@ -97,14 +97,14 @@ fn chains(settings: &Settings) -> Result<Vec<ObservedChain>, nft::Error> {
             continue;
         }
 
-        let mentioning = chains_mentioning_pods(&mut socket, &table, settings)?;
+        let pod_chains = chains_mentioning_pods(&mut socket, &table, settings)?;
         for chain in socket.chains(&table)? {
             if Owner::of(&chain.name) == Owner::Svcnet {
                 continue;
             }
             observed.push(ObservedChain {
                 table: table.clone(),
-                mentions_pods: mentioning.contains(&chain.name),
+                mentions_pods: pod_chains.contains(&chain.name),
                 hook: chain.hook_name(),
                 name: chain.name,
                 drops: chain.drops,
@@ -141,13 +141,13 @@ fn chains_mentioning_pods(
 }
 
 /// The processes on the port of the cluster's DNS, without svcnet's own.
-fn dns_port(settings: &Settings) -> Vec<ListeningProcess> {
+fn dns_listeners(settings: &Settings) -> Vec<ListeningProcess> {
     let mut found: Vec<ListeningProcess> = settings
         .dns
         .iter()
         .flat_map(|address| listening_processes(SocketAddr::new(*address, 53)))
         .collect();
-    found.retain(|holder| !holder.name.starts_with("svcnet"));
+    found.retain(|process| !process.name.starts_with("svcnet"));
     found.dedup();
     found
 }

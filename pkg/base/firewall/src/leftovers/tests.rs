@@ -32,7 +32,7 @@ fn chain(family: NfFamily, table: &str, name: &str, hook: Option<&'static str>) 
     }
 }
 
-fn dropping(chain: &'static str, accepted: &[&str]) -> DropPolicy {
+fn drop_policy(chain: &'static str, accepted: &[&str]) -> DropPolicy {
     DropPolicy {
         chain,
         packets: 0,
@@ -40,12 +40,23 @@ fn dropping(chain: &'static str, accepted: &[&str]) -> DropPolicy {
     }
 }
 
-fn texts(observed: &Observed) -> String {
-    let found = evaluate(&settings(), observed);
-    let lines = found
-        .iter()
-        .map(|l| format!("{}{l}\n", if l.breaks { "! " } else { "  " }));
-    lines.collect()
+fn dnsmasq(address: &str) -> ListeningProcess {
+    ListeningProcess {
+        pid: Some(8),
+        name: "dnsmasq".to_string(),
+        address: address.parse().unwrap(),
+        protocol: "udp",
+    }
+}
+
+/// Formats one leftover per line. Fatal ones are marked with `!`.
+fn report(observed: &Observed) -> String {
+    let mut text = String::new();
+    for leftover in evaluate(&settings(), observed) {
+        let marker = if leftover.breaks { '!' } else { ' ' };
+        text += &format!("{marker} {leftover}\n");
+    }
+    text
 }
 
 #[test]
@@ -84,6 +95,7 @@ fn leftovers_of_flannel_and_kube_proxy_are_reported_with_a_remedy() {
         ],
         ..Observed::default()
     };
+
     let expected = "\
 ! link flannel.1: it has VNI 1 on UDP port 8472, which the overlay needs; remedy: ip link delete flannel.1
 ! link cni0: its network 10.244.1.0/24 is part of the pod network: pods there are unreachable; remedy: ip link delete cni0
@@ -95,7 +107,7 @@ fn leftovers_of_flannel_and_kube_proxy_are_reported_with_a_remedy() {
 ip6tables-save | grep -v KUBE- | ip6tables-restore
   rules of kube-proxy: table ip kube-proxy translates or drops packets too; remedy: nft delete table ip kube-proxy
 ";
-    assert_eq!(texts(&observed), expected);
+    assert_eq!(report(&observed), expected);
 }
 
 #[test]
@@ -110,12 +122,13 @@ fn firewalls_are_reported_where_svcnet_has_no_rules_of_its_own() {
             chain(NfFamily::IP, "mine", "in", Some("input")),
         ],
         legacy: vec![
-            (Family::Ip, dropping("FORWARD", &["10.0.0.0/24"])),
-            (Family::Ip, dropping("INPUT", &["10.0.0.0/8"])),
-            (Family::Ip6, dropping("INPUT", &[])),
+            (Family::Ip, drop_policy("FORWARD", &["10.0.0.0/24"])),
+            (Family::Ip, drop_policy("INPUT", &["10.0.0.0/8"])),
+            (Family::Ip6, drop_policy("INPUT", &[])),
         ],
         ..Observed::default()
     };
+
     let expected = "\
 ! firewalld: it rejects pod traffic; remedy: firewall-cmd --permanent --zone=trusted --add-source=10.244.0.0/16 && \
 firewall-cmd --permanent --add-port=8472/udp && firewall-cmd --reload
@@ -128,47 +141,44 @@ forward ip daddr 10.244.0.0/16 accept
 ! iptables-legacy: the policy of FORWARD is DROP, and no rule accepts the pod network; remedy: iptables-legacy -I FORWARD -s \
 10.244.0.0/16 -j ACCEPT && iptables-legacy -I FORWARD -d 10.244.0.0/16 -j ACCEPT
 ";
-    assert_eq!(texts(&observed), expected);
+    assert_eq!(report(&observed), expected);
+
     observed.legacy.clear();
     for chain in &mut observed.chains {
         chain.mentions_pods = true;
     }
-    assert_eq!(texts(&observed), "");
+    assert_eq!(report(&observed), "");
 }
 
 #[test]
 fn the_process_on_the_dns_port_is_reported() {
-    let holder = ListeningProcess {
+    let pihole = ListeningProcess {
         pid: Some(7),
         name: "pihole-FTL".to_string(),
         address: "0.0.0.0:53".parse().unwrap(),
         protocol: "udp",
     };
     let observed = Observed {
-        dns: vec![holder],
+        dns: vec![pihole],
         ..Observed::default()
     };
+
     let expected = "  port 53: in use by pihole-FTL (pid 7, 0.0.0.0:53/udp): svcnet's DNS server uses another port, with a redirect \
                     in the kernel; remedy: configure pihole-FTL to listen on specific addresses, not on all\n";
-    assert_eq!(texts(&observed), expected);
+    assert_eq!(report(&observed), expected);
 
-    let holder = |address: &str| ListeningProcess {
-        pid: Some(8),
-        name: "dnsmasq".to_string(),
-        address: address.parse().unwrap(),
-        protocol: "udp",
-    };
     let observed = Observed {
-        dns: vec![holder("0.0.0.0:53"), holder("[::]:53")],
+        dns: vec![dnsmasq("0.0.0.0:53"), dnsmasq("[::]:53")],
         links: vec![
             link("eth0", None, &["192.0.2.7/24", "fe80::7/64"]),
             link("cni0", None, &["10.244.1.1/24"]),
         ],
         ..Observed::default()
     };
+
     let expected = "port 53: in use by dnsmasq (pid 8, 0.0.0.0:53/udp): svcnet's DNS server uses another port, with a \
                     redirect in the kernel; remedy: printf \
                     'bind-interfaces\\nlisten-address=127.0.0.1,192.0.2.7\\n' >/etc/dnsmasq.d/svcnet.conf && systemctl restart \
                     dnsmasq\n";
-    assert!(texts(&observed).contains(expected), "{}", texts(&observed));
+    assert!(report(&observed).contains(expected), "{}", report(&observed));
 }
