@@ -209,6 +209,7 @@ mod tests {
                 unsafe { slabs.free(class, block) };
             }
         }
+
         slabs.sort(class);
 
         assert_eq!(slabs.allocate(class), Some(blocks[0]));

@@ -79,12 +79,12 @@ fn blocks_keep_their_contents() {
 fn blocks_are_aligned() {
     #[derive(Clone)]
     #[repr(align(128))]
-    struct Wide(#[expect(dead_code, reason = "only its layout matters")] u8);
+    struct OverAligned(#[expect(dead_code, reason = "only its layout matters")] u8);
 
     let _serial = SERIAL.lock().unwrap();
     for count in 1..80 {
         assert!(std::hint::black_box(vec![1_u128; count].as_ptr()).is_aligned());
-        assert!(std::hint::black_box(vec![Wide(1); count].as_ptr()).is_aligned());
+        assert!(std::hint::black_box(vec![OverAligned(1); count].as_ptr()).is_aligned());
     }
 }
 
@@ -120,23 +120,26 @@ fn aligned_blocks_are_zeroed_and_keep_their_contents() {
 fn no_remainders_stay_in_the_cache_of_the_c_library() {
     #[derive(Clone)]
     #[repr(align(128))]
-    struct Wide(#[expect(dead_code, reason = "only its layout matters")] u8);
+    struct OverAligned(#[expect(dead_code, reason = "only its layout matters")] u8);
+
+    fn allocated_bytes() -> usize {
+        // SAFETY: mallinfo2(3) takes no pointers.
+        unsafe { libc::mallinfo2() }.uordblks
+    }
 
     let _serial = SERIAL.lock().unwrap();
-    // SAFETY: mallinfo2(3) takes no pointers.
-    let allocated = || unsafe { libc::mallinfo2() }.uordblks;
-    let before = allocated();
+    let before = allocated_bytes();
 
     for number in 0..1000 {
         let mut shrunk = std::hint::black_box(vec![1_u8; 3000]);
         shrunk.truncate(2000 + number);
         shrunk.shrink_to_fit();
-        let aligned = vec![Wide(1); 1 + number % 20];
+        let aligned = vec![OverAligned(1); 1 + number % 20];
         std::hint::black_box((shrunk, aligned));
     }
 
     // A full cache has 230 KB.
-    assert!(allocated() < before + (64 << 10));
+    assert!(allocated_bytes() < before + (64 << 10));
 }
 
 #[test]
