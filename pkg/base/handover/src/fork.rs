@@ -71,17 +71,17 @@ impl Keeper {
         // The child closes its end of the pipe once it is ready.
         let (mut ready_reader, ready_writer) = io::pipe()?;
         let threads = self.0.threads.lock().clone();
-        let (urgent, others): (Vec<_>, Vec<_>) = threads
+        let (urgent, normal): (Vec<_>, Vec<_>) = threads
             .into_iter()
             .partition(|thread| thread.priority == Priority::Urgent);
 
-        let forked = pause(&others)
+        let forked = pause(&normal)
             .and_then(|()| pause(&urgent))
-            .and_then(|()| around(fork_when_alone));
+            .and_then(|()| around(fork_when_single_threaded));
         if let Ok(ForkResult::Parent { .. }) = forked {
             // Dropping a socket would remove it from the epoll instance, which the child shares.
             self.0.threads.lock().clear();
-            std::mem::forget((urgent, others));
+            std::mem::forget((urgent, normal));
             drop(ready_writer);
             _ = ready_reader.read(&mut [0]);
             return Ok(Forked::Parent);
@@ -93,7 +93,7 @@ impl Keeper {
             self.detach();
         }
 
-        for thread in urgent.iter().chain(&others) {
+        for thread in urgent.iter().chain(&normal) {
             thread.resume();
         }
         forked.map(|_| Forked::Keeper)
@@ -110,7 +110,7 @@ fn pause(threads: &[Arc<Thread>]) -> io::Result<()> {
     })
 }
 
-fn fork_when_alone() -> io::Result<ForkResult> {
+fn fork_when_single_threaded() -> io::Result<ForkResult> {
     wait_for_threads(Instant::now() + EXIT_TIMEOUT, |_| true)?;
     svcnet_netlink::process::fork()
 }

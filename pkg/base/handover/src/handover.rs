@@ -315,7 +315,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (tcp_address, udp_address) = (tcp.local_addr().unwrap(), udp.local_addr().unwrap());
+        let tcp_address = tcp.local_addr().unwrap();
+        let udp_address = udp.local_addr().unwrap();
+
         let old = keeper(dir.path(), Duration::from_secs(600)).handover(Part::Ingress);
         old.offer(&[tcp.as_fd(), udp.as_fd()]);
         drop((tcp, udp));
@@ -336,6 +338,7 @@ mod tests {
         assert_eq!(inherited.claim(Type::DGRAM, udp_address).len(), 1);
         let tcp = TcpListener::from(inherited.claim(Type::STREAM, tcp_address).remove(0));
         assert_eq!(tcp.accept().unwrap().1, client.local_addr().unwrap());
+
         assert!(new.take().is_none(), "taken once");
     }
 
@@ -345,9 +348,11 @@ mod tests {
         for grace in [Duration::ZERO, Duration::from_millis(1)] {
             let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
             let address = tcp.local_addr().unwrap();
+
             let old = keeper(dir.path(), grace).handover(Part::Announcer);
             old.offer(&[tcp.as_fd()]);
             drop(tcp);
+
             assert_eq!(old.released().await, Release::Expired);
             assert!(TcpStream::connect(address).is_err());
             assert!(old.take().is_none());
@@ -400,6 +405,7 @@ mod tests {
         let lease = failed.handover(Part::Lease);
         failed.expire(Part::Lease);
         lease.offer(&[]);
+
         assert!(!failed.has_offers());
         assert_eq!(*old.state.release.borrow(), None);
     }
@@ -409,7 +415,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let old = keeper(dir.path(), Duration::from_secs(600)).handover(Part::Announcer);
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (address, part) = (socket.local_addr().unwrap(), old.clone());
+        let address = socket.local_addr().unwrap();
+
+        let part = old.clone();
         let serve = async move {
             part.released().await;
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -427,13 +435,15 @@ mod tests {
     async fn a_part_that_the_next_process_does_not_run_is_released() {
         let dir = tempfile::tempdir().unwrap();
         let old = keeper(dir.path(), Duration::from_secs(600));
-        let [dns, lease] = [Part::Dns, Part::Lease].map(|part| old.handover(part));
+        let dns = old.handover(Part::Dns);
+        let lease = old.handover(Part::Lease);
         dns.offer(&[]);
         lease.offer(&[]);
 
         let next = keeper(dir.path(), Duration::ZERO);
         let new_lease = next.handover(Part::Lease);
         next.release_unused_parts();
+
         assert_eq!(dns.released().await, Release::Taken);
         assert!(new_lease.has_predecessor());
     }

@@ -31,7 +31,7 @@ pub struct Successor(std::os::unix::net::UnixStream);
 #[derive(Debug)]
 pub struct Listener(tokio::net::UnixListener);
 
-/// Asks the running process, if there is one, to stop its roles, and waits until it has.
+/// Requests that the running process, if there is one, stops its roles, and waits until it has.
 pub async fn request(run_dir: &Path) -> io::Result<Option<Predecessor>> {
     let Some(stream) = Address::named(run_dir, NAME).connect() else {
         return Ok(None);
@@ -91,6 +91,7 @@ mod tests {
             successor.proceed();
             successor.exited().await;
         });
+
         let predecessor = request(dir.path()).await.unwrap().unwrap();
         assert!(!replaced.is_finished());
         assert!(request(dir.path()).await.unwrap().is_none(), "replaced once");

@@ -20,7 +20,7 @@ use crate::threads::{Priority, Thread};
 
 /// How long pods are still served after the last renewal of the Lease. By then the Lease has expired, and the
 /// pods have been removed from their Services.
-const AFTER_LEASE: Duration = Duration::from_secs(10);
+const GRACE_AFTER_LEASE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timeouts {
@@ -76,7 +76,9 @@ impl Shared {
 
     pub(crate) fn grace_period_of(&self, part: PartId) -> Duration {
         match part {
-            PartId::Basic(Part::Dns | Part::Relays) | PartId::LanZone => self.timeouts.grace + AFTER_LEASE,
+            PartId::Basic(Part::Dns | Part::Relays) | PartId::LanZone => {
+                self.timeouts.grace + GRACE_AFTER_LEASE
+            }
             PartId::Basic(Part::Ingress | Part::Announcer | Part::Lease) => self.timeouts.grace,
         }
     }

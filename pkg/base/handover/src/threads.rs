@@ -15,7 +15,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// How long a thread that cannot be started is retried. Its clients wait meanwhile.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
-const RESUME_RETRY: Duration = Duration::from_millis(10);
+const RESUME_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The length to which the kernel truncates the name of a thread.
 const NAME_LENGTH_MAX: usize = 15;
 
@@ -32,7 +32,7 @@ pub(crate) struct Thread {
     pub(crate) priority: Priority,
     /// The work, while no thread runs it.
     parked: Mutex<Option<Work>>,
-    must_pause: watch::Sender<bool>,
+    pause_requested: watch::Sender<bool>,
 }
 
 struct Work {
@@ -67,7 +67,7 @@ impl Thread {
             name,
             priority,
             parked: Mutex::new(Some(work)),
-            must_pause: watch::Sender::new(false),
+            pause_requested: watch::Sender::new(false),
         });
 
         thread.start()?;
@@ -81,13 +81,13 @@ impl Thread {
 
     /// Signals the thread to exit after its current poll.
     pub(crate) fn pause(&self) {
-        self.must_pause.send_replace(true);
+        self.pause_requested.send_replace(true);
     }
 
     /// Cancels the request to pause, and starts a new thread if the previous one has already exited.
     pub(crate) fn resume(self: &Arc<Self>) {
         let parked = self.parked.lock();
-        self.must_pause.send_replace(false);
+        self.pause_requested.send_replace(false);
         if parked.is_none() {
             return;
         }
@@ -101,7 +101,7 @@ impl Thread {
                 drop(work);
                 return;
             }
-            std::thread::sleep(RESUME_RETRY);
+            std::thread::sleep(RESUME_RETRY_DELAY);
         }
     }
 
@@ -118,14 +118,14 @@ impl Thread {
         let Some(mut work) = self.parked.lock().take() else {
             return;
         };
-        let mut must_pause = self.must_pause.subscribe();
+        let mut pause_requested = self.pause_requested.subscribe();
 
         loop {
             let is_finished = work.runtime.block_on(async {
                 tokio::select! {
                     biased;
                     () = &mut work.future => true,
-                    _ = must_pause.wait_for(|must_pause| *must_pause) => false,
+                    _ = pause_requested.wait_for(|pause_requested| *pause_requested) => false,
                 }
             });
             if is_finished {
@@ -134,7 +134,7 @@ impl Thread {
 
             // The lock orders this decision and `resume`, so that no work is parked unnoticed.
             let mut parked = self.parked.lock();
-            if *self.must_pause.borrow() {
+            if *self.pause_requested.borrow() {
                 *parked = Some(work);
                 return;
             }

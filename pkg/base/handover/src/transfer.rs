@@ -16,14 +16,14 @@ use svcnet_netlink::descriptors::{self, MAX};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends descriptors, which stay open in this process, and waits for the acknowledgement.
-pub(crate) fn send(mut stream: &UnixStream, all: &[BorrowedFd<'_>]) -> io::Result<()> {
+pub(crate) fn send(mut stream: &UnixStream, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
 
-    for message in all.chunks(MAX) {
+    for message in fds.chunks(MAX) {
         descriptors::send(stream, message)?;
     }
-    if all.len().is_multiple_of(MAX) {
+    if fds.len().is_multiple_of(MAX) {
         descriptors::send(stream, &[])?;
     }
 
@@ -34,13 +34,13 @@ pub(crate) fn send(mut stream: &UnixStream, all: &[BorrowedFd<'_>]) -> io::Resul
 pub(crate) fn receive(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     stream.set_read_timeout(Some(TIMEOUT))?;
 
-    let mut all = Vec::new();
+    let mut fds = Vec::new();
     loop {
         let message = descriptors::receive(stream)?;
         let is_last = message.len() < MAX;
-        all.extend(message);
+        fds.extend(message);
         if is_last {
-            return Ok(all);
+            return Ok(fds);
         }
     }
 }
@@ -69,22 +69,25 @@ mod tests {
     fn any_number_of_descriptors_arrives() {
         let file = tempfile::tempfile().unwrap();
         for count in [0, 1, MAX - 1, MAX, MAX + 1, 3 * MAX] {
-            let (here, there) = UnixStream::pair().unwrap();
+            let (sender, receiver) = UnixStream::pair().unwrap();
+
             let receiving = std::thread::spawn(move || {
-                let received = receive(&there).unwrap();
-                acknowledge(&there).unwrap();
+                let received = receive(&receiver).unwrap();
+                acknowledge(&receiver).unwrap();
                 received.len()
             });
-            send(&here, &vec![file.as_fd(); count]).unwrap();
+
+            send(&sender, &vec![file.as_fd(); count]).unwrap();
             assert_eq!(receiving.join().unwrap(), count);
         }
     }
 
     #[test]
     fn a_receiver_that_exits_has_taken_nothing() {
-        let (here, there) = UnixStream::pair().unwrap();
-        let exiting = std::thread::spawn(move || drop(descriptors::receive(&there)));
-        assert!(send(&here, &[here.as_fd()]).is_err());
+        let (sender, receiver) = UnixStream::pair().unwrap();
+        let exiting = std::thread::spawn(move || drop(descriptors::receive(&receiver)));
+
+        assert!(send(&sender, &[sender.as_fd()]).is_err());
         exiting.join().unwrap();
     }
 }

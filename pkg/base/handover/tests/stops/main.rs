@@ -40,6 +40,7 @@ fn main() -> ExitCode {
     if args.contains(&"--ignored") {
         return ExitCode::SUCCESS;
     }
+
     let filters: Vec<&&str> = args.iter().filter(|arg| !arg.starts_with("--")).collect();
     for (name, test) in TESTS {
         if args.contains(&"--list") {
@@ -68,6 +69,7 @@ impl Server {
             .stderr(stderr)
             .spawn()
             .unwrap();
+
         let address = read_line(&mut child).parse().unwrap();
         Self { child, address }
     }
@@ -108,14 +110,15 @@ fn take_over(run_dir: &Path) -> Inherited {
 fn assert_keeper_serves(fault: &str, stderr: Stdio) {
     let dir = tempfile::tempdir().unwrap();
     let mut server = Server::start(dir.path(), fault, stderr);
-    let open = server.connect();
-    assert_eq!(request(&open), 1);
+    let connection = server.connect();
+    assert_eq!(request(&connection), 1);
 
     assert_eq!(server.stop(), "forked");
     for expected in 2..5 {
-        assert_eq!(request(&open), expected);
+        assert_eq!(request(&connection), expected);
     }
     assert_eq!(request(&server.connect()), 1);
+
     assert_eq!(terminate_keepers(dir.path()), 1);
     assert!(TcpStream::connect(server.address).is_err());
 }
@@ -133,6 +136,7 @@ fn connections_survive_a_full_pipe() {
 fn clients_wait_if_a_thread_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = Server::start(dir.path(), process::HANG, Stdio::null());
+
     let report = server.stop();
     assert!(
         report.contains("threads are still running") && report.contains("hung"),

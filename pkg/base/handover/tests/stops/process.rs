@@ -47,6 +47,7 @@ fn sleep_with<T>(_guard: T) {
 pub(crate) fn run(run_dir: &Path, fault: &str) {
     telemetry::log_to_stderr("info", LogFormat::Text).unwrap();
     telemetry::record_metrics().unwrap();
+
     let keeper = Keeper::new(run_dir, TIMEOUTS);
     let handover = keeper.handover(Part::Ingress);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -61,6 +62,7 @@ pub(crate) fn run(run_dir: &Path, fault: &str) {
             }
         });
     }
+
     let mut timeout = TIMEOUT;
     if fault == HANG {
         let thread = std::thread::Builder::new().name("hung".to_string());
@@ -72,6 +74,7 @@ pub(crate) fn run(run_dir: &Path, fault: &str) {
 
     println!("{}", listener.local_addr().unwrap());
     io::stdin().read_to_end(&mut Vec::new()).unwrap();
+
     STOPPED_AT.set(Instant::now()).unwrap();
     handover.offer(&[listener.as_fd()]);
     drop(listener);
@@ -105,6 +108,7 @@ async fn count_requests(mut stream: tokio::net::TcpStream) {
         for use_lock in LOCK_USERS {
             tokio::task::spawn_blocking(use_lock).await.unwrap();
         }
+
         count += 1;
         stream.write_u8(count).await.unwrap();
     }
