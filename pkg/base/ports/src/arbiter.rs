@@ -46,7 +46,7 @@ const SERVICES_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Config {
     /// The role under which `listeners` are claimed. It also identifies the process across restarts.
     pub process: Role,
-    /// The roles that will submit claims. Claims of the process's former roles are dropped.
+    /// The roles that will submit claims. Claims of the process's previous roles are dropped.
     pub roles: Vec<Role>,
     pub listeners: Vec<Claim>,
     /// Addresses that are on the host, but belong to the cluster DNS.
@@ -77,14 +77,14 @@ struct Shared {
 struct Submission {
     claims: Vec<Claim>,
     /// The grants in the Node's annotation.
-    former: Grants,
+    previous_grants: Grants,
 }
 
 struct State {
     storage: Storage,
     scanner: Scanner,
     /// The input of the last decision, unless the ledger has changed since.
-    decided: Option<Host>,
+    last_input: Option<Host>,
     is_unsaved: bool,
     load_failures: Backoff,
     save_failures: Backoff,
@@ -114,7 +114,7 @@ impl Arbiter {
         let state = State {
             storage: Storage::new(&context.data_dir, &context.run_dir),
             scanner: Scanner::new(config.cluster_dns),
-            decided: None,
+            last_input: None,
             is_unsaved: false,
             load_failures: Backoff::default(),
             save_failures: Backoff::default(),
@@ -150,9 +150,9 @@ impl Arbiter {
     }
 
     /// Replaces the claims of a role, which must list the oldest first. They are decided in the background.
-    /// `former` are the grants in the Node's annotation.
-    pub fn submit(&self, role: Role, claims: Vec<Claim>, former: &Grants) {
-        if self.enqueue(role, claims, former) {
+    /// `previous_grants` are the grants in the Node's annotation.
+    pub fn submit(&self, role: Role, claims: Vec<Claim>, previous_grants: &Grants) {
+        if self.enqueue(role, claims, previous_grants) {
             self.0.submitted.notify_one();
         }
     }
@@ -184,7 +184,7 @@ impl Arbiter {
     }
 
     /// Returns whether the claims need a decision.
-    fn enqueue(&self, role: Role, claims: Vec<Claim>, former: &Grants) -> bool {
+    fn enqueue(&self, role: Role, claims: Vec<Claim>, previous_grants: &Grants) -> bool {
         let mut pending = self.0.pending.lock();
         if !pending.contains_key(&role) && self.ledger().has_claims(role, &claims) {
             return false;
@@ -193,7 +193,7 @@ impl Arbiter {
             role,
             Submission {
                 claims,
-                former: former.clone(),
+                previous_grants: previous_grants.clone(),
             },
         );
         true
@@ -242,14 +242,15 @@ impl Shared {
         let published = self.ledger.borrow().clone();
         let before = state.load(&published);
         let mut ledger = before.clone();
-        if state.decided.is_none() || !Arc::ptr_eq(&before, &published) || !self.pending.lock().is_empty() {
-            state.decided = None;
-            self.take_claims(Arc::make_mut(&mut ledger));
+        if state.last_input.is_none() || !Arc::ptr_eq(&before, &published) || !self.pending.lock().is_empty()
+        {
+            state.last_input = None;
+            self.apply_pending_claims(Arc::make_mut(&mut ledger));
         }
 
         let sockets = updated.and_then(|()| state.scanner.scan(&ledger, &self.roles, has_keeper));
         let host = self.observe(&mut state, &ledger, sockets);
-        if state.decided.as_ref() != Some(&host) {
+        if state.last_input.as_ref() != Some(&host) {
             let changed = Arc::make_mut(&mut ledger);
             decide(changed, &host);
             if *changed != *before {
@@ -257,7 +258,7 @@ impl Shared {
                 state.is_unsaved = true;
                 log_refusals(&before, changed);
             }
-            state.decided = Some(host);
+            state.last_input = Some(host);
         }
 
         state.save(&ledger, &file_lock);
@@ -266,7 +267,7 @@ impl Shared {
         }
     }
 
-    fn take_claims(&self, ledger: &mut Ledger) {
+    fn apply_pending_claims(&self, ledger: &mut Ledger) {
         // The process may have been restarted with a role disabled.
         let sources = &mut ledger.sources;
         sources.retain(|role, source| source.process != self.process || self.roles.contains(role));
@@ -280,8 +281,15 @@ impl Shared {
             ledger.submit(self.process, self.process, self.listeners.clone(), &Grants::new());
         }
         let pending = std::mem::take(&mut *self.pending.lock());
-        for (role, Submission { claims, former }) in pending {
-            ledger.submit(self.process, role, claims, &former);
+        for (
+            role,
+            Submission {
+                claims,
+                previous_grants,
+            },
+        ) in pending
+        {
+            ledger.submit(self.process, role, claims, &previous_grants);
         }
     }
 

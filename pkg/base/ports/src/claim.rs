@@ -105,7 +105,7 @@ impl Claim {
     }
 
     /// Whether the two claims conflict if they have a port in common.
-    pub(crate) fn excludes(&self, other: &Self) -> bool {
+    pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
         // Containers can share a port by address and by family. The CNI daemon checks that for each sandbox.
         if self.holder == other.holder || self.holder.is_container() && other.holder.is_container() {
             return false;
@@ -114,8 +114,8 @@ impl Claim {
         match (&self.reach, &other.reach) {
             (Reach::Shared, Reach::Shared) => true,
             (Reach::Shared | Reach::Nothing, _) | (_, Reach::Shared | Reach::Nothing) => false,
-            (Reach::ClusterDns, _) => other.displaces_cluster_dns(),
-            (_, Reach::ClusterDns) => self.displaces_cluster_dns(),
+            (Reach::ClusterDns, _) => other.conflicts_with_cluster_dns(),
+            (_, Reach::ClusterDns) => self.conflicts_with_cluster_dns(),
             (Reach::One(own), Reach::One(other)) => own == other,
             (Reach::One(address), Reach::Node(_)) | (Reach::Node(_), Reach::One(address)) => {
                 !address.is_loopback()
@@ -126,7 +126,7 @@ impl Claim {
 
     /// Whether the claim conflicts with the cluster DNS. A node port does not: port 53 needs a range that
     /// only the administrator can choose.
-    fn displaces_cluster_dns(&self) -> bool {
+    fn conflicts_with_cluster_dns(&self) -> bool {
         self.reach == Reach::All && !matches!(self.holder, Holder::NodePort(_))
     }
 }

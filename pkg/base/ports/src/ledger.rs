@@ -65,8 +65,8 @@ pub struct Reservation {
     pub(crate) is_in_use: bool,
     /// Whether the reservation is deleted when its socket closes. That applies to a loopback listener, such
     /// as a tunnel, on a port that the proxy forwards.
-    #[serde(default)]
-    pub(crate) is_borrowed: bool,
+    #[serde(default, rename = "isBorrowed")]
+    pub(crate) is_transient: bool,
     pub(crate) unused_hours: u32,
 }
 
@@ -124,7 +124,7 @@ impl Ledger {
         for entry in self.entries() {
             if matches!(entry.claim.holder, Holder::NodePort(_)) {
                 open.extend(entry.held.iter().copied());
-            } else if entry.claim.excludes(&node_port) {
+            } else if entry.claim.conflicts_with(&node_port) {
                 closed.extend(&entry.held);
             }
         }
@@ -134,9 +134,9 @@ impl Ledger {
     /// Replaces the claims of a role. A new or changed claim starts with the ports that its holder has.
     ///
     /// The first claims of a role, after an upgrade or the loss of the file, describe the ports that it
-    /// already serves. LoadBalancer Services are the exception: their ports come from `former`, the Node's
+    /// already serves. LoadBalancer Services are the exception: their ports come from `previous_grants`, the Node's
     /// annotation.
-    pub(crate) fn submit(&mut self, process: Role, role: Role, claims: Vec<Claim>, former: &Grants) {
+    pub(crate) fn submit(&mut self, process: Role, role: Role, claims: Vec<Claim>, previous_grants: &Grants) {
         let is_first = !self.knows(role);
         if is_first && role == Role::Ingress {
             self.release_listeners_of_ingress();
@@ -170,17 +170,19 @@ impl Ledger {
 
             let adopted = match &claim.holder {
                 _ if !is_first => BTreeSet::new(),
-                Holder::Service(name) => common(&claim.ports, former.get(name).map(|grant| &grant.ports)),
+                Holder::Service(name) => {
+                    intersection(&claim.ports, previous_grants.get(name).map(|grant| &grant.ports))
+                }
                 Holder::Gateway(_) | Holder::Ingress if !self.is_served(&claim) => BTreeSet::new(),
                 _ => claim.ports.clone(),
             };
             let is_confined = match &claim.holder {
-                Holder::Service(name) if is_first => former.contains_key(name),
+                Holder::Service(name) if is_first => previous_grants.contains_key(name),
                 holder => confined.contains(holder),
             };
-            let kept = common(&claim.ports, held.get(&identity(&claim)));
+            let inherited = intersection(&claim.ports, held.get(&identity(&claim)));
             entries.push(Entry {
-                held: kept,
+                held: inherited,
                 refusal: None,
                 is_confined: is_confined && !claim.is_unconfined,
                 since: self.generation,
@@ -243,7 +245,7 @@ fn identity(claim: &Claim) -> ClaimIdentity<'_> {
     }
 }
 
-fn common(ports: &BTreeSet<Port>, others: Option<&BTreeSet<Port>>) -> BTreeSet<Port> {
+fn intersection(ports: &BTreeSet<Port>, others: Option<&BTreeSet<Port>>) -> BTreeSet<Port> {
     others.map(|others| ports & others).unwrap_or_default()
 }
 

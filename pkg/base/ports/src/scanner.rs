@@ -27,11 +27,11 @@ const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
 
 pub(crate) struct Scanner {
     cluster_dns: Vec<IpAddr>,
-    known: BTreeMap<SocketId, Known>,
+    known: BTreeMap<SocketId, SocketKind>,
 }
 
 /// A socket that has been seen before.
-enum Known {
+enum SocketKind {
     /// A UDP socket on an ephemeral port, first seen at this time.
     Client(Instant),
     /// A socket that is bound to the address of a Service or of a multicast group.
@@ -72,8 +72,8 @@ impl Scanner {
         let mut entries: BTreeMap<Port, Vec<&Entry>> = open.iter().map(|id| (id.port, Vec::new())).collect();
         for entry in ledger.entries() {
             for port in &entry.claim.ports {
-                if let Some(of_port) = entries.get_mut(port) {
-                    of_port.push(entry);
+                if let Some(port_entries) = entries.get_mut(port) {
+                    port_entries.push(entry);
                 }
             }
         }
@@ -82,26 +82,26 @@ impl Scanner {
         for (id, known) in &mut self.known {
             let port = id.port;
             let socket = match known {
-                Known::Unrelated => continue,
-                Known::Client(_) => Socket {
+                SocketKind::Unrelated => continue,
+                SocketKind::Client(_) => Socket {
                     port,
                     address: Ipv4Addr::UNSPECIFIED.into(),
                     program: None,
                     is_program: false,
                 },
-                Known::Own { address, .. } => Socket {
+                SocketKind::Own { address, .. } => Socket {
                     port,
                     address: *address,
                     program: Some("svcnet".to_string()),
                     is_program: false,
                 },
-                Known::Foreign {
+                SocketKind::Foreign {
                     address,
                     program,
                     ambiguous_at,
                 } => {
                     let entries = entries.get(&port).map_or(&[][..], Vec::as_slice);
-                    if has_keeper || is_explained(port, *address, entries, ledger, roles) {
+                    if has_keeper || may_belong_to_svcnet(port, *address, entries, ledger, roles) {
                         *ambiguous_at = Some(now);
                     }
                     Socket {
@@ -118,7 +118,7 @@ impl Scanner {
         Ok(found)
     }
 
-    /// Examines new sockets, which may read all of /proc.
+    /// Classifies new sockets, which may read all of /proc.
     pub(crate) fn update(&mut self) -> io::Result<()> {
         let now = Instant::now();
         let open = sockets::list()?;
@@ -131,12 +131,12 @@ impl Scanner {
             let may_be_client = protocol == Protocol::Udp && id.inode != 0 && ephemeral.contains(&number);
             match self.known.get(&id) {
                 None if may_be_client => {
-                    self.known.insert(id, Known::Client(now));
+                    self.known.insert(id, SocketKind::Client(now));
                 }
                 None => new.push(id),
-                Some(Known::Client(since)) if now - *since >= CLIENT_LIFETIME => new.push(id),
+                Some(SocketKind::Client(since)) if now - *since >= CLIENT_LIFETIME => new.push(id),
                 // This process may have inherited the socket meanwhile.
-                Some(Known::Foreign {
+                Some(SocketKind::Foreign {
                     ambiguous_at: Some(at),
                     ..
                 }) if now - *at >= CLOSE_DELAY => new.push(id),
@@ -147,14 +147,14 @@ impl Scanner {
         if new.is_empty() {
             return Ok(());
         }
-        self.examine(&new)
+        self.classify(&new)
     }
 
-    fn examine(&mut self, new: &[SocketId]) -> io::Result<()> {
+    fn classify(&mut self, new: &[SocketId]) -> io::Result<()> {
         let inodes = new.iter().map(|id| id.inode).collect();
         // In this order, a socket that this process closes meanwhile is skipped instead of seeming foreign.
         let own = sockets::own_descriptors(inodes, &self.own_descriptors())?;
-        let of_services = relay_addresses();
+        let service_addresses = relay_addresses();
         let addresses = sockets::addresses()?;
 
         let mut foreign = BTreeMap::new();
@@ -162,19 +162,21 @@ impl Scanner {
             let Some(&address) = addresses.get(id) else {
                 continue;
             };
-            if address.is_multicast() || self.cluster_dns.contains(&address) || of_services.contains(&address)
+            if address.is_multicast()
+                || self.cluster_dns.contains(&address)
+                || service_addresses.contains(&address)
             {
-                self.known.insert(*id, Known::Unrelated);
+                self.known.insert(*id, SocketKind::Unrelated);
             } else if let Some(&descriptor) = own.get(&id.inode) {
-                self.known.insert(*id, Known::Own { address, descriptor });
+                self.known.insert(*id, SocketKind::Own { address, descriptor });
             } else {
                 foreign.insert(*id, address);
             }
         }
 
-        let programs = sockets::programs(foreign.keys().map(|id| id.inode).collect());
+        let programs = sockets::process_names(foreign.keys().map(|id| id.inode).collect());
         for (id, address) in foreign {
-            let known = Known::Foreign {
+            let known = SocketKind::Foreign {
                 address,
                 program: programs.get(&id.inode).cloned(),
                 ambiguous_at: None,
@@ -189,7 +191,7 @@ impl Scanner {
         self.known
             .values()
             .filter_map(|known| match known {
-                Known::Own { descriptor, .. } => Some(*descriptor),
+                SocketKind::Own { descriptor, .. } => Some(*descriptor),
                 _ => None,
             })
             .collect()
@@ -197,10 +199,16 @@ impl Scanner {
 }
 
 /// Whether a socket of another process may exist for one of the `entries`, the claims to its port.
-fn is_explained(port: Port, address: IpAddr, entries: &[&Entry], ledger: &Ledger, roles: &[Role]) -> bool {
+fn may_belong_to_svcnet(
+    port: Port,
+    address: IpAddr,
+    entries: &[&Entry],
+    ledger: &Ledger,
+    roles: &[Role],
+) -> bool {
     let has_proxy = ledger.knows(Role::Services);
-    // A proxy opens the sockets of node ports before it claims them, so only its own process can judge.
-    let mut is_explained = has_proxy && !roles.contains(&Role::Services);
+    // A proxy opens the sockets of node ports before it claims them, so only its own process can classify them.
+    let mut may_belong_to_svcnet = has_proxy && !roles.contains(&Role::Services);
     for entry in entries {
         let claim = &entry.claim;
         let is_forwarded = claim.forward_to.is_some() && has_proxy;
@@ -212,11 +220,11 @@ fn is_explained(port: Port, address: IpAddr, entries: &[&Entry], ledger: &Ledger
             Holder::Service(_) => {}
             _ if is_forwarded => {}
             Holder::UnlistedIngress => {}
-            Holder::Gateway(_) | Holder::Ingress => is_explained = !roles.contains(&Role::Ingress),
+            Holder::Gateway(_) | Holder::Ingress => may_belong_to_svcnet = !roles.contains(&Role::Ingress),
         }
     }
 
-    is_explained
+    may_belong_to_svcnet
 }
 
 /// The addresses of Services that the proxy has made local in userspace mode.
@@ -228,8 +236,8 @@ fn relay_addresses() -> BTreeSet<IpAddr> {
     let mut addresses: BTreeSet<IpAddr> = routed.into_iter().collect();
 
     if !addresses.is_empty() {
-        for of_host in rt.addresses(None).unwrap_or_default() {
-            addresses.remove(&of_host.net.addr());
+        for host_address in rt.addresses(None).unwrap_or_default() {
+            addresses.remove(&host_address.net.addr());
         }
     }
     addresses
@@ -247,7 +255,7 @@ mod tests {
     const ANY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
     /// Whether a foreign socket counts as a program in the process of the proxy, and in that of the ingress.
-    fn judges(role: Role, claim: Claim) -> [bool; 2] {
+    fn counts_as_program(role: Role, claim: Claim) -> [bool; 2] {
         let mut ledger = Ledger::default();
         ledger.submit(Role::ProxyProcess, Role::Services, Vec::new(), &Grants::new());
         ledger.submit(Role::ProxyProcess, role, vec![claim], &Grants::new());
@@ -258,24 +266,34 @@ mod tests {
         decide(&mut ledger, &host);
 
         let entries: Vec<&Entry> = ledger.entries().collect();
-        [Role::Services, Role::Ingress].map(|role| !is_explained(PORT, ANY, &entries, &ledger, &[role]))
+        [Role::Services, Role::Ingress]
+            .map(|role| !may_belong_to_svcnet(PORT, ANY, &entries, &ledger, &[role]))
+    }
+
+    fn claim(holder: Holder) -> Claim {
+        Claim::new(holder, Reach::All, [PORT])
     }
 
     #[test]
     fn only_the_process_that_serves_a_port_judges_its_sockets() {
-        let claim = |holder| Claim::new(holder, Reach::All, [PORT]);
-        assert_eq!(judges(Role::Ingress, claim(Holder::Ingress)), [false, true]);
         assert_eq!(
-            judges(Role::Services, claim(Holder::Service("a/b".into()))),
+            counts_as_program(Role::Ingress, claim(Holder::Ingress)),
+            [false, true]
+        );
+        assert_eq!(
+            counts_as_program(Role::Services, claim(Holder::Service("a/b".into()))),
             [true, false]
         );
-        assert_eq!(judges(Role::Cni, claim(Holder::Pod("a/b".into()))), [true, false]);
+        assert_eq!(
+            counts_as_program(Role::Cni, claim(Holder::Pod("a/b".into()))),
+            [true, false]
+        );
 
         let forwarded = Claim::forwarded(Holder::Gateway("a/b".into()), PORT, "a/c".into());
-        assert_eq!(judges(Role::Ingress, forwarded), [true, false]);
+        assert_eq!(counts_as_program(Role::Ingress, forwarded), [true, false]);
         // Podman binds the host ports of its containers.
         assert_eq!(
-            judges(Role::Cni, claim(Holder::Container("c".into()))),
+            counts_as_program(Role::Cni, claim(Holder::Container("c".into()))),
             [false, false]
         );
     }

@@ -107,11 +107,11 @@ fn parse(words: &[&str], protocol: Protocol) -> Option<(SocketId, IpAddr)> {
 
 /// The file descriptors of those sockets that this process has open, by inode.
 ///
-/// The descriptors in `unlikely` are read last, and usually not at all. They do not affect which sockets are
+/// The descriptors in `low_priority` are read last, and usually not at all. They do not affect which sockets are
 /// found.
 pub(crate) fn own_descriptors(
     mut inodes: BTreeSet<u32>,
-    unlikely: &BTreeSet<u32>,
+    low_priority: &BTreeSet<u32>,
 ) -> io::Result<BTreeMap<u32, u32>> {
     let directory = Path::new("/proc/self/fd");
     let mut descriptors = VecDeque::new();
@@ -119,7 +119,7 @@ pub(crate) fn own_descriptors(
         let Ok(descriptor) = file?.file_name().to_string_lossy().parse::<u32>() else {
             continue;
         };
-        if unlikely.contains(&descriptor) {
+        if low_priority.contains(&descriptor) {
             descriptors.push_back(descriptor);
         } else {
             // New sockets tend to have high numbers.
@@ -162,7 +162,7 @@ fn inode(descriptor: &Path) -> Option<u32> {
 }
 
 /// The names of the processes with these sockets, as far as they are visible. Reads all of /proc.
-pub(crate) fn programs(mut inodes: BTreeSet<u32>) -> BTreeMap<u32, String> {
+pub(crate) fn process_names(mut inodes: BTreeSet<u32>) -> BTreeMap<u32, String> {
     let mut names = BTreeMap::new();
     inodes.remove(&0);
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -220,7 +220,7 @@ mod tests {
             let id = listed.find(|id| id.port == Port(address.port(), protocol) && own.contains(&id.inode));
             let id = id.unwrap();
             assert_eq!(addresses().unwrap()[&id], address.ip());
-            assert!(programs([id.inode].into()).contains_key(&id.inode));
+            assert!(process_names([id.inode].into()).contains_key(&id.inode));
         }
     }
 
@@ -229,10 +229,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let descriptor = u32::try_from(listener.as_raw_fd()).unwrap();
         let own = inode(Path::new(&format!("/proc/self/fd/{descriptor}"))).unwrap();
-        let of_kernel = 0;
+        let kernel_inode = 0;
 
-        for unlikely in [BTreeSet::new(), BTreeSet::from([descriptor])] {
-            let found = own_descriptors([own, of_kernel].into(), &unlikely).unwrap();
+        for low_priority in [BTreeSet::new(), BTreeSet::from([descriptor])] {
+            let found = own_descriptors([own, kernel_inode].into(), &low_priority).unwrap();
             assert_eq!(found, BTreeMap::from([(own, descriptor)]));
         }
     }

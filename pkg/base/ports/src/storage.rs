@@ -28,12 +28,12 @@ pub fn fallback_file(run_dir: &Path) -> PathBuf {
 
 pub(crate) struct Storage {
     directory: PathBuf,
-    durable: Version,
-    fallback: Version,
+    durable: LedgerFile,
+    fallback: LedgerFile,
 }
 
 /// A file, and which version of it has been read.
-struct Version {
+struct LedgerFile {
     path: PathBuf,
     stamp: Option<Stamp>,
 }
@@ -51,8 +51,8 @@ impl Storage {
     pub(crate) fn new(data_dir: &Path, run_dir: &Path) -> Self {
         let directory = data_dir.join(DIRECTORY);
         Self {
-            durable: Version::new(directory.join("ledger.json")),
-            fallback: Version::new(fallback_file(run_dir)),
+            durable: LedgerFile::new(directory.join("ledger.json")),
+            fallback: LedgerFile::new(fallback_file(run_dir)),
             directory,
         }
     }
@@ -109,7 +109,7 @@ impl Storage {
     }
 }
 
-impl Version {
+impl LedgerFile {
     fn new(path: PathBuf) -> Self {
         Self { path, stamp: None }
     }
@@ -125,18 +125,18 @@ impl Version {
     }
 
     fn load(&mut self) -> anyhow::Result<Option<Ledger>> {
-        let failed = format!("read {}", self.path.display());
+        let context = format!("read {}", self.path.display());
         let stamp = match self.current_stamp() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            stamp => stamp.context(failed.clone())?,
+            stamp => stamp.context(context.clone())?,
         };
         if self.stamp == Some(stamp) {
             return Ok(None);
         }
         self.stamp = Some(stamp);
 
-        let content = fs::read(&self.path).context(failed.clone())?;
-        serde_json::from_slice(&content).map(Some).context(failed)
+        let content = fs::read(&self.path).context(context.clone())?;
+        serde_json::from_slice(&content).map(Some).context(context)
     }
 
     fn save(&mut self, content: &[u8]) -> io::Result<()> {
@@ -157,24 +157,29 @@ mod tests {
         }
     }
 
+    fn open(root: &Path) -> Storage {
+        Storage::new(&root.join("data"), &root.join("run"))
+    }
+
     #[test]
     fn the_ledger_survives_an_unwritable_disk_and_a_damaged_file_is_reported_once() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || Storage::new(&dir.path().join("data"), &dir.path().join("run"));
-        let mut storage = open();
+
+        let mut storage = open(dir.path());
         assert_eq!(storage.load().unwrap(), None);
+
         storage.save(&ledger(1)).unwrap();
         assert_eq!(storage.load().unwrap(), None, "its own write is no news");
 
-        let obstacle = svcnet_files::draft(&storage.durable.path);
-        fs::create_dir(&obstacle).unwrap();
+        let temporary_file = svcnet_files::draft(&storage.durable.path);
+        fs::create_dir(&temporary_file).unwrap();
         storage.save(&ledger(2)).unwrap_err();
-        assert_eq!(open().load().unwrap(), Some(ledger(2)));
+        assert_eq!(open(dir.path()).load().unwrap(), Some(ledger(2)));
 
-        fs::remove_dir(&obstacle).unwrap();
+        fs::remove_dir(&temporary_file).unwrap();
         storage.save(&ledger(3)).unwrap();
         assert!(!storage.fallback.path.exists());
-        assert_eq!(open().load().unwrap(), Some(ledger(3)));
+        assert_eq!(open(dir.path()).load().unwrap(), Some(ledger(3)));
 
         fs::write(&storage.durable.path, "{\"generation\":").unwrap();
         storage.load().unwrap_err();

@@ -15,9 +15,9 @@ use crate::ledger::{Entry, Ledger, Refusal, Reservation};
 /// How long a port stays reserved for a program that does not listen on it.
 pub(crate) const RESERVED_HOURS: u32 = 7 * 24;
 /// How long the claims of another process are kept after it has exited.
-const ABSENT_HOURS: u32 = 3;
+const ABSENT_PROCESS_HOURS: u32 = 3;
 /// The maximum number of unused reservations. Programs with random ports leave many behind.
-const UNUSED_MAX: usize = 1024;
+const UNUSED_RESERVATIONS_MAX: usize = 1024;
 const HOUR_SECONDS: u64 = 3600;
 
 /// The state of the host, as one process observes it.
@@ -52,7 +52,7 @@ enum ClaimState {
 }
 
 /// Everything that can conflict with a claim.
-struct Obstacles<'a> {
+struct PortUsage<'a> {
     host: &'a Host,
     sockets: BTreeMap<Port, Vec<&'a Socket>>,
     reservations: BTreeMap<Port, Vec<&'a Reservation>>,
@@ -62,13 +62,13 @@ struct Obstacles<'a> {
 
 pub(crate) fn decide(ledger: &mut Ledger, host: &Host) {
     if let Some(sockets) = &host.sockets {
-        reserve(ledger, sockets);
-        age(ledger, host);
+        update_reservations(ledger, sockets);
+        expire_unused(ledger, host);
     }
-    assign(ledger, host);
+    assign_ports(ledger, host);
 }
 
-fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
+fn update_reservations(ledger: &mut Ledger, sockets: &[Socket]) {
     let forwarded: BTreeSet<Port> = ledger
         .entries()
         .filter(|entry| entry.claim.forward_to.is_some())
@@ -84,12 +84,12 @@ fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
     for socket in sockets {
         let key = (socket.port, socket.address);
         if socket.is_program {
-            let is_borrowed = match all.get(&key) {
-                Some(known) => known.is_borrowed,
+            let is_transient = match all.get(&key) {
+                Some(known) => known.is_transient,
                 None => socket.address.is_loopback() && forwarded.contains(&socket.port),
             };
             let reservation = Reservation {
-                is_borrowed,
+                is_transient,
                 port: socket.port,
                 address: socket.address,
                 program: socket.program.clone(),
@@ -106,18 +106,18 @@ fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
     // Random ports are high, so the highest are dropped, however recently they were used.
     let mut unused = 0;
     all.retain(|_, reservation| {
-        if reservation.is_in_use || reservation.is_borrowed {
+        if reservation.is_in_use || reservation.is_transient {
             return reservation.is_in_use;
         }
         unused += 1;
-        unused <= UNUSED_MAX
+        unused <= UNUSED_RESERVATIONS_MAX
     });
     ledger.reservations = all.into_values().collect();
 }
 
 /// Ages and expires the unused reservations and the claims of absent processes. One call adds at most one
 /// hour, so that only the time in which svcnet watched the host counts.
-fn age(ledger: &mut Ledger, host: &Host) {
+fn expire_unused(ledger: &mut Ledger, host: &Host) {
     let mut counters = Vec::new();
     for (role, source) in &mut ledger.sources {
         if host.roles.contains(role) {
@@ -152,19 +152,19 @@ fn age(ledger: &mut Ledger, host: &Host) {
         .retain(|reservation| reservation.unused_hours <= RESERVED_HOURS);
     ledger
         .sources
-        .retain(|_, source| source.unused_hours <= ABSENT_HOURS);
+        .retain(|_, source| source.unused_hours <= ABSENT_PROCESS_HOURS);
 }
 
-fn assign(ledger: &mut Ledger, host: &Host) {
+fn assign_ports(ledger: &mut Ledger, host: &Host) {
     let has_ingress = ledger.knows(Role::Ingress);
-    let mut obstacles = Obstacles::new(host, &ledger.reservations);
+    let mut usage = PortUsage::new(host, &ledger.reservations);
     let mut queue: Vec<&mut Entry> = Vec::new();
     for entry in ledger.sources.values_mut().flat_map(|source| &mut source.entries) {
         entry.refusal = None;
         match entry.claim.holder {
             Holder::Svcnet(_) => {
                 entry.adopted.clear();
-                obstacles.grant(entry, entry.claim.ports.clone());
+                usage.grant(entry, entry.claim.ports.clone());
             }
             Holder::UnlistedIngress if has_ingress => {
                 entry.adopted.clear();
@@ -178,27 +178,27 @@ fn assign(ledger: &mut Ledger, host: &Host) {
 
     for entry in &mut queue {
         let held = std::mem::take(&mut entry.held);
-        obstacles.keep(entry, held);
+        usage.retain_ports(entry, held);
     }
     for entry in &mut queue {
         let adopted = std::mem::take(&mut entry.adopted);
-        obstacles.keep(entry, adopted);
+        usage.retain_ports(entry, adopted);
     }
     for entry in &mut queue {
-        if obstacles.refusal(entry).is_none() {
-            obstacles.grant(entry, &entry.claim.ports - &entry.held);
+        if usage.refusal(entry).is_none() {
+            usage.grant(entry, &entry.claim.ports - &entry.held);
         }
     }
 
     // Compute the refusals once all holders are known, so that the next decision gives the same reasons.
     for entry in queue {
-        entry.refusal = obstacles.refusal(entry);
+        entry.refusal = usage.refusal(entry);
     }
 }
 
-impl<'a> Obstacles<'a> {
+impl<'a> PortUsage<'a> {
     fn new(host: &'a Host, reservations: &'a [Reservation]) -> Self {
-        let mut obstacles = Self {
+        let mut usage = Self {
             host,
             sockets: BTreeMap::new(),
             reservations: BTreeMap::new(),
@@ -206,22 +206,25 @@ impl<'a> Obstacles<'a> {
         };
 
         for socket in host.sockets.iter().flatten() {
-            obstacles.sockets.entry(socket.port).or_default().push(socket);
+            usage.sockets.entry(socket.port).or_default().push(socket);
         }
         for reservation in reservations {
-            obstacles
+            usage
                 .reservations
                 .entry(reservation.port)
                 .or_default()
                 .push(reservation);
         }
 
-        obstacles
+        usage
     }
 
     /// Grants those of the ports that conflict with nothing of a higher priority.
-    fn keep(&mut self, entry: &mut Entry, mut ports: BTreeSet<Port>) {
-        ports.retain(|port| self.find(&entry.claim, *port, ClaimState::Holding).is_none());
+    fn retain_ports(&mut self, entry: &mut Entry, mut ports: BTreeSet<Port>) {
+        ports.retain(|port| {
+            self.find_conflict(&entry.claim, *port, ClaimState::Holding)
+                .is_none()
+        });
         self.grant(entry, ports);
     }
 
@@ -233,18 +236,18 @@ impl<'a> Obstacles<'a> {
         }
     }
 
-    /// Why the claim cannot get the ports that it lacks.
+    /// Why the claim cannot get the ports that it is missing.
     fn refusal(&self, entry: &Entry) -> Option<Refusal> {
         entry
             .claim
             .ports
             .difference(&entry.held)
-            .find_map(|port| self.find(&entry.claim, *port, ClaimState::Waiting))
+            .find_map(|port| self.find_conflict(&entry.claim, *port, ClaimState::Waiting))
     }
 
-    fn find(&self, claim: &Claim, port: Port, state: ClaimState) -> Option<Refusal> {
+    fn find_conflict(&self, claim: &Claim, port: Port, state: ClaimState) -> Option<Refusal> {
         if let Some(holders) = self.holders.get(&port)
-            && let Some(other) = holders.iter().find(|other| other.excludes(claim))
+            && let Some(other) = holders.iter().find(|other| other.conflicts_with(claim))
         {
             return Some(Refusal::Held(port, other.holder.clone()));
         }
@@ -253,15 +256,15 @@ impl<'a> Obstacles<'a> {
             // As with kube-proxy, a node port stays when a program binds it, perhaps as a random port.
             (Holder::Container(_), _) | (Holder::NodePort(_), ClaimState::Holding) => None,
             (Holder::NodePort(_), ClaimState::Waiting) | (_, ClaimState::Holding) => {
-                self.reservation(claim, port)
+                self.reservation_conflict(claim, port)
             }
             (_, ClaimState::Waiting) => self
-                .reservation(claim, port)
-                .or_else(|| self.transient_refusal(claim, port)),
+                .reservation_conflict(claim, port)
+                .or_else(|| self.temporary_conflict(claim, port)),
         }
     }
 
-    fn reservation(&self, claim: &Claim, port: Port) -> Option<Refusal> {
+    fn reservation_conflict(&self, claim: &Claim, port: Port) -> Option<Refusal> {
         let found = self
             .reservations
             .get(&port)?
@@ -277,7 +280,7 @@ impl<'a> Obstacles<'a> {
     }
 
     /// Why a port without a holder or a reservation may still not be free.
-    fn transient_refusal(&self, claim: &Claim, port: Port) -> Option<Refusal> {
+    fn temporary_conflict(&self, claim: &Claim, port: Port) -> Option<Refusal> {
         if self.host.sockets.is_none() {
             return Some(Refusal::Unknown);
         }

@@ -101,6 +101,7 @@ impl Model {
                 self.restart(node);
             }
         }
+
         self.reserved.extend(&self.listening);
         node.host.uptime_seconds += 600;
         node.listen(
@@ -133,6 +134,11 @@ fn holders(ledger: &Ledger, port: Port) -> BTreeSet<Holder> {
     holding.map(|entry| entry.claim.holder.clone()).collect()
 }
 
+/// Whether a port is reserved, or held by another holder than that of the claim.
+fn is_taken(port: Port, claim: &Claim, ledger: &Ledger, model: &Model) -> bool {
+    model.reserved.contains(&port.0) || holders(ledger, port).iter().any(|other| *other != claim.holder)
+}
+
 fn check(before: &Ledger, after: &Ledger, model: &Model) {
     for number in PORTS {
         let port = tcp(number);
@@ -150,16 +156,13 @@ fn check(before: &Ledger, after: &Ledger, model: &Model) {
     }
 
     for entry in after.entries() {
-        let is_taken = |port: &Port| {
-            model.reserved.contains(&port.0)
-                || holders(after, *port)
-                    .iter()
-                    .any(|other| *other != entry.claim.holder)
-        };
         let missing = &entry.claim.ports - &entry.held;
         assert_eq!(missing.is_empty(), entry.refusal.is_none(), "{entry:?}");
         assert!(
-            missing.is_empty() || missing.iter().any(is_taken),
+            missing.is_empty()
+                || missing
+                    .iter()
+                    .any(|port| is_taken(*port, &entry.claim, after, model)),
             "{entry:?} waits for a free port"
         );
     }

@@ -84,6 +84,10 @@ impl Node {
         holding.map(|entry| entry.claim.holder.to_string()).collect()
     }
 
+    fn confined(&self) -> Vec<bool> {
+        self.ledger.entries().map(|entry| entry.is_confined).collect()
+    }
+
     fn refusals(&self) -> Vec<String> {
         let refusals = self.ledger.entries().filter_map(|entry| entry.refusal.as_ref());
         refusals.map(ToString::to_string).collect()
@@ -99,8 +103,24 @@ pub(super) fn service(name: &str, ports: &[u16]) -> Claim {
     Claim::new(Holder::Service(name.into()), Reach::Node(vec![NODE]), ports)
 }
 
-fn everywhere(holder: Holder, number: u16) -> Claim {
+fn wildcard_claim(holder: Holder, number: u16) -> Claim {
     Claim::new(holder, Reach::All, [tcp(number)])
+}
+
+fn node_port(number: u16) -> Claim {
+    wildcard_claim(Holder::NodePort("n".into()), number)
+}
+
+fn forwarded(number: u16) -> Claim {
+    Claim::forwarded(Holder::Gateway("g".into()), tcp(number), "s".into())
+}
+
+/// A socket that may belong to svcnet or to a client.
+fn ambiguous_socket(number: u16) -> Socket {
+    Socket {
+        is_program: false,
+        ..program(ANY, number)
+    }
 }
 
 pub(super) fn program(address: IpAddr, number: u16) -> Socket {
@@ -116,13 +136,14 @@ pub(super) fn program(address: IpAddr, number: u16) -> Socket {
 fn a_holder_keeps_its_port_and_waiting_claims_get_it_in_order() {
     let mut node = Node::new();
     node.claim(Role::Services, vec![service("new", &[80])]);
-    node.claim(Role::Ingress, vec![everywhere(Holder::Ingress, 80)]);
+    node.claim(Role::Ingress, vec![wildcard_claim(Holder::Ingress, 80)]);
     node.claim(
         Role::Services,
         vec![service("old", &[80, 81]), service("new", &[80])],
     );
     node.restart();
     node.decide();
+
     assert_eq!(node.holders(80), ["the Service new"]);
     assert_eq!(node.holders(81), [""; 0], "a Service gets its ports together");
     assert_eq!(node.refusals(), ["port 80/TCP is used by the Service new"; 2]);
@@ -135,6 +156,7 @@ fn a_holder_keeps_its_port_and_waiting_claims_get_it_in_order() {
 fn a_program_takes_its_port_and_keeps_it_until_it_is_released() {
     let mut node = Node::new();
     node.claim(Role::Services, vec![service("a", &[80, 81])]);
+
     node.listen(vec![program(ANY, 80)]);
     assert_eq!(node.holders(81), ["the Service a"]);
     assert_eq!(
@@ -154,6 +176,7 @@ fn a_program_takes_its_port_and_keeps_it_until_it_is_released() {
           ports release 80/TCP` on the node"
         ]
     );
+
     assert!(node.ledger.release(tcp(80)));
     node.decide();
     assert_eq!(node.holders(80), ["the Service a"]);
@@ -171,6 +194,7 @@ fn a_reservation_expires_only_after_a_week_that_svcnet_has_watched() {
         node.host.uptime_seconds = uptime_seconds;
         node.decide();
     }
+
     node.wait_hours(RESERVED_HOURS - 2);
     assert_eq!(node.ledger.reservations.len(), 1);
     node.wait_hours(1);
@@ -181,7 +205,7 @@ fn a_reservation_expires_only_after_a_week_that_svcnet_has_watched() {
 fn a_program_on_one_address_blocks_only_claims_that_need_it() {
     for (address, blocks_pod) in [([127, 0, 0, 53], false), ([192, 168, 122, 1], true)] {
         let pod = Claim::new(Holder::Pod("p".into()), Reach::HostPort, [tcp(53)]);
-        let gateway = everywhere(Holder::Gateway("g".into()), 53);
+        let gateway = wildcard_claim(Holder::Gateway("g".into()), 53);
         for (claim, is_blocked) in [(service("a", &[53]), false), (pod, blocks_pod), (gateway, true)] {
             let mut node = Node::new();
             node.listen(vec![program(address.into(), 53)]);
@@ -197,26 +221,23 @@ fn a_program_on_one_address_blocks_only_claims_that_need_it() {
 
 #[test]
 fn a_doubtful_socket_only_delays_new_claims() {
-    let doubtful = |number| Socket {
-        is_program: false,
-        ..program(ANY, number)
-    };
     let mut node = Node::new();
     node.claim(Role::Services, vec![service("a", &[80])]);
-    node.listen(vec![doubtful(80), doubtful(81)]);
+
+    node.listen(vec![ambiguous_socket(80), ambiguous_socket(81)]);
     node.claim(Role::Services, vec![service("a", &[80]), service("b", &[81])]);
     assert_eq!(node.refusals(), ["port 81/TCP is used by the program nginx"]);
 
     node.host.sockets = None;
     node.decide();
     assert_eq!(node.refusals(), [Refusal::Unknown.to_string()]);
+
     node.listen(Vec::new());
     assert_eq!(node.refusals(), [""; 0]);
 }
 
 #[test]
 fn a_node_port_waits_like_any_claim_but_is_never_displaced() {
-    let node_port = |number| everywhere(Holder::NodePort("n".into()), number);
     let mut node = Node::new();
     node.claim(Role::Services, vec![node_port(30001), service("a", &[30002])]);
     node.listen(vec![program(ANY, 30001), program(ANY, 30003)]);
@@ -224,6 +245,7 @@ fn a_node_port_waits_like_any_claim_but_is_never_displaced() {
     let mut claims = [30001, 30002, 30003].map(node_port).to_vec();
     claims.extend([service("a", &[30002]), service("b", &[30001])]);
     node.claim(Role::Services, claims);
+
     assert_eq!(node.holders(30001), ["a node port of the Service n"]);
     assert_eq!(
         node.ledger.closed_to_node_ports(),
@@ -237,6 +259,7 @@ fn listeners_of_svcnet_come_first() {
     let dns = Claim::new(Holder::Svcnet("DNS".into()), Reach::ClusterDns, [tcp(53)]);
     let mut node = Node::new();
     node.claim(Role::Services, vec![service("a", &[6443]), service("b", &[53])]);
+
     node.claim(Role::AgentProcess, vec![Claim::own("API server", tcp(6443)), dns]);
     assert_eq!(node.refusals(), ["port 6443/TCP is used by svcnet's API server"]);
 }
@@ -245,13 +268,10 @@ fn listeners_of_svcnet_come_first() {
 fn what_is_served_at_an_upgrade_stays_with_its_holder() {
     let mut node = Node::upgraded();
     node.host.is_starting = true;
-    let of_keeper = Socket {
-        is_program: false,
-        ..program(ANY, 443)
-    };
-    node.listen(vec![program(ANY, 80), of_keeper]);
+    let keeper_socket = ambiguous_socket(443);
+    node.listen(vec![program(ANY, 80), keeper_socket]);
 
-    let former = Grants::from([("new".to_string(), Grant::new([tcp(81)].into(), None))]);
+    let previous_grants = Grants::from([("new".to_string(), Grant::new([tcp(81)].into(), None))]);
     let claims = vec![
         Claim::new(Holder::UnlistedIngress, Reach::Nothing, [tcp(80)]),
         Claim::forwarded(Holder::UnlistedIngress, tcp(82), "db".into()),
@@ -261,16 +281,17 @@ fn what_is_served_at_an_upgrade_stays_with_its_holder() {
         service("early", &[83]),
     ];
     node.ledger
-        .submit(Role::AgentProcess, Role::Services, claims, &former);
+        .submit(Role::AgentProcess, Role::Services, claims, &previous_grants);
     node.decide();
     node.host.sockets.as_mut().unwrap()[0].is_program = false;
 
     let gateway = Claim::forwarded(Holder::Gateway("g".into()), tcp(82), "db".into());
     let mut claims = [80, 443, 83]
-        .map(|number| everywhere(Holder::Ingress, number))
+        .map(|number| wildcard_claim(Holder::Ingress, number))
         .to_vec();
     claims.push(gateway);
     node.claim(Role::Ingress, claims);
+
     assert_eq!(node.holders(81), ["the Service new"]);
     assert_eq!(node.holders(82), ["the Gateway g"]);
     for number in [80, 443, 83] {
@@ -284,13 +305,14 @@ fn unused_reservations_and_claims_of_absent_processes_are_bounded() {
     node.listen(vec![program(ANY, 1)]);
     node.listen(Vec::new());
     node.wait_hours(2);
+
     node.listen((2..3000).map(|number| program(ANY, number)).collect());
     node.listen(Vec::new());
-    assert_eq!(node.ledger.reservations.len(), UNUSED_MAX);
+    assert_eq!(node.ledger.reservations.len(), UNUSED_RESERVATIONS_MAX);
     assert_eq!(node.ledger.reservations[0].port, tcp(1));
 
     node.claim(Role::ProxyProcess, vec![Claim::own("health check", tcp(10256))]);
-    node.wait_hours(ABSENT_HOURS);
+    node.wait_hours(ABSENT_PROCESS_HOURS);
     assert_eq!(node.holders(10256).len(), 1);
     node.wait_hours(1);
     assert_eq!(node.holders(10256).len(), 0);
@@ -299,43 +321,40 @@ fn unused_reservations_and_claims_of_absent_processes_are_bounded() {
 #[test]
 fn a_forwarded_port_that_waited_before_an_upgrade_still_waits() {
     let mut node = Node::upgraded();
-    node.listen(vec![Socket {
-        is_program: false,
-        ..program(ANY, 22)
-    }]);
+    node.listen(vec![ambiguous_socket(22)]);
     node.claim(Role::Services, Vec::new());
     node.claim(
         Role::Ingress,
         vec![Claim::forwarded(Holder::Gateway("g".into()), tcp(22), "s".into())],
     );
+
     assert_eq!(node.holders(22), [""; 0]);
 }
 
 #[test]
 fn a_service_from_before_an_upgrade_is_confined_until_it_asks_for_all_addresses() {
-    let confined = |node: &Node| Vec::from_iter(node.ledger.entries().map(|entry| entry.is_confined));
     let mut node = Node::upgraded();
-    let former = Grants::from([("old".to_string(), Grant::new([tcp(81)].into(), None))]);
+    let previous_grants = Grants::from([("old".to_string(), Grant::new([tcp(81)].into(), None))]);
     node.ledger.submit(
         Role::AgentProcess,
         Role::Services,
         vec![service("old", &[81])],
-        &former,
+        &previous_grants,
     );
     node.decide();
     node.restart();
 
     let mut claims = vec![service("old", &[81, 82]), service("new", &[83])];
     node.claim(Role::Services, claims.clone());
-    assert_eq!(confined(&node), [true, false]);
+    assert_eq!(node.confined(), [true, false]);
+
     claims[0].is_unconfined = true;
     node.claim(Role::Services, claims);
-    assert_eq!(confined(&node), [false, false]);
+    assert_eq!(node.confined(), [false, false]);
 }
 
 #[test]
 fn a_loopback_listener_only_borrows_a_forwarded_port() {
-    let forwarded = |number| Claim::forwarded(Holder::Gateway("g".into()), tcp(number), "s".into());
     let mut node = Node::new();
     node.claim(Role::Ingress, vec![forwarded(5432)]);
     node.listen(
@@ -343,6 +362,7 @@ fn a_loopback_listener_only_borrows_a_forwarded_port() {
             .map(|number| program([127, 0, 0, 1].into(), number))
             .to_vec(),
     );
+
     node.claim(Role::Ingress, vec![forwarded(5432), forwarded(6379)]);
     assert_eq!(node.refusals().len(), 2);
 
