@@ -71,7 +71,7 @@ pub fn frontends(name: &str, view: &View, settings: &Settings) -> Vec<Frontend> 
 
             let weights = service.weights.as_deref();
             let pools = Pools::new(family, port, view.slices(name), weights, view.node());
-            let port = FrontendBuilder {
+            let builder = FrontendBuilder {
                 name,
                 service,
                 port,
@@ -81,7 +81,7 @@ pub fn frontends(name: &str, view: &View, settings: &Settings) -> Vec<Frontend> 
                 view,
                 settings,
             };
-            port.frontends(&mut frontends);
+            builder.push_frontends(&mut frontends);
         }
     }
 
@@ -113,7 +113,7 @@ struct FrontendBuilder<'a> {
 }
 
 impl FrontendBuilder<'_> {
-    fn frontends(&self, frontends: &mut Vec<Frontend>) {
+    fn push_frontends(&self, frontends: &mut Vec<Frontend>) {
         for ip in self.service.cluster_ips.iter().filter(|ip| self.serves(**ip)) {
             frontends.push(self.cluster_ip_frontend(*ip));
         }
@@ -213,7 +213,7 @@ impl FrontendBuilder<'_> {
     }
 
     fn cluster_ip_frontend(&self, ip: IpAddr) -> Frontend {
-        let known = self.settings.service_cidrs.iter().any(|net| net.contains(&ip));
+        let is_in_service_cidr = self.settings.service_cidrs.iter().any(|net| net.contains(&ip));
         let action = if self.service.internal_local {
             self.pools.local()
         } else {
@@ -221,7 +221,7 @@ impl FrontendBuilder<'_> {
         };
 
         Frontend {
-            masquerade: if known {
+            masquerade: if is_in_service_cidr {
                 Masquerade::ByServiceNetwork
             } else {
                 Masquerade::AllButPods
@@ -232,21 +232,21 @@ impl FrontendBuilder<'_> {
 
     /// A LoadBalancer address.
     fn load_balancer_frontend(&self, key: FrontendKey) -> Frontend {
-        let local = self.is_external_local() && !self.pools.are_better_elsewhere();
-        self.balanced(key, local)
+        let local = self.is_external_local() && !self.pools.prefers_remote_endpoints();
+        self.balanced_frontend(key, local)
     }
 
     /// Builds a frontend that clients outside the cluster can reach. Policy `Local` applies only to them;
     /// pods and this node use any endpoint.
     fn external_frontend(&self, key: FrontendKey) -> Frontend {
-        self.balanced(key, self.is_external_local())
+        self.balanced_frontend(key, self.is_external_local())
     }
 
     fn is_external_local(&self) -> bool {
         self.service.external_local && !self.port.is_forwarded
     }
 
-    fn balanced(&self, key: FrontendKey, is_local: bool) -> Frontend {
+    fn balanced_frontend(&self, key: FrontendKey, is_local: bool) -> Frontend {
         let action = self.pools.cluster();
         let outside = if is_local && action != Action::Reject {
             Some(self.pools.local())

@@ -328,11 +328,11 @@ impl Engine {
     /// Checks whether another program has changed our objects in the kernel; if so, the next [`Self::sync`]
     /// repairs them.
     pub fn check(&mut self) -> Result<bool, Error> {
-        let touched = self.backend.touched()?;
-        if touched && self.sync_state == SyncState::Synced {
+        let has_drifted = self.backend.touched()?;
+        if has_drifted && self.sync_state == SyncState::Synced {
             self.sync_state = SyncState::Unknown;
         }
-        Ok(touched)
+        Ok(has_drifted)
     }
 
     pub fn mode(&self) -> &'static str {
@@ -349,13 +349,13 @@ impl Engine {
         let mut changes: HashMap<FrontendKey, Option<Frontend>> = HashMap::new();
         let scheduler = self.settings.scheduler;
         self.warnings
-            .default_scheduler(scheduler, self.backend.nearest(scheduler));
+            .report_default_scheduler(scheduler, self.backend.nearest(scheduler));
 
         // If a Service releases a frontend, the next owner is added to the queue.
         while let Some(name) = self.dirty.pop_first() {
-            let wanted = frontends(&name, &self.view, &self.settings);
-            self.locals.update(&name, &self.view, &wanted);
-            for key in self.owners.release(&name, &wanted) {
+            let desired = frontends(&name, &self.view, &self.settings);
+            self.locals.update(&name, &self.view, &desired);
+            for key in self.owners.release(&name, &desired) {
                 match self.owners.next_owner(&key) {
                     Some(successor) => {
                         self.dirty.insert(successor);
@@ -366,8 +366,8 @@ impl Engine {
                 }
             }
 
-            let mut warnings = self.warnings_about(&name);
-            for frontend in wanted {
+            let mut warnings = self.service_warnings(&name);
+            for frontend in desired {
                 match self.owners.claim(frontend.key, &name) {
                     None => {
                         changes.insert(frontend.key, Some(frontend));
@@ -379,7 +379,7 @@ impl Engine {
             if self.view.service(&name).is_some() {
                 self.warnings.update(&name, warnings);
             } else {
-                self.warnings.forget(&name);
+                self.warnings.remove(&name);
             }
         }
 
@@ -388,7 +388,7 @@ impl Engine {
     }
 
     /// Warnings about the settings of a Service that are ignored or replaced.
-    fn warnings_about(&self, name: &Name) -> Vec<String> {
+    fn service_warnings(&self, name: &Name) -> Vec<String> {
         let Some(service) = self.view.service(name) else {
             return Vec::new();
         };
@@ -400,11 +400,11 @@ impl Engine {
             ));
         }
 
-        if let Some(wanted) = service.scheduler {
-            let used = self.backend.nearest(wanted);
-            if used != wanted {
+        if let Some(requested) = service.scheduler {
+            let used = self.backend.nearest(requested);
+            if used != requested {
                 warnings.push(format!(
-                    "this proxy mode does not support the scheduler {wanted}; using {used}, the closest one"
+                    "this proxy mode does not support the scheduler {requested}; using {used}, the closest one"
                 ));
             }
         }
@@ -459,8 +459,8 @@ impl FrontendOwners {
 
     /// Records the frontends that a Service requests now, and returns those that it owned and no longer
     /// requests.
-    fn release(&mut self, name: &Name, wanted: &[Frontend]) -> Vec<FrontendKey> {
-        let keys: Box<[FrontendKey]> = wanted.iter().map(|frontend| frontend.key).collect();
+    fn release(&mut self, name: &Name, desired: &[Frontend]) -> Vec<FrontendKey> {
+        let keys: Box<[FrontendKey]> = desired.iter().map(|frontend| frontend.key).collect();
         let old = if keys.is_empty() {
             self.by_service.remove(name)
         } else {
@@ -469,7 +469,10 @@ impl FrontendOwners {
 
         let mut released = Vec::new();
         for key in old.unwrap_or_default() {
-            if wanted.binary_search_by_key(&key, |frontend| frontend.key).is_ok() {
+            if desired
+                .binary_search_by_key(&key, |frontend| frontend.key)
+                .is_ok()
+            {
                 continue;
             }
             if self.is_owner(&key, name) {

@@ -13,7 +13,7 @@ fn engine() -> (Engine, Fake) {
 }
 
 /// An engine that has received the initial lists, which are empty.
-fn running() -> (Engine, Fake) {
+fn synced_engine() -> (Engine, Fake) {
     let (mut engine, fake) = engine();
     engine.apply_change(Update::Services(Change::Reset(Vec::new())));
     engine.apply_change(Update::Slices(Change::Reset(Vec::new())));
@@ -25,6 +25,7 @@ fn running() -> (Engine, Fake) {
 #[test]
 fn nothing_is_applied_before_both_lists_are_complete() {
     let (mut engine, fake) = engine();
+
     engine.apply_change(Update::Services(Change::Reset(vec![service(
         "a",
         "10.96.0.1",
@@ -34,8 +35,9 @@ fn nothing_is_applied_before_both_lists_are_complete() {
     engine.sync().unwrap();
     assert!(
         fake.calls().is_empty(),
-        "endpoints may just be late: nothing must be refused for that"
+        "connections must not be refused while slices are still loading"
     );
+
     engine.apply_change(Update::Slices(Change::Reset(Vec::new())));
     assert!(engine.is_pending());
     engine.sync().unwrap();
@@ -46,10 +48,12 @@ fn nothing_is_applied_before_both_lists_are_complete() {
 
 #[test]
 fn updates_without_effect_are_not_applied() {
-    let (mut engine, fake) = running();
+    let (mut engine, fake) = synced_engine();
+
     engine.apply_change(Update::Services(Change::Apply(service("a", "10.96.0.1", None))));
     engine.sync().unwrap();
     assert_eq!(fake.calls(), ["change"]);
+
     engine.apply_change(Update::Services(Change::Apply(service("a", "10.96.0.1", None))));
     engine.apply_change(Update::Services(Change::Reset(vec![service(
         "a",
@@ -63,10 +67,12 @@ fn updates_without_effect_are_not_applied() {
 
 #[test]
 fn a_relist_repairs_a_missed_deletion() {
-    let (mut engine, fake) = running();
+    let (mut engine, fake) = synced_engine();
+
     engine.apply_change(Update::Services(Change::Apply(service("a", "10.96.0.1", None))));
     engine.apply_change(Update::Services(Change::Apply(service("b", "10.96.0.2", None))));
     engine.sync().unwrap();
+
     engine.apply_change(Update::Services(Change::Reset(vec![service(
         "b",
         "10.96.0.2",
@@ -78,30 +84,38 @@ fn a_relist_repairs_a_missed_deletion() {
 
 #[test]
 fn a_failed_change_leads_to_a_comparison_then_to_new_tables() {
-    let (mut engine, fake) = running();
+    let (mut engine, fake) = synced_engine();
+
     fake.fail(2);
     engine.apply_change(Update::Services(Change::Apply(service("a", "10.96.0.1", None))));
     assert!(engine.sync().is_err());
-    assert!(engine.is_pending(), "it is not forgotten");
+    assert!(engine.is_pending(), "the change is still pending");
     assert!(engine.sync().is_err());
+
     engine.apply_change(Update::Services(Change::Apply(service("b", "10.96.0.2", None))));
     engine.sync().unwrap();
     assert_eq!(fake.calls(), ["change", "converge", "scratch"]);
     assert_eq!(fake.names(), ["default/a", "default/b"]);
+
     engine.apply_change(Update::Services(Change::Delete(service("a", "10.96.0.1", None))));
     engine.sync().unwrap();
-    assert_eq!(fake.calls(), ["change"], "trusted again");
+    assert_eq!(fake.calls(), ["change"], "changes are incremental again");
 }
 
 #[test]
 fn foreign_changes_lead_to_a_comparison() {
-    let (mut engine, fake) = running();
+    let (mut engine, fake) = synced_engine();
     assert!(!engine.check().unwrap());
-    fake.0.lock().unwrap().touched = true;
+
+    fake.0.lock().unwrap().has_drifted = true;
     assert!(engine.check().unwrap());
     assert!(engine.is_pending());
     engine.sync().unwrap();
     assert_eq!(fake.calls(), ["converge"]);
+}
+
+fn external_ip_owner(fake: &Fake) -> String {
+    fake.names().pop().unwrap()
 }
 
 #[test]
@@ -112,20 +126,23 @@ fn conflicting_services_are_resolved_by_name_in_any_order() {
         service("b", "10.96.0.2", shared),
         service("c", "10.96.0.3", shared),
     ];
+
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-        let (mut engine, fake) = running();
+        let (mut engine, fake) = synced_engine();
         for index in order {
             engine.apply_change(Update::Services(Change::Apply(all[index].clone())));
             engine.sync().unwrap();
         }
-        let owner = |fake: &Fake| fake.names().pop().unwrap();
-        assert_eq!(owner(&fake), "default/a", "{order:?}");
+        assert_eq!(external_ip_owner(&fake), "default/a", "{order:?}");
+
         engine.apply_change(Update::Services(Change::Delete(all[0].clone())));
         engine.sync().unwrap();
-        assert_eq!(owner(&fake), "default/b", "{order:?}");
+        assert_eq!(external_ip_owner(&fake), "default/b", "{order:?}");
+
         engine.apply_change(Update::Services(Change::Apply(service("b", "10.96.0.2", None))));
         engine.sync().unwrap();
-        assert_eq!(owner(&fake), "default/c", "{order:?}");
+        assert_eq!(external_ip_owner(&fake), "default/c", "{order:?}");
+
         engine.apply_change(Update::Services(Change::Delete(all[2].clone())));
         engine.sync().unwrap();
         assert_eq!(fake.names(), ["default/b"], "{order:?}");
@@ -134,8 +151,9 @@ fn conflicting_services_are_resolved_by_name_in_any_order() {
 
 #[test]
 fn the_delay_of_a_slice_is_reported_once() {
-    let (mut engine, _) = running();
-    // A Service that changes at the same time does not take over any of it.
+    let (mut engine, _) = synced_engine();
+
+    // A simultaneous change of the Service adds no trigger time.
     engine.apply_change(Update::Services(Change::Apply(service("a", "10.96.0.9", None))));
     let slice = serde_json::json!({
         "metadata": {
@@ -145,16 +163,19 @@ fn the_delay_of_a_slice_is_reported_once() {
         "addressType": "IPv4", "ports": [], "endpoints": [],
     });
     let slice: std::sync::Arc<EndpointSlice> = std::sync::Arc::new(serde_json::from_value(slice).unwrap());
+
     engine.apply_change(Update::Slices(Change::Apply(slice.clone())));
     engine.apply_change(Update::Slices(Change::Apply(slice)));
     engine.sync().unwrap();
+
     assert_eq!(engine.take_triggers(), ["2026-01-01T00:00:00Z".parse().unwrap()]);
     assert!(engine.take_triggers().is_empty());
 }
 
 #[test]
 fn external_addresses_outside_the_ranges_are_ignored() {
-    let (mut engine, fake) = running();
+    let (mut engine, fake) = synced_engine();
+
     engine.apply_change(Update::Services(Change::Apply(service(
         "a",
         "10.96.0.1",
@@ -168,10 +189,12 @@ fn external_addresses_outside_the_ranges_are_ignored() {
 fn the_first_sync_waits_for_the_zone_of_the_node() {
     let fake = Fake::default();
     let mut engine = Engine::new("n1", Settings::default(), Box::new(fake.clone())).awaiting_node();
+
     engine.apply_change(Update::Services(Change::Reset(Vec::new())));
     engine.apply_change(Update::Slices(Change::Reset(Vec::new())));
     engine.sync().unwrap();
     assert!(fake.calls().is_empty());
+
     // The list of a node that is not registered yet is empty.
     engine.apply_change(Update::Node(Change::Reset(Vec::new())));
     engine.sync().unwrap();

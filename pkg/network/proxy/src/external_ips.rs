@@ -109,6 +109,7 @@ mod tests {
         let (recorder, mut notices) = Recorder::new("svcnet-proxy");
         let allowed = ["192.0.2.0/24".parse().unwrap()];
         let mut refused = RefusedExternalIps::new(&allowed, "n1", &recorder);
+
         refused.update(&Change::Apply(service(&["192.0.2.1"])));
         assert_eq!(notices.try_next(), None);
 
@@ -125,6 +126,7 @@ mod tests {
         refused.update(&Change::Apply(mixed.clone()));
         refused.update(&Change::Reset(vec![mixed.clone()]));
         assert_eq!(notices.try_next(), None);
+
         refused.update(&Change::Delete(mixed));
         assert!(refused.reported.is_empty());
     }

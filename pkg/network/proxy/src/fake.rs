@@ -13,10 +13,10 @@ use crate::model::{Frontend, FrontendKey};
 /// The calls of the backend, and how it is to respond next. Shared between a test and the backend.
 #[derive(Debug, Default)]
 pub(crate) struct Inner {
-    pub(crate) held: BTreeMap<FrontendKey, Frontend>,
+    pub(crate) programmed: BTreeMap<FrontendKey, Frontend>,
     pub(crate) calls: Vec<&'static str>,
     pub(crate) failures: usize,
-    pub(crate) touched: bool,
+    pub(crate) has_drifted: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -50,7 +50,7 @@ impl Fake {
         self.0
             .lock()
             .unwrap()
-            .held
+            .programmed
             .values()
             .map(|f| f.name.to_string())
             .collect()
@@ -68,11 +68,12 @@ impl Backend for Fake {
         from_scratch: bool,
     ) -> Result<Report, Error> {
         let mut inner = self.call(if from_scratch { "scratch" } else { "converge" })?;
-        inner.held.clear();
+        inner.programmed.clear();
         for frontend in frontends {
-            let twice = inner.held.insert(frontend.key, frontend);
-            assert_eq!(twice, None, "one frontend from two services");
+            let duplicate = inner.programmed.insert(frontend.key, frontend);
+            assert_eq!(duplicate, None, "one frontend from two services");
         }
+
         Ok(Report {
             operations: 1,
             ..Report::default()
@@ -85,11 +86,12 @@ impl Backend for Fake {
             match frontend {
                 Some(frontend) => {
                     assert_eq!(frontend.key, key);
-                    inner.held.insert(key, frontend);
+                    inner.programmed.insert(key, frontend);
                 }
-                None => assert!(inner.held.remove(&key).is_some(), "{key} is not held"),
+                None => assert!(inner.programmed.remove(&key).is_some(), "{key} is not held"),
             }
         }
+
         Ok(Report {
             operations: 1,
             ..Report::default()
@@ -97,7 +99,7 @@ impl Backend for Fake {
     }
 
     fn touched(&mut self) -> Result<bool, Error> {
-        Ok(std::mem::take(&mut self.0.lock().unwrap().touched))
+        Ok(std::mem::take(&mut self.0.lock().unwrap().has_drifted))
     }
 }
 
@@ -109,9 +111,7 @@ pub(crate) fn service(
 ) -> Arc<k8s_openapi::api::core::v1::Service> {
     let service = serde_json::json!({
         "metadata": { "namespace": "default", "name": name },
-        "spec": { "clusterIPs": [cluster_ip], "externalIPs": external_ip, "ports": [{ "port": 80 }] },
+        "spec": { "clusterIPs": [cluster_ip], "externalIPs": external_ip.as_slice(), "ports": [{ "port": 80 }] },
     });
-    let mut service = service;
-    service["spec"]["externalIPs"] = external_ip.map_or(serde_json::json!([]), |ip| serde_json::json!([ip]));
     Arc::new(serde_json::from_value(service).unwrap())
 }

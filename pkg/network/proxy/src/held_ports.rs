@@ -49,7 +49,7 @@ pub(crate) struct HeldPortsWatch {
 
 impl HeldPorts {
     /// `None` until the Services have been claimed for the first time. The Node's annotations apply until then.
-    fn of(ledger: &Ledger) -> Option<Self> {
+    fn from_ledger(ledger: &Ledger) -> Option<Self> {
         if !ledger.knows(Role::Services) {
             return None;
         }
@@ -59,12 +59,12 @@ impl HeldPorts {
             ..Self::default()
         };
         for entry in ledger.entries().filter(|entry| !entry.held.is_empty()) {
-            let of_service = match (&entry.claim.holder, &entry.claim.forward_to) {
+            let service_entry = match (&entry.claim.holder, &entry.claim.forward_to) {
                 (Holder::Service(name), _) => ports.granted.entry(name.clone()),
                 (_, Some(name)) => ports.forwarded.entry(name.clone()),
                 _ => continue,
             };
-            of_service.or_default().extend(&entry.held);
+            service_entry.or_default().extend(&entry.held);
             if let Holder::Service(name) = &entry.claim.holder
                 && entry.is_confined
             {
@@ -97,7 +97,7 @@ impl HeldPortsWatch {
 
     pub(crate) async fn current(&mut self) -> Option<HeldPorts> {
         let ledger = self.decisions.borrow_and_update().clone();
-        let mut ports = HeldPorts::of(&ledger)?;
+        let mut ports = HeldPorts::from_ledger(&ledger)?;
         self.retry = None;
 
         if ports.granted.is_empty() {

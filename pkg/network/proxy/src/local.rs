@@ -15,7 +15,7 @@ use crate::view::{Name, SliceEndpoint, View};
 pub(crate) struct LocalEndpoints {
     checks: BTreeMap<Name, ServiceCheck>,
     changed: bool,
-    lacking: HashMap<Name, PortsWithoutLocalEndpoints>,
+    missing: HashMap<Name, PortsWithoutLocalEndpoints>,
     total: PortsWithoutLocalEndpoints,
 }
 
@@ -51,15 +51,15 @@ impl LocalEndpoints {
         };
         self.changed |= before != check;
 
-        let ports = PortsWithoutLocalEndpoints::of(frontends, lacks_local_endpoints(name, view));
+        let ports = PortsWithoutLocalEndpoints::of(frontends, has_no_local_endpoints(name, view));
         let before = match ports {
             PortsWithoutLocalEndpoints {
                 internal: 0,
                 external: 0,
-            } => self.lacking.remove(name),
-            ports => self.lacking.insert(name.clone(), ports),
+            } => self.missing.remove(name),
+            ports => self.missing.insert(name.clone(), ports),
         };
-        self.lacking.shrink_if_sparse();
+        self.missing.shrink_if_sparse();
 
         let before = before.unwrap_or_default();
         self.total.internal = self.total.internal + ports.internal - before.internal;
@@ -78,24 +78,15 @@ impl LocalEndpoints {
 
     /// The results of health checks by port.
     pub(crate) fn checks(&self) -> BTreeMap<u16, Check> {
-        self.checks
-            .iter()
-            .map(
-                |(
-                    service,
-                    ServiceCheck {
-                        port,
-                        local_endpoints,
-                    },
-                )| {
-                    let check = Check {
-                        service: service.clone(),
-                        local_endpoints: *local_endpoints,
-                    };
-                    (*port, check)
-                },
-            )
-            .collect()
+        let mut by_port = BTreeMap::new();
+        for (service, service_check) in &self.checks {
+            let check = Check {
+                service: service.clone(),
+                local_endpoints: service_check.local_endpoints,
+            };
+            by_port.insert(service_check.port, check);
+        }
+        by_port
     }
 
     pub(crate) fn ports_without_local_endpoints(&self) -> PortsWithoutLocalEndpoints {
@@ -104,9 +95,9 @@ impl LocalEndpoints {
 }
 
 impl PortsWithoutLocalEndpoints {
-    /// Counts the affected ports. `lacks_local` means that policy `Local` applies to external clients and this
+    /// Counts the affected ports. `has_no_local` means that policy `Local` applies to external clients and this
     /// node has no endpoint for them. An announced address then uses endpoints on other nodes.
-    fn of(frontends: &[Frontend], lacks_local: bool) -> Self {
+    fn of(frontends: &[Frontend], has_no_local: bool) -> Self {
         let mut internal = BTreeSet::new();
         let mut external = BTreeSet::new();
         for frontend in frontends {
@@ -114,7 +105,7 @@ impl PortsWithoutLocalEndpoints {
                 internal.insert(&*frontend.name);
             }
 
-            let uses_other_nodes = lacks_local
+            let uses_other_nodes = has_no_local
                 && !frontend.inside
                 && frontend.outside.is_none()
                 && frontend.action != Action::Reject;
@@ -130,20 +121,23 @@ impl PortsWithoutLocalEndpoints {
     }
 }
 
-fn local<'a>(name: &str, view: &'a View) -> impl Iterator<Item = &'a SliceEndpoint> {
+fn local_endpoints<'a>(name: &str, view: &'a View) -> impl Iterator<Item = &'a SliceEndpoint> {
     view.slices(name)
         .flat_map(|slice| &slice.endpoints)
         .filter(|endpoint| endpoint.local)
 }
 
-fn lacks_local_endpoints(name: &str, view: &View) -> bool {
+fn has_no_local_endpoints(name: &str, view: &View) -> bool {
     let is_local = view.service(name).is_some_and(|service| service.external_local);
-    is_local && !local(name, view).any(|endpoint| endpoint.ready || endpoint.serving_terminating)
+    is_local && !local_endpoints(name, view).any(|endpoint| endpoint.ready || endpoint.serving_terminating)
 }
 
 /// The number of ready pods of a Service on this node. A dual-stack pod has an endpoint in each family.
 fn count_ready_local(name: &str, view: &View) -> usize {
-    let ready: BTreeSet<IpAddr> = local(name, view).filter(|e| e.ready).map(|e| e.ip).collect();
+    let ready: BTreeSet<IpAddr> = local_endpoints(name, view)
+        .filter(|e| e.ready)
+        .map(|e| e.ip)
+        .collect();
     let ipv4 = ready.iter().filter(|ip| ip.is_ipv4()).count();
     let ipv6 = ready.len() - ipv4;
     ipv4.max(ipv6)

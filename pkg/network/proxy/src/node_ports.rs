@@ -72,7 +72,7 @@ impl FromStr for NodePortAddresses {
     type Err = BadNodePortAddresses;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut found = Self {
+        let mut addresses = Self {
             all: false,
             ..Self::default()
         };
@@ -87,25 +87,25 @@ impl FromStr for NodePortAddresses {
 
         for part in parts {
             match part {
-                "all" => found.all = true,
-                "primary" => found.primary = true,
+                "all" => addresses.all = true,
+                "primary" => addresses.primary = true,
                 "localhost" => {
                     let loopback = [
                         IpNet::new_assert([127, 0, 0, 0].into(), 8),
                         IpAddr::V6(std::net::Ipv6Addr::LOCALHOST).into(),
                     ];
-                    found.networks.extend(loopback);
+                    addresses.networks.extend(loopback);
                 }
                 network => {
                     let parsed: IpNet = network
                         .parse()
                         .map_err(|_| BadNodePortAddresses(network.into()))?;
-                    found.networks.push(parsed.trunc());
+                    addresses.networks.push(parsed.trunc());
                 }
             }
         }
 
-        Ok(found)
+        Ok(addresses)
     }
 }
 
@@ -128,23 +128,25 @@ impl fmt::Display for NodePortAddresses {
 mod tests {
     use super::*;
 
+    fn networks_of(text: &str) -> Option<String> {
+        let addresses: NodePortAddresses = text.parse().unwrap();
+        let networks = addresses.networks(&["192.0.2.1".parse().unwrap(), "fd00::1".parse().unwrap()]);
+        networks.map(|nets| nets.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+    }
+
     #[test]
     fn node_port_addresses_select_networks() {
-        let networks = |text: &str| {
-            let addresses: NodePortAddresses = text.parse().unwrap();
-            let networks = addresses.networks(&["192.0.2.1".parse().unwrap(), "fd00::1".parse().unwrap()]);
-            networks.map(|nets| nets.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
-        };
-        assert_eq!(networks(""), None);
-        assert_eq!(networks("all"), None);
-        assert_eq!(networks("10.0.0.5/8,all"), None);
-        assert_eq!(networks("primary").unwrap(), "192.0.2.1/32 fd00::1/128");
-        assert_eq!(networks("localhost").unwrap(), "127.0.0.0/8 ::1/128");
+        assert_eq!(networks_of(""), None);
+        assert_eq!(networks_of("all"), None);
+        assert_eq!(networks_of("10.0.0.5/8,all"), None);
+        assert_eq!(networks_of("primary").unwrap(), "192.0.2.1/32 fd00::1/128");
+        assert_eq!(networks_of("localhost").unwrap(), "127.0.0.0/8 ::1/128");
         assert_eq!(
-            networks("10.0.0.5/8, primary ,fd00::/16").unwrap(),
+            networks_of("10.0.0.5/8, primary ,fd00::/16").unwrap(),
             "10.0.0.0/8 192.0.2.1/32 fd00::/16 fd00::1/128"
         );
-        assert_eq!(networks("10.0.0.5/8").unwrap(), "10.0.0.0/8");
+        assert_eq!(networks_of("10.0.0.5/8").unwrap(), "10.0.0.0/8");
+
         let error = "eth0".parse::<NodePortAddresses>().unwrap_err();
         assert_eq!(
             error.to_string(),

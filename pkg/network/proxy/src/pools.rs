@@ -17,9 +17,9 @@ pub(crate) struct Pools {
     /// All serving endpoints, including those that get no new connections.
     serving: Vec<Endpoint>,
     /// Whether any endpoint is ready. If not, terminating endpoints that still serve are used instead.
-    is_ready: bool,
+    has_ready: bool,
     /// Whether a local endpoint is ready.
-    is_ready_here: bool,
+    has_ready_local: bool,
 }
 
 /// An endpoint that accepts new connections.
@@ -73,10 +73,10 @@ impl Pools {
 
         let filter = TopologyFilter::by_hints(&all, node.zone.as_deref());
         Self {
-            is_ready: all.values().any(|candidate| candidate.ready),
-            is_ready_here: all.values().any(|candidate| candidate.ready && candidate.local),
-            cluster: usable(&all, |_| true, filter),
-            local: usable(&all, |candidate| candidate.local, TopologyFilter::Anywhere),
+            has_ready: all.values().any(|candidate| candidate.ready),
+            has_ready_local: all.values().any(|candidate| candidate.ready && candidate.local),
+            cluster: usable_endpoints(&all, |_| true, filter),
+            local: usable_endpoints(&all, |candidate| candidate.local, TopologyFilter::Anywhere),
             serving,
         }
     }
@@ -101,8 +101,8 @@ impl Pools {
 
     /// Whether other nodes have better endpoints: this node has none, or only a terminating one, which may
     /// refuse connections at any moment.
-    pub(crate) fn are_better_elsewhere(&self) -> bool {
-        !self.is_ready_here && !self.cluster.is_empty() && (self.is_ready || self.local.is_empty())
+    pub(crate) fn prefers_remote_endpoints(&self) -> bool {
+        !self.has_ready_local && !self.cluster.is_empty() && (self.has_ready || self.local.is_empty())
     }
 
     /// Endpoints that get no new connections from these actions but may keep existing ones. If policy `Local`
@@ -150,10 +150,10 @@ fn candidates<'a>(
                 serving_terminating: endpoint.serving_terminating,
                 weight: 1,
             };
-            let known = all.entry(SocketAddr::new(endpoint.ip, *number)).or_insert(new);
-            known.ready |= endpoint.ready;
-            known.local |= endpoint.local;
-            known.serving_terminating |= endpoint.serving_terminating;
+            let candidate = all.entry(SocketAddr::new(endpoint.ip, *number)).or_insert(new);
+            candidate.ready |= endpoint.ready;
+            candidate.local |= endpoint.local;
+            candidate.serving_terminating |= endpoint.serving_terminating;
         }
     }
 
@@ -162,7 +162,7 @@ fn candidates<'a>(
 
 /// The ready endpoints that the topology allows or, if there are none, all terminating endpoints that still
 /// serve (KEP-1669).
-fn usable(
+fn usable_endpoints(
     all: &Candidates<'_>,
     is_eligible: impl Fn(&Candidate<'_>) -> bool,
     topology: TopologyFilter<'_>,
@@ -197,14 +197,16 @@ impl<'a> TopologyFilter<'a> {
     fn by_hints(all: &Candidates<'_>, zone: Option<&'a str>) -> Self {
         let ready = all.values().filter(|c| c.ready).map(|c| c.slice);
 
-        let every_node = ready.clone().all(|e| e.for_nodes != NodeHint::None);
-        if every_node && ready.clone().any(|e| e.for_nodes == NodeHint::Here) {
+        let all_have_node_hints = ready.clone().all(|e| e.for_nodes != NodeHint::None);
+        if all_have_node_hints && ready.clone().any(|e| e.for_nodes == NodeHint::Here) {
             return Self::ThisNode;
         }
 
-        let every_zone = ready.clone().all(|e| !e.for_zones.is_empty());
+        let all_have_zone_hints = ready.clone().all(|e| !e.for_zones.is_empty());
         match zone {
-            Some(zone) if every_zone && ready.clone().any(|e| Self::Zone(zone).allows(e)) => Self::Zone(zone),
+            Some(zone) if all_have_zone_hints && ready.clone().any(|e| Self::Zone(zone).allows(e)) => {
+                Self::Zone(zone)
+            }
             _ => Self::Anywhere,
         }
     }

@@ -34,7 +34,7 @@ use crate::external_ips::RefusedExternalIps;
 use crate::health::{self, Checks, ProxyHealth};
 use crate::held_ports::HeldPortsWatch;
 use crate::inspect::{Facts, Inspector, Reply};
-use crate::mode::{CONDITION, ConfigMapWatch, KubeProxyConfig, Modes, keep_condition};
+use crate::mode::{CONDITION, ConfigMapWatch, KubeProxyConfig, Modes, reconcile_condition};
 use crate::sysctls::Sysctls;
 use crate::uplinks;
 use crate::userspace::Restart;
@@ -131,14 +131,14 @@ impl Proxy {
         let Some(mut configs) = watch_config_map(&self.ctx, &self.health, &mut tasks, &recorder).await else {
             return Ok(());
         };
-        let first = configs.borrow_and_update().clone().unwrap_or_default();
+        let initial_config = configs.borrow_and_update().clone().unwrap_or_default();
 
         let (choice, desired) = watch::channel(None);
         let (relayed, ingress) = uplinks::start(&mut tasks, &self.ctx.run_dir);
         let (condition, observed) = watch::channel(None);
         let node = self.ctx.node_name.clone();
         tasks.spawn(events.write(client.clone(), Some(node.clone())));
-        tasks.spawn(keep_condition(client, node.clone(), desired, observed));
+        tasks.spawn(reconcile_condition(client, node.clone(), desired, observed));
 
         let proxy_health = ProxyHealth::default();
         let checks = self.serve_health(&mut tasks, &proxy_health);
@@ -146,7 +146,7 @@ impl Proxy {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         watch_arbiter(self.arbiter.as_ref(), &mut tasks, &sender).await;
         let mut refused = RefusedExternalIps::new(&self.config.external_ranges, &node, &recorder);
-        let out = Outputs {
+        let outputs = Outputs {
             health: self.health.clone(),
             proxy_health: proxy_health.clone(),
             checks,
@@ -155,7 +155,7 @@ impl Proxy {
             recorder,
             node,
         };
-        let mut has_exited = self.start(&first, &sender, receiver, out)?;
+        let mut has_exited = self.start(&initial_config, &sender, receiver, outputs)?;
 
         let mut affinity_checks = svcnet_runtime::ticks::every(AFFINITY_CHECK_INTERVAL);
         loop {
@@ -178,7 +178,7 @@ impl Proxy {
                     Message::Update(Update::Slices(change))
                 }
                 Some(change) = self.node.recv() => {
-                    let node = current(&change);
+                    let node = current_node(&change);
                     publish_node(node, &proxy_health, &ingress);
                     condition.send_replace(node.map(|node| NodeCondition::of(node, CONDITION)));
                     Message::Update(Update::Node(change))
@@ -203,8 +203,8 @@ impl Proxy {
 
     /// Serves health checks for the proxy, and for the Services that are sent to the returned channel.
     fn serve_health(&self, tasks: &mut JoinSet<()>, proxy_health: &ProxyHealth) -> watch::Sender<Checks> {
-        let (checks, to_check) = watch::channel(Checks::default());
-        tasks.spawn(health::keep(to_check, proxy_health.clone()));
+        let (checks, checks_receiver) = watch::channel(Checks::default());
+        tasks.spawn(health::serve_checks(checks_receiver, proxy_health.clone()));
         if let Some(at) = self.config.healthz {
             tasks.spawn(health::serve_proxy(at, proxy_health.clone()));
         }
@@ -214,33 +214,33 @@ impl Proxy {
     /// Starts the thread that programs the kernel. The returned channel closes when the thread exits.
     fn start(
         &self,
-        first: &KubeProxyConfig,
+        initial_config: &KubeProxyConfig,
         sender: &mpsc::Sender<Message>,
         receiver: mpsc::Receiver<Message>,
-        out: Outputs,
+        outputs: Outputs,
     ) -> anyhow::Result<oneshot::Receiver<()>> {
         let sysctls = Sysctls::new(&self.ctx.run_dir);
-        let config = first.over(&self.config);
+        let config = initial_config.apply_to(&self.config);
         let (modes, backend) = Modes::start(
             config.clone(),
             sysctls.clone(),
             self.policy.clone(),
             self.restart.clone(),
         )
-        .map_err(|why| anyhow!("no proxy mode is available: {why}"))?;
+        .map_err(|error| anyhow!("no proxy mode is available: {error}"))?;
 
         let mut engine = Engine::new(&self.ctx.node_name, config.settings(), backend).awaiting_node();
         engine.set_node_ports(config.node_ports.clone());
         engine.set_tuning(config.tuning());
 
-        let mut worker = Worker::new(engine, out, RETRY_MIN).context(START)?;
+        let mut worker = Worker::new(engine, outputs, RETRY_MIN).context(START)?;
         worker.facts = Facts {
             node: self.ctx.node_name.clone(),
             data_dir: self.ctx.data_dir.clone(),
             config,
             ..Facts::default()
         };
-        worker.tracking = Some(sysctls);
+        worker.conntrack_sysctls = Some(sysctls);
         worker.switching = Some(Switching {
             modes,
             flags: self.config.clone(),
@@ -293,7 +293,7 @@ fn publish_node(node: Option<&Arc<Node>>, health: &ProxyHealth, ingress: &watch:
 }
 
 /// This node's Node object after a change, if it exists.
-fn current(change: &Change<Node>) -> Option<&Arc<Node>> {
+fn current_node(change: &Change<Node>) -> Option<&Arc<Node>> {
     match change {
         Change::Reset(all) => all.first(),
         Change::Apply(node) => Some(node),
@@ -311,7 +311,7 @@ async fn watch_config_map(
 ) -> Option<watch::Receiver<Option<KubeProxyConfig>>> {
     let cache = ctx.cache();
     let (config_map, mut configs) = ConfigMapWatch::new(ctx.client.clone(), &cache, recorder.clone());
-    tasks.spawn(config_map.follow());
+    tasks.spawn(config_map.run());
 
     _ = timeout(FIRST_CONFIG_TIMEOUT, configs.wait_for(Option::is_some)).await;
     if configs.borrow().is_none() && cache.is_exhaustive() {

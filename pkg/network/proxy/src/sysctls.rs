@@ -16,7 +16,7 @@ use crate::proxy_mode::Mode;
 /// The parameters that the proxy has changed, recorded in `RUN-DIR/proxy-sysctls.json`. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Sysctls {
-    written: sysctls::Sysctls,
+    store: sysctls::Sysctls,
     /// Locked while a parameter changes: relays restore parameters from their own threads.
     needs: Arc<Mutex<Needs>>,
 }
@@ -27,29 +27,29 @@ type Needs = HashSet<(String, Mode)>;
 impl Sysctls {
     pub fn new(run_dir: &Path) -> Self {
         Self {
-            written: sysctls::Sysctls::new(run_dir, "proxy"),
+            store: sysctls::Sysctls::new(run_dir, "proxy"),
             needs: Arc::default(),
         }
     }
 
     /// The path of the file that records the original values.
     pub fn path(&self) -> &Path {
-        self.written.path()
+        self.store.path()
     }
 
     /// The original values. A damaged file counts as empty.
     pub fn former(&self) -> BTreeMap<String, String> {
-        self.written.former()
+        self.store.former()
     }
 
     /// Records the parameters that a mode needs, regardless of who has set them.
-    pub(crate) fn need(&self, by: Mode, names: impl IntoIterator<Item = &'static str>, needed: bool) {
+    pub(crate) fn set_needed(&self, mode: Mode, names: impl IntoIterator<Item = &'static str>, needed: bool) {
         let mut needs = self.needs.lock();
         for name in names {
             if needed {
-                needs.insert((name.into(), by));
+                needs.insert((name.into(), mode));
             } else {
-                needs.remove(&(name.into(), by));
+                needs.remove(&(name.into(), mode));
             }
         }
     }
@@ -64,36 +64,36 @@ impl Sysctls {
     }
 
     /// Sets a parameter for a mode, and records its original value.
-    pub fn set(&self, by: Mode, name: &'static str, value: &str) -> Result<(), Error> {
+    pub fn set(&self, mode: Mode, name: &'static str, value: &str) -> Result<(), Error> {
         let mut needs = self.needs.lock();
-        needs.insert((name.into(), by));
-        self.written.set(name, value)
+        needs.insert((name.into(), mode));
+        self.store.set(name, value)
     }
 
     /// Records the original value of something other than a parameter, unless there is a record.
-    pub(crate) fn note(&self, name: &str, value: &str) -> Result<(), Error> {
-        self.written.note(name, value)
+    pub(crate) fn record(&self, name: &str, value: &str) -> Result<(), Error> {
+        self.store.note(name, value)
     }
 
     /// Deletes a record.
-    pub(crate) fn delete_note(&self, name: &str) -> Result<(), Error> {
-        self.written.strike(name)
+    pub(crate) fn delete_record(&self, name: &str) -> Result<(), Error> {
+        self.store.strike(name)
     }
 
     /// Restores the parameters of a mode, except for those that another mode needs. Returns whether any
     /// changed.
-    pub fn restore(&self, by: Mode, names: &[&'static str]) -> Result<bool, Error> {
+    pub fn restore(&self, mode: Mode, names: &[&'static str]) -> Result<bool, Error> {
         let mut needs = self.needs.lock();
         for name in names {
-            needs.remove(&((*name).into(), by));
+            needs.remove(&((*name).into(), mode));
         }
 
-        let free: Vec<&str> = names
+        let unneeded: Vec<&str> = names
             .iter()
             .copied()
             .filter(|name| !is_needed(&needs, name))
             .collect();
-        self.written.restore(&free)
+        self.store.restore(&unneeded)
     }
 }
 
@@ -112,21 +112,24 @@ mod tests {
     fn the_last_mode_that_needs_a_parameter_restores_it() {
         let netns = OwnedNetNs::unique("svcnet-sys").unwrap();
         let dir = tempfile::tempdir().unwrap();
-        let ignore = "net/ipv4/conf/all/arp_ignore";
+        let arp_ignore = "net/ipv4/conf/all/arp_ignore";
+
         netns
             .run(|| {
                 let sysctls = Sysctls::new(dir.path());
-                sysctls.set(Mode::Userspace, ignore, "1").unwrap();
+                sysctls.set(Mode::Userspace, arp_ignore, "1").unwrap();
                 // It has that value already, but is needed.
-                sysctls.need(Mode::Ipvs, [ignore], true);
+                sysctls.set_needed(Mode::Ipvs, [arp_ignore], true);
+
                 let relays = sysctls.clone();
-                assert!(!relays.restore(Mode::Userspace, &[ignore]).unwrap());
-                assert_eq!(sysctl::read(ignore).unwrap(), "1");
-                assert_eq!(sysctls.unneeded([ignore].into_iter()), [""; 0]);
-                sysctls.need(Mode::Ipvs, [ignore], false);
-                assert_eq!(sysctls.unneeded([ignore].into_iter()), [ignore]);
-                assert!(sysctls.restore(Mode::Ipvs, &[ignore]).unwrap());
-                assert_eq!(sysctl::read(ignore).unwrap(), "0");
+                assert!(!relays.restore(Mode::Userspace, &[arp_ignore]).unwrap());
+                assert_eq!(sysctl::read(arp_ignore).unwrap(), "1");
+                assert_eq!(sysctls.unneeded([arp_ignore].into_iter()), [""; 0]);
+
+                sysctls.set_needed(Mode::Ipvs, [arp_ignore], false);
+                assert_eq!(sysctls.unneeded([arp_ignore].into_iter()), [arp_ignore]);
+                assert!(sysctls.restore(Mode::Ipvs, &[arp_ignore]).unwrap());
+                assert_eq!(sysctl::read(arp_ignore).unwrap(), "0");
             })
             .unwrap();
     }

@@ -68,23 +68,30 @@ mod tests {
         assert_eq!(desired(16), [3600, 131_072, 524_288]);
     }
 
+    fn close_wait_timeout() -> String {
+        sysctl::read(CLOSE_WAIT).unwrap()
+    }
+
     #[test]
     fn half_closed_connections_live_for_at_least_an_hour() {
         let netns = OwnedNetNs::unique("svcnet-track").unwrap();
         let dir = tempfile::tempdir().unwrap();
+
         netns
             .run(|| {
                 let sysctls = Sysctls::new(dir.path());
-                let read = || sysctl::read(CLOSE_WAIT).unwrap();
-                assert_eq!(read(), "60");
+                assert_eq!(close_wait_timeout(), "60");
+
                 raise(&sysctls);
-                assert_eq!(read(), "3600");
+                assert_eq!(close_wait_timeout(), "3600");
+
                 assert!(restore(&sysctls).unwrap());
-                assert_eq!(read(), "60");
-                assert!(!sysctls.path().exists(), "nothing is left to put back");
+                assert_eq!(close_wait_timeout(), "60");
+                assert!(!sysctls.path().exists(), "nothing is left to restore");
+
                 sysctl::set(CLOSE_WAIT, "7200").unwrap();
                 raise(&sysctls);
-                assert_eq!(read(), "7200");
+                assert_eq!(close_wait_timeout(), "7200");
             })
             .unwrap();
     }

@@ -80,10 +80,12 @@ mod tests {
         ] {
             assert_eq!(Timeouts::seconds(text), Ok(seconds), "{text}");
         }
+
         for text in ["", "15", "1x", "s", "1s2", "soon", "1.2.3s"] {
             let error = Timeouts::seconds(text).unwrap_err();
             assert!(error.to_string().contains("not a duration"), "{text}: {error}");
         }
+
         assert_eq!(
             Timeouts::seconds("-5s").unwrap_err().to_string(),
             "\"-5s\": must be greater than or equal to 0"

@@ -182,7 +182,7 @@ impl View {
                 for slice in &slices {
                     self.put_slice(slice, dirty);
                 }
-                self.names.forget_unused();
+                self.names.remove_unused();
                 self.slices_listed = true;
             }
         }
@@ -241,18 +241,18 @@ impl View {
 
         let slices = self.slices.entry(slice.service.clone()).or_default();
         match slices.binary_search_by(|named| named.name.cmp(&name)) {
-            Ok(at) if slices[at].slice == slice => {}
-            Ok(at) => {
+            Ok(index) if slices[index].slice == slice => {}
+            Ok(index) => {
                 dirty.insert(slice.service.clone());
-                let previous = std::mem::replace(&mut slices[at].slice, slice);
+                let previous = std::mem::replace(&mut slices[index].slice, slice);
                 self.names.release(&previous);
-                self.names.forget_unused_if_due();
+                self.names.remove_unused_if_due();
             }
-            Err(at) => {
+            Err(index) => {
                 dirty.insert(slice.service.clone());
                 self.slice_owner.insert(name.clone(), slice.service.clone());
                 slices.reserve_exact(1);
-                slices.insert(at, NamedSlice { name, slice });
+                slices.insert(index, NamedSlice { name, slice });
             }
         }
     }
@@ -273,7 +273,7 @@ impl View {
 
         self.slices.shrink_if_sparse();
         self.slice_owner.shrink_if_sparse();
-        self.names.forget_unused_if_due();
+        self.names.remove_unused_if_due();
         dirty.insert(service);
     }
 }
@@ -324,12 +324,14 @@ mod tests {
         for number in 0..500 {
             view.change_slices(Change::Apply(slice(number)), &mut dirty);
         }
+
         let last = view.slices("a/s499").next().unwrap();
         let node = Arc::downgrade(last.endpoints[0].node.as_ref().unwrap());
 
         for number in 0..500 {
             view.change_slices(Change::Delete(slice(number)), &mut dirty);
         }
+
         assert!(node.upgrade().is_none());
         assert!(view.slices.capacity() < 100 && view.slice_owner.capacity() < 100);
     }

@@ -30,14 +30,14 @@ impl Warnings {
         }
     }
 
-    /// Forgets a deleted Service.
-    pub(crate) fn forget(&mut self, name: &Name) {
+    /// Removes the warnings of a deleted Service.
+    pub(crate) fn remove(&mut self, name: &Name) {
         self.by_service.remove(name);
         self.by_service.shrink_if_sparse();
     }
 
     /// Logs if the default scheduler is replaced by another one.
-    pub(crate) fn default_scheduler(&mut self, requested: Scheduler, used: Scheduler) {
+    pub(crate) fn report_default_scheduler(&mut self, requested: Scheduler, used: Scheduler) {
         if requested == used {
             self.scheduler = None;
             return;

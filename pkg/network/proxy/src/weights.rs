@@ -9,12 +9,12 @@ use std::fmt;
 use std::net::SocketAddr;
 
 /// The maximum weight in IPVS.
-const SHARE_MAX: u16 = u16::MAX;
+const WEIGHT_MAX: u16 = u16::MAX;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Weights {
     /// The first match in the order of [`WeightScope`] applies.
-    shares: Box<[(WeightScope, u16)]>,
+    entries: Box<[(WeightScope, u16)]>,
     /// Overrides, by port name.
     ports: Vec<(Box<str>, Self)>,
 }
@@ -34,7 +34,7 @@ enum WeightScope {
 pub enum BadWeights {
     #[error("{0:?} is not POD=NUMBER, ADDRESS=NUMBER, node/NAME=NUMBER or zone/NAME=NUMBER")]
     Form(String),
-    #[error("{0:?} is not a weight: use an integer from 0 to {SHARE_MAX}")]
+    #[error("{0:?} is not a weight: use an integer from 0 to {WEIGHT_MAX}")]
     Number(String),
     #[error("{0} has two weights")]
     Twice(String),
@@ -44,20 +44,20 @@ impl Weights {
     /// Parses the annotation. Any invalid part invalidates all of it, since applying only the rest could have
     /// unintended effects.
     pub fn parse(text: &str) -> Result<Self, BadWeights> {
-        let mut shares: Vec<(WeightScope, u16)> = Vec::new();
+        let mut entries: Vec<(WeightScope, u16)> = Vec::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let Some((scope, number)) = part.split_once('=') else {
                 return Err(BadWeights::Form(part.into()));
             };
 
             let number = number.trim();
-            let share = number.parse().map_err(|_| BadWeights::Number(number.into()))?;
+            let weight = number.parse().map_err(|_| BadWeights::Number(number.into()))?;
             let scope = WeightScope::parse(scope.trim()).ok_or_else(|| BadWeights::Form(part.into()))?;
-            shares.push((scope, share));
+            entries.push((scope, weight));
         }
 
-        shares.sort();
-        for pair in shares.windows(2) {
+        entries.sort();
+        for pair in entries.windows(2) {
             if let [(scope, _), (next, _)] = pair
                 && scope == next
             {
@@ -66,7 +66,7 @@ impl Weights {
         }
 
         Ok(Self {
-            shares: shares.into(),
+            entries: entries.into(),
             ports: Vec::new(),
         })
     }
@@ -85,17 +85,17 @@ impl Weights {
 
     /// The weight of an `ADDRESS:PORT` entry, which takes precedence over [`Self::of`].
     pub(crate) fn of_socket(&self, socket: SocketAddr) -> Option<u16> {
-        let wanted = WeightScope::Socket(socket);
+        let target = WeightScope::Socket(socket);
         let index = self
-            .shares
-            .binary_search_by(|(scope, _)| scope.cmp(&wanted))
+            .entries
+            .binary_search_by(|(scope, _)| scope.cmp(&target))
             .ok()?;
-        let (_, share) = &self.shares[index];
-        Some(*share)
+        let (_, weight) = &self.entries[index];
+        Some(*weight)
     }
 
     pub fn of(&self, pod: Option<&str>, address: &str, node: Option<&str>, zone: Option<&str>) -> u16 {
-        self.shares
+        self.entries
             .iter()
             .find(|(scope, _)| match scope {
                 WeightScope::Socket(_) => false,
@@ -103,7 +103,7 @@ impl Weights {
                 WeightScope::Node(name) => Some(&**name) == node,
                 WeightScope::Zone(name) => Some(&**name) == zone,
             })
-            .map_or(1, |(_, share)| *share)
+            .map_or(1, |(_, weight)| *weight)
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn errors_name_valid_weights() {
-        for (text, wanted) in [
+        for (text, expected) in [
             (
                 "web",
                 "\"web\" is not POD=NUMBER, ADDRESS=NUMBER, node/NAME=NUMBER or zone/NAME=NUMBER",
@@ -170,7 +170,7 @@ mod tests {
                 "\"=1\" is not POD=NUMBER, ADDRESS=NUMBER, node/NAME=NUMBER or zone/NAME=NUMBER",
             ),
         ] {
-            assert_eq!(Weights::parse(text).unwrap_err().to_string(), wanted);
+            assert_eq!(Weights::parse(text).unwrap_err().to_string(), expected);
         }
     }
 }

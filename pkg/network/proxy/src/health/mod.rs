@@ -18,7 +18,7 @@ use socket2::{Domain, Socket, Type};
 use svcnet_netlink::tcp::listen_dual_stack;
 use svcnet_runtime::serve::serve;
 
-pub(crate) use service::{Check, Checks, HealthChecks, keep};
+pub(crate) use service::{Check, Checks, HealthChecks, serve_checks};
 use status::HealthStatus;
 pub(crate) use status::ProxyHealth;
 
@@ -83,25 +83,25 @@ fn respond(probe: Probe, proxy_health: &ProxyHealth, now: Timestamp) -> Response
     metrics::counter!(counter, "code" => status.as_str().to_string()).increment(1);
 
     // While healthy, report the current time as the last update, as kube-proxy does.
-    let updated = time(if healthy { Some(now) } else { state.updated });
-    let now = time(Some(now));
+    let updated = format_time(if healthy { Some(now) } else { state.updated });
+    let now = format_time(Some(now));
     let eligible = match probe {
         Probe::Healthz => format!(" \"nodeEligible\": {},", state.eligible),
         Probe::Livez => String::new(),
     };
-    let rest = format!("\"healthy\": {}{}", state.healthy, families(&state));
+    let rest = format!("\"healthy\": {}{}", state.healthy, format_families(&state));
     // Keep the spaces: scripts may grep the body for a field.
     let body = format!("{{\"lastUpdated\": \"{updated}\",\"currentTime\": \"{now}\",{eligible} {rest}}}");
     (status, JSON, body).into_response()
 }
 
 /// Formats the state of each address family after the first update. One update programs both families.
-fn families(state: &HealthStatus) -> String {
+fn format_families(state: &HealthStatus) -> String {
     let Some(updated) = state.updated else {
         return String::new();
     };
 
-    let state = json!({ "lastUpdated": time(Some(updated)), "healthy": state.healthy });
+    let state = json!({ "lastUpdated": format_time(Some(updated)), "healthy": state.healthy });
     let families = if Socket::new(Domain::IPV6, Type::DGRAM, None).is_ok() {
         json!({ "IPv4": state, "IPv6": state })
     } else {
@@ -111,7 +111,7 @@ fn families(state: &HealthStatus) -> String {
 }
 
 /// Formats a time as Go's JSON encoder does; `None` is Go's zero time.
-fn time(at: Option<Timestamp>) -> String {
+fn format_time(at: Option<Timestamp>) -> String {
     at.map_or_else(|| "0001-01-01T00:00:00Z".to_string(), |at| at.to_string())
 }
 
@@ -124,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    fn ask(proxy_health: &ProxyHealth, probe: Probe, now: Timestamp) -> (u16, serde_json::Value) {
+    fn probe_response(proxy_health: &ProxyHealth, probe: Probe, now: Timestamp) -> (u16, serde_json::Value) {
         let response = respond(probe, proxy_health, now);
         let status = response.status().as_u16();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -141,22 +141,23 @@ mod tests {
 
     #[test]
     fn a_proxy_that_lags_behind_is_unhealthy() {
-        let (proxy_health, begin) = (
-            ProxyHealth::default(),
-            "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap(),
-        );
-        let at = |seconds: i64| begin + seconds.seconds();
+        let proxy_health = ProxyHealth::default();
+        let start = "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap();
+        let at = |seconds: i64| start + seconds.seconds();
+
         assert_eq!(
-            ask(&proxy_health, Probe::Healthz, at(0)).0,
+            probe_response(&proxy_health, Probe::Healthz, at(0)).0,
             200,
             "while it starts"
         );
+
         proxy_health.updated(at(0));
         proxy_health.queued(at(10));
         proxy_health.queued(at(60));
-        let (status, body) = ask(&proxy_health, Probe::Healthz, at(69));
+        let (status, body) = probe_response(&proxy_health, Probe::Healthz, at(69));
         assert_eq!(status, 200);
-        let (now, updated) = ("2026-01-01T00:01:09Z", "2026-01-01T00:00:00Z");
+        let now = "2026-01-01T00:01:09Z";
+        let updated = "2026-01-01T00:00:00Z";
         let family = json!({"lastUpdated": updated, "healthy": true});
         assert_eq!(
             body,
@@ -165,31 +166,36 @@ mod tests {
                 "status": {"IPv4": family, "IPv6": family},
             })
         );
-        let (status, body) = ask(&proxy_health, Probe::Livez, at(70));
-        assert_eq!(status, 503, "what came first has waited for a minute");
+
+        let (status, body) = probe_response(&proxy_health, Probe::Livez, at(70));
+        assert_eq!(status, 503, "the oldest change has been pending for a minute");
         assert_eq!(body["lastUpdated"], updated);
         assert_eq!(
             (&body["healthy"], &body["status"]["IPv4"]["healthy"]),
             (&json!(false), &json!(false))
         );
         assert_eq!(body.get("nodeEligible"), None);
+
         proxy_health.updated(at(70));
-        assert_eq!(ask(&proxy_health, Probe::Livez, at(200)).0, 200);
+        assert_eq!(probe_response(&proxy_health, Probe::Livez, at(200)).0, 200);
     }
 
     #[test]
     fn a_node_being_deleted_fails_healthz_but_not_livez() {
-        let (proxy_health, now) = (ProxyHealth::default(), Timestamp::UNIX_EPOCH);
+        let proxy_health = ProxyHealth::default();
+        let now = Timestamp::UNIX_EPOCH;
         let tainted =
             json!({"spec": {"taints": [{"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}]}});
         let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
-        for going in [tainted, deleted] {
-            proxy_health.set_node(&node(going));
-            let (status, body) = ask(&proxy_health, Probe::Healthz, now);
+
+        for deleted_node in [tainted, deleted] {
+            proxy_health.set_node(&node(deleted_node));
+            let (status, body) = probe_response(&proxy_health, Probe::Healthz, now);
             assert_eq!((status, &body["nodeEligible"]), (503, &json!(false)));
-            assert_eq!(ask(&proxy_health, Probe::Livez, now).0, 200);
+            assert_eq!(probe_response(&proxy_health, Probe::Livez, now).0, 200);
+
             proxy_health.set_node(&node(json!({})));
-            assert_eq!(ask(&proxy_health, Probe::Healthz, now).0, 200);
+            assert_eq!(probe_response(&proxy_health, Probe::Healthz, now).0, 200);
         }
     }
 }

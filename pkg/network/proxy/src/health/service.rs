@@ -43,14 +43,14 @@ pub(crate) struct HealthChecks {
 pub(crate) type Checks = Arc<HealthChecks>;
 
 /// Maintains a listener for each port and address until the sender is dropped.
-pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: ProxyHealth) {
+pub(crate) async fn serve_checks(mut checks: watch::Receiver<Checks>, proxy_health: ProxyHealth) {
     let mut open: HashMap<SocketAddr, Listener> = HashMap::new();
     let mut failed: HashMap<SocketAddr, String> = HashMap::new();
     loop {
-        let wanted = checks.borrow_and_update().clone();
-        let addresses = addresses(&wanted).await;
+        let desired = checks.borrow_and_update().clone();
+        let addresses = addresses(&desired).await;
         let mut listeners: HashMap<SocketAddr, &Check> = HashMap::new();
-        for (port, check) in &wanted.by_port {
+        for (port, check) in &desired.by_port {
             for ip in &addresses {
                 listeners.insert(SocketAddr::new(*ip, *port), check);
             }
@@ -87,9 +87,11 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
         }
 
         let retry = async {
-            match (failed.is_empty(), &wanted.node_ports) {
+            match (failed.is_empty(), &desired.node_ports) {
                 (false, _) => tokio::time::sleep(RETRY).await,
-                (true, Some(_)) if !wanted.by_port.is_empty() => tokio::time::sleep(ADDRESSES_INTERVAL).await,
+                (true, Some(_)) if !desired.by_port.is_empty() => {
+                    tokio::time::sleep(ADDRESSES_INTERVAL).await
+                }
                 _ => std::future::pending().await,
             }
         };
@@ -171,15 +173,35 @@ mod tests {
         Some(text)
     }
 
-    fn until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
+    fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
         let deadline = Instant::now() + Duration::from_secs(30);
-        loop {
-            if let Some(found) = probe() {
-                return found;
-            }
-            assert!(Instant::now() < deadline, "not in time: {what}");
+        while !condition() {
+            assert!(Instant::now() < deadline, "timed out: {what}");
             std::thread::sleep(Duration::from_millis(10));
         }
+    }
+
+    fn wait_for_response(port: u16) -> String {
+        let mut response = None;
+        wait_until(&format!("port {port} responds"), || {
+            response = get(port);
+            response.is_some()
+        });
+        response.unwrap()
+    }
+
+    fn check(local_endpoints: usize) -> Check {
+        Check {
+            service: "shop/web".into(),
+            local_endpoints,
+        }
+    }
+
+    fn checks(by_port: &[(u16, Check)], node_ports: Option<&str>) -> Checks {
+        Checks::new(HealthChecks {
+            by_port: by_port.iter().cloned().collect(),
+            node_ports: node_ports.map(|net| vec![net.parse().unwrap()]),
+        })
     }
 
     #[test]
@@ -193,44 +215,39 @@ mod tests {
                     .enable_all()
                     .build()
                     .unwrap();
-                let check = |local_endpoints| Check {
-                    service: "shop/web".into(),
-                    local_endpoints,
-                };
-                let checks = |by_port: &[(u16, Check)], node_ports: Option<&str>| {
-                    Checks::new(HealthChecks {
-                        by_port: by_port.iter().cloned().collect(),
-                        node_ports: node_ports.map(|net| vec![net.parse().unwrap()]),
-                    })
-                };
+
                 let (sender, receiver) = watch::channel(checks(&[(31000, check(2))], None));
-                runtime.spawn(keep(receiver, ProxyHealth::default()));
-                let text = until("the port answers", || get(31000));
+                runtime.spawn(serve_checks(receiver, ProxyHealth::default()));
+
+                let text = wait_for_response(31000);
                 assert!(text.starts_with("HTTP/1.1 200 OK\r\n"), "{text}");
                 assert!(
                     text.to_lowercase()
                         .contains("\r\nx-load-balancing-endpoint-weight: 2\r\n"),
                     "{text}"
                 );
+
                 let (_, body) = text.split_once("\r\n\r\n").unwrap();
                 let body: serde_json::Value = serde_json::from_str(body).unwrap();
-                let wanted = json!({
+                let expected = json!({
                     "service": { "namespace": "shop", "name": "web" },
                     "localEndpoints": 2, "serviceProxyHealthy": true,
                 });
-                assert_eq!(body, wanted);
+                assert_eq!(body, expected);
+
                 sender.send_replace(checks(&[(31000, check(0)), (31001, check(1))], None));
-                until("the other port answers", || get(31001));
+                wait_for_response(31001);
                 assert!(get(31000).unwrap().starts_with("HTTP/1.1 503 "));
+
                 // Node ports on an address that this host lacks, and on one that it has.
                 sender.send_replace(checks(&[(31000, check(1))], Some("192.0.2.0/24")));
-                until("the port is closed", || get(31000).is_none().then_some(()));
+                wait_until("the port is closed", || get(31000).is_none());
+
                 sender.send_replace(checks(&[(31000, check(1))], Some("127.0.0.0/8")));
-                until("the port answers on loopback", || get(31000));
+                wait_for_response(31000);
+
                 sender.send_replace(Checks::default());
-                until("both are closed", || {
-                    (get(31000).is_none() && get(31001).is_none()).then_some(())
-                });
+                wait_until("both are closed", || get(31000).is_none() && get(31001).is_none());
             })
             .unwrap();
     }

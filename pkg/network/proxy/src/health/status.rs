@@ -55,13 +55,13 @@ impl ProxyHealth {
     pub(crate) fn status(&self, now: Timestamp) -> HealthStatus {
         let state = self.0.lock();
         // No change is overdue before the first update.
-        let late = state.updated.is_some()
+        let is_overdue = state.updated.is_some()
             && state
                 .waiting_since
                 .is_some_and(|since| now.duration_since(since) >= SYNC_TIMEOUT);
 
         HealthStatus {
-            healthy: !late,
+            healthy: !is_overdue,
             eligible: !state.being_deleted,
             updated: state.updated,
         }

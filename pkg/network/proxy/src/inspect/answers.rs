@@ -33,7 +33,7 @@ pub struct Services {
     pub warnings: Vec<String>,
 }
 
-pub fn services(proxy: &Inspector, question: &ServicesQuestion) -> anyhow::Result<Services> {
+pub fn services(proxy: &Inspector, query: &ServicesQuestion) -> anyhow::Result<Services> {
     let Comparison {
         mut snapshot,
         difference,
@@ -50,7 +50,7 @@ pub fn services(proxy: &Inspector, question: &ServicesQuestion) -> anyhow::Resul
         warnings.push(format!("cannot compare with the kernel: {error}"));
     }
 
-    if let Some(service) = &question.service {
+    if let Some(service) = &query.service {
         snapshot
             .frontends
             .retain(|frontend| frontend.name.split(':').next() == Some(service));
@@ -111,7 +111,7 @@ pub fn diff(proxy: &Inspector) -> anyhow::Result<Diff> {
         not_served: difference
             .impossible()
             .iter()
-            .map(|(key, why)| format!("{key}: {why}"))
+            .map(|(key, reason)| format!("{key}: {reason}"))
             .collect(),
     })
 }
@@ -123,13 +123,13 @@ pub struct RulesetQuestion {
 }
 
 /// The kernel's rules as text; `None` if there are none. Does not need a running proxy.
-pub fn ruleset(question: RulesetQuestion) -> anyhow::Result<Option<String>> {
+pub fn ruleset(query: RulesetQuestion) -> anyhow::Result<Option<String>> {
     let ruleset = Ruleset::read()?;
     if ruleset.is_empty() {
         return Ok(None);
     }
 
-    let text = if question.json {
+    let text = if query.json {
         format!("{}\n", ruleset.json(env!("CARGO_PKG_VERSION")))
     } else {
         ruleset.to_string()

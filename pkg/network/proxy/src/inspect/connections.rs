@@ -102,7 +102,7 @@ impl Connections {
 pub fn count(frontends: &[Frontend]) -> Result<Connections, Error> {
     let mut socket = Socket::open()?;
     let mut rtnl = Rtnl::open().map_err(|error| Error::Open(error.source))?;
-    let ours = nftables::node_addresses(&mut rtnl).map_err(|error| Error::Open(error.source))?;
+    let node_addresses = nftables::node_addresses(&mut rtnl).map_err(|error| Error::Open(error.source))?;
 
     let keys: HashSet<FrontendKey> = frontends.iter().map(|frontend| frontend.key).collect();
     let timeouts = conntrack::EndTimeouts::read();
@@ -124,7 +124,7 @@ pub fn count(frontends: &[Frontend]) -> Result<Connections, Error> {
                     to,
                     protocol,
                     |key| keys.contains(key),
-                    |ip| nftables::is_node_address(&ours, ip),
+                    |ip| nftables::is_node_address(&node_addresses, ip),
                 );
                 if let Some(key) = found {
                     let counts = match entry.seconds_since_end(timeouts) {

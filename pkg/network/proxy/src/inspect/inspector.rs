@@ -36,7 +36,7 @@ pub struct Inspector(mpsc::Sender<Reply>);
 pub(crate) struct Reply {
     sender: SyncSender<Option<Snapshot>>,
     /// Stays alive while the inspector is waiting.
-    awaited: Weak<()>,
+    waiter: Weak<()>,
 }
 
 /// The desired state of a proxy at one moment.
@@ -71,16 +71,16 @@ impl Inspector {
     pub fn snapshot(&self) -> anyhow::Result<Snapshot> {
         let (sender, receiver) = sync_channel(1);
         let waiting = Arc::new(());
-        let awaited = Arc::downgrade(&waiting);
-        if self.0.try_send(Reply { sender, awaited }).is_err() {
+        let waiter = Arc::downgrade(&waiting);
+        if self.0.try_send(Reply { sender, waiter }).is_err() {
             bail!(BUSY);
         }
 
-        let Ok(answer) = receiver.recv_timeout(SNAPSHOT_TIMEOUT) else {
+        let Ok(response) = receiver.recv_timeout(SNAPSHOT_TIMEOUT) else {
             bail!(BUSY);
         };
         let mut snapshot =
-            answer.context("the proxy has not received the Services from the API server yet")?;
+            response.context("the proxy has not received the Services from the API server yet")?;
 
         snapshot
             .frontends
@@ -118,7 +118,7 @@ impl Inspector {
 
 impl Reply {
     pub(crate) fn send(self, snapshot: impl FnOnce() -> Option<Snapshot>) {
-        if self.awaited.strong_count() > 0 {
+        if self.waiter.strong_count() > 0 {
             _ = self.sender.try_send(snapshot());
         }
     }

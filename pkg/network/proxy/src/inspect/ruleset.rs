@@ -17,7 +17,7 @@ use crate::userspace::inspect::{self as relays, Listening};
 pub struct Ruleset {
     ipvs: Option<ServiceListing>,
     tables: Vec<Listing>,
-    placed: BTreeSet<IpAddr>,
+    relay_addresses: BTreeSet<IpAddr>,
     listening: BTreeSet<Listening>,
 }
 
@@ -29,37 +29,39 @@ impl Ruleset {
             tables => tables?,
         };
 
-        let mut seen = relays::observe()?;
-        seen.listening.retain(|(_, at)| seen.placed.contains(&at.ip()));
+        let mut observed = relays::observe()?;
+        observed
+            .listening
+            .retain(|(_, at)| observed.placed.contains(&at.ip()));
 
         Ok(Self {
             ipvs: ipvs::listed()?,
             tables,
-            placed: seen.placed,
-            listening: seen.listening,
+            relay_addresses: observed.placed,
+            listening: observed.listening,
         })
     }
 
     pub fn is_empty(&self) -> bool {
-        self.ipvs.is_none() && self.tables.is_empty() && self.placed.is_empty()
+        self.ipvs.is_none() && self.tables.is_empty() && self.relay_addresses.is_empty()
     }
 
     /// `nftables` is in the format of `nft -j`; `ipvs` and `relays` are only present if they exist.
     pub fn json(&self, version: &str) -> Value {
-        let about = json!({"metainfo": {"version": version, "json_schema_version": 1}});
-        let mut objects = vec![about];
+        let metainfo = json!({"metainfo": {"version": version, "json_schema_version": 1}});
+        let mut objects = vec![metainfo];
         objects.extend(self.tables.iter().flat_map(Listing::objects));
 
         let mut json = Map::new();
         json.insert("nftables".into(), objects.into());
-        if let Some(listed) = &self.ipvs {
-            json.insert("ipvs".into(), listed_json(listed));
+        if let Some(listing) = &self.ipvs {
+            json.insert("ipvs".into(), listing_json(listing));
         }
-        if !self.placed.is_empty() {
+        if !self.relay_addresses.is_empty() {
             let listening: Vec<Value> = self.listening.iter().map(listener_json).collect();
             json.insert(
                 "relays".into(),
-                json!({ "addresses": self.placed, "listening": listening }),
+                json!({ "addresses": self.relay_addresses, "listening": listening }),
             );
         }
 
@@ -77,9 +79,9 @@ fn listener_json((protocol, at): &Listening) -> Value {
     json!({"protocol": protocol.to_string(), "address": at.ip(), "port": at.port()})
 }
 
-fn listed_json(listed: &ServiceListing) -> Value {
-    let timeouts = listed.timeouts;
-    let services: Vec<Value> = listed
+fn listing_json(listing: &ServiceListing) -> Value {
+    let timeouts = listing.timeouts;
+    let services: Vec<Value> = listing
         .services
         .iter()
         .map(|(service, destinations)| service_json(service, destinations))
@@ -88,7 +90,7 @@ fn listed_json(listed: &ServiceListing) -> Value {
     json!({
         "timeouts": {"tcp": timeouts.tcp, "tcpFin": timeouts.tcp_fin, "udp": timeouts.udp},
         "services": services,
-        "addresses": listed.bound,
+        "addresses": listing.bound,
     })
 }
 
@@ -150,9 +152,9 @@ fn flags(service: &Service) -> Vec<String> {
     flags
 }
 
-fn write_listed(f: &mut fmt::Formatter<'_>, listed: &ServiceListing) -> fmt::Result {
-    let (major, minor, patch) = listed.info.version;
-    let size = listed.info.table_size;
+fn write_listing(f: &mut fmt::Formatter<'_>, listing: &ServiceListing) -> fmt::Result {
+    let (major, minor, patch) = listing.info.version;
+    let size = listing.info.table_size;
     writeln!(
         f,
         "IP Virtual Server version {major}.{minor}.{patch} (size={size})"
@@ -163,7 +165,7 @@ fn write_listed(f: &mut fmt::Formatter<'_>, listed: &ServiceListing) -> fmt::Res
         "  -> RemoteAddress:Port           Forward Weight ActiveConn InActConn"
     )?;
 
-    for (service, destinations) in &listed.services {
+    for (service, destinations) in &listing.services {
         let (protocol, at) = ipvs::describe(service.identity);
         write!(f, "{protocol:<4} {at} {}", service.scheduler)?;
         let flags = flags(service);
@@ -186,7 +188,7 @@ fn write_listed(f: &mut fmt::Formatter<'_>, listed: &ServiceListing) -> fmt::Res
         }
     }
 
-    if let Some(bound) = &listed.bound {
+    if let Some(bound) = &listing.bound {
         let all: Vec<String> = bound.iter().map(ToString::to_string).collect();
         writeln!(f, "\n{LINK}: {}", all.join(" "))?;
     }
@@ -197,8 +199,8 @@ fn write_listed(f: &mut fmt::Formatter<'_>, listed: &ServiceListing) -> fmt::Res
 impl fmt::Display for Ruleset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut separator = "";
-        if let Some(listed) = &self.ipvs {
-            write_listed(f, listed)?;
+        if let Some(listing) = &self.ipvs {
+            write_listing(f, listing)?;
             separator = "\n";
         }
         for table in &self.tables {
@@ -206,11 +208,11 @@ impl fmt::Display for Ruleset {
             separator = "\n";
         }
 
-        if self.placed.is_empty() {
+        if self.relay_addresses.is_empty() {
             return Ok(());
         }
 
-        let all: Vec<String> = self.placed.iter().map(ToString::to_string).collect();
+        let all: Vec<String> = self.relay_addresses.iter().map(ToString::to_string).collect();
         writeln!(f, "{separator}addresses of relays: {}", all.join(" "))?;
         for (protocol, at) in &self.listening {
             writeln!(f, "listening: {at} {protocol}")?;

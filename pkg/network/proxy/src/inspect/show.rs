@@ -90,9 +90,9 @@ pub enum Traffic {
 }
 
 impl Traffic {
-    fn of(action: &Action, all: usize) -> Self {
+    fn of(action: &Action, endpoint_count: usize) -> Self {
         match action {
-            Action::Balance(endpoints) if endpoints.len() < all => Self::LocalOnly,
+            Action::Balance(endpoints) if endpoints.len() < endpoint_count => Self::LocalOnly,
             Action::Balance(_) => Self::Balanced,
             Action::Reject => Self::Refused,
             Action::Drop => Self::Dropped,
@@ -127,14 +127,14 @@ pub struct EndpointShown {
     pub connections: Option<usize>,
 }
 
-/// Groups frontends by Service port. They must be sorted by name. `holds` returns whether a frontend is up to
+/// Groups frontends by Service port. They must be sorted by name. `is_programmed` returns whether a frontend is up to
 /// date in the kernel, if known.
 pub fn show(
     frontends: &[Frontend],
     services: &[Arc<core::Service>],
     slices: &[Arc<EndpointSlice>],
     connections: Option<&Connections>,
-    holds: impl Fn(FrontendKey) -> Option<bool>,
+    is_programmed: impl Fn(FrontendKey) -> Option<bool>,
 ) -> Vec<ServiceShown> {
     let targets = endpoint_slice::targets(slices.iter().map(AsRef::as_ref));
     show_with(
@@ -142,7 +142,7 @@ pub fn show(
         &Kinds::of(services),
         &|ip| targets.get(&ip).copied().unwrap_or_default(),
         connections,
-        &holds,
+        &is_programmed,
     )
 }
 
@@ -152,7 +152,7 @@ pub(super) fn show_with<'a>(
     kinds: &Kinds,
     target: &dyn Fn(IpAddr) -> Target<'a>,
     connections: Option<&Connections>,
-    holds: &dyn Fn(FrontendKey) -> Option<bool>,
+    is_programmed: &dyn Fn(FrontendKey) -> Option<bool>,
 ) -> Vec<ServiceShown> {
     let mut ports: BTreeMap<(&str, Family), Vec<&Frontend>> = BTreeMap::new();
     for frontend in frontends {
@@ -166,7 +166,7 @@ pub(super) fn show_with<'a>(
     for ((name, _), frontends) in ports {
         let Some(first) = frontends.first() else { continue };
         let endpoints = show_endpoints(&frontends, target, connections);
-        let all = endpoints.len();
+        let endpoint_count = endpoints.len();
 
         services.push(ServiceShown {
             name: name.to_string(),
@@ -177,10 +177,13 @@ pub(super) fn show_with<'a>(
                 .map(|frontend| FrontendShown {
                     address: address(frontend.key),
                     kind: kinds.kind(frontend),
-                    traffic: Traffic::of(&frontend.action, all),
-                    outside: frontend.outside.as_ref().map(|action| Traffic::of(action, all)),
+                    traffic: Traffic::of(&frontend.action, endpoint_count),
+                    outside: frontend
+                        .outside
+                        .as_ref()
+                        .map(|action| Traffic::of(action, endpoint_count)),
                     sources: frontend.sources.as_ref().map(|nets| nets.to_vec()),
-                    in_kernel: holds(frontend.key),
+                    in_kernel: is_programmed(frontend.key),
                 })
                 .collect(),
             endpoints,

@@ -27,17 +27,22 @@ fn slice(service: &str, endpoints: &[(&str, &str, &str)]) -> Arc<EndpointSlice> 
     Arc::new(serde_json::from_value(object).unwrap())
 }
 
-fn shown(services: &[Arc<core::Service>], slices: &[Arc<EndpointSlice>]) -> String {
+/// Reports the frontends on port 443 as missing in the kernel.
+fn is_programmed(key: FrontendKey) -> Option<bool> {
+    Some(key.port() != 443)
+}
+
+fn render(services: &[Arc<core::Service>], slices: &[Arc<EndpointSlice>]) -> String {
     let config = Config::default();
     let on = OnNode {
         name: "n2",
         config: &config,
         node: None,
     };
+
     let frontends = frontends(on, services.to_vec(), slices.to_vec());
     let counted = Connections::default();
-    let holds = |key: FrontendKey| Some(key.port() != 443);
-    let shown = show(&frontends, services, slices, Some(&counted), holds);
+    let shown = show(&frontends, services, slices, Some(&counted), is_programmed);
     shown.iter().map(ToString::to_string).collect()
 }
 
@@ -55,8 +60,9 @@ fn a_service_is_shown_with_frontends_and_endpoints() {
         "web",
         &[("10.244.1.2", "web1", "n2"), ("10.244.2.2", "web2", "n3")],
     )];
+
     assert_eq!(
-        shown(&services, &slices),
+        render(&services, &slices),
         "\
 default/web:http   session affinity 10800 s
   10.104.3.7:80/tcp     cluster IP
@@ -68,20 +74,22 @@ default/web:http   session affinity 10800 s
     );
 }
 
+fn local_spec(address: &str, port: u16) -> Value {
+    json!({"clusterIP": address, "clusterIPs": [address], "internalTrafficPolicy": "Local",
+               "ports": [{"name": "http", "port": port, "protocol": "TCP"}]})
+}
+
 #[test]
 fn missing_endpoints_and_missing_rules_are_shown() {
-    let spec = |address: &str, port: u16| {
-        json!({"clusterIP": address, "clusterIPs": [address], "internalTrafficPolicy": "Local",
-               "ports": [{"name": "http", "port": port, "protocol": "TCP"}]})
-    };
     let none = Value::Null;
     let services = [
-        service("empty", &spec("10.96.0.5", 80), &none),
-        service("far", &spec("10.96.0.6", 443), &none),
+        service("empty", &local_spec("10.96.0.5", 80), &none),
+        service("far", &local_spec("10.96.0.6", 443), &none),
     ];
     let slices = [slice("far", &[("10.244.2.2", "web2", "n3")])];
+
     assert_eq!(
-        shown(&services, &slices),
+        render(&services, &slices),
         "\
 default/empty:http
   10.96.0.5:80/tcp   cluster IP      refused: no endpoints
@@ -91,26 +99,31 @@ default/far:http
     );
 }
 
-/// Whichever sorts first.
+fn http_spec(ip: &str) -> Value {
+    json!({"clusterIP": ip, "clusterIPs": [ip], "ports": [{"name": "http", "port": 80}]})
+}
+
+/// The order of the slices does not matter.
 #[test]
 fn manual_slices_do_not_hide_pods() {
-    let spec =
-        |ip: &str| json!({"clusterIP": ip, "clusterIPs": [ip], "ports": [{"name": "http", "port": 80}]});
     let services = [
-        service("app", &spec("10.96.0.8"), &json!({})),
-        service("other", &spec("10.96.0.9"), &json!({})),
+        service("app", &http_spec("10.96.0.8"), &json!({})),
+        service("other", &http_spec("10.96.0.9"), &json!({})),
     ];
-    let mut by_hand =
-        EndpointSlice::clone(&slice("other", &[("10.244.0.2", "", ""), ("10.244.0.3", "", "")]));
-    for endpoint in by_hand.endpoints.iter_mut().flatten() {
-        (endpoint.target_ref, endpoint.node_name) = (None, None);
+
+    let mut manual = EndpointSlice::clone(&slice("other", &[("10.244.0.2", "", ""), ("10.244.0.3", "", "")]));
+    for endpoint in manual.endpoints.iter_mut().flatten() {
+        endpoint.target_ref = None;
+        endpoint.node_name = None;
     }
-    let made = slice("app", &[("10.244.0.2", "web1", "n1")]);
-    let by_hand = Arc::new(by_hand);
-    for slices in [[made.clone(), by_hand.clone()], [by_hand, made]] {
+    let managed = slice("app", &[("10.244.0.2", "web1", "n1")]);
+    let manual = Arc::new(manual);
+
+    for slices in [[managed.clone(), manual.clone()], [manual, managed]] {
         let targets = endpoint_slice::targets(slices.iter().map(AsRef::as_ref));
         let web1 = targets[&IpAddr::from([10, 244, 0, 2])];
         assert_eq!((web1.pod, web1.node), (Some("web1"), Some("n1")));
+
         let on = OnNode {
             name: "n2",
             config: &Config::default(),
@@ -121,10 +134,11 @@ fn manual_slices_do_not_hide_pods() {
         let pod = json!({"metadata": {"name": "web2"}, "spec": {"nodeName": "n3", "containers": []},
             "status": {"podIP": "10.244.0.3"}});
         name_pods(&mut shown, &[serde_json::from_value(pod).unwrap()]);
+
         let endpoints = shown.iter().flat_map(|service| &service.endpoints);
-        let mut places: Vec<String> = endpoints.map(EndpointShown::location).collect();
-        places.sort();
-        places.dedup();
-        assert_eq!(places, ["web1 on n1", "web2 on n3"]);
+        let mut locations: Vec<String> = endpoints.map(EndpointShown::location).collect();
+        locations.sort();
+        locations.dedup();
+        assert_eq!(locations, ["web1 on n1", "web2 on n3"]);
     }
 }

@@ -127,8 +127,9 @@ TCP fd00:0244:0001:0000:0000:0000:0000:0005 C350 fd00:0096:0000:0000:0000:0000:0
             .filter_map(open_service)
             .map(|at| SocketAddr::new(at.ip, at.port))
             .collect();
-        let wanted = ["10.96.1.1:80", "[fd00:96::1]:80"].map(|at| at.parse().unwrap());
-        assert_eq!(found, wanted);
+        let expected = ["10.96.1.1:80", "[fd00:96::1]:80"].map(|at| at.parse().unwrap());
+        assert_eq!(found, expected);
+
         let template = LIST
             .lines()
             .filter_map(parse)

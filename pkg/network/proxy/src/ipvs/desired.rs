@@ -97,7 +97,7 @@ pub(crate) fn virtuals(key: FrontendKey, host: &Host) -> Vec<Virtual> {
     }
 }
 
-pub(crate) fn wanted(at: Virtual, frontend: &Frontend, host: &Host) -> DesiredService {
+pub(crate) fn desired_service(at: Virtual, frontend: &Frontend, host: &Host) -> DesiredService {
     let endpoints = endpoints(frontend);
     let scheduler = schedule::nearest(frontend.scheduler, endpoints, &host.lacking);
     let can_drain = schedule::can_drain(scheduler);

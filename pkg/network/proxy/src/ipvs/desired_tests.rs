@@ -22,8 +22,8 @@ fn balance(endpoints: &[(&str, bool)]) -> Action {
     Action::Balance(endpoints.iter().map(|(at, local)| endpoint(at, *local)).collect())
 }
 
-const HERE: (&str, bool) = ("10.244.0.1:80", true);
-const THERE: (&str, bool) = ("10.244.1.1:80", false);
+const LOCAL: (&str, bool) = ("10.244.0.1:80", true);
+const REMOTE: (&str, bool) = ("10.244.1.1:80", false);
 
 fn frontend(action: Action, outside: Option<Action>) -> Frontend {
     Frontend {
@@ -44,51 +44,55 @@ fn frontend(action: Action, outside: Option<Action>) -> Frontend {
     }
 }
 
-fn of(frontend: &Frontend) -> DesiredService {
-    wanted(at("203.0.113.7:80", Protocol::Tcp), frontend, &Host::default())
+fn tcp_service(frontend: &Frontend) -> DesiredService {
+    desired_service(at("203.0.113.7:80", Protocol::Tcp), frontend, &Host::default())
 }
 
-fn endpoints_of(wanted: &DesiredService) -> Vec<String> {
-    wanted.destinations.keys().map(SocketAddr::to_string).collect()
+fn endpoints_of(desired: &DesiredService) -> Vec<String> {
+    desired.destinations.keys().map(SocketAddr::to_string).collect()
 }
 
-fn lists(wanted: &DesiredService) -> Vec<List> {
-    let list = |element_key: &ElementKey| match element_key {
-        ElementKey::Frontend(list, _) => Some(*list),
-        _ => None,
-    };
-    wanted.element_keys.iter().filter_map(list).collect()
+fn lists(desired: &DesiredService) -> Vec<List> {
+    desired
+        .element_keys
+        .iter()
+        .filter_map(|element_key| match element_key {
+            ElementKey::Frontend(list, _) => Some(*list),
+            _ => None,
+        })
+        .collect()
 }
 
 #[test]
 fn policy_local_uses_local_endpoints_if_there_are_any() {
-    let some = of(&frontend(balance(&[HERE, THERE]), Some(balance(&[HERE]))));
-    assert_eq!(endpoints_of(&some), ["10.244.0.1:80"]);
-    assert_eq!(lists(&some), [List::Frontends]);
-    let none = of(&frontend(balance(&[THERE]), Some(Action::Drop)));
+    let with_local = tcp_service(&frontend(balance(&[LOCAL, REMOTE]), Some(balance(&[LOCAL]))));
+    assert_eq!(endpoints_of(&with_local), ["10.244.0.1:80"]);
+    assert_eq!(lists(&with_local), [List::Frontends]);
+
+    let without_local = tcp_service(&frontend(balance(&[REMOTE]), Some(Action::Drop)));
     assert_eq!(
-        endpoints_of(&none),
+        endpoints_of(&without_local),
         ["10.244.1.1:80"],
-        "pods and this node still get there"
+        "pods and this node still reach the endpoint"
     );
-    assert_eq!(lists(&none), [List::Frontends, List::DroppedOutside]);
+    assert_eq!(lists(&without_local), [List::Frontends, List::DroppedOutside]);
 }
 
 #[test]
 fn frontends_without_endpoints_refuse_and_those_without_local_ones_drop() {
     assert_eq!(
-        lists(&of(&frontend(Action::Reject, None))),
+        lists(&tcp_service(&frontend(Action::Reject, None))),
         [List::Frontends, List::Refused]
     );
     assert_eq!(
-        lists(&of(&frontend(Action::Drop, None))),
+        lists(&tcp_service(&frontend(Action::Drop, None))),
         [List::Frontends, List::Dropped]
     );
 }
 
 #[test]
 fn affinity_uses_the_full_client_address() {
-    let v4 = of(&frontend(balance(&[HERE]), None));
+    let v4 = tcp_service(&frontend(balance(&[LOCAL]), None));
     assert_eq!(
         v4.persistence,
         Some(Persistence {
@@ -96,8 +100,9 @@ fn affinity_uses_the_full_client_address() {
             prefix: 32
         })
     );
+
     let at = at("[fd00::1]:80", Protocol::Tcp);
-    let v6 = wanted(
+    let v6 = desired_service(
         at,
         &frontend(balance(&[("[fd00::2]:80", true)]), None),
         &Host::default(),
@@ -128,6 +133,7 @@ fn a_node_port_is_a_virtual_service_on_each_node_address() {
         port: 30053,
     };
     let expected = ["10.0.0.1:30053", "172.30.0.11:30053"].map(|text| at(text, Protocol::Udp));
+
     assert_eq!(virtuals(key, &host), expected);
     let owner = |at| frontend_of(at, &host, |existing| *existing == key);
     assert_eq!(owner(expected[0]), Some(key));
@@ -143,10 +149,10 @@ fn source_ranges_that_contain_the_node_admit_its_own_connections() {
     let sources = |ranges: &[&str]| {
         let frontend = Frontend {
             sources: Some(ranges.iter().map(|net| net.parse().unwrap()).collect()),
-            ..frontend(balance(&[HERE]), None)
+            ..frontend(balance(&[LOCAL]), None)
         };
-        let wanted = wanted(at("203.0.113.7:80", Protocol::Tcp), &frontend, &host);
-        let nets = wanted
+        let desired = desired_service(at("203.0.113.7:80", Protocol::Tcp), &frontend, &host);
+        let nets = desired
             .element_keys
             .iter()
             .filter_map(|element_key| match element_key {
@@ -155,31 +161,45 @@ fn source_ranges_that_contain_the_node_admit_its_own_connections() {
             });
         nets.collect::<Vec<_>>()
     };
+
     assert_eq!(sources(&["10.0.0.0/8"]), ["10.0.0.0/8"]);
     assert_eq!(sources(&["172.30.0.0/24"]), ["172.30.0.0/24", "203.0.113.7/32"]);
     // One range that covers both: nf_tables rejects overlapping ones.
     assert_eq!(sources(&["0.0.0.0/0"]), ["0.0.0.0/0"]);
 }
 
-#[test]
-fn draining_destinations_have_weight_zero() {
-    let udp = |scheduler| Frontend {
+fn udp_frontend(scheduler: Scheduler) -> Frontend {
+    Frontend {
         key: FrontendKey::Address {
             ip: "203.0.113.7".parse().unwrap(),
             protocol: Protocol::Udp,
             port: 80,
         },
         scheduler,
-        draining: [endpoint(THERE.0, false)].into(),
-        ..frontend(balance(&[HERE]), None)
-    };
-    let of = |frontend: &Frontend| wanted(at("203.0.113.7:80", Protocol::Udp), frontend, &Host::default());
-    let weights: Vec<u32> = of(&udp(Scheduler::Rr)).destinations.into_values().collect();
+        draining: [endpoint(REMOTE.0, false)].into(),
+        ..frontend(balance(&[LOCAL]), None)
+    }
+}
+
+fn udp_service(frontend: &Frontend) -> DesiredService {
+    desired_service(at("203.0.113.7:80", Protocol::Udp), frontend, &Host::default())
+}
+
+#[test]
+fn draining_destinations_have_weight_zero() {
+    let weights: Vec<u32> = udp_service(&udp_frontend(Scheduler::Rr))
+        .destinations
+        .into_values()
+        .collect();
     assert_eq!(weights, [1, 0]);
-    let weights: Vec<u32> = of(&udp(Scheduler::Dh)).destinations.into_values().collect();
+
+    let weights: Vec<u32> = udp_service(&udp_frontend(Scheduler::Dh))
+        .destinations
+        .into_values()
+        .collect();
     assert_eq!(
         weights,
         [1],
-        "it would get new ones by that scheduler, and lose them"
+        "dh would send new connections to a draining endpoint"
     );
 }

@@ -106,7 +106,7 @@ pub fn drain() -> Result<DrainResult, Error> {
     let balancer = observe::balancer(&mut socket, &addresses)?;
     let mut listed = observe::listed(&mut tables, Family::Ip)?;
     listed.extend(observe::listed(&mut tables, Family::Ip6)?);
-    let open = open(&balancer.services)?;
+    let open = open_services(&balancer.services)?;
 
     let plan = plan(&balancer, &listed, &open);
     tracing::debug!(stay = plan.retained.len(), operations = plan.ops.len(), "drain");
@@ -127,7 +127,7 @@ pub fn drain() -> Result<DrainResult, Error> {
             links.delete_address(apply::address(link, *ip))?;
         }
     }
-    guard(&mut tables, &plan, &listed)?;
+    reduce_tables(&mut tables, &plan, &listed)?;
     socket.apply(&plan.ops)?;
 
     Ok(DrainResult {
@@ -141,7 +141,7 @@ fn is_udp_or_sctp(at: &Virtual) -> bool {
 }
 
 /// Reduces our tables to the rules and services that are retained.
-fn guard(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -> Result<(), Error> {
+fn reduce_tables(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -> Result<(), Error> {
     for family in [Family::Ip, Family::Ip6] {
         let element_keys: BTreeSet<ElementKey> = plan
             .retained
@@ -180,7 +180,7 @@ fn guard(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -> Result
 }
 
 /// The services with connections that are open, opening or closing.
-fn open(services: &BTreeMap<Virtual, ObservedService>) -> Result<BTreeSet<Virtual>, Error> {
+fn open_services(services: &BTreeMap<Virtual, ObservedService>) -> Result<BTreeSet<Virtual>, Error> {
     let mut open = BTreeSet::new();
     let mut has_inactive = false;
     for (at, observed) in services {
@@ -217,7 +217,7 @@ mod tests {
         }
     }
 
-    fn held(at: Virtual, weights: &[u32]) -> (Virtual, ObservedService) {
+    fn observed_service(at: Virtual, weights: &[u32]) -> (Virtual, ObservedService) {
         let service = Service {
             identity: Identity::Address(at),
             scheduler: "rr".into(),
@@ -241,53 +241,62 @@ mod tests {
         )
     }
 
+    fn set_weight_zero(at: Virtual) -> Operation {
+        let to = "10.244.1.1:8080".parse().unwrap();
+        Operation::SetDestination(Identity::Address(at), Destination::masquerade(to, 0))
+    }
+
+    fn delete(at: Virtual) -> Operation {
+        Operation::DeleteService(Identity::Address(at))
+    }
+
     #[test]
     fn destinations_with_open_connections_drain() {
-        let (busy, idle) = (
-            at("10.96.0.1:80", Protocol::Tcp),
-            at("10.96.0.2:80", Protocol::Tcp),
-        );
-        let (udp, sctp) = (
-            at("10.96.0.1:53", Protocol::Udp),
-            at("10.96.0.1:99", Protocol::Sctp),
-        );
-        let (node_port, foreign) = (
-            at("172.30.0.11:30080", Protocol::Tcp),
-            at("172.30.0.11:3306", Protocol::Tcp),
-        );
+        let busy = at("10.96.0.1:80", Protocol::Tcp);
+        let idle = at("10.96.0.2:80", Protocol::Tcp);
+        let udp = at("10.96.0.1:53", Protocol::Udp);
+        let sctp = at("10.96.0.1:99", Protocol::Sctp);
+        let node_port = at("172.30.0.11:30080", Protocol::Tcp);
+        let foreign = at("172.30.0.11:3306", Protocol::Tcp);
+
         let all = [busy, idle, udp, sctp, node_port, foreign];
         let balancer = Balancer {
             link: true,
             bound: [busy.ip, idle.ip].into(),
-            services: all.map(|at| held(at, &[1, 0])).into(),
+            services: all.map(|at| observed_service(at, &[1, 0])).into(),
         };
         let listed = [busy, idle, udp, sctp, node_port].into();
-        let done = plan(
+
+        let result = plan(
             &balancer,
             &listed,
             &all.into_iter().filter(|at| *at != idle).collect(),
         );
-        assert_eq!(done.retained, [busy, node_port].into());
-        assert_eq!(done.bound, [busy.ip].into());
-        assert_eq!(done.unbind, [idle.ip].into());
-        let quiet = |at| {
-            let to = "10.244.1.1:8080".parse().unwrap();
-            Operation::SetDestination(Identity::Address(at), Destination::masquerade(to, 0))
-        };
-        let delete = |at| Operation::DeleteService(Identity::Address(at));
-        let wanted = [
+
+        assert_eq!(result.retained, [busy, node_port].into());
+        assert_eq!(result.bound, [busy.ip].into());
+        assert_eq!(result.unbind, [idle.ip].into());
+
+        let expected = [
             delete(udp),
             delete(sctp),
-            quiet(busy),
+            set_weight_zero(busy),
             delete(idle),
-            quiet(node_port),
+            set_weight_zero(node_port),
         ];
-        assert_eq!(done.ops.len(), wanted.len(), "{:?}", done.ops);
-        assert!(wanted.iter().all(|op| done.ops.contains(op)), "{:?}", done.ops);
+        assert_eq!(result.ops.len(), expected.len(), "{:?}", result.ops);
+        assert!(
+            expected.iter().all(|op| result.ops.contains(op)),
+            "{:?}",
+            result.ops
+        );
+
         // Once they get no new connections, nothing is left to do.
-        let services = [busy, node_port, foreign].map(|at| held(at, &[0, 0])).into();
+        let services = [busy, node_port, foreign]
+            .map(|at| observed_service(at, &[0, 0]))
+            .into();
         let later = Balancer { services, ..balancer };
-        let done = plan(&later, &listed, &[busy, node_port].into());
-        assert!(done.ops.is_empty(), "{:?}", done.ops);
+        let result = plan(&later, &listed, &[busy, node_port].into());
+        assert!(result.ops.is_empty(), "{:?}", result.ops);
     }
 }

@@ -48,12 +48,32 @@ enum Step<'a> {
 fn steps(plan: &Plan) -> Vec<Step<'_>> {
     static NONE: BTreeSet<Family> = BTreeSet::new();
     let mut steps = vec![Step::Tables(&plan.rebuild, &plan.before)];
-    steps.extend(plan.add_link.then_some(Step::Link));
+    if plan.add_link {
+        steps.push(Step::Link);
+    }
     steps.extend(plan.unbind.iter().map(|ip| Step::Unbind(*ip)));
     steps.extend(plan.ops.iter().map(Step::Op));
     steps.extend(plan.bind.iter().map(|ip| Step::Bind(*ip)));
     steps.push(Step::Tables(&NONE, &plan.after));
     steps
+}
+
+fn address_of(identity: &Identity) -> Virtual {
+    match identity {
+        Identity::Address(at) => *at,
+        Identity::Mark { .. } => panic!("no service of ours has a mark"),
+    }
+}
+
+fn listed_service(element_key: &ElementKey) -> Option<Virtual> {
+    match element_key {
+        ElementKey::Frontend(List::Frontends, at) => Some(*at),
+        _ => None,
+    }
+}
+
+fn comment(name: &str) -> Option<Box<str>> {
+    if name.is_empty() { None } else { Some(name.into()) }
 }
 
 impl Fake {
@@ -68,21 +88,22 @@ impl Fake {
                 Step::Tables(rebuild, elements) => self.commit(rebuild, elements),
                 Step::Link => assert!(!std::mem::replace(&mut self.link, true), "a second link"),
                 Step::Unbind(ip) => assert!(self.bound.remove(&ip), "{ip} is not on the link"),
-                Step::Op(op) => self.op(op),
-                Step::Bind(ip) => assert!(self.link && self.bound.insert(ip), "{ip} is there"),
+                Step::Op(op) => self.apply_operation(op),
+                Step::Bind(ip) => assert!(self.link && self.bound.insert(ip), "{ip} already exists"),
             }
-            self.is_closed();
+            self.assert_no_port_exposed();
         }
     }
 
     /// A port of the host must never be reachable at a service address without a service.
-    pub(super) fn is_closed(&self) {
+    pub(super) fn assert_no_port_exposed(&self) {
         for ip in &self.bound {
             assert!(
                 self.elements.contains_key(&ElementKey::Bound(*ip)),
                 "{ip} is open: {self:#?}"
             );
         }
+
         for element_key in self.elements.keys() {
             if let ElementKey::Frontend(List::Frontends, at) = element_key
                 && self.bound.contains(&at.ip)
@@ -96,12 +117,14 @@ impl Fake {
         self.tables.extend(rebuild);
         self.elements
             .retain(|element_key, _| !rebuild.contains(&element_key.family()));
+
         for element_key in &elements.deletes {
             assert!(
                 self.elements.remove(element_key).is_some(),
-                "{element_key} is not there"
+                "{element_key} does not exist"
             );
         }
+
         for (element_key, name) in &elements.adds {
             assert!(
                 self.tables.contains(&element_key.family()),
@@ -110,61 +133,61 @@ impl Fake {
             assert_eq!(
                 self.elements.insert(*element_key, name.as_ref().into()),
                 None,
-                "{element_key} is there"
+                "{element_key} already exists"
             );
         }
     }
 
-    pub(super) fn op(&mut self, op: &Operation) {
-        let of = |identity: &Identity| match identity {
-            Identity::Address(at) => *at,
-            Identity::Mark { .. } => panic!("no service of ours has a mark"),
-        };
-        let none = Some(Connections::default());
+    pub(super) fn apply_operation(&mut self, op: &Operation) {
+        let no_connections = Some(Connections::default());
+
         match op {
             Operation::AddService(service) => {
-                let held = ObservedService {
+                let observed = ObservedService {
                     service: service.clone(),
                     destinations: BTreeMap::new(),
                 };
-                let before = self.services.insert(of(&service.identity), held);
-                assert_eq!(before, None, "{op}: it is there");
+                let before = self.services.insert(address_of(&service.identity), observed);
+                assert_eq!(before, None, "{op}: it already exists");
             }
             Operation::SetService(service) => {
                 self.services
-                    .get_mut(&of(&service.identity))
+                    .get_mut(&address_of(&service.identity))
                     .expect("a service")
                     .service = service.clone();
             }
             Operation::DeleteService(identity) => {
                 assert!(
-                    self.services.remove(&of(identity)).is_some(),
-                    "{op}: it is not there"
+                    self.services.remove(&address_of(identity)).is_some(),
+                    "{op}: it does not exist"
                 );
             }
             Operation::AddDestination(identity, to) => {
-                let held = self.services.get_mut(&of(identity)).expect("a service");
+                let observed = self.services.get_mut(&address_of(identity)).expect("a service");
                 assert_eq!(
-                    held.destinations.insert(to.at, (*to, none)),
+                    observed.destinations.insert(to.at, (*to, no_connections)),
                     None,
-                    "{op}: it is there"
+                    "{op}: it already exists"
                 );
             }
             Operation::SetDestination(identity, to) => {
-                let held = self.services.get_mut(&of(identity)).expect("a service");
-                held.destinations.get_mut(&to.at).expect("a destination").0 = *to;
+                let observed = self.services.get_mut(&address_of(identity)).expect("a service");
+                observed.destinations.get_mut(&to.at).expect("a destination").0 = *to;
             }
             Operation::DeleteDestination(identity, at) => {
-                let held = self.services.get_mut(&of(identity)).expect("a service");
-                assert!(held.destinations.remove(at).is_some(), "{op}: it is not there");
+                let observed = self.services.get_mut(&address_of(identity)).expect("a service");
+                assert!(
+                    observed.destinations.remove(at).is_some(),
+                    "{op}: it does not exist"
+                );
             }
         }
     }
 
-    pub(super) fn connections(&mut self, of: Virtual, to: SocketAddr, active: u32, inactive: u32) {
+    pub(super) fn set_connections(&mut self, service: Virtual, to: SocketAddr, active: u32, inactive: u32) {
         let destination = self
             .services
-            .get_mut(&of)
+            .get_mut(&service)
             .unwrap()
             .destinations
             .get_mut(&to)
@@ -185,11 +208,6 @@ impl Fake {
     }
 
     pub(super) fn observed(&self) -> (Balancer, Tables) {
-        let listed = |element_key: &ElementKey| match element_key {
-            ElementKey::Frontend(List::Frontends, at) => Some(*at),
-            _ => None,
-        };
-        let comment = |name: &str| (!name.is_empty()).then(|| name.into());
         let tables = Tables {
             rebuild: [Family::Ip, Family::Ip6]
                 .into_iter()
@@ -200,7 +218,7 @@ impl Fake {
                 .iter()
                 .map(|(element_key, name)| (*element_key, comment(name)))
                 .collect(),
-            listed: self.elements.keys().filter_map(listed).collect(),
+            listed: self.elements.keys().filter_map(listed_service).collect(),
         };
         (self.balancer(), tables)
     }
@@ -220,18 +238,22 @@ impl Fake {
         plan
     }
 
-    /// As in the periodic check.
-    pub(super) fn tidy(&mut self, state: &mut State) -> Plan {
+    /// Deletes expired elements and drained endpoints, like the periodic cleanup.
+    pub(super) fn collect_garbage(&mut self, state: &mut State) -> Plan {
         let mut plan = state.tidy();
-        for of in state.draining().collect::<Vec<_>>() {
-            let held = self.services.get(&of).map(|held| held.destinations.values());
-            let observed: Vec<_> = held
+        for service in state.draining().collect::<Vec<_>>() {
+            let observed = self
+                .services
+                .get(&service)
+                .map(|observed| observed.destinations.values());
+            let observed: Vec<_> = observed
                 .into_iter()
                 .flatten()
                 .map(|(to, connections)| (*to, connections.unwrap_or_default()))
                 .collect();
-            plan.ops.extend(state.drained(of, &observed));
+            plan.ops.extend(state.drained(service, &observed));
         }
+
         self.apply(&plan);
         plan
     }
@@ -239,9 +261,9 @@ impl Fake {
     /// If another program removes services, their ports are exposed until the first step of the repair.
     pub(super) fn apply_tolerant(&mut self, plan: &Plan) {
         for op in &plan.ops {
-            self.op(op);
+            self.apply_operation(op);
         }
         assert_eq!(plan.len(), plan.ops.len(), "{plan}");
-        self.is_closed();
+        self.assert_no_port_exposed();
     }
 }

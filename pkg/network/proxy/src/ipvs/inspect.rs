@@ -49,8 +49,8 @@ impl Ipvs {
             .values()
             .map(|current| current.service.scheduler.as_ref())
             .collect();
-        let unseen = frontends.iter().filter(|f| !used.contains(f.scheduler.name()));
-        self.probe_schedulers(unseen)?;
+        let unprobed = frontends.iter().filter(|f| !used.contains(f.scheduler.name()));
+        self.probe_schedulers(unprobed)?;
 
         let (observed, tables, host) = self.observe()?;
         let mut state = State::new(frontends.into_iter(), host.clone());

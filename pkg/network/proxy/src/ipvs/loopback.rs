@@ -22,7 +22,7 @@ const SUBSTITUTE: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 const SUBSTITUTE_V6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x7663, 0x6e65, 0, 0, 0, 0, 3);
 
 /// Whether that address can serve node ports. Only two of the loopback addresses can.
-pub(super) fn can_answer(ip: IpAddr) -> bool {
+pub(super) fn can_serve_node_ports(ip: IpAddr) -> bool {
     !ip.is_loopback() || ip == IpAddr::from(Ipv4Addr::LOCALHOST) || ip == IpAddr::from(Ipv6Addr::LOCALHOST)
 }
 
@@ -50,9 +50,9 @@ pub(super) fn prepare(links: &mut Rtnl, families: &[Family]) {
     }
 }
 
-pub(super) fn clean_up(links: &mut Rtnl) {
+pub(super) fn cleanup(links: &mut Rtnl) {
     for family in [Family::Ip, Family::Ip6] {
-        loopback::clean_up(links, LocalFor::LoopbackByIpvs, substitute_address(family));
+        loopback::cleanup(links, LocalFor::LoopbackByIpvs, substitute_address(family));
     }
 }
 

@@ -71,7 +71,7 @@ pub const LINK: &str = "kube-ipvs0";
 /// The polling interval, since IPVS sends no change notifications. Polling takes at most 1% of the time.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum ratio of the polling interval to the duration of a poll.
-const VERIFY_SHARE: u32 = 100;
+const VERIFY_INTERVAL_FACTOR: u32 = 100;
 /// Conntrack is needed for masquerading. The other two expire connections and affinity to removed endpoints
 /// without waiting for their timeout.
 pub const SYSCTLS: [(&str, &str); 3] = [
@@ -119,7 +119,7 @@ pub struct Ipvs {
 #[derive(Debug, Default)]
 struct Schedulers {
     known: BTreeSet<&'static str>,
-    lacking: MissingSchedulers,
+    missing: MissingSchedulers,
 }
 
 impl Ipvs {
@@ -182,7 +182,7 @@ impl Ipvs {
             node_ports_on: observe::node_ports_on(addresses, &self.networks),
             addresses: addresses.others.clone(),
             node: self.node.clone(),
-            lacking: self.schedulers.lacking.clone(),
+            lacking: self.schedulers.missing.clone(),
         }
     }
 
@@ -191,7 +191,7 @@ impl Ipvs {
             return Ok(Report::default());
         }
 
-        let begin = Instant::now();
+        let start = Instant::now();
         let mut report = Report {
             operations: plan.len(),
             bytes: self.kernel.apply(plan, &self.networks, self.sysctls.as_ref())?,
@@ -200,7 +200,7 @@ impl Ipvs {
         if plan.add_link {
             self.link = self.kernel.links.link(LINK)?.map(|link| link.index);
         }
-        report.commit = begin.elapsed();
+        report.commit = start.elapsed();
 
         // The new state is in the kernel, so a failure here is only logged.
         match stale.clear(&mut self.kernel.tables) {
@@ -212,13 +212,13 @@ impl Ipvs {
 
     /// Reads IPVS and our link, and repairs differences.
     fn verify(&mut self) -> Result<Report, Error> {
-        let begin = Instant::now();
+        let start = Instant::now();
         let addresses = observe::addresses(&mut self.kernel.links)?;
         let balancer = observe::balancer(&mut self.kernel.balancer, &addresses)?;
         let (plan, stale) = self
             .state
             .balance(&balancer, |at| balancer.bound.contains(&at.ip));
-        self.verify_at = Some(Instant::now() + VERIFY_INTERVAL.max(begin.elapsed() * VERIFY_SHARE));
+        self.verify_at = Some(Instant::now() + VERIFY_INTERVAL.max(start.elapsed() * VERIFY_INTERVAL_FACTOR));
 
         let only_drained = plan.len() == plan.ops.len()
             && plan
@@ -249,7 +249,7 @@ impl Ipvs {
 
     /// Probes for the schedulers that frontends need, and logs missing ones once.
     fn probe_schedulers<'a>(&mut self, frontends: impl Iterator<Item = &'a Frontend>) -> Result<bool, Error> {
-        let before = self.schedulers.lacking.len();
+        let before = self.schedulers.missing.len();
         for frontend in frontends {
             let requested = frontend.scheduler;
             if requested == Scheduler::Random || self.schedulers.known.contains(requested.name()) {
@@ -258,7 +258,7 @@ impl Ipvs {
 
             self.schedulers.known.insert(requested.name());
             if !has_scheduler(&mut self.kernel.balancer, requested.name(), self.probe_mark)? {
-                self.schedulers.lacking.insert(requested.name());
+                self.schedulers.missing.insert(requested.name());
                 tracing::warn!(
                     object.name = %frontend.name, scheduler = %requested,
                     "this kernel lacks the scheduler (module ip_vs_NAME), using round-robin"
@@ -266,10 +266,10 @@ impl Ipvs {
             }
         }
 
-        Ok(self.schedulers.lacking.len() != before)
+        Ok(self.schedulers.missing.len() != before)
     }
 
-    fn concerns(&self, event: &monitor::Event) -> bool {
+    fn is_relevant(&self, event: &monitor::Event) -> bool {
         use monitor::Event;
         match event {
             Event::Link(ChangeKind::Deleted, link) => link.name == LINK,
@@ -334,7 +334,7 @@ impl Backend for Ipvs {
     fn change(&mut self, mut changes: Vec<(FrontendKey, Option<Frontend>)>) -> Result<Report, BackendError> {
         changes.retain(|(key, _)| self.families.contains(&key.family()));
         if self.probe_schedulers(changes.iter().filter_map(|(_, frontend)| frontend.as_ref()))? {
-            self.state.set_missing_schedulers(&self.schedulers.lacking);
+            self.state.set_missing_schedulers(&self.schedulers.missing);
         }
 
         let (plan, stale) = self.state.change(changes);
@@ -343,8 +343,8 @@ impl Backend for Ipvs {
     }
 
     fn nearest(&self, scheduler: Scheduler) -> Scheduler {
-        let lacks = self.schedulers.lacking.contains(scheduler.name());
-        if lacks || scheduler == Scheduler::Random {
+        let is_missing = self.schedulers.missing.contains(scheduler.name());
+        if is_missing || scheduler == Scheduler::Random {
             Scheduler::Rr
         } else {
             scheduler
@@ -376,13 +376,13 @@ impl Backend for Ipvs {
 
     fn touched(&mut self) -> Result<bool, BackendError> {
         let port = self.kernel.tables.port();
-        let mut touched = self.routes.has_lost(&loopback::SUBSTITUTES);
+        let mut has_drifted = self.routes.was_deleted(&loopback::SUBSTITUTES);
         self.watch
             .drain(|event| match event {
-                nft::Event::Changed { table, port: by } => {
-                    touched |= table.name == layout::TABLE && by != port;
+                nft::Event::Changed { table, port: sender } => {
+                    has_drifted |= table.name == layout::TABLE && sender != port;
                 }
-                nft::Event::Overrun => touched = true,
+                nft::Event::Overrun => has_drifted = true,
             })
             .map_err(Error::Tables)?;
 
@@ -390,7 +390,7 @@ impl Backend for Ipvs {
         self.listener
             .drain(|event| events.push(event))
             .map_err(Error::Links)?;
-        Ok(touched || events.iter().any(|event| self.concerns(event)))
+        Ok(has_drifted || events.iter().any(|event| self.is_relevant(event)))
     }
 
     fn wake(&self) -> Vec<BorrowedFd<'_>> {

@@ -60,7 +60,7 @@ pub(super) fn node_ports_on(addresses: &Addresses, networks: &Networks) -> BTree
 }
 
 fn serves_node_ports(ip: IpAddr, networks: &Networks) -> bool {
-    if !loopback::can_answer(ip) || networks.services.iter().any(|net| net.contains(&ip)) {
+    if !loopback::can_serve_node_ports(ip) || networks.services.iter().any(|net| net.contains(&ip)) {
         return false;
     }
     networks

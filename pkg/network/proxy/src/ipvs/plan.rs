@@ -98,8 +98,9 @@ impl Plan {
             .map(|(element_key, _)| *element_key)
             .filter(|element_key| deleted.contains(element_key))
             .collect();
+
         for element_key in deletes {
-            let first = replaced.contains(&element_key)
+            let must_go_first = replaced.contains(&element_key)
                 || match element_key {
                     // The service is deleted, and the same port of the host must remain unreachable.
                     ElementKey::Frontend(List::Frontends, at) => self.stays_bound(at.ip, after),
@@ -107,7 +108,11 @@ impl Plan {
                     ElementKey::Source(at, _) => after.restricts(at),
                     _ => false,
                 };
-            let elements = if first { &mut self.before } else { &mut self.after };
+            let elements = if must_go_first {
+                &mut self.before
+            } else {
+                &mut self.after
+            };
             elements.deletes.push(element_key);
         }
 
@@ -120,13 +125,17 @@ impl Plan {
             })
             .collect();
         for (element_key, name) in adds {
-            let last = match element_key {
+            let must_go_last = match element_key {
                 ElementKey::Frontend(List::Frontends, at) => {
                     self.stays_bound(at.ip, after) && added.contains(&Identity::Address(at))
                 }
                 _ => false,
             };
-            let elements = if last { &mut self.after } else { &mut self.before };
+            let elements = if must_go_last {
+                &mut self.after
+            } else {
+                &mut self.before
+            };
             elements.adds.push((element_key, name));
         }
 
@@ -160,11 +169,13 @@ impl Plan {
                 .iter()
                 .map(|family| format!("table {family}: recreate")),
         );
+
         all.extend(self.before.operations());
         if self.add_link {
             all.push("add the link".into());
         }
         all.extend(self.unbind.iter().map(|ip| format!("delete {ip} from the link")));
+
         all.extend(self.ops.iter().map(ToString::to_string));
         all.extend(self.bind.iter().map(|ip| format!("add {ip} to the link")));
         all.extend(self.after.operations());
@@ -279,8 +290,8 @@ impl State {
     }
 
     /// Records which of the required schedulers the kernel lacks.
-    pub(crate) fn set_missing_schedulers(&mut self, lacking: &MissingSchedulers) {
-        self.host.lacking.clone_from(lacking);
+    pub(crate) fn set_missing_schedulers(&mut self, missing: &MissingSchedulers) {
+        self.host.lacking.clone_from(missing);
     }
 
     /// The virtual services with draining endpoints.
@@ -294,7 +305,7 @@ impl State {
 
     pub fn wanted(&self, at: Virtual) -> Option<DesiredService> {
         let frontend = self.frontends.get(&self.frontend_of(at)?)?;
-        Some(desired::wanted(at, frontend, &self.host))
+        Some(desired::desired_service(at, frontend, &self.host))
     }
 
     fn frontend_of(&self, at: Virtual) -> Option<FrontendKey> {
@@ -315,7 +326,7 @@ impl State {
             desired::virtuals(frontend.key, &self.host)
                 .into_iter()
                 .filter(|at| self.frontend_of(*at) == Some(frontend.key))
-                .map(move |at| (at, desired::wanted(at, frontend, &self.host)))
+                .map(move |at| (at, desired::desired_service(at, frontend, &self.host)))
         })
     }
 
@@ -389,9 +400,10 @@ impl State {
                 tables.plan_element(element_key, &desired.name, &mut deletes, &mut adds);
             }
         }
-        let nameless: Arc<str> = "".into();
+
+        let no_name: Arc<str> = "".into();
         for element_key in self.shared.keys() {
-            tables.plan_element(*element_key, &nameless, &mut deletes, &mut adds);
+            tables.plan_element(*element_key, &no_name, &mut deletes, &mut adds);
         }
 
         for element_key in tables.elements.into_keys() {
@@ -407,12 +419,12 @@ impl State {
 
     /// The plan for some changed frontends; `None` deletes one.
     pub fn change(&mut self, changes: Vec<(FrontendKey, Option<Frontend>)>) -> (Plan, StaleConnections) {
-        let touched: BTreeSet<Virtual> = changes
+        let affected: BTreeSet<Virtual> = changes
             .iter()
             .flat_map(|(key, _)| desired::virtuals(*key, &self.host))
             .collect();
         let before: Vec<(Virtual, Option<DesiredService>)> =
-            touched.into_iter().map(|at| (at, self.wanted(at))).collect();
+            affected.into_iter().map(|at| (at, self.wanted(at))).collect();
 
         for (key, frontend) in changes {
             match frontend {

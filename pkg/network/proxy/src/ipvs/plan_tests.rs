@@ -82,6 +82,7 @@ add destination 10.244.0.1:8080 weight 1 of 10.96.0.1:80 tcp
 add destination 10.244.0.5:8080 weight 1 of 10.96.0.1:80 tcp
 add 10.96.0.1 to the link"
     );
+
     // A second port of the same address: rejected until its service exists.
     let second = frontend(address(VIP, Protocol::Tcp, 443), balance(&[5]));
     assert_eq!(
@@ -91,6 +92,7 @@ add service 10.96.0.1:443 tcp rr
 add destination 10.244.0.5:8080 weight 1 of 10.96.0.1:443 tcp
 + frontends 10.96.0.1:443 tcp (default/web:http)"
     );
+
     // On deletion, the port is rejected before the service is deleted.
     let (plan, _) = state.change(vec![(address(VIP, Protocol::Tcp, 443), None)]);
     assert_eq!(
@@ -114,16 +116,19 @@ fn adding_an_endpoint_takes_one_operation() {
 #[test]
 fn removed_endpoints_drain_first() {
     let (mut fake, mut state) = with_web();
-    let (of, gone) = (at(web(&[]).key), endpoint(5, 1).at);
+    let service = at(web(&[]).key);
+    let removed = endpoint(5, 1).at;
+
     let plan = fake.change(&mut state, web(&[1]));
     assert_eq!(
         text(&plan),
         "set destination 10.244.0.5:8080 weight 0 of 10.96.0.1:80 tcp"
     );
+
     for (active, inactive) in [(1, 0), (0, 1)] {
-        fake.connections(of, gone, active, inactive);
+        fake.set_connections(service, removed, active, inactive);
         assert!(
-            fake.tidy(&mut state).is_empty(),
+            fake.collect_garbage(&mut state).is_empty(),
             "{active} active, {inactive} inactive"
         );
         // A restart in between changes nothing.
@@ -131,8 +136,9 @@ fn removed_endpoints_drain_first() {
         assert!(plan.is_empty(), "{plan}");
         state = restarted;
     }
-    fake.connections(of, gone, 0, 0);
-    let plan = fake.tidy(&mut state);
+
+    fake.set_connections(service, removed, 0, 0);
+    let plan = fake.collect_garbage(&mut state);
     assert_eq!(
         text(&plan),
         "delete destination 10.244.0.5:8080 of 10.96.0.1:80 tcp"
@@ -144,29 +150,37 @@ fn removed_endpoints_drain_first() {
 fn a_draining_endpoint_that_returns_serves_again() {
     let (mut fake, mut state) = with_web();
     fake.change(&mut state, web(&[1]));
+
     let plan = fake.change(&mut state, web(&[1, 5]));
     assert_eq!(
         text(&plan),
         "set destination 10.244.0.5:8080 weight 1 of 10.96.0.1:80 tcp"
     );
-    assert!(fake.tidy(&mut state).is_empty());
+
+    assert!(fake.collect_garbage(&mut state).is_empty());
     assert_eq!(
         fake.converge(&[web(&[1, 5])], &State::default()).1,
         Plan::default()
     );
 }
 
-#[test]
-fn destinations_that_cannot_drain_are_deleted_at_once() {
-    let udp = |numbers: &[u8]| frontend(address(VIP, Protocol::Udp, 53), balance(numbers));
-    let by_destination = |numbers: &[u8]| Frontend {
+fn udp_frontend(numbers: &[u8]) -> Frontend {
+    frontend(address(VIP, Protocol::Udp, 53), balance(numbers))
+}
+
+fn destination_hashed_frontend(numbers: &[u8]) -> Frontend {
+    Frontend {
         scheduler: Scheduler::Dh,
         ..web(numbers)
-    };
-    for of in [&udp as &dyn Fn(&[u8]) -> Frontend, &by_destination] {
+    }
+}
+
+#[test]
+fn destinations_that_cannot_drain_are_deleted_at_once() {
+    for build in [udp_frontend, destination_hashed_frontend] {
         let mut fake = Fake::default();
-        let (mut state, _) = fake.converge(&[of(&[1, 5])], &State::default());
-        let plan = fake.change(&mut state, of(&[1]));
+        let (mut state, _) = fake.converge(&[build(&[1, 5])], &State::default());
+        let plan = fake.change(&mut state, build(&[1]));
         assert!(
             text(&plan).starts_with("delete destination 10.244.0.5:8080"),
             "{plan}"
@@ -177,11 +191,12 @@ fn destinations_that_cannot_drain_are_deleted_at_once() {
 #[test]
 fn wrong_weights_are_corrected() {
     let (mut fake, _) = with_web();
-    for held in fake.services.values_mut() {
-        for (destination, _) in held.destinations.values_mut() {
+    for observed in fake.services.values_mut() {
+        for (destination, _) in observed.destinations.values_mut() {
             destination.weight = 0;
         }
     }
+
     let (_, plan) = fake.converge(&[web(&[1, 5])], &State::default());
     assert_eq!(
         text(&plan),
@@ -198,7 +213,7 @@ fn foreign_virtual_services_are_kept() {
         protocol: 6,
         port: 3306,
     };
-    let held = ObservedService {
+    let observed = ObservedService {
         service: Service {
             identity: Identity::Address(foreign),
             scheduler: "wlc".into(),
@@ -207,7 +222,8 @@ fn foreign_virtual_services_are_kept() {
         },
         destinations: BTreeMap::new(),
     };
-    fake.services.insert(foreign, held.clone());
+    fake.services.insert(foreign, observed.clone());
+
     let (mut state, plan) = fake.converge(&[], &state);
     assert_eq!(
         text(&plan),
@@ -217,22 +233,25 @@ delete service 10.96.0.1:80 tcp
 - masquerade-all 10.96.0.1:80 tcp
 - bound 10.96.0.1"
     );
+
     assert!(
-        fake.tidy(&mut state).is_empty(),
-        "a packet may be on its way back to where it came from"
+        fake.collect_garbage(&mut state).is_empty(),
+        "a hairpin packet may be in flight"
     );
-    assert_eq!(text(&fake.tidy(&mut state)), "- hairpin 10.244.0.1");
-    assert_eq!(fake.services, BTreeMap::from([(foreign, held)]));
+    assert_eq!(text(&fake.collect_garbage(&mut state)), "- hairpin 10.244.0.1");
+    assert_eq!(fake.services, BTreeMap::from([(foreign, observed)]));
 }
 
 #[test]
 fn removed_objects_are_restored() {
     let (fake, mut state) = with_web();
+
     let mut cleared = fake.clone();
     cleared.services.clear();
     let (plan, _) = state.balance(&cleared.balancer(), |_| false);
     cleared.apply_tolerant(&plan);
     assert_eq!(cleared, fake, "services");
+
     let mut cleared = Fake {
         link: false,
         bound: BTreeSet::new(),
@@ -241,6 +260,7 @@ fn removed_objects_are_restored() {
     let (plan, _) = state.balance(&cleared.balancer(), |_| false);
     cleared.apply(&plan);
     assert_eq!(cleared, fake, "the link");
+
     let mut cleared = Fake {
         tables: BTreeSet::new(),
         elements: HashMap::new(),
@@ -254,6 +274,7 @@ fn removed_objects_are_restored() {
 fn node_addresses_are_not_added_to_the_link() {
     let external = frontend(address(NODE, Protocol::Tcp, 80), balance(&[5]));
     let mut fake = Fake::default();
+
     let (_, plan) = fake.converge(&[external], &State::default());
     assert!(plan.bind.is_empty(), "{plan}");
     assert!(
@@ -274,20 +295,23 @@ fn external_addresses_take_precedence_over_node_ports() {
         port: 30080,
     };
     let by_port = frontend(key, balance(&[1]));
+
     let mut fake = Fake::default();
     let (mut state, _) = fake.converge(&[by_port.clone(), by_address.clone()], &State::default());
-    let to = |fake: &Fake| {
+    let destinations = |fake: &Fake| {
         fake.services[&at(by_address.key)]
             .destinations
             .keys()
             .copied()
             .collect::<Vec<_>>()
     };
-    assert_eq!(to(&fake), [endpoint(5, 1).at]);
+
+    assert_eq!(destinations(&fake), [endpoint(5, 1).at]);
+
     let (plan, _) = state.change(vec![(by_address.key, None)]);
     fake.apply(&plan);
-    fake.tidy(&mut state);
-    assert_eq!(to(&fake), [endpoint(1, 1).at]);
+    fake.collect_garbage(&mut state);
+    assert_eq!(destinations(&fake), [endpoint(1, 1).at]);
     assert_eq!(fake.converge(&[by_port], &State::default()).1, Plan::default());
 }
 
@@ -304,15 +328,18 @@ fn keys() -> impl Strategy<Value = FrontendKey> {
     ]
 }
 
-fn fates(key: FrontendKey) -> impl Strategy<Value = Action> {
+fn endpoint_address(family: Family, number: u8) -> SocketAddr {
+    match family {
+        Family::Ip => endpoint(number, 1).at,
+        Family::Ip6 => SocketAddr::new(IpAddr::from([0xfd, 0, 0, 0, 0, 0, 0, u16::from(number)]), 8080),
+    }
+}
+
+fn actions(key: FrontendKey) -> impl Strategy<Value = Action> {
     let endpoints = proptest::collection::btree_map(1u8..6, 0u16..3, 1..4);
     let balance = endpoints.prop_map(move |endpoints| {
-        let at = |number: u8| match key.family() {
-            Family::Ip => endpoint(number, 1).at,
-            Family::Ip6 => SocketAddr::new(IpAddr::from([0xfd, 0, 0, 0, 0, 0, 0, u16::from(number)]), 8080),
-        };
         let endpoints = endpoints.into_iter().map(|(number, weight)| Endpoint {
-            at: at(number),
+            at: endpoint_address(key.family(), number),
             ..endpoint(number, weight)
         });
         Action::Balance(endpoints.collect())
@@ -320,37 +347,51 @@ fn fates(key: FrontendKey) -> impl Strategy<Value = Action> {
     prop_oneof![4 => balance, 1 => Just(Action::Reject), 1 => Just(Action::Drop)]
 }
 
+/// A source range that overlaps those with other values of `bits`.
+fn source_range(bits: u8) -> ipnet::IpNet {
+    ipnet::Ipv4Net::new([192, 168, 0, 0].into(), 16 + bits)
+        .unwrap()
+        .into()
+}
+
 prop_compose! {
     fn changes()(key in keys())(
         key in Just(key),
-        there in prop::bool::weighted(0.75),
+        exists in prop::bool::weighted(0.75),
         name in prop_oneof![3 => Just("default/web:http"), 1 => Just("default/other")],
-        action in fates(key),
-        outside in proptest::option::weighted(0.3, fates(key)),
+        action in actions(key),
+        outside in proptest::option::weighted(0.3, actions(key)),
         scheduler in prop_oneof![
             3 => Just(Scheduler::Random), 1 => Just(Scheduler::Sh), 1 => Just(Scheduler::Dh),
         ],
         affinity_seconds in proptest::option::weighted(0.2, 1u32..3),
         sources in proptest::option::weighted(0.2, 0u8..3),
     ) -> (FrontendKey, Option<Frontend>) {
-        let sources = sources.filter(|_| key.family() == Family::Ip && matches!(key, FrontendKey::Address { .. }));
-        // Ranges that overlap those of other numbers.
-        let range = |bits: u8| ipnet::Ipv4Net::new([192, 168, 0, 0].into(), 16 + bits).unwrap().into();
+        let is_ipv4_address = key.family() == Family::Ip && matches!(key, FrontendKey::Address { .. });
+        let sources = if is_ipv4_address { sources } else { None };
+        let outside = if matches!(action, Action::Balance(_)) { outside } else { None };
+
         let frontend = Frontend {
             name: name.into(),
-            outside: outside.filter(|_| matches!(action, Action::Balance(_))),
+            outside,
             scheduler,
             affinity_seconds,
-            masquerade: if outside_masks(&action) { Masquerade::AllButPods } else { Masquerade::OwnOnly },
-            sources: sources.map(|bits| [range(bits)].into()),
+            masquerade: if should_masquerade(&action) { Masquerade::AllButPods } else { Masquerade::OwnOnly },
+            sources: sources.map(|bits| [source_range(bits)].into()),
             ..frontend(key, action)
         };
-        (key, there.then_some(frontend))
+        (key, exists.then_some(frontend))
     }
 }
 
-fn outside_masks(action: &Action) -> bool {
+fn should_masquerade(action: &Action) -> bool {
     action.endpoints().len().is_multiple_of(2)
+}
+
+/// The frontends that exist after these changes.
+fn final_frontends(changes: Vec<(FrontendKey, Option<Frontend>)>) -> Vec<Frontend> {
+    let last: BTreeMap<FrontendKey, Option<Frontend>> = changes.into_iter().collect();
+    last.into_values().flatten().collect()
 }
 
 proptest! {
@@ -358,10 +399,10 @@ proptest! {
     fn single_changes_match_a_fresh_start(
         batches in proptest::collection::vec(proptest::collection::vec(changes(), 1..4), 1..12),
     ) {
-        let (mut fake, mut state) = (Fake::default(), State::default());
-        let (first, _) = fake.converge(&[], &state);
-        state = first;
+        let mut fake = Fake::default();
+        let (mut state, _) = fake.converge(&[], &State::default());
         let mut all: BTreeMap<FrontendKey, Frontend> = BTreeMap::new();
+
         for batch in batches {
             // The engine never passes a frontend twice in one change.
             let batch: BTreeMap<FrontendKey, Option<Frontend>> = batch.into_iter().collect();
@@ -371,20 +412,25 @@ proptest! {
                     None => drop(all.remove(key)),
                 }
             }
+
             let (plan, _) = state.change(batch.into_iter().collect());
             fake.apply(&plan);
+
             let (verified, _) = state.balance(&fake.balancer(), |_| true);
             let drained = verified.ops.iter().all(|op| matches!(op, Operation::DeleteDestination(..)));
-            prop_assert!(drained && verified.len() == verified.ops.len(), "a look finds nothing: {}", verified);
+            prop_assert!(drained && verified.len() == verified.ops.len(), "verification finds no drift: {}", verified);
             fake.apply(&verified);
         }
+
         for _ in 0..2 {
-            fake.tidy(&mut state);
+            fake.collect_garbage(&mut state);
         }
+
         let frontends: Vec<Frontend> = all.into_values().collect();
         let mut scratch = Fake::default();
         scratch.converge(&frontends, &State::default());
         prop_assert_eq!(&fake, &scratch);
+
         let (_, plan) = fake.converge(&frontends, &State::default());
         prop_assert!(plan.is_empty(), "a restart writes nothing: {}", plan);
     }
@@ -395,28 +441,29 @@ proptest! {
         after in proptest::collection::vec(changes(), 0..6),
         count in 0usize..40,
     ) {
-        let frontends = |changes: Vec<(FrontendKey, Option<Frontend>)>| -> Vec<Frontend> {
-            let last: BTreeMap<FrontendKey, Option<Frontend>> = changes.into_iter().collect();
-            last.into_values().flatten().collect()
-        };
-        let (before, after) = (frontends(before), frontends(after));
+        let before = final_frontends(before);
+        let after = final_frontends(after);
+
         let mut fake = Fake::default();
         fake.converge(&before, &State::default());
+
         let mut interrupted = State::new(after.iter().cloned(), host());
         let (balancer, tables) = fake.observed();
         let (plan, _) = interrupted.converge(&balancer, tables, &State::default());
         fake.apply_until(&plan, count);
+
         let (mut state, _) = fake.converge(&after, &State::default());
         for _ in 0..2 {
-            fake.tidy(&mut state);
+            fake.collect_garbage(&mut state);
         }
         let mut scratch = Fake::default();
         scratch.converge(&after, &State::default());
         prop_assert_eq!(&fake, &scratch);
+
         // And everything can be deleted again.
         let (mut state, _) = fake.converge(&[], &State::default());
         for _ in 0..2 {
-            fake.tidy(&mut state);
+            fake.collect_garbage(&mut state);
         }
         prop_assert!(fake.services.is_empty() && fake.bound.is_empty() && fake.elements.is_empty());
     }

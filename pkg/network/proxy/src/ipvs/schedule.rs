@@ -15,10 +15,10 @@ pub(crate) type MissingSchedulers = BTreeSet<&'static str>;
 pub(crate) fn nearest<'a>(
     requested: Scheduler,
     endpoints: impl IntoIterator<Item = &'a Endpoint>,
-    lacking: &MissingSchedulers,
+    missing: &MissingSchedulers,
 ) -> &'static str {
     let name = requested.name();
-    if requested != Scheduler::Random && !lacking.contains(name) {
+    if requested != Scheduler::Random && !missing.contains(name) {
         return name;
     }
 
@@ -52,12 +52,14 @@ mod tests {
     use super::*;
 
     fn endpoints(weights: &[u16]) -> Vec<Endpoint> {
-        let endpoint = |weight| Endpoint {
-            at: "10.0.0.1:80".parse().unwrap(),
-            local: false,
-            weight,
-        };
-        weights.iter().copied().map(endpoint).collect()
+        weights
+            .iter()
+            .map(|&weight| Endpoint {
+                at: "10.0.0.1:80".parse().unwrap(),
+                local: false,
+                weight,
+            })
+            .collect()
     }
 
     #[test]
@@ -66,12 +68,14 @@ mod tests {
         assert_eq!(nearest(Scheduler::Random, &endpoints(&[1, 1, 1]), &none), "rr");
         assert_eq!(nearest(Scheduler::Random, &endpoints(&[1, 1, 2]), &none), "wrr");
         assert_eq!(nearest(Scheduler::Random, &endpoints(&[]), &none), "rr");
+
         for scheduler in Scheduler::ALL.into_iter().filter(|s| *s != Scheduler::Random) {
             assert_eq!(nearest(scheduler, &endpoints(&[1, 2]), &none), scheduler.name());
         }
-        let lacking = MissingSchedulers::from(["lblc"]);
-        assert_eq!(nearest(Scheduler::Lblc, &endpoints(&[2, 2]), &lacking), "rr");
-        assert_eq!(nearest(Scheduler::Lblc, &endpoints(&[2, 3]), &lacking), "wrr");
-        assert_eq!(nearest(Scheduler::Lblcr, &endpoints(&[2, 3]), &lacking), "lblcr");
+
+        let missing = MissingSchedulers::from(["lblc"]);
+        assert_eq!(nearest(Scheduler::Lblc, &endpoints(&[2, 2]), &missing), "rr");
+        assert_eq!(nearest(Scheduler::Lblc, &endpoints(&[2, 3]), &missing), "wrr");
+        assert_eq!(nearest(Scheduler::Lblcr, &endpoints(&[2, 3]), &missing), "lblcr");
     }
 }

@@ -67,7 +67,7 @@ pub fn is_there() -> Result<bool, Error> {
 pub fn cleanup() -> Result<bool, Error> {
     let mut links = Rtnl::open()?;
     let mut tables = Socket::open()?;
-    let mut any = false;
+    let mut found_any = false;
 
     if let Some(mut socket) = kernel::Socket::open()? {
         let bound = observe::addresses(&mut links)?.bound;
@@ -84,20 +84,20 @@ pub fn cleanup() -> Result<bool, Error> {
             })
             .map(Operation::DeleteService)
             .collect();
-        any |= !ops.is_empty();
+        found_any |= !ops.is_empty();
         socket.apply(&ops)?;
     }
 
     if links.link(LINK)?.is_some() {
         links.delete_link_named(LINK)?;
-        any = true;
+        found_any = true;
     }
     for family in [Family::Ip, Family::Ip6] {
-        any |= tables.remove(&layout::table(family))?;
+        found_any |= tables.remove(&layout::table(family))?;
     }
 
-    loopback::clean_up(&mut links);
-    Ok(any)
+    loopback::cleanup(&mut links);
+    Ok(found_any)
 }
 
 /// The address families that links and tables support.

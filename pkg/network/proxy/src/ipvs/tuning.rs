@@ -58,7 +58,7 @@ impl SetTimeouts {
         if let Some(sysctls) = sysctls
             && let Some(previous) = self.previous
         {
-            sysctls.note(NOTE, &format_record(previous))?;
+            sysctls.record(NOTE, &format_record(previous))?;
         }
 
         socket.set_timeouts(self.to)?;
@@ -66,7 +66,7 @@ impl SetTimeouts {
         if let Some(sysctls) = sysctls
             && self.previous.is_none()
         {
-            sysctls.delete_note(NOTE)?;
+            sysctls.delete_record(NOTE)?;
         }
         Ok(())
     }
@@ -124,13 +124,13 @@ impl Ipvs {
             &[]
         };
 
-        let mut wrong = Vec::new();
+        let mut to_set = Vec::new();
         for (name, value) in SYSCTLS.iter().chain(strict) {
             if sysctl::read(name)? != *value {
-                wrong.push((*name, *value));
+                to_set.push((*name, *value));
             }
         }
-        Ok(wrong)
+        Ok(to_set)
     }
 
     /// The kernel parameters to restore.
@@ -146,7 +146,7 @@ impl Ipvs {
     /// Records the parameters that this mode needs, for other modes that need the same.
     pub(super) fn claim_sysctls(&self) {
         if let Some(sysctls) = &self.sysctls {
-            sysctls.need(
+            sysctls.set_needed(
                 Mode::Ipvs,
                 STRICT_ARP.map(|(name, _)| name),
                 self.tuning.strict_arp,
@@ -174,6 +174,7 @@ mod tests {
             udp: 300,
         };
         assert_eq!(parse_record(&format_record(timeouts)), Some(timeouts));
+
         for record in ["", "900 120", "900 120 x", "900s 120s 300s"] {
             assert_eq!(parse_record(record), None, "{record}");
         }
@@ -186,27 +187,31 @@ mod tests {
             tcp_fin: 120,
             udp: 300,
         };
-        let nothing = Timeouts::default();
-        assert_eq!(SetTimeouts::plan(nothing, before, None), None);
-        let desired = Timeouts { udp: 60, ..nothing };
+        let unset = Timeouts::default();
+        assert_eq!(SetTimeouts::plan(unset, before, None), None);
+
+        let desired = Timeouts { udp: 60, ..unset };
         let changed = kernel::Timeouts { udp: 60, ..before };
         let set = SetTimeouts::plan(desired, before, None).unwrap();
         assert_eq!((set.to, set.previous), (changed, Some(before)));
         assert_eq!(
             SetTimeouts::plan(desired, changed, Some(before)),
             None,
-            "it is so"
+            "already applied"
         );
-        let other = Timeouts { tcp: 60, ..nothing };
+
+        let other = Timeouts { tcp: 60, ..unset };
         let set = SetTimeouts::plan(other, changed, Some(before)).unwrap();
         assert_eq!(
             set.to,
             kernel::Timeouts { tcp: 60, ..before },
-            "the other is put back"
+            "the UDP timeout is restored"
         );
-        let set = SetTimeouts::plan(nothing, changed, Some(before)).unwrap();
+
+        let set = SetTimeouts::plan(unset, changed, Some(before)).unwrap();
         assert_eq!((set.to, set.previous), (before, None));
-        let struck = SetTimeouts::plan(nothing, before, Some(before)).unwrap();
-        assert_eq!(struck.previous, None, "the note goes");
+
+        let restored = SetTimeouts::plan(unset, before, Some(before)).unwrap();
+        assert_eq!(restored.previous, None, "the record is deleted");
     }
 }

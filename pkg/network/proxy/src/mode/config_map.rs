@@ -56,7 +56,7 @@ impl ConfigMapWatch {
     }
 
     /// Runs forever.
-    pub(crate) async fn follow(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut reported = false;
         loop {
             self.watch().await;
@@ -149,9 +149,9 @@ impl ConfigMapWatch {
                     );
                 }
             }
-            Err(why) => {
+            Err(reason) => {
                 self.stop_waiting();
-                if self.error.as_ref() == Some(&why) {
+                if self.error.as_ref() == Some(&reason) {
                     return;
                 }
 
@@ -159,7 +159,7 @@ impl ConfigMapWatch {
                     object.kind = "ConfigMap",
                     object.ns = NAMESPACE_SYSTEM,
                     object.name = CONFIG_MAP,
-                    reason = why,
+                    reason,
                     "invalid proxy configuration, keeping the last valid one"
                 );
 
@@ -168,9 +168,9 @@ impl ConfigMapWatch {
                     &ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP),
                     uid.unwrap_or_default(),
                 );
-                let message = format!("{why}; using the last valid one");
+                let message = format!("{reason}; using the last valid one");
                 self.recorder.warning(about, "InvalidProxyConfiguration", message);
-                self.error = Some(why);
+                self.error = Some(reason);
             }
         }
     }
@@ -210,38 +210,45 @@ mod tests {
     impl Server {
         fn client(&self) -> kube::Client {
             let server = self.clone();
-            let answer = move |request: Request<Body>| {
-                let answer = server.answer(&request);
+            let service = tower::service_fn(move |request: Request<Body>| {
+                let response = server.respond(&request);
                 async move {
-                    // A watch without events.
-                    if answer.is_none() {
-                        std::future::pending::<()>().await;
-                    }
-                    let (status, body) = answer.unwrap_or_default();
-                    let response = Response::builder()
+                    let Some((status, body)) = response else {
+                        // A watch without events.
+                        return std::future::pending().await;
+                    };
+                    Response::builder()
                         .status(status)
-                        .body(Body::from(body.to_string().into_bytes()));
-                    response.map_err(std::io::Error::other)
+                        .body(Body::from(body.to_string().into_bytes()))
+                        .map_err(std::io::Error::other)
                 }
-            };
-            kube::Client::new(tower::service_fn(answer), "default")
+            });
+            kube::Client::new(service, "default")
         }
 
-        fn answer(&self, request: &Request<Body>) -> Option<(u16, Value)> {
-            let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
+        fn respond(&self, request: &Request<Body>) -> Option<(u16, Value)> {
+            let path = request.uri().path();
+            let query = request.uri().query().unwrap_or_default();
             assert!(
                 path.starts_with("/api/v1/namespaces/kube-system/configmaps"),
                 "{path}"
             );
-            let list = !path.ends_with("/kube-proxy");
-            assert!(!list || query.contains("metadata.name%3Dkube-proxy"), "{query}");
-            if !(if list { self.may_list } else { self.may_get }) {
+
+            let is_list = !path.ends_with("/kube-proxy");
+            assert!(
+                !is_list || query.contains("metadata.name%3Dkube-proxy"),
+                "{query}"
+            );
+            let is_allowed = if is_list { self.may_list } else { self.may_get };
+            if !is_allowed {
                 let status = json!({"kind": "Status", "status": "Failure", "code": 403, "reason": "Forbidden", "message": "no"});
                 return Some((403, status));
             }
+
             if query.contains("watch=true") {
                 return None;
             }
+
             let object = self.mode.lock().unwrap().map(|mode| {
                 json!({
                     "apiVersion": "v1", "kind": "ConfigMap",
@@ -249,7 +256,7 @@ mod tests {
                     "data": {"config.conf": format!("mode: {mode}")},
                 })
             });
-            Some(match (list, object) {
+            Some(match (is_list, object) {
                 (true, object) => {
                     let items: Vec<Value> = object.into_iter().collect();
                     (
@@ -267,19 +274,20 @@ mod tests {
     }
 
     /// The first configuration received, and an Event.
-    fn first(server: &Server, dir: &Path) -> (KubeProxyConfig, Option<Notice>) {
+    fn first_config(server: &Server, dir: &Path) -> (KubeProxyConfig, Option<Notice>) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .unwrap();
         runtime.block_on(async {
-            let (recorder, mut told) = Recorder::new("test");
+            let (recorder, mut notices) = Recorder::new("test");
             let (source, mut configs) = ConfigMapWatch::new(server.client(), &cache(dir), recorder);
-            let following = tokio::spawn(source.follow());
+            let task = tokio::spawn(source.run());
+
             let config = tokio::time::timeout(Duration::from_secs(30), configs.wait_for(Option::is_some));
             let config = config.await.unwrap().unwrap().clone().unwrap();
-            following.abort();
-            (config, told.try_next())
+            task.abort();
+            (config, notices.try_next())
         })
     }
 
@@ -296,7 +304,7 @@ mod tests {
     #[test]
     fn the_config_map_is_read_with_the_rights_available() {
         let mode = Arc::new(Mutex::new(Some("userspace")));
-        for (may_list, may_get, wanted) in [
+        for (may_list, may_get, expected) in [
             (true, true, Some(Mode::Userspace)),
             (false, true, Some(Mode::Userspace)),
             (false, false, None),
@@ -306,19 +314,20 @@ mod tests {
                 may_get,
                 mode: mode.clone(),
             };
-            let (config, told) = first(&server, dir().path());
+            let (config, notices) = first_config(&server, dir().path());
             assert_eq!(
-                (config.mode, told),
-                (wanted, None),
+                (config.mode, notices),
+                (expected, None),
                 "list {may_list}, get {may_get}"
             );
         }
+
         let server = Server {
             may_list: true,
             ..Server::default()
         };
         assert_eq!(
-            first(&server, dir().path()).0,
+            first_config(&server, dir().path()).0,
             KubeProxyConfig::default(),
             "there is none"
         );
@@ -333,13 +342,15 @@ mod tests {
             may_get: true,
             mode: mode.clone(),
         };
-        first(&server, dir.path());
-        let away = Server::default();
+        first_config(&server, dir.path());
+
+        let unavailable = Server::default();
         assert_eq!(
-            first(&away, dir.path()).0.mode,
+            first_config(&unavailable, dir.path()).0.mode,
             Some(Mode::Userspace),
-            "it is not waited for"
+            "the cached configuration applies"
         );
+
         let (mut source, configs) = ConfigMapWatch::new(
             server.client_outside_a_runtime(),
             &cache(dir.path()),
@@ -349,17 +360,15 @@ mod tests {
         assert_eq!(
             configs.borrow().clone().unwrap().mode,
             Some(Mode::Userspace),
-            "the last good one stays"
+            "the last valid configuration is kept"
         );
+
         source.receive(None);
         assert_eq!(*configs.borrow(), Some(KubeProxyConfig::default()));
-        assert_eq!(
-            ConfigMapWatch::new(source.client.clone(), &cache(dir.path()), Recorder::new("test").0)
-                .1
-                .borrow()
-                .as_ref(),
-            Some(&KubeProxyConfig::default())
-        );
+
+        let (_, restarted) =
+            ConfigMapWatch::new(source.client.clone(), &cache(dir.path()), Recorder::new("test").0);
+        assert_eq!(*restarted.borrow(), Some(KubeProxyConfig::default()));
     }
 
     impl Server {
@@ -376,17 +385,19 @@ mod tests {
 
     #[test]
     fn an_invalid_config_map_is_reported_once() {
-        let (recorder, mut told) = Recorder::new("test");
+        let (recorder, mut notices) = Recorder::new("test");
         let dir = dir();
         let client = Server::default().client_outside_a_runtime();
         let (mut source, _configs) = ConfigMapWatch::new(client, &cache(dir.path()), recorder);
+
         source.receive(Some(config_map("what")));
         source.receive(Some(config_map("what")));
         source.receive(Some(config_map("nftables")));
         source.receive(Some(config_map("what")));
+
         let mut count = 0;
-        while let Some(Notice { message: why, .. }) = told.try_next() {
-            assert!(why.starts_with("config.conf: mode: \"what\""), "{why}");
+        while let Some(Notice { message, .. }) = notices.try_next() {
+            assert!(message.starts_with("config.conf: mode: \"what\""), "{message}");
             count += 1;
         }
         assert_eq!(count, 2);

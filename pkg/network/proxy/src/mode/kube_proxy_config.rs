@@ -81,7 +81,7 @@ impl Ipvs {
 /// Parses a timeout; zero if it is unset.
 fn timeout_seconds(field: &'static str, text: Option<&str>) -> Result<u32, Error> {
     match non_blank(text) {
-        Some(text) => Timeouts::seconds(text).map_err(|why| Error::Timeout(field, why)),
+        Some(text) => Timeouts::seconds(text).map_err(|error| Error::Timeout(field, error)),
         None => Ok(0),
     }
 }
@@ -117,7 +117,7 @@ impl KubeProxyConfig {
     }
 
     /// The configuration from flags, overridden by these settings.
-    pub(crate) fn over(&self, flags: &Config) -> Config {
+    pub(crate) fn apply_to(&self, flags: &Config) -> Config {
         Config {
             mode: self.mode.unwrap_or(flags.mode),
             scheduler: self.scheduler.unwrap_or(flags.scheduler),
@@ -173,13 +173,16 @@ nodePortAddresses: null
     #[test]
     fn the_config_file_of_kube_proxy_is_read() {
         assert_eq!(parse("", ""), Ok(KubeProxyConfig::default()));
+
         let config = parse("ipvs", "wlc").unwrap();
         assert_eq!(
             (config.mode, config.scheduler),
             (Some(Mode::Ipvs), Some(Scheduler::Wlc))
         );
+
         let config = parse("iptables", "").unwrap();
         assert_eq!((config.mode, config.iptables), (Some(Mode::Nftables), true));
+
         assert_eq!(KubeProxyConfig::parse("").unwrap(), KubeProxyConfig::default());
         assert_eq!(
             KubeProxyConfig::parse("ipvs: {strictARP: true}")
@@ -187,6 +190,7 @@ nodePortAddresses: null
                 .strict_arp,
             Some(true)
         );
+
         let config = KubeProxyConfig::parse("ipvs: {tcpTimeout: 15m0s, udpTimeout: 60s}").unwrap();
         let timeouts = Timeouts {
             tcp: 900,
@@ -194,6 +198,7 @@ nodePortAddresses: null
             udp: 60,
         };
         assert_eq!(config.timeouts, Some(timeouts));
+
         let config = KubeProxyConfig::parse("nodePortAddresses: [10.0.0.0/8, primary]").unwrap();
         assert_eq!(config.node_ports.unwrap().to_string(), "primary,10.0.0.0/8");
     }

@@ -35,13 +35,13 @@ pub(crate) use config_map::ConfigMapWatch;
 pub use kube_proxy_config::CONFIG_MAP;
 pub(crate) use kube_proxy_config::KubeProxyConfig;
 pub use report::CONDITION;
-pub(crate) use report::{keep_condition, report_mode};
+pub(crate) use report::{reconcile_condition, report_mode};
 pub(crate) use switch::Modes;
 pub(crate) use switch::cleanup;
 
 /// The modes to try, in order.
-pub(crate) const fn fallback_order(asked: Mode) -> &'static [Mode] {
-    match asked {
+pub(crate) const fn fallback_order(requested: Mode) -> &'static [Mode] {
+    match requested {
         Mode::Ipvs => &[Mode::Ipvs, Mode::Nftables, Mode::Userspace],
         Mode::Nftables => &[Mode::Nftables, Mode::Userspace],
         Mode::Userspace => &[Mode::Userspace],
@@ -51,10 +51,10 @@ pub(crate) const fn fallback_order(asked: Mode) -> &'static [Mode] {
 /// The configured mode, and the one in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Choice {
-    pub(crate) asked: Mode,
+    pub(crate) requested: Mode,
     pub(crate) used: Mode,
     /// Modes that were tried before, and why they are not supported.
-    pub(crate) refused: Vec<(Mode, String)>,
+    pub(crate) unavailable: Vec<(Mode, String)>,
     /// Whether connections from an earlier userspace mode are still open. Other nodes must keep accepting
     /// them.
     pub(crate) relaying: bool,
@@ -62,9 +62,9 @@ pub(crate) struct Choice {
 
 impl Choice {
     fn log(&self) {
-        if self.asked != self.used {
+        if self.requested != self.used {
             tracing::warn!(
-                asked = %self.asked, used = %self.used, reason = %self,
+                asked = %self.requested, used = %self.used, reason = %self,
                 "this host does not support the configured proxy mode"
             );
         }
@@ -73,13 +73,13 @@ impl Choice {
 
 impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.asked == self.used {
+        if self.requested == self.used {
             write!(f, "services are implemented by {}", self.used)?;
         } else {
-            write!(f, "asked for {}, using {}", self.asked, self.used)?;
-            for (index, (mode, why)) in self.refused.iter().enumerate() {
+            write!(f, "asked for {}, using {}", self.requested, self.used)?;
+            for (index, (mode, reason)) in self.unavailable.iter().enumerate() {
                 let separator = if index == 0 { ":" } else { ";" };
-                write!(f, "{separator} no {mode}: {why}")?;
+                write!(f, "{separator} no {mode}: {reason}")?;
             }
         }
 
@@ -97,18 +97,20 @@ mod tests {
     #[test]
     fn a_mode_choice_prints_its_reasons() {
         let choice = Choice {
-            asked: Mode::Ipvs,
+            requested: Mode::Ipvs,
             used: Mode::Userspace,
-            refused: vec![
+            unavailable: vec![
                 (Mode::Ipvs, "not here".into()),
                 (Mode::Nftables, "nor this".into()),
             ],
             relaying: false,
         };
+
         assert_eq!(
             choice.to_string(),
             "asked for ipvs, using userspace: no ipvs: not here; no nftables: nor this"
         );
+
         for mode in Mode::ALL {
             assert_eq!(fallback_order(mode).first(), Some(&mode));
             assert_eq!(

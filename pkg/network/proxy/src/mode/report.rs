@@ -14,7 +14,7 @@ use crate::proxy_mode::Mode;
 pub const CONDITION: &str = CONDITION_PROXY_MODE;
 
 fn condition(choice: &Choice) -> NodeCondition {
-    let (status, reason) = if choice.asked == choice.used {
+    let (status, reason) = if choice.requested == choice.used {
         ("True", "AsAskedFor")
     } else {
         ("False", "FellBack")
@@ -27,7 +27,7 @@ fn condition(choice: &Choice) -> NodeCondition {
 }
 
 /// Maintains the Node's condition, also after changes by other clients.
-pub(crate) async fn keep_condition(
+pub(crate) async fn reconcile_condition(
     client: kube::Client,
     node: String,
     desired: watch::Receiver<Option<Choice>>,
@@ -58,7 +58,7 @@ pub(crate) fn report_mode(recorder: &Recorder, node: &str, previous: Option<Mode
         None => choice.to_string(),
     };
 
-    if choice.asked == choice.used {
+    if choice.requested == choice.used {
         recorder.normal(about, "ProxyModeChanged", message);
     } else {
         recorder.warning(about, "ProxyModeFallback", message);
@@ -69,11 +69,11 @@ pub(crate) fn report_mode(recorder: &Recorder, node: &str, previous: Option<Mode
 mod tests {
     use super::*;
 
-    fn fallen() -> Choice {
+    fn fallback_choice() -> Choice {
         Choice {
-            asked: Mode::Ipvs,
+            requested: Mode::Ipvs,
             used: Mode::Nftables,
-            refused: vec![(Mode::Ipvs, "not in this kernel".into())],
+            unavailable: vec![(Mode::Ipvs, "not in this kernel".into())],
             relaying: false,
         }
     }
@@ -85,12 +85,12 @@ mod tests {
             (Mode::Nftables, true, true),
             (Mode::Userspace, false, true),
         ] {
-            for asked in Mode::ALL {
+            for requested in Mode::ALL {
                 let choice = Choice {
-                    asked,
+                    requested,
                     used,
                     relaying,
-                    refused: vec![(Mode::Userspace, "it is not asked for".into())],
+                    unavailable: vec![(Mode::Userspace, "it is not asked for".into())],
                 };
                 let patch = condition(&choice).plan(CONDITION, None);
                 let node: Node = serde_json::from_value(patch.unwrap()).unwrap();
@@ -101,9 +101,9 @@ mod tests {
 
     #[test]
     fn the_condition_says_whether_the_mode_is_as_configured() {
-        let fallen = condition(&fallen());
+        let condition = condition(&fallback_choice());
         assert_eq!(
-            (fallen.status.as_str(), fallen.message.as_str()),
+            (condition.status.as_str(), condition.message.as_str()),
             (
                 "False",
                 "asked for ipvs, using nftables: no ipvs: not in this kernel"
@@ -114,8 +114,10 @@ mod tests {
     #[test]
     fn a_fallback_is_a_warning_about_the_node() {
         let (recorder, mut notices) = Recorder::new("test");
-        report_mode(&recorder, "n2", Some(Mode::Userspace), &fallen());
+
+        report_mode(&recorder, "n2", Some(Mode::Userspace), &fallback_choice());
         let notice = notices.try_next().unwrap();
+
         assert_eq!(notice.about.uid.as_deref(), Some("n2"));
         assert_eq!((notice.is_warning, notice.reason), (true, "ProxyModeFallback"));
         let end = "not in this kernel, previously userspace";

@@ -46,7 +46,7 @@ impl Modes {
         policy: Option<Arc<dyn ConnectionPolicy>>,
         restart: Restart,
     ) -> anyhow::Result<(Self, Box<dyn Backend>)> {
-        let asked = config.mode;
+        let requested = config.mode;
         let mut modes = Self {
             config,
             sysctls,
@@ -54,16 +54,16 @@ impl Modes {
             relays: None,
             restart,
             choice: Choice {
-                asked,
-                used: asked,
-                refused: Vec::new(),
+                requested,
+                used: requested,
+                unavailable: Vec::new(),
                 relaying: false,
             },
             leftovers: Vec::new(),
             draining: None,
         };
 
-        for mode in fallback_order(asked) {
+        for mode in fallback_order(requested) {
             match modes.open(*mode) {
                 Ok(backend) => {
                     modes.choice.used = *mode;
@@ -71,15 +71,15 @@ impl Modes {
                     modes.choice.log();
                     return Ok((modes, backend));
                 }
-                Err(error) => modes.choice.refused.push((*mode, error.to_string())),
+                Err(error) => modes.choice.unavailable.push((*mode, error.to_string())),
             }
         }
 
         let reasons: Vec<String> = modes
             .choice
-            .refused
+            .unavailable
             .iter()
-            .map(|(mode, why)| format!("{mode}: {why}"))
+            .map(|(mode, reason)| format!("{mode}: {reason}"))
             .collect();
         bail!(reasons.join("; "))
     }
@@ -125,12 +125,12 @@ impl Modes {
         })
     }
 
-    fn answers_on_loopback(config: &Config) -> bool {
+    fn serves_loopback(config: &Config) -> bool {
         config.node_ports.answers_on(IpAddr::V4(Ipv4Addr::LOCALHOST))
     }
 
     fn route_loopback(&self) {
-        let result = if Self::answers_on_loopback(&self.config) {
+        let result = if Self::serves_loopback(&self.config) {
             self.sysctls.set(Mode::Nftables, ROUTE_LOCALNET, "1")
         } else {
             self.sysctls.restore(Mode::Nftables, &[ROUTE_LOCALNET]).map(drop)
@@ -148,7 +148,7 @@ impl Modes {
     /// Applies a changed configuration, and returns whether that changed the mode.
     pub(crate) fn configure(&mut self, config: &Config, engine: &mut Engine) -> bool {
         let previous = std::mem::replace(&mut self.config, config.clone());
-        let changed = Self::answers_on_loopback(&previous) != Self::answers_on_loopback(config);
+        let changed = Self::serves_loopback(&previous) != Self::serves_loopback(config);
         if changed && self.choice.used == Mode::Nftables {
             self.route_loopback();
         }
@@ -160,20 +160,20 @@ impl Modes {
     }
 
     /// Switches to a mode or the next one that this host supports, and returns whether that changed the mode.
-    pub(crate) fn switch(&mut self, asked: Mode, engine: &mut Engine) -> bool {
-        if asked == self.choice.asked {
+    pub(crate) fn switch(&mut self, requested: Mode, engine: &mut Engine) -> bool {
+        if requested == self.choice.requested {
             return false;
         }
 
         let previous = self.choice.used;
-        let mut refused = Vec::new();
-        for mode in fallback_order(asked) {
+        let mut unavailable = Vec::new();
+        for mode in fallback_order(requested) {
             if *mode != previous {
                 let started = self.open(*mode).and_then(|new| Ok(engine.switch(new)?));
                 if let Err(error) = started {
                     // The backend may have programmed some objects.
                     self.leftovers.push(*mode);
-                    refused.push((*mode, error.to_string()));
+                    unavailable.push((*mode, error.to_string()));
                     continue;
                 }
 
@@ -187,9 +187,9 @@ impl Modes {
             }
 
             self.choice = Choice {
-                asked,
+                requested,
                 used: *mode,
-                refused,
+                unavailable,
                 relaying: false,
             };
             self.update_relaying();
@@ -197,8 +197,8 @@ impl Modes {
             return *mode != previous;
         }
 
-        self.choice.refused = refused;
-        tracing::error!(%asked, used = %self.choice.used, "cannot switch the proxy mode, keeping the current one");
+        self.choice.unavailable = unavailable;
+        tracing::error!(asked = %requested, used = %self.choice.used, "cannot switch the proxy mode, keeping the current one");
         false
     }
 
@@ -207,13 +207,13 @@ impl Modes {
         let in_use = self
             .relays
             .as_ref()
-            .is_some_and(|relays| relays.connect_to_other_nodes());
+            .is_some_and(|relays| relays.has_remote_connections());
         self.choice.relaying = in_use && self.choice.used != Mode::Userspace;
     }
 
     /// Removes the objects of other modes from the kernel. Call only after the current mode has programmed
     /// everything.
-    pub(crate) fn clear(&mut self, engine: &Engine) {
+    pub(crate) fn remove_leftovers(&mut self, engine: &Engine) {
         if self.leftovers.contains(&Mode::Userspace) {
             // The previous process may still be relaying.
             drop(self.restart.handover.take());
@@ -241,39 +241,39 @@ impl Modes {
     fn remove(&self, mode: Mode, engine: &Engine) -> Result<Drained, Error> {
         match (mode, self.choice.used) {
             (Mode::Ipvs, Mode::Nftables) => {
-                let step = ipvs::drain()?;
-                if step.lost_datagrams {
-                    forget_connections(engine)?;
+                let result = ipvs::drain()?;
+                if result.lost_datagrams {
+                    flush_datagram_entries(engine)?;
                 }
 
-                if let Drained::Pending(_) = step.drained {
-                    return Ok(step.drained);
+                if let Drained::Pending(_) = result.drained {
+                    return Ok(result.drained);
                 }
                 Ok(if restore_ipvs(&self.sysctls)? {
                     Drained::Done
                 } else {
-                    step.drained
+                    result.drained
                 })
             }
             // Running relays release their addresses themselves.
             (Mode::Userspace, _) if self.relays.is_some() => Ok(Drained::Nothing),
             _ => {
-                let any = remove(mode, &self.sysctls)?;
-                if any && mode == Mode::Nftables {
-                    forget_connections(engine)?;
+                let existed = remove(mode, &self.sysctls)?;
+                if existed && mode == Mode::Nftables {
+                    flush_datagram_entries(engine)?;
                 }
-                Ok(any.into())
+                Ok(existed.into())
             }
         }
     }
 
-    /// Whether [`Self::tidy`] must be called: connections of a previous mode are still open.
+    /// Whether [`Self::drain_previous_mode`] must be called: connections of a previous mode are still open.
     pub(crate) fn needs_cleanup(&self) -> bool {
         self.draining.is_some() || self.choice.relaying
     }
 
     /// Removes the objects that the connections of a previous mode no longer need.
-    pub(crate) fn tidy(&mut self, engine: &Engine) {
+    pub(crate) fn drain_previous_mode(&mut self, engine: &Engine) {
         if self.choice.relaying {
             self.update_relaying();
         }
@@ -303,7 +303,7 @@ impl Modes {
 }
 
 /// Deletes the datagram conntrack entries of all frontends, so that clients follow the current mode.
-fn forget_connections(engine: &Engine) -> Result<(), Error> {
+fn flush_datagram_entries(engine: &Engine) -> Result<(), Error> {
     nftables::forget(engine.desired().map(|frontend| frontend.key))?;
     Ok(())
 }

@@ -16,9 +16,9 @@ use crate::engine::Update;
 const VIP: &str = "10.96.1.1:80";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn until(what: &str, mut so: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
-    while !so() {
+    while !condition() {
         assert!(Instant::now() < deadline, "not in time: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -30,9 +30,11 @@ fn run(program: &str, arguments: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Answers each byte over TCP, and each datagram over UDP with its address.
-fn echo(at: SocketAddr) {
-    let (tcp, udp) = (TcpListener::bind(at).unwrap(), UdpSocket::bind(at).unwrap());
+/// Echoes each byte over TCP, and responds to each UDP datagram with its own address.
+fn spawn_echo_server(at: SocketAddr) {
+    let tcp = TcpListener::bind(at).unwrap();
+    let udp = UdpSocket::bind(at).unwrap();
+
     std::thread::spawn(move || {
         for stream in tcp.incoming() {
             let mut stream = stream.unwrap();
@@ -42,6 +44,7 @@ fn echo(at: SocketAddr) {
             });
         }
     });
+
     std::thread::spawn(move || {
         let mut buffer = [0; 16];
         while let Ok((_, peer)) = udp.recv_from(&mut buffer) {
@@ -50,13 +53,13 @@ fn echo(at: SocketAddr) {
     });
 }
 
-fn answers(stream: &mut TcpStream) {
+fn assert_echoes(stream: &mut TcpStream) {
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"?").unwrap();
     stream.read_exact(&mut [0]).unwrap();
 }
 
-fn who(socket: &UdpSocket) -> Option<String> {
+fn udp_responder(socket: &UdpSocket) -> Option<String> {
     socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     socket.send(b"?").ok()?;
     let mut buffer = [0; 16];
@@ -92,15 +95,16 @@ fn slice(endpoint: &str) -> Update {
     )]))
 }
 
-fn prepare() {
-    for words in [
+fn set_up_host() {
+    for arguments in [
         "link set lo up",
         "address add 10.244.1.5/32 dev lo",
         "address add 10.244.1.6/32 dev lo",
         "route add 10.96.0.0/12 dev lo",
     ] {
-        run("ip", words);
+        run("ip", arguments);
     }
+
     // As on a node, where the overlay has such a rule: connections stay translated without our table.
     run("nft", "add table ip overlay");
     run(
@@ -108,8 +112,9 @@ fn prepare() {
         "add chain ip overlay out { type nat hook postrouting priority 100 ; }",
     );
     run("nft", "add rule ip overlay out ip daddr 198.51.100.1 masquerade");
-    echo("10.244.1.5:8080".parse().unwrap());
-    echo("10.244.1.6:8080".parse().unwrap());
+
+    spawn_echo_server("10.244.1.5:8080".parse().unwrap());
+    spawn_echo_server("10.244.1.6:8080".parse().unwrap());
 }
 
 fn start(dir: &std::path::Path, mode: Mode) -> (Modes, Engine) {
@@ -126,23 +131,23 @@ fn start(dir: &std::path::Path, mode: Mode) -> (Modes, Engine) {
 /// From nftables to userspace and back, with connections and datagrams.
 #[test]
 fn one_mode_takes_over_from_another() {
-    let (netns, dir) = (
-        OwnedNetNs::unique("svcnet-mode").unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
+    let netns = OwnedNetNs::unique("svcnet-mode").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+
     netns
         .run(|| {
-            prepare();
+            set_up_host();
             // Left by a relaying proxy that was killed.
             Rtnl::open()
                 .unwrap()
                 .add_local_address(LocalFor::Relays, [10, 96, 9, 9].into(), None)
                 .unwrap();
+
             let (mut modes, mut engine) = start(dir.path(), Mode::Nftables);
             engine.apply_change(service());
             engine.apply_change(slice("10.244.1.5"));
             engine.sync().unwrap();
-            modes.clear(&engine);
+            modes.remove_leftovers(&engine);
             assert!(
                 Rtnl::open()
                     .unwrap()
@@ -150,48 +155,58 @@ fn one_mode_takes_over_from_another() {
                     .unwrap()
                     .is_empty()
             );
+
             let mut translated = TcpStream::connect(VIP).unwrap();
-            answers(&mut translated);
+            assert_echoes(&mut translated);
+
             let datagrams = UdpSocket::bind("10.244.1.5:0").unwrap();
             datagrams.connect(VIP).unwrap();
-            assert_eq!(who(&datagrams).as_deref(), Some("10.244.1.5"));
+            assert_eq!(udp_responder(&datagrams).as_deref(), Some("10.244.1.5"));
 
             assert!(modes.switch(Mode::Userspace, &mut engine));
-            modes.clear(&engine);
+            modes.remove_leftovers(&engine);
             assert_eq!(run("nft", "list tables"), "table ip overlay\n");
             assert_eq!(sysctl::read(ROUTE_LOCALNET).unwrap(), "0");
-            answers(&mut translated);
+            assert_echoes(&mut translated);
+
             let mut relayed = TcpStream::connect(VIP).unwrap();
-            answers(&mut relayed);
+            assert_echoes(&mut relayed);
+
             // The new mode serves datagrams: they follow the endpoints.
-            assert_eq!(who(&datagrams).as_deref(), Some("10.244.1.5"));
+            assert_eq!(udp_responder(&datagrams).as_deref(), Some("10.244.1.5"));
+
             engine.apply_change(slice("10.244.1.6"));
             engine.sync().unwrap();
-            assert_eq!(who(&datagrams).as_deref(), Some("10.244.1.6"));
+            assert_eq!(udp_responder(&datagrams).as_deref(), Some("10.244.1.6"));
 
             assert!(modes.switch(Mode::Nftables, &mut engine));
-            modes.clear(&engine);
+            modes.remove_leftovers(&engine);
             assert!(run("nft", "list tables").contains("table ip svcnet\n"));
-            answers(&mut relayed);
-            answers(&mut translated);
-            assert_eq!(who(&datagrams).as_deref(), Some("10.244.1.6"));
+
+            assert_echoes(&mut relayed);
+            assert_echoes(&mut translated);
+            assert_eq!(udp_responder(&datagrams).as_deref(), Some("10.244.1.6"));
+
             engine.apply_change(slice("10.244.1.5"));
             engine.sync().unwrap();
-            assert_eq!(who(&datagrams).as_deref(), Some("10.244.1.5"));
+            assert_eq!(udp_responder(&datagrams).as_deref(), Some("10.244.1.5"));
+
             let mut new = TcpStream::connect(VIP).unwrap();
-            answers(&mut new);
+            assert_echoes(&mut new);
+
             drop(relayed);
-            until("nothing of the relays is left", || {
+            wait_until("the addresses of the relays are removed", || {
                 Rtnl::open()
                     .unwrap()
                     .local_addresses(LocalFor::Relays)
                     .unwrap()
                     .is_empty()
             });
-            until("nor of what they set", || {
+            wait_until("the sysctls are restored", || {
                 sysctl::read("net/ipv4/conf/all/arp_ignore").unwrap() == "0"
             });
-            answers(&mut new);
+            assert_echoes(&mut new);
+
             drop((engine, modes));
             assert_eq!(cleanup(&Sysctls::new(dir.path())).unwrap(), [Mode::Nftables]);
             assert_eq!(cleanup(&Sysctls::new(dir.path())).unwrap(), []);
@@ -203,28 +218,33 @@ fn one_mode_takes_over_from_another() {
 /// If a mode is not supported or fails to start, the previous one stays.
 #[test]
 fn an_unavailable_mode_falls_back_to_another() {
-    let (netns, dir) = (
-        OwnedNetNs::unique("svcnet-mode").unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
+    let netns = OwnedNetNs::unique("svcnet-mode").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+
     netns
         .run(|| {
-            prepare();
+            set_up_host();
             let (mut modes, mut engine) = start(dir.path(), Mode::Userspace);
             engine.apply_change(service());
             engine.apply_change(slice("10.244.1.5"));
             engine.sync().unwrap();
+
             assert!(modes.switch(Mode::Ipvs, &mut engine));
             assert_eq!(
-                (modes.choice().asked, modes.choice().used),
+                (modes.choice().requested, modes.choice().used),
                 (Mode::Ipvs, Mode::Nftables)
             );
-            assert_eq!(modes.choice().refused.len(), 1);
+            assert_eq!(modes.choice().unavailable.len(), 1);
             assert_eq!(engine.mode(), "nftables");
-            assert!(!modes.switch(Mode::Nftables, &mut engine), "which it has already");
-            assert_eq!(modes.choice().asked, Mode::Nftables);
-            assert!(modes.choice().refused.is_empty());
-            answers(&mut TcpStream::connect(VIP).unwrap());
+
+            assert!(
+                !modes.switch(Mode::Nftables, &mut engine),
+                "the mode is already in use"
+            );
+            assert_eq!(modes.choice().requested, Mode::Nftables);
+            assert!(modes.choice().unavailable.is_empty());
+
+            assert_echoes(&mut TcpStream::connect(VIP).unwrap());
         })
         .unwrap();
 }

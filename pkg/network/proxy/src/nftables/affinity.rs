@@ -404,28 +404,38 @@ mod tests {
     use super::*;
     use crate::nftables::shared_chain::{SharedChain, Spread};
 
+    fn endpoints(first: u16) -> impl Iterator<Item = SocketAddr> {
+        (first..first + 3000).map(|number| {
+            let [high, low] = number.to_be_bytes();
+            SocketAddr::from(([10, 244, high, low], 80))
+        })
+    }
+
+    fn spread(shared_chain: SharedChain) -> Option<Spread> {
+        match shared_chain {
+            SharedChain::Balance(spread) | SharedChain::Policy(spread) | SharedChain::Local(spread) => {
+                Some(spread)
+            }
+            SharedChain::Drop | SharedChain::LocalDrop => None,
+        }
+    }
+
     #[test]
     fn ids_belong_to_endpoints_and_not_to_shared_chains() {
-        let endpoints = |from: u16| {
-            (from..from + 3000)
-                .map(|n| SocketAddr::from(([10, 244, n.to_be_bytes()[0], n.to_be_bytes()[1]], 80)))
-        };
-        let (some, others) = (ids(endpoints(0)), ids(endpoints(1000)));
+        let some = ids(endpoints(0));
+        let others = ids(endpoints(1000));
         let distinct: BTreeSet<u32> = some.values().copied().collect();
         assert_eq!(distinct.len(), 3000);
+
         let moved = some
             .iter()
             .filter(|(at, id)| others.get(at).is_some_and(|other| other != *id));
         assert!(moved.count() <= 1, "ids do not depend on the other endpoints");
+
         for id in distinct {
             let code = index_code(id);
             assert_eq!(index_of(code), id);
-            let spread = |shared_chain| match shared_chain {
-                SharedChain::Balance(spread) | SharedChain::Policy(spread) | SharedChain::Local(spread) => {
-                    Some(spread)
-                }
-                SharedChain::Drop | SharedChain::LocalDrop => None,
-            };
+
             let shared_chain: Option<Spread> = SharedChain::from_code(code).and_then(spread);
             assert!(!shared_chain.is_some_and(|spread| spread.affinity), "{id:#x}");
         }

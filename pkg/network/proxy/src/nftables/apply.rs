@@ -96,12 +96,8 @@ impl Tables {
     }
 }
 
-fn add_shared_chain(
-    batch: &mut Batch,
-    tables: &Tables,
-    (family, kind, shared_chain): SharedChainAt,
-    networks: &Networks,
-) {
+fn add_shared_chain(batch: &mut Batch, tables: &Tables, chain_at: SharedChainAt, networks: &Networks) {
+    let (family, kind, shared_chain) = chain_at;
     let table = tables.of(family);
     if let Some(chain) = shared_chain.chain(kind) {
         batch.add_chain(table, &Chain::regular(chain));
@@ -119,7 +115,8 @@ fn add_shared_chain(
     batch.add_element(table, shared_chain.dispatch(kind), &element);
 }
 
-fn remove_shared_chain(batch: &mut Batch, tables: &Tables, (family, kind, shared_chain): SharedChainAt) {
+fn remove_shared_chain(batch: &mut Batch, tables: &Tables, chain_at: SharedChainAt) {
+    let (family, kind, shared_chain) = chain_at;
     let table = tables.of(family);
     batch.delete_element(
         table,
@@ -159,12 +156,12 @@ fn record_affinity_timeouts(
     family: Family,
     affinity_timeouts: &AffinityTimeouts,
 ) {
-    if affinity_timeouts.are_first() || affinity_timeouts.all.is_empty() {
+    if affinity_timeouts.is_first_use() || affinity_timeouts.all.is_empty() {
         for chain in affinity::sticky_chains() {
             batch.flush_chain(table, chain);
         }
     }
-    if affinity_timeouts.are_first() {
+    if affinity_timeouts.is_first_use() {
         for rule in affinity::sticky_rules(family) {
             batch.add_rule(table, &rule);
         }

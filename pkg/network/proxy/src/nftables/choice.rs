@@ -98,7 +98,7 @@ pub(crate) fn hash(ip: IpAddr, port: u16, salt: u64) -> u64 {
 
 /// Whether each endpoint has exactly one index. Endpoints then keep their indexes, and a change moves few
 /// elements.
-pub(crate) fn is_plain(scheduler: Scheduler, endpoints: &[Endpoint]) -> bool {
+pub(crate) fn is_unweighted(scheduler: Scheduler, endpoints: &[Endpoint]) -> bool {
     match nearest(scheduler) {
         Scheduler::Mh => false,
         Scheduler::Rr => true,
@@ -108,7 +108,7 @@ pub(crate) fn is_plain(scheduler: Scheduler, endpoints: &[Endpoint]) -> bool {
 
 /// The length of [`table`].
 pub(crate) fn table_len(scheduler: Scheduler, endpoints: &[Endpoint]) -> usize {
-    if is_plain(scheduler, endpoints) {
+    if is_unweighted(scheduler, endpoints) {
         return endpoints.len();
     }
 
@@ -121,7 +121,7 @@ pub(crate) fn table_len(scheduler: Scheduler, endpoints: &[Endpoint]) -> usize {
 
 /// The endpoint at each index.
 pub(crate) fn table(scheduler: Scheduler, endpoints: &[Endpoint]) -> Vec<SocketAddr> {
-    if is_plain(scheduler, endpoints) {
+    if is_unweighted(scheduler, endpoints) {
         return endpoints.iter().map(|endpoint| endpoint.at).collect();
     }
 
@@ -149,10 +149,10 @@ fn shares(endpoints: &[Endpoint]) -> Vec<u32> {
     let sum: u64 = shares.iter().copied().map(u64::from).sum();
 
     let count = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
-    let most = u32::try_from(ENDPOINTS_MAX)
+    let available = u32::try_from(ENDPOINTS_MAX)
         .unwrap_or(u32::MAX)
         .saturating_sub(count);
-    let budget = u64::from(SLOTS_MAX.max(count).min(most));
+    let budget = u64::from(SLOTS_MAX.max(count).min(available));
     if sum > budget {
         for share in &mut shares {
             let scaled = u64::from(*share) * budget / sum;
@@ -216,27 +216,30 @@ mod tests {
             .collect()
     }
 
-    fn last_numbers(scheduler: Scheduler, weights: &[u16]) -> String {
+    fn last_octet(at: &SocketAddr) -> String {
+        at.ip().to_string().rsplit('.').next().unwrap().to_string()
+    }
+
+    fn last_octets(scheduler: Scheduler, weights: &[u16]) -> String {
         let table = table(scheduler, &endpoints(weights));
-        let number = |at: &SocketAddr| at.ip().to_string().rsplit('.').next().unwrap().to_string();
-        table.iter().map(number).collect::<Vec<_>>().join(" ")
+        table.iter().map(last_octet).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
     fn weighted_round_robin_interleaves_endpoints() {
-        assert_eq!(last_numbers(Scheduler::Wrr, &[5, 1, 1]), "1 1 1 2 3 1 1");
-        assert_eq!(last_numbers(Scheduler::Wrr, &[30, 10]), "1 1 2 1");
+        assert_eq!(last_octets(Scheduler::Wrr, &[5, 1, 1]), "1 1 1 2 3 1 1");
+        assert_eq!(last_octets(Scheduler::Wrr, &[30, 10]), "1 1 2 1");
         assert_eq!(
-            last_numbers(Scheduler::Wrr, &[7, 7, 7]),
+            last_octets(Scheduler::Wrr, &[7, 7, 7]),
             "1 2 3",
-            "equal weights are none"
+            "equal weights have no effect"
         );
         assert_eq!(
-            last_numbers(Scheduler::Rr, &[5, 1, 1]),
+            last_octets(Scheduler::Rr, &[5, 1, 1]),
             "1 2 3",
-            "rr knows no weights"
+            "rr ignores weights"
         );
-        assert_eq!(last_numbers(Scheduler::Random, &[2, 1]).len(), "1 1 2".len());
+        assert_eq!(last_octets(Scheduler::Random, &[2, 1]).len(), "1 1 2".len());
     }
 
     proptest! {
@@ -246,18 +249,20 @@ mod tests {
         fn endpoints_are_chosen_in_proportion(weights in proptest::collection::vec(1u16..=u16::MAX, 1..80)) {
             let endpoints = endpoints(&weights);
             let all: BTreeSet<SocketAddr> = endpoints.iter().map(|endpoint| endpoint.at).collect();
+
             for scheduler in [Scheduler::Random, Scheduler::Rr, Scheduler::Wrr, Scheduler::Sh, Scheduler::Mh] {
                 let table = table(scheduler, &endpoints);
                 prop_assert_eq!(table.len(), table_len(scheduler, &endpoints));
                 prop_assert!(table.len() <= ENDPOINTS_MAX);
                 prop_assert_eq!(table.into_iter().collect::<BTreeSet<_>>(), all.clone(), "{}", scheduler);
             }
+
             let table = table(Scheduler::Wrr, &endpoints);
             let sum: f64 = weights.iter().map(|w| f64::from(*w)).sum();
             for endpoint in &endpoints {
                 let count = table.iter().filter(|at| **at == endpoint.at).count() as f64;
-                let wanted = f64::from(endpoint.weight) / sum * table.len() as f64;
-                prop_assert!((count - wanted).abs() <= 1.0 + wanted * 0.1, "{count} for {wanted}");
+                let expected = f64::from(endpoint.weight) / sum * table.len() as f64;
+                prop_assert!((count - expected).abs() <= 1.0 + expected * 0.1, "{count} for {expected}");
             }
         }
     }

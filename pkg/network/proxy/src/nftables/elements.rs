@@ -267,6 +267,7 @@ impl SetId {
                     Value::Endpoint(read_address(element.value?, family)?),
                 ));
             }
+
             Self::Ids(kind, pool) => {
                 let key = K::read(&mut fields, family, kind)?;
                 let element_key = ElementKey::Id(key, pool, index_of(fields.number()?));

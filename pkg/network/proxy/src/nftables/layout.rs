@@ -65,7 +65,7 @@ impl Networks {
     }
 
     /// Whether node ports are served on `::1`.
-    pub(crate) fn answers_on_loopback6(&self) -> bool {
+    pub(crate) fn serves_ipv6_loopback(&self) -> bool {
         let loopback = IpAddr::from(Ipv6Addr::LOCALHOST);
         self.node_ports
             .as_ref()
@@ -192,7 +192,7 @@ pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
     ruleset = translate(ruleset, family, networks);
     ruleset = masquerade(ruleset, family, networks);
     ruleset = refuse(ruleset, family, networks);
-    if family == Family::Ip6 && networks.answers_on_loopback6() {
+    if family == Family::Ip6 && networks.serves_ipv6_loopback() {
         ruleset = loopback::rules(ruleset);
     }
     ruleset

@@ -38,7 +38,7 @@ impl RouteWatch {
     }
 
     /// Whether the route of one of these addresses may have been deleted since the last call. Does not block.
-    pub(crate) fn has_lost(&mut self, substitutes: &[IpAddr]) -> bool {
+    pub(crate) fn was_deleted(&mut self, substitutes: &[IpAddr]) -> bool {
         let Ok(notifications) = self.0.drain() else {
             return true;
         };
@@ -58,7 +58,7 @@ impl AsFd for RouteWatch {
     }
 }
 
-pub(crate) fn clean_up(links: &mut Rtnl, purpose: LocalFor, substitute: IpAddr) {
+pub(crate) fn cleanup(links: &mut Rtnl, purpose: LocalFor, substitute: IpAddr) {
     if let Err(error) = links.delete_local_address(purpose, substitute) {
         tracing::warn!(%error, "cannot delete the local route to {substitute}");
     }

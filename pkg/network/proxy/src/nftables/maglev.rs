@@ -98,7 +98,7 @@ mod tests {
             .collect()
     }
 
-    fn places(endpoints: &[SocketAddr], shares: &[u32]) -> Vec<SocketAddr> {
+    fn assignments(endpoints: &[SocketAddr], shares: &[u32]) -> Vec<SocketAddr> {
         table(endpoints, shares)
             .into_iter()
             .map(|index| endpoints[index])
@@ -115,6 +115,7 @@ mod tests {
                 "{length}"
             );
         }
+
         assert_eq!(table_len(&[1; 3]), 1021);
         assert_eq!(table_len(&[1; 15]), 1021);
         assert_eq!(table_len(&[1; 16]), 4093);
@@ -124,26 +125,31 @@ mod tests {
     #[test]
     fn endpoints_get_equal_shares() {
         for count in [1u16, 2, 3, 10, 60] {
-            let places = places(&endpoints(count), &vec![1; usize::from(count)]);
+            let slots = assignments(&endpoints(count), &vec![1; usize::from(count)]);
             let mut counts: HashMap<SocketAddr, usize> = HashMap::new();
-            places.iter().for_each(|at| *counts.entry(*at).or_default() += 1);
-            let fair = places.len() / usize::from(count);
+            for at in &slots {
+                *counts.entry(*at).or_default() += 1;
+            }
+
+            let fair_share = slots.len() / usize::from(count);
             assert!(
-                counts.values().all(|n| n.abs_diff(fair) <= 1),
+                counts.values().all(|n| n.abs_diff(fair_share) <= 1),
                 "{count}: {counts:?}"
             );
         }
     }
 
-    /// An endpoint that is added or removed moves almost no places of the others.
+    /// An endpoint that is added or removed moves almost no slots of other endpoints.
     #[test]
     fn removing_an_endpoint_moves_few_entries() {
         let ten = endpoints(10);
-        let before = places(&ten, &[1; 10]);
-        for gone in 0..10 {
+        let before = assignments(&ten, &[1; 10]);
+
+        for removed in 0..10 {
             let mut nine = ten.clone();
-            let at = nine.remove(gone);
-            let after = places(&nine, &[1; 9]);
+            let at = nine.remove(removed);
+            let after = assignments(&nine, &[1; 9]);
+
             let moved = before
                 .iter()
                 .zip(&after)
@@ -151,7 +157,7 @@ mod tests {
                 .count();
             assert!(
                 moved * 12 < before.len(),
-                "{moved} of {} that did not have to",
+                "{moved} of {} slots moved needlessly",
                 before.len()
             );
         }
@@ -160,10 +166,11 @@ mod tests {
     #[test]
     fn shares_follow_the_weights() {
         let three = endpoints(3);
-        let places = places(&three, &[3, 2, 1]);
+        let slots = assignments(&three, &[3, 2, 1]);
+
         for (at, share) in three.iter().zip([3, 2, 1]) {
-            let count = places.iter().filter(|kind| *kind == at).count();
-            assert!(count.abs_diff(places.len() * share / 6) <= 3, "{count}");
+            let count = slots.iter().filter(|slot| *slot == at).count();
+            assert!(count.abs_diff(slots.len() * share / 6) <= 3, "{count}");
         }
     }
 }

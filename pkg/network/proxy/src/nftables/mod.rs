@@ -58,7 +58,7 @@ pub struct Nftables {
     links: Rtnl,
     families: Vec<Family>,
     /// Families with support for session affinity.
-    sticky: Vec<Family>,
+    affinity_families: Vec<Family>,
     watch: Watch,
     routes: loopback::RouteWatch,
     networks: Networks,
@@ -83,14 +83,14 @@ impl Nftables {
             tracing::warn!("this kernel lacks nf_tables support for IPv6: Services have IPv4 frontends only");
         }
 
-        let mut sticky = families.clone();
-        sticky.retain(|family| affinity::is_supported(&mut socket, *family));
-        if sticky != families {
+        let mut affinity_families = families.clone();
+        affinity_families.retain(|family| affinity::is_supported(&mut socket, *family));
+        if affinity_families != families {
             tracing::warn!("this kernel lacks jhash (CONFIG_NFT_HASH): session affinity works for IPv4 only");
         }
 
         Ok(Self {
-            sticky,
+            affinity_families,
             socket,
             links: Rtnl::open().map_err(|error| Error::Open(error.source))?,
             families,
@@ -130,7 +130,7 @@ impl Nftables {
             return None;
         }
 
-        if !self.sticky.contains(&family) {
+        if !self.affinity_families.contains(&family) {
             frontend.affinity_seconds = None;
         }
         Some(frontend)
@@ -150,7 +150,7 @@ impl Nftables {
     }
 
     fn prepare_loopback(&mut self) {
-        if self.families.contains(&Family::Ip6) && self.networks.answers_on_loopback6() {
+        if self.families.contains(&Family::Ip6) && self.networks.serves_ipv6_loopback() {
             loopback::prepare(&mut self.links, LocalFor::Loopback, loopback::SUBSTITUTE);
         }
     }
@@ -158,7 +158,7 @@ impl Nftables {
     fn apply(&mut self, plan: &Plan, stale: &StaleConnections) -> Result<Report, Error> {
         let mut report = Report::default();
         if !plan.is_empty() {
-            let begin = Instant::now();
+            let start = Instant::now();
             report.operations = plan.len();
             for batch in apply::batches(plan, &self.networks) {
                 report.bytes += batch.len();
@@ -168,7 +168,7 @@ impl Nftables {
                     self.socket.commit(batch)?;
                 }
             }
-            report.commit = begin.elapsed();
+            report.commit = start.elapsed();
         }
 
         if stale.is_empty() {
@@ -210,12 +210,12 @@ impl Backend for Nftables {
         };
 
         let frontends = frontends.filter_map(|frontend| self.supported(frontend));
-        let (state, plan, gone) = plan::converge(observed, frontends);
+        let (state, plan, removed) = plan::converge(observed, frontends);
         self.state = state;
 
         tracing::trace!(%plan, "converge");
         self.prepare_loopback();
-        Ok(self.apply(&plan, &StaleConnections::of_everything(gone))?)
+        Ok(self.apply(&plan, &StaleConnections::for_all_frontends(removed))?)
     }
 
     fn change(&mut self, mut changes: Vec<(FrontendKey, Option<Frontend>)>) -> Result<Report, BackendError> {
@@ -248,7 +248,7 @@ impl Backend for Nftables {
     }
 
     fn tidy(&mut self) -> Result<Report, BackendError> {
-        let plan = plan::tidy(&mut self.state);
+        let plan = plan::collect_garbage(&mut self.state);
         let stale = std::mem::take(&mut self.stale_due);
         self.stale_due = std::mem::take(&mut self.stale_pending);
         Ok(self.apply(&plan, &stale)?)
@@ -274,17 +274,19 @@ impl Backend for Nftables {
     }
 
     fn touched(&mut self) -> Result<bool, BackendError> {
-        if self.routes.has_lost(&[loopback::SUBSTITUTE]) {
+        if self.routes.was_deleted(&[loopback::SUBSTITUTE]) {
             self.prepare_loopback();
         }
 
         let port = self.socket.port();
-        let mut touched = std::mem::take(&mut self.missed_change);
+        let mut has_drifted = std::mem::take(&mut self.missed_change);
         self.watch.drain(|event| match event {
-            Event::Changed { table, port: by } => touched |= table.name == layout::TABLE && by != port,
-            Event::Overrun => touched = true,
+            Event::Changed { table, port: sender } => {
+                has_drifted |= table.name == layout::TABLE && sender != port
+            }
+            Event::Overrun => has_drifted = true,
         })?;
-        Ok(touched)
+        Ok(has_drifted)
     }
 
     fn wake(&self) -> Vec<std::os::fd::BorrowedFd<'_>> {
@@ -321,7 +323,7 @@ fn is_supported(socket: &mut Socket, family: Family) -> Result<bool, Error> {
 /// Deletes the datagram conntrack entries for these frontends, which no backend maintains any more.
 pub fn forget(frontends: impl Iterator<Item = FrontendKey>) -> Result<usize, Error> {
     let mut links = Rtnl::open().map_err(|error| Error::Open(error.source))?;
-    stale::forget(&frontends.collect(), &mut Socket::open()?, &mut links)
+    stale::flush_entries(&frontends.collect(), &mut Socket::open()?, &mut links)
 }
 
 /// Full listings of the existing tables of nftables mode.
@@ -353,6 +355,6 @@ pub fn cleanup() -> Result<bool, Error> {
     let v6 = socket.remove(&layout::table(Family::Ip6))?;
 
     let mut links = Rtnl::open().map_err(|error| Error::Open(error.source))?;
-    loopback::clean_up(&mut links, LocalFor::Loopback, loopback::SUBSTITUTE);
+    loopback::cleanup(&mut links, LocalFor::Loopback, loopback::SUBSTITUTE);
     Ok(v6 || v4)
 }

@@ -77,7 +77,7 @@ fn read_table(
 
     let mut shared_chains = BTreeSet::new();
     for kind in FrontendKind::ALL {
-        let Some(found) = dispatched(socket, family, kind)? else {
+        let Some(found) = dispatched_chains(socket, family, kind)? else {
             return Ok(false);
         };
         shared_chains.extend(found);
@@ -88,7 +88,7 @@ fn read_table(
         .iter()
         .filter_map(|name| AffinityTimeout::seconds_of(name))
         .collect();
-    if !chains_as_expected(socket, family, networks, &shared_chains, &affinity_timeouts)? {
+    if !chains_match(socket, family, networks, &shared_chains, &affinity_timeouts)? {
         return Ok(false);
     }
 
@@ -128,7 +128,7 @@ fn read_table(
 }
 
 /// The chains in the dispatch maps for a kind of frontend; `None` if the maps hold anything else.
-fn dispatched(
+fn dispatched_chains(
     socket: &mut Socket,
     family: Family,
     kind: FrontendKind,
@@ -160,7 +160,7 @@ fn dispatched(
 }
 
 /// Whether the dynamic chains have the expected number of rules, and no other chain exists.
-fn chains_as_expected(
+fn chains_match(
     socket: &mut Socket,
     family: Family,
     networks: &Networks,

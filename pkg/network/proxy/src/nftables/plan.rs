@@ -58,7 +58,7 @@ pub struct AffinityTimeouts {
 
 impl AffinityTimeouts {
     /// Whether no frontend had affinity before.
-    pub(super) fn are_first(&self) -> bool {
+    pub(super) fn is_first_use(&self) -> bool {
         self.old.is_empty() && !self.all.is_empty() && self.all.is_subset(&self.new)
     }
 }
@@ -214,7 +214,7 @@ impl State {
             .is_some_and(|frontend| frontend.endpoints().any(|endpoint| endpoint.at == at))
     }
 
-    /// Whether [`tidy`] has something to delete, now or next time.
+    /// Whether [`collect_garbage`] has something to delete, now or next time.
     pub(crate) fn needs_cleanup(&self) -> bool {
         !self.unused.is_empty()
     }
@@ -230,14 +230,14 @@ pub(crate) fn change(
     for (key, desired) in changes {
         let previous = state.frontends.get(&key).map(|frontend| &**frontend);
         let desired =
-            desired.map(|frontend| arrange(frontend, |pool, index| endpoint_at(previous?, pool, index)));
+            desired.map(|frontend| keep_indexes(frontend, |pool, index| endpoint_at(previous?, pool, index)));
         if previous == desired.as_ref() {
             continue;
         }
 
         compare(previous, desired.as_ref(), &mut plan);
-        let before = previous.map(shared).unwrap_or_default();
-        let after = desired.as_ref().map(shared).unwrap_or_default();
+        let before = previous.map(shared_objects).unwrap_or_default();
+        let after = desired.as_ref().map(shared_objects).unwrap_or_default();
         state.uses.replace(&before, &after, &mut was_used);
 
         // Replaced in place: removing and inserting again would fill the hash table with tombstones.
@@ -312,11 +312,11 @@ pub(crate) fn converge(
         rebuild: std::mem::take(&mut observed.rebuild),
         ..Plan::default()
     };
-    let before = endpoints_with_lasting_conntrack(&observed);
+    let before = endpoints_outlived_by_conntrack(&observed);
 
     for frontend in frontends {
         let key = frontend.key;
-        let frontend = arrange(frontend, |pool, index| {
+        let frontend = keep_indexes(frontend, |pool, index| {
             match observed
                 .elements
                 .get(&ElementKey::Endpoint(key, pool.first() + index))
@@ -326,7 +326,7 @@ pub(crate) fn converge(
             }
         });
 
-        for object in shared(&frontend) {
+        for object in shared_objects(&frontend) {
             state.uses.add(object);
         }
         for (element_key, value) in elements(&frontend) {
@@ -335,13 +335,13 @@ pub(crate) fn converge(
         state.frontends.insert(key, Box::new(frontend));
     }
 
-    let nameless: Arc<str> = "".into();
+    let no_name: Arc<str> = "".into();
     for shared in state.uses.keys() {
         let exists = match shared {
             Shared::Affinity(family, seconds) => observed.affinity_timeouts.remove(&(*family, *seconds)),
             Shared::Chain(shared_chain) => observed.shared_chains.remove(shared_chain),
             Shared::Element(element_key) => {
-                plan_element(&mut observed, &mut plan, *element_key, Value::Member, &nameless);
+                plan_element(&mut observed, &mut plan, *element_key, Value::Member, &no_name);
                 continue;
             }
         };
@@ -381,7 +381,7 @@ pub(crate) fn converge(
 /// The plan that deletes objects that were unused for the whole grace period. The period exists because a packet
 /// may have looked up a chain just before its last frontend was deleted, and because a hairpin packet is
 /// masqueraded only in postrouting.
-pub(crate) fn tidy(state: &mut State) -> Plan {
+pub(crate) fn collect_garbage(state: &mut State) -> Plan {
     let mut plan = Plan::default();
     for shared in state.unused.expire() {
         match shared {
@@ -398,7 +398,7 @@ pub(crate) fn tidy(state: &mut State) -> Plan {
 }
 
 /// Endpoints whose conntrack entries outlive them. Listing all others would waste memory.
-fn endpoints_with_lasting_conntrack(observed: &Observed) -> HashMap<ElementKey, SocketAddr> {
+fn endpoints_outlived_by_conntrack(observed: &Observed) -> HashMap<ElementKey, SocketAddr> {
     let mut endpoints = HashMap::new();
     for (element_key, (value, _)) in &observed.elements {
         if let ElementKey::Endpoint(key, _) = element_key
@@ -467,7 +467,7 @@ fn compare(previous: Option<&Frontend>, desired: Option<&Frontend>, plan: &mut P
 }
 
 /// The objects that a frontend may share with others.
-fn shared(frontend: &Frontend) -> BTreeSet<Shared> {
+fn shared_objects(frontend: &Frontend) -> BTreeSet<Shared> {
     let family = frontend.key.family();
     let kind = frontend.key.kind();
     let mut shared = BTreeSet::new();
@@ -505,27 +505,30 @@ fn endpoint_at(frontend: &Frontend, pool: Pool, index: u32) -> Option<SocketAddr
 
 /// Gives each endpoint the index that it has in the kernel, if that is still valid. Scheduler tables define
 /// their own order.
-fn arrange(mut frontend: Frontend, current_endpoint: impl Fn(Pool, u32) -> Option<SocketAddr>) -> Frontend {
+fn keep_indexes(
+    mut frontend: Frontend,
+    current_endpoint: impl Fn(Pool, u32) -> Option<SocketAddr>,
+) -> Frontend {
     if let Action::Balance(endpoints) = &mut frontend.action {
-        order(endpoints, frontend.scheduler, |index| {
+        order_endpoints(endpoints, frontend.scheduler, |index| {
             current_endpoint(Pool::All, index)
         });
     }
     if let Some(Action::Balance(endpoints)) = &mut frontend.outside {
-        order(endpoints, frontend.scheduler, |index| {
+        order_endpoints(endpoints, frontend.scheduler, |index| {
             current_endpoint(Pool::Local, index)
         });
     }
     frontend
 }
 
-fn order(
+fn order_endpoints(
     endpoints: &mut Vec<Endpoint>,
     scheduler: Scheduler,
     current_endpoint: impl Fn(u32) -> Option<SocketAddr>,
 ) {
     endpoints.truncate(ENDPOINTS_MAX);
-    if !choice::is_plain(scheduler, endpoints) {
+    if !choice::is_unweighted(scheduler, endpoints) {
         return;
     }
 

@@ -9,7 +9,7 @@ use crate::nftables::{List, Pool};
 use crate::scheduler::Scheduler;
 
 fn key(number: u8) -> FrontendKey {
-    // The same numbers in both families and places, so that frontends share chains.
+    // The same numbers in both families and kinds, so that frontends share chains.
     let family = if number & 1 == 0 { Family::Ip } else { Family::Ip6 };
     let protocol = if number & 2 == 0 {
         Protocol::Tcp
@@ -36,18 +36,19 @@ fn key(number: u8) -> FrontendKey {
     }
 }
 
-fn endpoints(family: Family, numbers: &BTreeSet<u8>) -> Vec<Endpoint> {
-    let at = |n: &u8| {
-        if family == Family::Ip {
-            format!("10.244.0.{n}:80")
-        } else {
-            format!("[fd00:244::{n}]:80")
-        }
+fn endpoint_address(family: Family, number: u8) -> SocketAddr {
+    let text = match family {
+        Family::Ip => format!("10.244.0.{number}:80"),
+        Family::Ip6 => format!("[fd00:244::{number}]:80"),
     };
+    text.parse().unwrap()
+}
+
+fn endpoints(family: Family, numbers: &BTreeSet<u8>) -> Vec<Endpoint> {
     numbers
         .iter()
         .map(|n| Endpoint {
-            at: at(n).parse().unwrap(),
+            at: endpoint_address(family, *n),
             local: n % 3 == 0,
             weight: 1,
         })
@@ -63,72 +64,101 @@ fn action(family: Family, numbers: &BTreeSet<u8>) -> Action {
 }
 
 fn source(family: Family, number: u8) -> ipnet::IpNet {
-    if family == Family::Ip {
-        format!("172.30.{number}.0/24")
-    } else {
-        format!("fd00:{number}::/32")
+    let text = match family {
+        Family::Ip => format!("172.30.{number}.0/24"),
+        Family::Ip6 => format!("fd00:{number}::/32"),
+    };
+    text.parse().unwrap()
+}
+
+/// The properties of a frontend, without its key.
+#[derive(Debug, Clone, Default)]
+struct FrontendSpec {
+    endpoints: BTreeSet<u8>,
+    outside: Option<BTreeSet<u8>>,
+    affinity_seconds: Option<u32>,
+    /// An index into [`MASQUERADES`].
+    masquerade: u8,
+    /// Selects the name, the scheduler, source ranges and weights.
+    variant: u8,
+}
+
+const MASQUERADES: [Masquerade; 3] = [
+    Masquerade::ByServiceNetwork,
+    Masquerade::AllButPods,
+    Masquerade::OwnOnly,
+];
+const SCHEDULERS: [Scheduler; 5] = [
+    Scheduler::Random,
+    Scheduler::Rr,
+    Scheduler::Wrr,
+    Scheduler::Sh,
+    Scheduler::Random,
+];
+
+fn endpoint_numbers() -> impl Strategy<Value = BTreeSet<u8>> {
+    btree_set(0u8..12, 0..6)
+}
+
+prop_compose! {
+    fn spec()(
+        endpoints in endpoint_numbers(),
+        outside in proptest::option::of(endpoint_numbers()),
+        affinity_seconds in proptest::option::of(1u32..4),
+        masquerade in 0u8..3,
+        variant in 0u8..5,
+    ) -> FrontendSpec {
+        FrontendSpec { endpoints, outside, affinity_seconds, masquerade, variant }
     }
-    .parse()
-    .unwrap()
 }
 
-/// A frontend's choices, without its key.
-type Choices = (BTreeSet<u8>, Option<BTreeSet<u8>>, Option<u32>, u8, u8);
-
-fn choices() -> impl Strategy<Value = Choices> {
-    let some = || btree_set(0u8..12, 0..6);
-    (
-        some(),
-        proptest::option::of(some()),
-        proptest::option::of(1u32..4),
-        0u8..3,
-        0u8..5,
-    )
-}
-
-fn frontend(key: FrontendKey, (all, outside, affinity_seconds, masquerade, name): &Choices) -> Frontend {
+fn frontend(key: FrontendKey, spec: &FrontendSpec) -> Frontend {
     let family = key.family();
-    let none = all.is_empty();
-    let scheduler = [
-        Scheduler::Random,
-        Scheduler::Rr,
-        Scheduler::Wrr,
-        Scheduler::Sh,
-        Scheduler::Random,
-    ][usize::from(*name)];
     let mut frontend = Frontend {
         key,
-        name: format!("ns/service-{name}").into(),
-        action: if none {
-            Action::Reject
-        } else {
-            Action::Balance(endpoints(family, all))
-        },
-        outside: outside
-            .as_ref()
-            .filter(|_| !none)
-            .map(|numbers| action(family, numbers)),
-        scheduler,
-        affinity_seconds: *affinity_seconds,
-        masquerade: [
-            Masquerade::ByServiceNetwork,
-            Masquerade::AllButPods,
-            Masquerade::OwnOnly,
-        ][usize::from(*masquerade)],
-        inside: *masquerade == 0,
-        sources: (*name == 1 && matches!(key, FrontendKey::Address { .. }))
-            .then(|| [source(family, *masquerade)].into()),
+        name: format!("ns/service-{}", spec.variant).into(),
+        action: Action::Reject,
+        outside: None,
+        scheduler: SCHEDULERS[usize::from(spec.variant)],
+        affinity_seconds: spec.affinity_seconds,
+        masquerade: MASQUERADES[usize::from(spec.masquerade)],
+        inside: spec.masquerade == 0,
+        sources: None,
         draining: Box::default(),
     };
-    let pools = [Some(&mut frontend.action), frontend.outside.as_mut()];
-    for action in pools.into_iter().flatten().filter(|_| *name >= 2) {
-        if let Action::Balance(endpoints) = action {
-            endpoints
-                .iter_mut()
-                .for_each(|e| e.weight = e.at.to_string().len() as u16 % 3 + 1);
+
+    if !spec.endpoints.is_empty() {
+        frontend.action = Action::Balance(endpoints(family, &spec.endpoints));
+        frontend.outside = spec.outside.as_ref().map(|numbers| action(family, numbers));
+    }
+    if spec.variant == 1 && matches!(key, FrontendKey::Address { .. }) {
+        frontend.sources = Some([source(family, spec.masquerade)].into());
+    }
+    if spec.variant >= 2 {
+        vary_weights(&mut frontend.action);
+        if let Some(outside) = &mut frontend.outside {
+            vary_weights(outside);
         }
     }
+
     frontend
+}
+
+fn vary_weights(action: &mut Action) {
+    if let Action::Balance(endpoints) = action {
+        for endpoint in endpoints {
+            endpoint.weight = endpoint.at.to_string().len() as u16 % 3 + 1;
+        }
+    }
+}
+
+/// A frontend at the first key with these endpoints and default settings.
+fn default_frontend(endpoints: &BTreeSet<u8>) -> Frontend {
+    let spec = FrontendSpec {
+        endpoints: endpoints.clone(),
+        ..FrontendSpec::default()
+    };
+    frontend(key(0), &spec)
 }
 
 /// A fake kernel that rejects what the real one rejects: adding existing objects, deleting missing ones,
@@ -142,7 +172,7 @@ struct Model {
 }
 
 impl Model {
-    fn carry_out(&mut self, plan: &Plan) {
+    fn apply(&mut self, plan: &Plan) {
         for family in &plan.rebuild {
             self.tables.insert(*family);
             self.shared_chains.retain(|(f, _, _)| f != family);
@@ -150,26 +180,30 @@ impl Model {
             self.elements
                 .retain(|element_key, _| element_key.family() != *family);
         }
+
         for shared_chain in &plan.new_chains {
             assert!(
                 self.shared_chains.insert(*shared_chain),
-                "{shared_chain:?} is there"
+                "{shared_chain:?} already exists"
             );
         }
+
         for (family, affinity_timeouts) in &plan.affinity_timeouts {
             for seconds in &affinity_timeouts.new {
                 assert!(
                     self.affinity_timeouts.insert((*family, *seconds)),
-                    "{seconds} is there"
+                    "{seconds} already exists"
                 );
             }
         }
+
         for element_key in &plan.deletes {
             assert!(
                 self.elements.remove(element_key).is_some(),
-                "{element_key} is not there"
+                "{element_key} does not exist"
             );
         }
+
         for (element_key, value, name) in &plan.adds {
             assert!(
                 self.tables.contains(&element_key.family()),
@@ -182,15 +216,17 @@ impl Model {
                 );
             }
             let before = self.elements.insert(*element_key, (*value, name.to_string()));
-            assert_eq!(before, None, "{element_key} is there");
+            assert_eq!(before, None, "{element_key} already exists");
         }
+
         for (family, affinity_timeouts) in &plan.affinity_timeouts {
             for seconds in &affinity_timeouts.old {
                 assert!(
                     self.affinity_timeouts.remove(&(*family, *seconds)),
-                    "{seconds} is not there"
+                    "{seconds} does not exist"
                 );
             }
+
             let left: BTreeSet<u32> = self
                 .affinity_timeouts
                 .iter()
@@ -199,27 +235,29 @@ impl Model {
                 .collect();
             assert_eq!(
                 left, affinity_timeouts.all,
-                "the rules name the sets that there are"
+                "the rules refer to the existing sets"
             );
         }
+
         for shared_chain in &plan.old_chains {
             assert!(
                 self.shared_chains.remove(shared_chain),
-                "{shared_chain:?} is not there"
+                "{shared_chain:?} does not exist"
             );
         }
-        self.check();
+
+        self.assert_consistent();
     }
 
     /// Nothing dangles: each element's target exists, and so does each endpoint below a count.
-    fn check(&self) {
+    fn assert_consistent(&self) {
         for (element_key, (value, _)) in &self.elements {
             match (element_key, value) {
                 (ElementKey::Frontend(list, key), Value::Chain(shared_chain)) => {
                     assert!(
                         self.shared_chains
                             .contains(&(key.family(), key.kind(), *shared_chain)),
-                        "{element_key} leads nowhere"
+                        "{element_key} points to a missing chain"
                     );
                     let (pool, spread) = match (list, shared_chain) {
                         (List::External, SharedChain::Local(spread)) => (Pool::Local, spread),
@@ -231,6 +269,7 @@ impl Model {
                         }
                         other => panic!("{other:?}"),
                     };
+
                     for index in pool.first()..pool.first() + u32::from(spread.count) {
                         assert!(
                             self.elements.contains_key(&ElementKey::Endpoint(*key, index)),
@@ -278,55 +317,68 @@ impl Model {
                 .elements
                 .iter()
                 .map(|(element_key, (value, name))| {
-                    (
-                        *element_key,
-                        (
-                            *value,
-                            Some(name.as_str()).filter(|n| !n.is_empty()).map(Into::into),
-                        ),
-                    )
+                    let comment = if name.is_empty() {
+                        None
+                    } else {
+                        Some(name.as_str().into())
+                    };
+                    (*element_key, (*value, comment))
                 })
                 .collect(),
         }
     }
 
-    /// Compares two states, ignoring the order of endpoints within a frontend and entries that await
-    /// deletion.
-    fn without_order(
-        &self,
-        state: &State,
-    ) -> (BTreeSet<SharedChainAt>, BTreeSet<(Family, u32)>, BTreeSet<String>) {
-        let is_idle = |element_key: &ElementKey| matches!(element_key, ElementKey::Hairpin(ip) if state.unused.contains(&Shared::Element(ElementKey::Hairpin(*ip))));
-        let used = self
-            .elements
-            .iter()
-            .filter(|(element_key, _)| !is_idle(element_key));
-        let words = used.map(|(element_key, (value, name))| match element_key {
-            ElementKey::Endpoint(key, index) | ElementKey::Id(key, _, index) => {
-                format!("{key} {} {value} {name}", index / Pool::Local.first())
+    /// The state without the order of endpoints within a frontend, and without objects that await deletion.
+    fn normalize(&self, state: &State) -> NormalizedState {
+        let mut elements = BTreeSet::new();
+        for (element_key, (value, name)) in &self.elements {
+            let is_hairpin = matches!(element_key, ElementKey::Hairpin(_));
+            if is_hairpin && state.unused.contains(&Shared::Element(*element_key)) {
+                continue;
             }
-            element_key => format!("{element_key} {value} {name}"),
-        });
-        let shared_chains = self.shared_chains.iter().copied();
-        let shared_chains =
-            shared_chains.filter(|shared_chain| !state.unused.contains(&Shared::Chain(*shared_chain)));
-        (
-            shared_chains.collect(),
-            self.affinity_timeouts.clone(),
-            words.collect(),
-        )
+
+            elements.insert(match element_key {
+                ElementKey::Endpoint(key, index) | ElementKey::Id(key, _, index) => {
+                    format!("{key} {} {value} {name}", index / Pool::Local.first())
+                }
+                element_key => format!("{element_key} {value} {name}"),
+            });
+        }
+
+        let mut shared_chains = self.shared_chains.clone();
+        shared_chains.retain(|shared_chain| !state.unused.contains(&Shared::Chain(*shared_chain)));
+
+        NormalizedState {
+            shared_chains,
+            affinity_timeouts: self.affinity_timeouts.clone(),
+            elements,
+        }
     }
 }
 
-fn from_scratch(frontends: &BTreeMap<u8, Choices>) -> (Model, State) {
+#[derive(Debug, PartialEq, Eq)]
+struct NormalizedState {
+    shared_chains: BTreeSet<SharedChainAt>,
+    affinity_timeouts: BTreeSet<(Family, u32)>,
+    elements: BTreeSet<String>,
+}
+
+fn from_scratch(frontends: &BTreeMap<u8, FrontendSpec>) -> (Model, State) {
     let mut model = Model::default();
     let all = frontends
         .iter()
-        .map(|(number, choices)| frontend(key(*number), choices));
-    let (state, plan, gone) = converge(model.observed(), all);
-    assert_eq!(gone, []);
-    model.carry_out(&plan);
+        .map(|(number, spec)| frontend(key(*number), spec));
+    let (state, plan, removed) = converge(model.observed(), all);
+    assert_eq!(removed, []);
+    model.apply(&plan);
     (model, state)
+}
+
+fn hairpins(model: &Model) -> Vec<ElementKey> {
+    let element_keys = model.elements.keys().copied();
+    element_keys
+        .filter(|element_key| matches!(element_key, ElementKey::Hairpin(_)))
+        .collect()
 }
 
 proptest! {
@@ -336,86 +388,98 @@ proptest! {
     /// kernel.
     #[test]
     fn changes_match_a_fresh_start(
-        start in btree_map(0u8..24, choices(), 0..12),
-        batches in vec((btree_map(0u8..24, proptest::option::of(choices()), 0..6), 0..3), 0..8),
+        start in btree_map(0u8..24, spec(), 0..12),
+        batches in vec((btree_map(0u8..24, proptest::option::of(spec()), 0..6), 0..3), 0..8),
     ) {
         let (mut model, mut state) = from_scratch(&start);
         let mut frontends = start;
-        for (batch, quiet_seconds) in batches {
+
+        for (batch, idle_seconds) in batches {
             let changes: Vec<_> =
                 batch.iter().map(|(n, c)| (key(*n), c.as_ref().map(|c| frontend(key(*n), c)))).collect();
             let plan = change(&mut state, changes);
-            model.carry_out(&plan);
-            for (number, choices) in batch {
-                match choices {
-                    Some(choices) => drop(frontends.insert(number, choices)),
+            model.apply(&plan);
+
+            for (number, spec) in batch {
+                match spec {
+                    Some(spec) => drop(frontends.insert(number, spec)),
                     None => drop(frontends.remove(&number)),
                 }
             }
-            for _ in 0..quiet_seconds {
-                model.carry_out(&tidy(&mut state));
+
+            for _ in 0..idle_seconds {
+                model.apply(&collect_garbage(&mut state));
             }
-            prop_assert!(quiet_seconds < 2 || !state.needs_cleanup());
-            let (scratch, from_nothing) = from_scratch(&frontends);
-            prop_assert_eq!(model.without_order(&state), scratch.without_order(&from_nothing));
-            let all = frontends.iter().map(|(number, choices)| frontend(key(*number), choices));
-            let (_, again, _) = converge(model.observed(), all);
-            prop_assert!(again.is_empty(), "the fixed point: {}", again);
+            prop_assert!(idle_seconds < 2 || !state.needs_cleanup());
+
+            let (scratch, scratch_state) = from_scratch(&frontends);
+            prop_assert_eq!(model.normalize(&state), scratch.normalize(&scratch_state));
+
+            let all = frontends.iter().map(|(number, spec)| frontend(key(*number), spec));
+            let (_, second_plan, _) = converge(model.observed(), all);
+            prop_assert!(second_plan.is_empty(), "the fixed point: {}", second_plan);
         }
     }
 
     /// Any initial state converges to the desired one.
     #[test]
     fn any_state_converges(
-        there in btree_map(0u8..24, choices(), 0..12),
-        wanted in btree_map(0u8..24, choices(), 0..12),
-        lost in vec(any::<prop::sample::Index>(), 0..4),
+        initial in btree_map(0u8..24, spec(), 0..12),
+        desired in btree_map(0u8..24, spec(), 0..12),
+        deleted in vec(any::<prop::sample::Index>(), 0..4),
     ) {
-        let (mut model, _) = from_scratch(&there);
-        for index in lost {
+        let (mut model, _) = from_scratch(&initial);
+        for index in deleted {
             if !model.elements.is_empty() {
                 let element_key = *index.get(&model.elements.keys().copied().collect::<Vec<_>>());
                 model.elements.remove(&element_key);
             }
         }
-        let all = || wanted.iter().map(|(number, choices)| frontend(key(*number), choices));
+
+        let all = || desired.iter().map(|(number, spec)| frontend(key(*number), spec));
         let (mut state, plan, _) = converge(model.observed(), all());
-        model.carry_out(&plan);
-        let (scratch, from_nothing) = from_scratch(&wanted);
-        prop_assert_eq!(model.without_order(&state), scratch.without_order(&from_nothing));
+        model.apply(&plan);
+        let (scratch, scratch_state) = from_scratch(&desired);
+        prop_assert_eq!(model.normalize(&state), scratch.normalize(&scratch_state));
+
         for _ in 0..2 {
-            model.carry_out(&tidy(&mut state));
+            model.apply(&collect_garbage(&mut state));
         }
         prop_assert_eq!(&model.shared_chains, &scratch.shared_chains, "unused chains are deleted in idle time");
-        let hairpins = |model: &Model| -> Vec<ElementKey> {
-            let element_keys = model.elements.keys().copied();
-            element_keys.filter(|element_key| matches!(element_key, ElementKey::Hairpin(_))).collect()
-        };
         prop_assert_eq!(hairpins(&model), hairpins(&scratch), "so do hairpins");
-        let (_, again, _) = converge(model.observed(), all());
-        prop_assert!(again.is_empty(), "the fixed point: {}", again);
+
+        let (_, second_plan, _) = converge(model.observed(), all());
+        prop_assert!(second_plan.is_empty(), "the fixed point: {}", second_plan);
     }
 
     /// Adding or removing one endpoint takes a few operations, whatever the number of endpoints.
     #[test]
-    fn one_endpoint_takes_a_few_operations(mut numbers in btree_set(0u8..100, 2..90), gone in any::<prop::sample::Index>()) {
-        let plain = |numbers: &BTreeSet<u8>| frontend(key(0), &(numbers.clone(), None, None, 0, 0));
+    fn one_endpoint_takes_a_few_operations(mut numbers in btree_set(0u8..100, 2..90), removed in any::<prop::sample::Index>()) {
         let mut state = State::default();
-        let _ = change(&mut state, [(key(0), Some(plain(&numbers)))]);
-        let gone = *gone.get(&numbers.iter().copied().collect::<Vec<_>>());
-        numbers.remove(&gone);
-        let less = change(&mut state, [(key(0), Some(plain(&numbers)))]);
-        numbers.insert(gone);
-        let more = change(&mut state, [(key(0), Some(plain(&numbers)))]);
-        prop_assert!(less.len() <= 8 && more.len() <= 8, "{less}\n{more}");
+        let _ = change(&mut state, [(key(0), Some(default_frontend(&numbers)))]);
+
+        let removed = *removed.get(&numbers.iter().copied().collect::<Vec<_>>());
+        numbers.remove(&removed);
+        let removal = change(&mut state, [(key(0), Some(default_frontend(&numbers)))]);
+
+        numbers.insert(removed);
+        let addition = change(&mut state, [(key(0), Some(default_frontend(&numbers)))]);
+
+        prop_assert!(removal.len() <= 8 && addition.len() <= 8, "{removal}\n{addition}");
     }
 }
 
 #[test]
 fn a_plan_prints_its_operations() {
-    let two = frontend(key(0), &([1, 2].into(), None, None, 0, 0));
-    let three = frontend(key(0), &([1, 2, 3].into(), None, None, 1, 0));
+    let two = default_frontend(&[1, 2].into());
+    let spec = FrontendSpec {
+        endpoints: [1, 2, 3].into(),
+        masquerade: 1,
+        ..FrontendSpec::default()
+    };
+    let three = frontend(key(0), &spec);
     let mut state = State::default();
+
     let plan = change(&mut state, [(key(0), Some(two))]);
     assert_eq!(
         plan.to_string(),
@@ -425,6 +489,7 @@ fn a_plan_prints_its_operations() {
          + endpoints 10.96.0.0:80 tcp #1 : 10.244.0.2:80 (ns/service-0)\n\
          + cluster-ips 10.96.0.0\n"
     );
+
     let plan = change(&mut state, [(key(0), Some(three))]);
     assert_eq!(
         plan.to_string(),
@@ -436,21 +501,23 @@ fn a_plan_prints_its_operations() {
          + endpoints 10.96.0.0:80 tcp #2 : 10.244.0.3:80 (ns/service-0)\n\
          + hairpin 10.244.0.3\n"
     );
+
     assert_eq!(
-        tidy(&mut state).to_string(),
+        collect_garbage(&mut state).to_string(),
         "",
-        "a packet may be on its way to the chain"
+        "a packet in flight may need the chain"
     );
-    assert_eq!(tidy(&mut state).to_string(), "- ip chain n2\n");
+    assert_eq!(collect_garbage(&mut state).to_string(), "- ip chain n2\n");
+
     let plan = change(&mut state, [(key(0), None)]);
     assert_eq!(plan.deletes.len(), 5, "{plan}");
     assert_eq!(
-        tidy(&mut state).to_string(),
+        collect_garbage(&mut state).to_string(),
         "",
-        "a packet may be on its way back to where it came from"
+        "a hairpin packet may be in flight"
     );
     assert_eq!(
-        tidy(&mut state).to_string(),
+        collect_garbage(&mut state).to_string(),
         "- hairpin 10.244.0.3\n- ip chain n3\n"
     );
 }

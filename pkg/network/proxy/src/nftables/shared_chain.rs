@@ -317,41 +317,37 @@ mod tests {
 
     /// Whether the encoded rules have a lookup, which makes the kernel walk the whole map when they are
     /// added.
-    fn look_up(rules: &[Rule]) -> bool {
+    fn has_lookup(rules: &[Rule]) -> bool {
         let name = format!("{:?}", b"lookup");
         format!("{rules:?}").contains(name.trim_matches(['[', ']']))
     }
 
     #[test]
     fn short_lived_chains_contain_no_lookups() {
-        let (count, affinity) = (3, true);
+        let count = 3;
+        let affinity = true;
         let pods = ["10.244.0.0/16".parse().unwrap()];
+
         for choice in [Choice::Random, Choice::Turn { lane: 1 }, Choice::Source] {
+            let spread = Spread {
+                count,
+                affinity,
+                choice,
+            };
             let shared_chains = [
-                SharedChain::Balance(Spread {
-                    count,
-                    affinity,
-                    choice,
-                }),
-                SharedChain::Policy(Spread {
-                    count,
-                    affinity,
-                    choice,
-                }),
-                SharedChain::Local(Spread {
-                    count,
-                    affinity,
-                    choice,
-                }),
+                SharedChain::Balance(spread),
+                SharedChain::Policy(spread),
+                SharedChain::Local(spread),
             ];
             for shared_chain in shared_chains {
                 let rules = shared_chain.rules(FrontendKind::Address, Family::Ip, &pods);
                 assert!(!rules.is_empty());
-                assert!(!look_up(&rules), "{shared_chain}");
+                assert!(!has_lookup(&rules), "{shared_chain}");
             }
         }
+
         let static_rule = to_endpoint("endpoint", FrontendKind::Address, Family::Ip, Pool::All);
-        assert!(look_up(&static_rule), "a lookup is recognised");
+        assert!(has_lookup(&static_rule), "a lookup is recognised");
     }
 
     #[test]
@@ -366,28 +362,21 @@ mod tests {
         ];
         let mut codes = std::collections::BTreeSet::new();
         let mut shared_chains = vec![SharedChain::Drop, SharedChain::LocalDrop];
-        for (count, choice) in [1, 3, 4095, 32767]
-            .into_iter()
-            .flat_map(|n| choices.map(|c| (n, c)))
-        {
-            for affinity in [false, true] {
-                shared_chains.push(SharedChain::Balance(Spread {
-                    count,
-                    affinity,
-                    choice,
-                }));
-                shared_chains.push(SharedChain::Policy(Spread {
-                    count,
-                    affinity,
-                    choice,
-                }));
-                shared_chains.push(SharedChain::Local(Spread {
-                    count,
-                    affinity,
-                    choice,
-                }));
+        for count in [1, 3, 4095, 32767] {
+            for choice in choices {
+                for affinity in [false, true] {
+                    let spread = Spread {
+                        count,
+                        affinity,
+                        choice,
+                    };
+                    shared_chains.push(SharedChain::Balance(spread));
+                    shared_chains.push(SharedChain::Policy(spread));
+                    shared_chains.push(SharedChain::Local(spread));
+                }
             }
         }
+
         for shared_chain in shared_chains {
             assert_eq!(SharedChain::from_code(shared_chain.code()), Some(shared_chain));
             assert!(
@@ -395,6 +384,7 @@ mod tests {
                 "{shared_chain} has a code of its own"
             );
         }
+
         for foreign in [
             0,
             3,

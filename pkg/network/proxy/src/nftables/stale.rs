@@ -28,7 +28,7 @@ use crate::model::{Action, Endpoint, Frontend, FrontendKey, Protocol};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct StaleConnections {
     /// Whether to check the connections of all frontends, changed or not.
-    everything: bool,
+    check_all: bool,
     /// Frontends whose connections to check, with the endpoints that they lost.
     changed: BTreeMap<FrontendKey, BTreeSet<SocketAddr>>,
 }
@@ -56,11 +56,11 @@ fn internal_endpoints(frontend: Option<&Frontend>) -> &[Endpoint] {
     frontend.map_or(&[], |f| f.action.endpoints())
 }
 
-fn balances(frontend: Option<&Frontend>) -> bool {
+fn has_endpoints(frontend: Option<&Frontend>) -> bool {
     frontend.is_some_and(|frontend| matches!(frontend.action, Action::Balance(_)))
 }
 
-fn lost(before: &[Endpoint], after: &[Endpoint]) -> BTreeSet<SocketAddr> {
+fn removed_endpoints(before: &[Endpoint], after: &[Endpoint]) -> BTreeSet<SocketAddr> {
     let after: BTreeSet<SocketAddr> = after.iter().map(|e| e.at).collect();
     before
         .iter()
@@ -72,14 +72,21 @@ fn lost(before: &[Endpoint], after: &[Endpoint]) -> BTreeSet<SocketAddr> {
 impl StaleConnections {
     /// Adds the connections that the change of a frontend may make stale.
     pub(crate) fn add(&mut self, key: FrontendKey, before: Option<&Frontend>, after: Option<&Frontend>) {
-        let mut removed = lost(internal_endpoints(before), internal_endpoints(after));
-        removed.extend(lost(external_endpoints(before), external_endpoints(after)));
+        let mut removed = removed_endpoints(internal_endpoints(before), internal_endpoints(after));
+        removed.extend(removed_endpoints(
+            external_endpoints(before),
+            external_endpoints(after),
+        ));
         let drained = before.map_or(&[][..], |f| &f.draining);
-        let drained = lost(drained, after.map_or(&[], |f| &f.draining));
+        let drained = removed_endpoints(drained, after.map_or(&[], |f| &f.draining));
 
         // Connections from before the first endpoint, or before the frontend, are not translated.
         let is_new = before.is_none() && after.is_some();
-        if !removed.is_empty() || !drained.is_empty() || is_new || (balances(after) && !balances(before)) {
+        if !removed.is_empty()
+            || !drained.is_empty()
+            || is_new
+            || (has_endpoints(after) && !has_endpoints(before))
+        {
             self.changed
                 .insert(key, removed.union(&drained).copied().collect());
         }
@@ -87,9 +94,9 @@ impl StaleConnections {
 
     /// Checks all connections after a full comparison, given the endpoints that the plan removes. Changes
     /// made while the proxy was not running are otherwise unknown.
-    pub(crate) fn of_everything(removed: Vec<RemovedEndpoint>) -> Self {
+    pub(crate) fn for_all_frontends(removed: Vec<RemovedEndpoint>) -> Self {
         let mut stale = Self {
-            everything: true,
+            check_all: true,
             ..Self::default()
         };
         for (key, at) in removed {
@@ -111,7 +118,7 @@ impl StaleConnections {
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
-        self.everything |= other.everything;
+        self.check_all |= other.check_all;
         for (key, at) in other.changed {
             self.changed.entry(key).or_default().extend(at);
         }
@@ -163,7 +170,7 @@ impl StaleConnections {
 
     /// Whether any connection of this family and protocol must be checked.
     fn covers(&self, family: Family, protocol: Protocol) -> bool {
-        self.everything
+        self.check_all
             || self
                 .changed
                 .keys()
@@ -181,9 +188,7 @@ impl StaleConnections {
         let key = FrontendKey::find(
             entry.original.destination,
             protocol,
-            |key| {
-                self.changed.contains_key(key) || (self.everything && context.state.frontend(key).is_some())
-            },
+            |key| self.changed.contains_key(key) || (self.check_all && context.state.frontend(key).is_some()),
             |ip| context.is_node_address(ip),
         );
         let Some(key) = key else {
@@ -192,7 +197,10 @@ impl StaleConnections {
 
         let at = entry.reply.source;
         let Some(frontend) = context.state.frontend(&key) else {
-            return self.changed.get(&key).is_some_and(|lost| lost.contains(&at));
+            return self
+                .changed
+                .get(&key)
+                .is_some_and(|removed| removed.contains(&at));
         };
 
         let client = entry.original.source.ip();
@@ -213,12 +221,12 @@ impl StaleConnections {
 
 /// Deletes the conntrack entries of translated connections to these frontends, for protocols whose
 /// connections outlive their endpoints.
-pub(crate) fn forget(
+pub(crate) fn flush_entries(
     frontends: &HashSet<FrontendKey>,
     socket: &mut Socket,
     links: &mut Rtnl,
 ) -> Result<usize, Error> {
-    let ours = node_addresses(links).unwrap_or_default();
+    let addresses = node_addresses(links).unwrap_or_default();
     let mut cleared = 0;
     for family in [Family::Ip, Family::Ip6] {
         for protocol in Protocol::ALL.into_iter().filter(|p| p.outlives_endpoints()) {
@@ -228,7 +236,7 @@ pub(crate) fn forget(
                     to,
                     protocol,
                     |key| frontends.contains(key),
-                    |ip| is_node_address(&ours, ip),
+                    |ip| is_node_address(&addresses, ip),
                 );
                 entry.reply.source != to && key.is_some()
             })?;
@@ -303,40 +311,33 @@ mod tests {
 
     #[test]
     fn only_removed_endpoints_leave_stale_connections() {
-        let (none, one, two) = (
-            frontend(&[]),
-            frontend(&["10.0.0.1:53"]),
-            frontend(&["10.0.0.1:53", "10.0.0.2:53"]),
-        );
-        let nothing = StaleConnections::default();
-        assert_eq!(stale(Some(&one), Some(&two)), nothing, "an endpoint more");
-        assert_ne!(
-            stale(None, Some(&none)),
-            nothing,
-            "a new service without endpoints"
-        );
-        assert_eq!(stale(Some(&none), Some(&none)), nothing, "it still has none");
-        assert_ne!(stale(Some(&two), Some(&one)), nothing, "an endpoint less");
-        assert_ne!(stale(Some(&none), Some(&one)), nothing, "the first endpoint");
-        assert_ne!(stale(None, Some(&one)), nothing, "a new service with endpoints");
-        assert_ne!(
-            stale(Some(&one), Some(&none)),
-            nothing,
-            "the last endpoint is gone"
-        );
-        assert_ne!(stale(Some(&one), None), nothing, "the service is gone");
-        let drains = Frontend {
+        let none = frontend(&[]);
+        let one = frontend(&["10.0.0.1:53"]);
+        let two = frontend(&["10.0.0.1:53", "10.0.0.2:53"]);
+        let empty = StaleConnections::default();
+
+        assert_eq!(stale(Some(&one), Some(&two)), empty, "an endpoint more");
+        assert_ne!(stale(None, Some(&none)), empty, "a new service without endpoints");
+        assert_eq!(stale(Some(&none), Some(&none)), empty, "it still has none");
+        assert_ne!(stale(Some(&two), Some(&one)), empty, "an endpoint less");
+        assert_ne!(stale(Some(&none), Some(&one)), empty, "the first endpoint");
+        assert_ne!(stale(None, Some(&one)), empty, "a new service with endpoints");
+        assert_ne!(stale(Some(&one), Some(&none)), empty, "the last endpoint is gone");
+        assert_ne!(stale(Some(&one), None), empty, "the service is gone");
+
+        let draining = Frontend {
             draining: two
                 .endpoints()
                 .filter(|e| e.at == "10.0.0.2:53".parse().unwrap())
                 .collect(),
             ..one.clone()
         };
-        assert_ne!(stale(Some(&drains), Some(&one)), nothing, "one has drained");
-        let elsewhere = Frontend {
+        assert_ne!(stale(Some(&draining), Some(&one)), empty, "one has drained");
+
+        let policy_local = Frontend {
             outside: Some(Action::Drop),
             ..one.clone()
         };
-        assert_ne!(stale(Some(&one), Some(&elsewhere)), nothing, "policy Local");
+        assert_ne!(stale(Some(&one), Some(&policy_local)), empty, "policy Local");
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn watch_for_changes(sockets: &[OwnedFd], sender: &mpsc::WeakSender<M
         // The worker exits when the last strong sender is dropped, so do not hold one while waiting.
         if let Some(sender) = sender.upgrade() {
             // If the queue is full, the next round tries again.
-            _ = sender.try_send(Message::Touched);
+            _ = sender.try_send(Message::CheckDrift);
         }
     }
 }

@@ -38,7 +38,7 @@ pub(super) enum Message {
     Config(KubeProxyConfig),
     HeldPorts(HeldPorts),
     /// Another program may have changed our objects in the kernel.
-    Touched,
+    CheckDrift,
     /// Check whether the session affinity map is full.
     CheckAffinity,
     Inspect(Reply),
@@ -70,11 +70,11 @@ pub(super) struct Switching {
 pub(super) struct Worker {
     engine: Engine,
     pub(super) facts: Facts,
-    out: Outputs,
+    outputs: Outputs,
     pub(super) switching: Option<Switching>,
     /// Set until the conntrack limits are raised. These sysctls exist only once a rule needs connection
     /// tracking.
-    pub(super) tracking: Option<Sysctls>,
+    pub(super) conntrack_sysctls: Option<Sysctls>,
     /// Ports of Services with more clients than the session affinity map can store.
     affinity_full: BTreeSet<String>,
     /// Inspectors wait for the next sync, because the owners of frontends are known only then.
@@ -82,22 +82,22 @@ pub(super) struct Worker {
     retry: Duration,
     last_cleanup: Instant,
     /// A runtime that provides the timer for receiving with a timeout.
-    clock: Runtime,
+    timer_runtime: Runtime,
 }
 
 impl Worker {
-    pub(super) fn new(engine: Engine, out: Outputs, retry: Duration) -> std::io::Result<Self> {
+    pub(super) fn new(engine: Engine, outputs: Outputs, retry: Duration) -> std::io::Result<Self> {
         Ok(Self {
             engine,
             facts: Facts::default(),
-            out,
+            outputs,
             switching: None,
-            tracking: None,
+            conntrack_sysctls: None,
             affinity_full: BTreeSet::new(),
             inspections: Vec::new(),
             retry,
             last_cleanup: Instant::now(),
-            clock: tokio::runtime::Builder::new_current_thread()
+            timer_runtime: tokio::runtime::Builder::new_current_thread()
                 .enable_time()
                 .build()?,
         })
@@ -105,14 +105,14 @@ impl Worker {
 
     pub(super) fn work(mut self, mut receiver: mpsc::Receiver<Message>) {
         while let Some(first) = self.next(&mut receiver) {
-            let begin = Instant::now();
+            let start = Instant::now();
             self.handle(first);
             while let Ok(message) = receiver.try_recv() {
                 self.handle(message);
             }
 
-            while self.engine.is_pending() && !self.sync(begin) {
-                self.answer_inspections();
+            while self.engine.is_pending() && !self.sync(start) {
+                self.reply_to_inspections();
                 std::thread::sleep(self.retry);
                 self.retry = (self.retry * 2).min(RETRY_MAX);
                 while let Ok(message) = receiver.try_recv() {
@@ -123,9 +123,9 @@ impl Worker {
                 }
             }
 
-            self.answer_inspections();
+            self.reply_to_inspections();
             if self.engine.is_complete() && !self.engine.is_pending() {
-                self.out.proxy_health.updated(Timestamp::now());
+                self.outputs.proxy_health.updated(Timestamp::now());
                 for kind in ["service", "endpoint"] {
                     metrics::gauge!(format!("kubeproxy_sync_proxy_rules_{kind}_changes_pending")).set(0.0);
                 }
@@ -133,7 +133,7 @@ impl Worker {
         }
     }
 
-    fn answer_inspections(&mut self) {
+    fn reply_to_inspections(&mut self) {
         for reply in self.inspections.drain(..) {
             reply.send(|| Snapshot::of(&self.engine, &self.facts));
         }
@@ -153,7 +153,7 @@ impl Worker {
             let remaining = CLEANUP_INTERVAL.saturating_sub(self.last_cleanup.elapsed());
             if !remaining.is_zero()
                 && let Ok(message) = self
-                    .clock
+                    .timer_runtime
                     .block_on(async { timeout(remaining, receiver.recv()).await })
             {
                 return message;
@@ -161,7 +161,7 @@ impl Worker {
 
             self.last_cleanup = Instant::now();
             if let Some(switching) = &mut self.switching {
-                switching.modes.tidy(&self.engine);
+                switching.modes.drain_previous_mode(&self.engine);
             }
             self.report_choice(None);
 
@@ -172,7 +172,7 @@ impl Worker {
                 Ok(_) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot delete unused objects, checking the kernel's state");
-                    return Some(Message::Touched);
+                    return Some(Message::CheckDrift);
                 }
             }
         }
@@ -190,7 +190,7 @@ impl Worker {
             Message::HeldPorts(ports) => self.engine.set_held_ports(ports),
             Message::Inspect(reply) => self.inspections.push(reply),
             Message::CheckAffinity => self.check_affinity(),
-            Message::Touched => match self.engine.check() {
+            Message::CheckDrift => match self.engine.check() {
                 Ok(true) => tracing::info!("another program changed our tables, verifying them"),
                 Ok(false) => {}
                 Err(error) => tracing::warn!(%error, "cannot watch for changes by other programs"),
@@ -224,12 +224,12 @@ impl Worker {
             return;
         };
 
-        self.facts.config = config.over(&switching.flags);
+        self.facts.config = config.apply_to(&switching.flags);
         let previous = switching.modes.choice().used;
         let switched = switching.modes.configure(&self.facts.config, &mut self.engine);
         if switched {
             if self.engine.is_complete() {
-                switching.modes.clear(&self.engine);
+                switching.modes.remove_leftovers(&self.engine);
             }
             if let Err(error) = self.watch() {
                 tracing::warn!(%error, "cannot watch for changes by other programs");
@@ -248,19 +248,19 @@ impl Worker {
         let Some(switching) = &self.switching else { return };
         let choice = switching.modes.choice().clone();
         let previous = previous.filter(|previous| *previous != choice.used);
-        let fell_back = choice.asked != choice.used;
+        let fell_back = choice.requested != choice.used;
 
-        let mut known = None;
-        self.out.choice.send_if_modified(|current| {
-            known = current.replace(choice.clone());
-            known.as_ref() != Some(&choice)
+        let mut published = None;
+        self.outputs.choice.send_if_modified(|current| {
+            published = current.replace(choice.clone());
+            published.as_ref() != Some(&choice)
         });
 
-        let stopped_relaying = known
+        let stopped_relaying = published
             .as_ref()
-            .is_some_and(|known| known.relaying && !choice.relaying);
-        if known.as_ref() != Some(&choice) && !stopped_relaying && (previous.is_some() || fell_back) {
-            report_mode(&self.out.recorder, &self.out.node, previous, &choice);
+            .is_some_and(|published| published.relaying && !choice.relaying);
+        if published.as_ref() != Some(&choice) && !stopped_relaying && (previous.is_some() || fell_back) {
+            report_mode(&self.outputs.recorder, &self.outputs.node, previous, &choice);
         }
     }
 
@@ -291,48 +291,48 @@ impl Worker {
     /// Reports the state after a sync: status, health checks and metrics.
     fn report(&mut self) {
         let now = Timestamp::now();
-        self.out.health.ready();
+        self.outputs.health.ready();
         self.facts.mode = self.engine.mode().parse().unwrap_or_default();
         self.facts.services = self.engine.service_count();
         self.facts.frontends = self.engine.frontend_count();
         self.facts.last_sync = Some(now);
-        self.out.health.tell(&self.facts);
+        self.outputs.health.tell(&self.facts);
 
         let relayed = if self.facts.mode == Mode::Userspace {
             self.engine.desired().map(|frontend| frontend.key).collect()
         } else {
             BTreeSet::new()
         };
-        uplinks::publish(&self.out.relayed, relayed);
+        uplinks::publish(&self.outputs.relayed, relayed);
 
         if let Some(checks) = self.engine.take_checks() {
-            self.out.checks.send_replace(checks);
+            self.outputs.checks.send_replace(checks);
         }
 
         telemetry::record_state(&mut self.engine, &self.facts, now);
     }
 
     /// Programs the kernel, and returns whether that succeeded.
-    fn sync(&mut self, begin: Instant) -> bool {
-        let sync_begin = Instant::now();
+    fn sync(&mut self, start: Instant) -> bool {
+        let sync_start = Instant::now();
         let report = match self.engine.sync() {
             Ok(report) => report,
             Err(error) => {
                 metrics::counter!("svcnet_proxy_sync_failures_total").increment(1);
-                self.out.health.not_ready(error.to_string());
+                self.outputs.health.not_ready(error.to_string());
                 tracing::error!(%error, "cannot program services, retrying");
                 return false;
             }
         };
 
         self.retry = RETRY_MIN;
-        if let Some(sysctls) = self.tracking.take() {
+        if let Some(sysctls) = self.conntrack_sysctls.take() {
             tracking::raise(&sysctls);
         }
-        metrics::histogram!("kubeproxy_sync_proxy_rules_duration_seconds").record(sync_begin.elapsed());
+        metrics::histogram!("kubeproxy_sync_proxy_rules_duration_seconds").record(sync_start.elapsed());
         self.report();
         if let Some(switching) = &mut self.switching {
-            switching.modes.clear(&self.engine);
+            switching.modes.remove_leftovers(&self.engine);
         }
 
         if report.operations > 0 {
@@ -342,7 +342,7 @@ impl Worker {
                 plan.ops = report.operations,
                 bytes = report.bytes,
                 cleared = report.cleared,
-                elapsed_ms = svcnet_runtime::telemetry::milliseconds(begin.elapsed()),
+                elapsed_ms = svcnet_runtime::telemetry::milliseconds(start.elapsed()),
                 "services programmed"
             );
         }

@@ -113,7 +113,7 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
         .map(|link| link.index)
         .collect();
     // A multipath route (link 0) is deliberate load balancing.
-    let first = routes
+    let default_link = routes
         .iter()
         .find(|(table, route)| *table == MAIN && route.destination.prefix_len() == 0)
         .map(|(_, route)| route.link)
@@ -137,10 +137,12 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
             .copied()
             .collect();
         let is_diverted = diverting.iter().any(|other| *other != link.index);
-        let has_lost_default = is_diverted || first.is_some_and(|first| tunnels.contains(&first));
+        let has_lost_default =
+            is_diverted || default_link.is_some_and(|default_link| tunnels.contains(&default_link));
         let default = default_route(&own, has_lost_default);
 
-        let is_secondary = default.is_some() && first.is_some_and(|first| first != link.index);
+        let is_secondary =
+            default.is_some() && default_link.is_some_and(|default_link| default_link != link.index);
         let has_network = own.iter().any(|(_, route)| is_connected_network(route));
         let has_clients = default.is_some() || has_network && !link.is_inner_bridge(links);
         if is_secondary || is_diverted && has_clients {
@@ -236,8 +238,14 @@ mod tests {
 
     /// `eth2`, `eth3`, `eth4`, the tunnel `tun5` and the bridge `docker6`.
     fn links() -> Vec<Link> {
-        let names = ["eth2", "eth3", "eth4", "tun5", "docker6"];
-        let link = |(index, name): (u32, &str)| Link {
+        (2..)
+            .zip(["eth2", "eth3", "eth4", "tun5", "docker6"])
+            .map(|(index, name)| link(index, name))
+            .collect()
+    }
+
+    fn link(index: u32, name: &str) -> Link {
+        Link {
             index,
             name: name.to_string(),
             mac: None,
@@ -255,36 +263,45 @@ mod tests {
                 Kind::Device
             },
             port: None,
-        };
-        (2..).zip(names).map(link).collect()
+        }
     }
 
-    /// `DESTINATION GATEWAY LINK TABLE`, the best first. The gateway `-` is none, and `kernel` the network of
-    /// an address.
-    fn of(routes: &[&str]) -> Vec<String> {
-        let route = |(metric, text): (u32, &&str)| {
-            let words: Vec<&str> = text.split(' ').collect();
-            let route = Route {
-                gateway: words[1].parse().ok(),
-                protocol: if words[1] == "kernel" { PROTOCOL_KERNEL } else { 3 },
-                metric,
-                ..Route::on_link(words[0].parse().unwrap(), words[2].parse().unwrap())
-            };
-            (words.get(3).map_or(MAIN, |table| table.parse().unwrap()), route)
+    /// Parses `DESTINATION GATEWAY LINK TABLE`. The gateway is `-` for none, or `kernel` for a connected network.
+    fn parse_route(text: &str, metric: u32) -> (u32, Route) {
+        let words: Vec<&str> = text.split(' ').collect();
+        let table = words.get(3).map_or(MAIN, |table| table.parse().unwrap());
+        let route = Route {
+            gateway: words[1].parse().ok(),
+            protocol: if words[1] == "kernel" { PROTOCOL_KERNEL } else { 3 },
+            metric,
+            ..Route::on_link(words[0].parse().unwrap(), words[2].parse().unwrap())
         };
-        let routes: Vec<_> = (0..).zip(routes).map(route).collect();
-        let text = |uplink: &Uplink| {
-            let routes = uplink.routes.iter().map(|route| match route.gateway {
+        (table, route)
+    }
+
+    fn format_uplink(uplink: &Uplink) -> String {
+        let routes: Vec<String> = uplink
+            .routes
+            .iter()
+            .map(|route| match route.gateway {
                 Some(gateway) => format!("{} via {gateway}", route.destination),
                 None => route.destination.to_string(),
-            });
-            format!("{}: {}", uplink.name, routes.collect::<Vec<_>>().join(", "))
-        };
+            })
+            .collect();
+        format!("{}: {}", uplink.name, routes.join(", "))
+    }
+
+    /// The uplinks of a host with these routes, which are listed in order of preference.
+    fn uplinks_for(routes: &[&str]) -> Vec<String> {
+        let routes: Vec<_> = (0..)
+            .zip(routes)
+            .map(|(metric, text)| parse_route(text, metric))
+            .collect();
         desired(&routes, &links())
             .by_family
             .values()
             .flatten()
-            .map(text)
+            .map(format_uplink)
             .collect()
     }
 
@@ -308,29 +325,29 @@ mod tests {
             &["0.0.0.0/0 - 5", LAN],
             &["0.0.0.0/0 - 0", "0.0.0.0/0 192.0.2.1 3"],
         ] {
-            assert_eq!(of(routes), [""; 0], "{routes:?}");
+            assert_eq!(uplinks_for(routes), [""; 0], "{routes:?}");
         }
     }
 
     #[test]
     fn other_links_with_default_routes_are_uplinks() {
         assert_eq!(
-            of(&[DEFAULT, "0.0.0.0/0 192.0.2.1 3"]),
+            uplinks_for(&[DEFAULT, "0.0.0.0/0 192.0.2.1 3"]),
             ["eth3: 0.0.0.0/0 via 192.0.2.1"]
         );
         assert_eq!(
-            of(&[DEFAULT, "::/0 fe80::1 2", "::/0 fe80::2 3"]),
+            uplinks_for(&[DEFAULT, "::/0 fe80::1 2", "::/0 fe80::2 3"]),
             ["eth3: ::/0 via fe80::2"]
         );
         assert_eq!(
-            of(&[DEFAULT, LAN, "0.0.0.0/0 192.0.2.9 3 101", "0.0.0.0/0 192.0.2.1 3"]),
+            uplinks_for(&[DEFAULT, LAN, "0.0.0.0/0 192.0.2.9 3 101", "0.0.0.0/0 192.0.2.1 3"]),
             [FIRST, "eth3: 0.0.0.0/0 via 192.0.2.1"]
         );
     }
 
     #[test]
     fn a_vpn_makes_the_other_links_uplinks() {
-        let wg_quick = of(&[
+        let wg_quick = uplinks_for(&[
             DEFAULT,
             LAN,
             DOCKER,
@@ -338,11 +355,14 @@ mod tests {
             "0.0.0.0/0 - 5 51820",
         ]);
         assert_eq!(wg_quick, [FIRST, "eth3: 192.0.2.0/24", "tun5: 0.0.0.0/0"]);
-        assert_eq!(of(&[DEFAULT, LAN, "0.0.0.0/1 - 5", "128.0.0.0/1 - 5"])[0], FIRST);
-        assert_eq!(of(&[DEFAULT, LAN, "10.0.0.0/24 - 5 52"]), [FIRST]);
-        assert_eq!(of(&[DEFAULT, LAN, "203.0.113.0/24 10.8.0.1 5"]), [FIRST]);
+        assert_eq!(
+            uplinks_for(&[DEFAULT, LAN, "0.0.0.0/1 - 5", "128.0.0.0/1 - 5"])[0],
+            FIRST
+        );
+        assert_eq!(uplinks_for(&[DEFAULT, LAN, "10.0.0.0/24 - 5 52"]), [FIRST]);
+        assert_eq!(uplinks_for(&[DEFAULT, LAN, "203.0.113.0/24 10.8.0.1 5"]), [FIRST]);
 
-        let replaced = of(&["0.0.0.0/0 10.8.0.1 5", LAN, "198.51.100.7/32 10.0.0.1 2"]);
+        let replaced = uplinks_for(&["0.0.0.0/0 10.8.0.1 5", LAN, "198.51.100.7/32 10.0.0.1 2"]);
         assert_eq!(replaced, [format!("{FIRST}, 198.51.100.7/32 via 10.0.0.1")]);
     }
 

@@ -106,7 +106,7 @@ impl Addresses {
     }
 
     /// Returns a guard for the address, or `None` if this process did not make it local.
-    pub(crate) fn hold(&self, ip: IpAddr) -> Option<AddressGuard> {
+    pub(crate) fn acquire(&self, ip: IpAddr) -> Option<AddressGuard> {
         self.0.lock().local.get_mut(&ip)?.guards += 1;
         Some(AddressGuard {
             addresses: self.clone(),

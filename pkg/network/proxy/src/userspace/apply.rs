@@ -23,7 +23,7 @@ use super::{sockets, tcp};
 use crate::model::{FrontendKey, Protocol};
 
 /// Maximum number of frontends listed in a log line.
-const NAMED_MAX: usize = 5;
+const LISTED_MAX: usize = 5;
 
 /// The open sockets, and the errors of the addresses and frontends that could not be set up.
 pub(crate) struct OpenSockets {
@@ -103,11 +103,11 @@ impl OpenSockets {
     pub(crate) fn observe(&mut self) -> Result<Observed, rt::Error> {
         self.addresses = self.shared.addresses.observe()?;
         self.failed_addresses.clear();
-        Ok(self.known())
+        Ok(self.cached())
     }
 
     /// The last known state, without reading the kernel.
-    pub(crate) fn known(&self) -> Observed {
+    pub(crate) fn cached(&self) -> Observed {
         // Include failed addresses, so that they are not retried on every change.
         let failed_addresses = self.failed_addresses.keys().copied();
         Observed {
@@ -123,15 +123,15 @@ impl OpenSockets {
     /// Applies a plan as far as possible, and logs what failed.
     pub(crate) fn apply(&mut self, plan: &Plan, desired: &Desired) {
         let mut failed = BTreeMap::new();
-        let mut touched: BTreeSet<FrontendKey> = BTreeSet::new();
+        let mut affected: BTreeSet<FrontendKey> = BTreeSet::new();
 
         for operation in &plan.operations {
             let (key, result) = match operation {
-                Operation::Place(ip) => {
+                Operation::AddAddress(ip) => {
                     self.add_address(*ip);
                     continue;
                 }
-                Operation::Release(ip) => {
+                Operation::ReleaseAddress(ip) => {
                     self.release(*ip);
                     continue;
                 }
@@ -147,34 +147,34 @@ impl OpenSockets {
                 }
             };
 
-            touched.insert(*key);
+            affected.insert(*key);
             if let Err(error) = result {
                 failed.insert(*key, error.to_string());
             }
         }
 
         for (key, frontend) in &desired.frontends {
-            if let DesiredFrontend::Impossible(why) = frontend {
-                failed.insert(*key, (*why).to_string());
+            if let DesiredFrontend::Unsupported(reason) = frontend {
+                failed.insert(*key, (*reason).to_string());
             }
         }
-        self.report_unserved(failed, &touched, desired);
+        self.report_unserved(failed, &affected, desired);
     }
 
     /// Records the frontends that are not served, and logs new ones.
     fn report_unserved(
         &mut self,
         failed: BTreeMap<FrontendKey, String>,
-        touched: &BTreeSet<FrontendKey>,
+        affected: &BTreeSet<FrontendKey>,
         desired: &Desired,
     ) {
         let before = std::mem::take(&mut self.unserved);
         let new: Vec<&FrontendKey> = failed.keys().filter(|key| !before.contains_key(key)).collect();
         if let Some(reason) = new.first().and_then(|key| failed.get(key)) {
-            let named: Vec<String> = new.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+            let listed: Vec<String> = new.iter().take(LISTED_MAX).map(ToString::to_string).collect();
             tracing::warn!(
                 count = new.len(),
-                frontends = named.join(", "),
+                frontends = listed.join(", "),
                 reason,
                 "frontends are not served"
             );
@@ -183,7 +183,7 @@ impl OpenSockets {
         let had_unserved = !before.is_empty();
         self.unserved = before;
         self.unserved
-            .retain(|key, _| desired.frontends.contains_key(key) && !touched.contains(key));
+            .retain(|key, _| desired.frontends.contains_key(key) && !affected.contains(key));
         self.unserved.extend(failed);
         if had_unserved && self.unserved.is_empty() {
             tracing::info!("all frontends are served");
@@ -224,13 +224,13 @@ impl OpenSockets {
         }
 
         let ip = key.ip();
-        let placed = ip.is_some_and(|ip| self.addresses.contains(&ip));
-        self.try_open(key, filter, rules, ip, placed).map_err(|error| {
+        let is_local = ip.is_some_and(|ip| self.addresses.contains(&ip));
+        self.try_open(key, filter, rules, ip, is_local).map_err(|error| {
             let failed_addresses = ip.and_then(|ip| self.failed_addresses.get(&ip));
             match (failed_addresses, error.kind()) {
-                (Some(why), io::ErrorKind::AddrNotAvailable) => {
+                (Some(reason), io::ErrorKind::AddrNotAvailable) => {
                     anyhow!(
-                        "{why}; the host does not have the address, and CAP_NET_ADMIN is needed to add it"
+                        "{reason}; the host does not have the address, and CAP_NET_ADMIN is needed to add it"
                     )
                 }
                 (_, io::ErrorKind::AddrInUse) => {
@@ -252,7 +252,7 @@ impl OpenSockets {
         filter: &SocketFilter,
         rules: &Arc<Rules>,
         ip: Option<IpAddr>,
-        placed: bool,
+        is_local: bool,
     ) -> io::Result<()> {
         let choice = Arc::new(EndpointChoice::new(
             self.shared.clone(),
@@ -269,14 +269,14 @@ impl OpenSockets {
                     socket.into()
                 }
                 // The node may get the address later.
-                None => sockets::open(key, at, filter, placed || filter.at.is_some())?,
+                None => sockets::open(key, at, filter, is_local || filter.at.is_some())?,
             };
-            let hold = ip.and_then(|ip| self.shared.addresses.hold(ip));
+            let guard = ip.and_then(|ip| self.shared.addresses.acquire(ip));
 
             if key.protocol() == Protocol::Udp {
                 let socket = UdpSocket::from_std(socket.into())?;
                 let relay = Arc::new(UdpRelay::new(socket, choice.clone(), key.port()));
-                svcnet_runtime::task::spawn(relay.clone().serve(closed.clone(), hold));
+                svcnet_runtime::task::spawn(relay.clone().serve(closed.clone(), guard));
                 listening.push(Listening::Udp(relay));
             } else {
                 let listener = Arc::new(TcpListener::from_std(socket.into())?);
@@ -284,7 +284,7 @@ impl OpenSockets {
                     listener.clone(),
                     choice.clone(),
                     closed.clone(),
-                    hold,
+                    guard,
                 ));
                 listening.push(Listening::Tcp(listener));
             }

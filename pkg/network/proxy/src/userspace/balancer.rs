@@ -153,12 +153,12 @@ impl Balancer {
     }
 
     /// Counts a new connection.
-    pub(crate) fn begin(&mut self, at: SocketAddr) {
+    pub(crate) fn connection_opened(&mut self, at: SocketAddr) {
         *self.active.entry(at).or_default() += 1;
     }
 
     /// Counts a closed connection.
-    pub(crate) fn end(&mut self, at: SocketAddr) {
+    pub(crate) fn connection_closed(&mut self, at: SocketAddr) {
         if let Some(count) = self.active.get_mut(&at) {
             *count -= 1;
             if *count == 0 {
@@ -222,15 +222,17 @@ mod tests {
     use super::*;
 
     fn endpoints(weights: &[u16]) -> Vec<Endpoint> {
-        let endpoint = |(n, weight): (u8, &u16)| Endpoint {
-            at: ([10, 244, 0, n], 80).into(),
-            local: false,
-            weight: *weight,
-        };
-        (1..).zip(weights).map(endpoint).collect()
+        (1u8..)
+            .zip(weights)
+            .map(|(number, &weight)| Endpoint {
+                at: ([10, 244, 0, number], 80).into(),
+                local: false,
+                weight,
+            })
+            .collect()
     }
 
-    fn ask(endpoints: &[Endpoint], scheduler: Scheduler, client: u8, random: u64) -> ChoiceContext<'_> {
+    fn context(endpoints: &[Endpoint], scheduler: Scheduler, client: u8, random: u64) -> ChoiceContext<'_> {
         ChoiceContext {
             endpoints,
             scheduler,
@@ -243,7 +245,7 @@ mod tests {
         }
     }
 
-    fn last(at: Option<SocketAddr>) -> u8 {
+    fn last_octet(at: Option<SocketAddr>) -> u8 {
         match at.unwrap().ip() {
             IpAddr::V4(ip) => ip.octets()[3],
             IpAddr::V6(_) => panic!("not one of these"),
@@ -252,25 +254,27 @@ mod tests {
 
     #[test]
     fn endpoints_take_turns_by_weight() {
-        let of = endpoints(&[1, 3, 0]);
+        let pool = endpoints(&[1, 3, 0]);
         let mut balancer = Balancer::default();
-        let mut counted = |scheduler| {
+        let mut count_picks = |scheduler| {
             let mut counts = [0; 4];
             for n in 0..40 {
-                counts[usize::from(last(balancer.choose(&ask(&of, scheduler, 1, n))))] += 1;
+                counts[usize::from(last_octet(balancer.choose(&context(&pool, scheduler, 1, n))))] += 1;
             }
             counts
         };
-        assert_eq!(counted(Scheduler::Random), [0, 10, 30, 0]);
-        assert_eq!(counted(Scheduler::Rr), [0, 20, 20, 0]);
-        assert_eq!(counted(Scheduler::Wrr), [0, 10, 30, 0]);
+
+        assert_eq!(count_picks(Scheduler::Random), [0, 10, 30, 0]);
+        assert_eq!(count_picks(Scheduler::Rr), [0, 20, 20, 0]);
+        assert_eq!(count_picks(Scheduler::Wrr), [0, 10, 30, 0]);
+
         let none = endpoints(&[0]);
-        assert_eq!(balancer.choose(&ask(&none, Scheduler::Random, 1, 7)), None);
+        assert_eq!(balancer.choose(&context(&none, Scheduler::Random, 1, 7)), None);
     }
 
     #[test]
     fn endpoints_with_fewer_connections_are_preferred() {
-        let of = endpoints(&[1, 2]);
+        let pool = endpoints(&[1, 2]);
         for (scheduler, expected) in [
             (Scheduler::Lc, [3, 3]),
             (Scheduler::Wlc, [2, 4]),
@@ -279,81 +283,101 @@ mod tests {
         ] {
             let mut balancer = Balancer::default();
             for _ in 0..6 {
-                let at = balancer.choose(&ask(&of, scheduler, 1, 0)).unwrap();
-                balancer.begin(at);
+                let at = balancer.choose(&context(&pool, scheduler, 1, 0)).unwrap();
+                balancer.connection_opened(at);
             }
             assert_eq!(
-                [balancer.active(of[0].at), balancer.active(of[1].at)],
+                [balancer.active(pool[0].at), balancer.active(pool[1].at)],
                 expected,
                 "{scheduler}"
             );
-            balancer.end(of[1].at);
+
+            balancer.connection_closed(pool[1].at);
             assert_eq!(
-                balancer.choose(&ask(&of, scheduler, 1, 0)),
-                Some(of[1].at),
+                balancer.choose(&context(&pool, scheduler, 1, 0)),
+                Some(pool[1].at),
                 "{scheduler}"
             );
         }
+
         let mut balancer = Balancer::default();
-        balancer.begin(of[1].at);
-        assert_eq!(balancer.choose(&ask(&of, Scheduler::Nq, 1, 0)), Some(of[0].at));
+        balancer.connection_opened(pool[1].at);
+        assert_eq!(
+            balancer.choose(&context(&pool, Scheduler::Nq, 1, 0)),
+            Some(pool[0].at)
+        );
     }
 
     #[test]
     fn hashing_keeps_most_clients_at_their_endpoint() {
-        let (before, after) = (endpoints(&[1; 10]), endpoints(&[1; 11]));
-        let (mut one, mut other) = (Balancer::default(), Balancer::default());
+        let before = endpoints(&[1; 10]);
+        let after = endpoints(&[1; 11]);
+        let mut one = Balancer::default();
+        let mut other = Balancer::default();
         let mut reversed = before.clone();
         reversed.reverse();
-        let (mut moved, mut used) = (0, std::collections::BTreeSet::new());
+
+        let mut moved = 0;
+        let mut used = std::collections::BTreeSet::new();
         for client in 0..=255 {
             for scheduler in [Scheduler::Sh, Scheduler::Mh] {
-                let at = one.choose(&ask(&before, scheduler, client, 0));
-                assert_eq!(other.choose(&ask(&reversed, scheduler, client, 9)), at);
-                let then = one.choose(&ask(&after, scheduler, client, 0));
-                assert!(then == at || last(then) == 11, "only to the new one");
-                moved += usize::from(then != at);
+                let at = one.choose(&context(&before, scheduler, client, 0));
+                assert_eq!(other.choose(&context(&reversed, scheduler, client, 9)), at);
+
+                let new_endpoint = one.choose(&context(&after, scheduler, client, 0));
+                assert!(
+                    new_endpoint == at || last_octet(new_endpoint) == 11,
+                    "only to the new one"
+                );
+                if new_endpoint != at {
+                    moved += 1;
+                }
                 used.insert(at);
             }
         }
+
         assert_eq!(used.len(), 10);
         assert!((10..100).contains(&moved), "{moved} of 512");
-        let same = one.choose(&ask(&before, Scheduler::Dh, 1, 0));
-        assert_eq!(one.choose(&ask(&before, Scheduler::Dh, 2, 0)), same);
+
+        let same = one.choose(&context(&before, Scheduler::Dh, 1, 0));
+        assert_eq!(one.choose(&context(&before, Scheduler::Dh, 2, 0)), same);
     }
 
     #[test]
     fn affinity_ends_after_its_timeout_or_with_its_endpoint() {
-        let of = endpoints(&[1, 1]);
+        let pool = endpoints(&[1, 1]);
         let mut balancer = Balancer::default();
-        let begin = Instant::now();
+        let start = Instant::now();
         let at = |seconds, random| ChoiceContext {
             affinity: Some(Duration::from_secs(10)),
-            now: begin + Duration::from_secs(seconds),
-            ..ask(&of, Scheduler::Random, 1, random)
+            now: start + Duration::from_secs(seconds),
+            ..context(&pool, Scheduler::Random, 1, random)
         };
-        assert_eq!(last(balancer.choose(&at(0, 0))), 1);
-        assert_eq!(last(balancer.choose(&at(9, 1))), 1);
+
+        assert_eq!(last_octet(balancer.choose(&at(0, 0))), 1);
+        assert_eq!(last_octet(balancer.choose(&at(9, 1))), 1);
         assert_eq!(
-            last(balancer.choose(&at(18, 1))),
+            last_octet(balancer.choose(&at(18, 1))),
             1,
             "each connection restarts the timeout"
         );
-        assert_eq!(last(balancer.choose(&at(28, 1))), 2);
-        let excluded = [of[1].at];
+        assert_eq!(last_octet(balancer.choose(&at(28, 1))), 2);
+
+        let excluded = [pool[1].at];
         let retry = ChoiceContext {
             excluded: &excluded,
             ..at(29, 1)
         };
         assert_eq!(
-            last(balancer.choose(&retry)),
+            last_octet(balancer.choose(&retry)),
             1,
-            "one that did not answer is not kept"
+            "an unresponsive endpoint loses its clients"
         );
-        let gone = ChoiceContext {
-            endpoints: &of[1..],
+
+        let removed = ChoiceContext {
+            endpoints: &pool[1..],
             ..at(30, 0)
         };
-        assert_eq!(last(balancer.choose(&gone)), 2);
+        assert_eq!(last_octet(balancer.choose(&removed)), 2);
     }
 }

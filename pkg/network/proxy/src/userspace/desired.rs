@@ -26,7 +26,7 @@ pub(crate) struct Rules {
 
 impl Rules {
     /// Whether clients may use that endpoint.
-    pub(crate) fn has(&self, at: SocketAddr) -> bool {
+    pub(crate) fn has_endpoint(&self, at: SocketAddr) -> bool {
         let outside = self.outside.iter().flatten();
         self.inside
             .iter()
@@ -45,7 +45,7 @@ pub(crate) enum DesiredFrontend {
     /// Open no socket, so that the kernel refuses connections.
     Refuse,
     /// This mode cannot serve the frontend, for the given reason.
-    Impossible(&'static str),
+    Unsupported(&'static str),
 }
 
 impl fmt::Display for DesiredFrontend {
@@ -59,7 +59,7 @@ impl fmt::Display for DesiredFrontend {
                 Ok(())
             }
             Self::Refuse => f.write_str("refused"),
-            Self::Impossible(why) => f.write_str(why),
+            Self::Unsupported(reason) => f.write_str(reason),
         }
     }
 }
@@ -76,9 +76,9 @@ impl Desired {
     /// Sets the addresses for node ports (`None` for all). Returns whether any changed.
     pub(crate) fn listen_at(&mut self, at: Option<&[IpAddr]>) -> bool {
         let mut changed = false;
-        for (key, wanted) in &mut self.frontends {
+        for (key, frontend) in &mut self.frontends {
             if let FrontendKey::NodePort { .. } = key
-                && let DesiredFrontend::Relay { filter, .. } = wanted
+                && let DesiredFrontend::Relay { filter, .. } = frontend
                 && filter.at.as_deref() != at
             {
                 filter.at = at.map(Into::into);
@@ -89,10 +89,10 @@ impl Desired {
     }
 
     /// Adds, replaces or deletes a frontend.
-    pub(crate) fn set(&mut self, key: FrontendKey, wanted: Option<DesiredFrontend>) {
-        let exists = wanted.is_some();
-        let existed = match wanted {
-            Some(wanted) => self.frontends.insert(key, wanted).is_some(),
+    pub(crate) fn set(&mut self, key: FrontendKey, frontend: Option<DesiredFrontend>) {
+        let exists = frontend.is_some();
+        let existed = match frontend {
+            Some(frontend) => self.frontends.insert(key, frontend).is_some(),
             None => self.frontends.remove(&key).is_some(),
         };
 
@@ -102,11 +102,11 @@ impl Desired {
         match (existed, exists) {
             (false, true) => *self.addresses.entry(ip).or_default() += 1,
             (true, false) => {
-                let left = self.addresses.get(&ip).map_or(0, |count| count - 1);
-                if left == 0 {
+                let remaining = self.addresses.get(&ip).map_or(0, |count| count - 1);
+                if remaining == 0 {
                     self.addresses.remove(&ip);
                 } else {
-                    self.addresses.insert(ip, left);
+                    self.addresses.insert(ip, remaining);
                 }
             }
             _ => {}
@@ -125,9 +125,13 @@ pub(crate) fn listen_at(networks: &[IpNet], own: impl IntoIterator<Item = IpAddr
 
 /// Decides how to serve a frontend. `pods` are the pod CIDRs, and `node_ports` the addresses that serve node
 /// ports (`None` for all).
-pub(crate) fn wanted(frontend: &Frontend, pods: &[IpNet], node_ports: Option<&[IpAddr]>) -> DesiredFrontend {
+pub(crate) fn desired_frontend(
+    frontend: &Frontend,
+    pods: &[IpNet],
+    node_ports: Option<&[IpAddr]>,
+) -> DesiredFrontend {
     if frontend.key.protocol() == Protocol::Sctp {
-        return DesiredFrontend::Impossible("userspace mode relays TCP and UDP, not SCTP");
+        return DesiredFrontend::Unsupported("userspace mode relays TCP and UDP, not SCTP");
     }
 
     let mut from = AllowedClients::AllClients;

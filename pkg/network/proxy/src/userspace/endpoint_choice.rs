@@ -183,12 +183,12 @@ impl EndpointChoice {
             return Err(NoEndpointReason::Denied);
         };
 
-        state.balancer.begin(at);
+        state.balancer.connection_opened(at);
         Ok(SelectedEndpoint {
             choice: self.clone(),
             client: origin,
             at,
-            from: from.and_then(|ip| self.shared.sources.hold(ip)),
+            from: from.and_then(|ip| self.shared.sources.acquire(ip)),
         })
     }
 
@@ -214,6 +214,6 @@ impl SelectedEndpoint {
 
 impl Drop for SelectedEndpoint {
     fn drop(&mut self) {
-        self.choice.state.lock().balancer.end(self.at);
+        self.choice.state.lock().balancer.connection_closed(self.at);
     }
 }

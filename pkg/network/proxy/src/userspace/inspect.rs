@@ -11,7 +11,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::local::LocalFor;
 
 use super::Error;
-use super::desired::{Desired, DesiredFrontend, listen_at, wanted};
+use super::desired::{Desired, DesiredFrontend, desired_frontend, listen_at};
 use super::sockets;
 use crate::backend::Difference;
 use crate::model::{Frontend, FrontendKey, Protocol};
@@ -184,14 +184,14 @@ impl Difference for Differences {
 
     /// The operations for a frontend, including the reason if it cannot be served.
     fn of(&self, key: FrontendKey) -> Vec<String> {
-        let impossible = self.impossible.iter().filter(|(other, _)| *other == key);
+        let unsupported = self.impossible.iter().filter(|(other, _)| *other == key);
         let operations = self
             .operations
             .iter()
             .filter(|operation| operation.concerns(key))
             .map(ToString::to_string);
         operations
-            .chain(impossible.map(|(_, why)| (*why).to_string()))
+            .chain(unsupported.map(|(_, reason)| (*reason).to_string()))
             .collect()
     }
 }
@@ -208,7 +208,7 @@ pub fn diff(
     let node_ports = node_ports.map(|networks| listen_at(networks, observed.own.iter().copied()));
     let node_ports = node_ports.as_deref();
     for frontend in frontends {
-        desired.set(frontend.key, Some(wanted(&frontend, pods, node_ports)));
+        desired.set(frontend.key, Some(desired_frontend(&frontend, pods, node_ports)));
     }
 
     let mut difference = Differences::default();
@@ -220,8 +220,8 @@ pub fn diff(
 
     let mut listen = BTreeSet::new();
 
-    for (key, wanted) in &desired.frontends {
-        match wanted {
+    for (key, frontend) in &desired.frontends {
+        match frontend {
             DesiredFrontend::Relay { filter, .. } => {
                 let bind_addresses: Vec<Listening> = sockets::bind_addresses(*key, filter)
                     .into_iter()
@@ -229,14 +229,14 @@ pub fn diff(
                     .collect();
                 if !bind_addresses
                     .iter()
-                    .all(|place| observed.listening.contains(place))
+                    .all(|address| observed.listening.contains(address))
                 {
                     difference.operations.push(Operation::Open(*key));
                 }
                 listen.extend(bind_addresses);
             }
             DesiredFrontend::Refuse => {}
-            DesiredFrontend::Impossible(why) => difference.impossible.push((*key, *why)),
+            DesiredFrontend::Unsupported(reason) => difference.impossible.push((*key, *reason)),
         }
     }
 

@@ -61,7 +61,7 @@ use crate::sysctls::Sysctls;
 use addresses::Addresses;
 use apply::OpenSockets;
 pub(crate) use desired::listen_at;
-use desired::{Desired, wanted};
+use desired::{Desired, desired_frontend};
 use endpoint_choice::Shared;
 pub(crate) use restart::Restart;
 use sockets::Limits;
@@ -124,8 +124,8 @@ impl Relays {
     }
 
     /// Whether connections to pods of other nodes are open, or may still be opened.
-    pub(crate) fn connect_to_other_nodes(&self) -> bool {
-        self.shared.sources.are_held()
+    pub(crate) fn has_remote_connections(&self) -> bool {
+        self.shared.sources.is_in_use()
     }
 }
 
@@ -179,8 +179,8 @@ impl Userspace {
 impl Inner {
     fn set(&mut self, key: FrontendKey, frontend: Option<&Frontend>, pods: &[IpNet]) {
         let node_ports = self.node_port_addresses.as_deref();
-        let wanted = frontend.map(|frontend| wanted(frontend, pods, node_ports));
-        self.desired.set(key, wanted);
+        let desired = frontend.map(|frontend| desired_frontend(frontend, pods, node_ports));
+        self.desired.set(key, desired);
     }
 
     /// Updates the addresses that serve node ports.
@@ -203,7 +203,7 @@ impl Inner {
     fn plan(&mut self) -> Result<plan::Plan, Error> {
         self.update_addresses()?;
         let observed = self.sockets.observe()?;
-        Ok(plan::all(&self.desired, &observed))
+        Ok(plan::full(&self.desired, &observed))
     }
 
     fn converge(&mut self) -> Result<Report, Error> {
@@ -212,14 +212,14 @@ impl Inner {
     }
 
     fn apply(&mut self, plan: &plan::Plan) -> Report {
-        let begin = Instant::now();
+        let start = Instant::now();
         tracing::debug!(operations = plan.operations.len(), "plan");
         tracing::trace!(%plan);
 
         self.sockets.apply(plan, &self.desired);
         Report {
             operations: plan.operations.len(),
-            commit: begin.elapsed(),
+            commit: start.elapsed(),
             ..Report::default()
         }
     }
@@ -264,7 +264,7 @@ impl Backend for Userspace {
             }
 
             let keys = changes.into_iter().map(|(key, _)| key).collect();
-            let plan = plan::some(&inner.desired, &inner.sockets.known(), keys);
+            let plan = plan::incremental(&inner.desired, &inner.sockets.cached(), keys);
             Ok(inner.apply(&plan))
         })
     }
@@ -294,9 +294,9 @@ impl Drop for Userspace {
     /// Established connections continue as long as the threads exist.
     fn drop(&mut self) {
         self.run(|inner| {
-            if self.relays.restart.hands_over() {
-                let none = OpenSockets::new(self.relays.shared.clone());
-                restart::hand_over(self.relays.clone(), std::mem::replace(&mut inner.sockets, none));
+            if self.relays.restart.should_hand_over() {
+                let empty = OpenSockets::new(self.relays.shared.clone());
+                restart::hand_over(self.relays.clone(), std::mem::replace(&mut inner.sockets, empty));
                 return;
             }
 

@@ -18,9 +18,9 @@ pub(crate) struct Observed {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Operation {
-    Place(IpAddr),
+    AddAddress(IpAddr),
     /// Releases an address once its last connection has closed.
-    Release(IpAddr),
+    ReleaseAddress(IpAddr),
     Open(FrontendKey, SocketFilter, Arc<Rules>),
     /// Changes the clients that are allowed.
     SetFilter(FrontendKey, SocketFilter),
@@ -33,8 +33,8 @@ pub(crate) enum Operation {
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Place(ip) => write!(f, "add {ip}"),
-            Self::Release(ip) => write!(f, "delete {ip}"),
+            Self::AddAddress(ip) => write!(f, "add {ip}"),
+            Self::ReleaseAddress(ip) => write!(f, "delete {ip}"),
             Self::Open(key, filter, rules) => {
                 write!(f, "open {key} {filter} to {} endpoints", rules.inside.len())
             }
@@ -59,7 +59,7 @@ impl fmt::Display for Plan {
     }
 }
 
-pub(crate) fn all(desired: &Desired, observed: &Observed) -> Plan {
+pub(crate) fn full(desired: &Desired, observed: &Observed) -> Plan {
     let keys: BTreeSet<FrontendKey> = desired
         .frontends
         .keys()
@@ -70,7 +70,7 @@ pub(crate) fn all(desired: &Desired, observed: &Observed) -> Plan {
     plan(desired, observed, keys, addresses.collect())
 }
 
-pub(crate) fn some(desired: &Desired, observed: &Observed, keys: BTreeSet<FrontendKey>) -> Plan {
+pub(crate) fn incremental(desired: &Desired, observed: &Observed, keys: BTreeSet<FrontendKey>) -> Plan {
     let addresses = keys.iter().filter_map(|key| key.ip()).collect();
     plan(desired, observed, keys, addresses)
 }
@@ -88,19 +88,19 @@ fn plan(
             desired.addresses.contains_key(&ip),
             observed.addresses.contains(&ip),
         ) {
-            (true, false) => operations.push(Operation::Place(ip)),
-            (false, true) => releases.push(Operation::Release(ip)),
+            (true, false) => operations.push(Operation::AddAddress(ip)),
+            (false, true) => releases.push(Operation::ReleaseAddress(ip)),
             _ => {}
         }
     }
 
     for key in keys {
-        let wanted = match desired.frontends.get(&key) {
+        let relay = match desired.frontends.get(&key) {
             Some(DesiredFrontend::Relay { filter, rules }) => Some((filter, rules)),
-            Some(DesiredFrontend::Refuse | DesiredFrontend::Impossible(_)) | None => None,
+            Some(DesiredFrontend::Refuse | DesiredFrontend::Unsupported(_)) | None => None,
         };
 
-        match (wanted, observed.sockets.get(&key)) {
+        match (relay, observed.sockets.get(&key)) {
             (Some((filter, rules)), None) => {
                 operations.push(Operation::Open(key, filter.clone(), rules.clone()))
             }

@@ -6,17 +6,17 @@ use crate::scheduler::Scheduler;
 use crate::userspace::socket_filter::AllowedClients;
 
 /// Applies a plan to the observed state.
-fn carry_out(plan: &Plan, observed: &mut Observed) {
+fn apply(plan: &Plan, observed: &mut Observed) {
     for operation in plan.operations.clone() {
         match operation {
-            Operation::Place(ip) => assert!(observed.addresses.insert(ip), "{ip} is there"),
-            Operation::Release(ip) => {
+            Operation::AddAddress(ip) => assert!(observed.addresses.insert(ip), "{ip} already exists"),
+            Operation::ReleaseAddress(ip) => {
                 let used = observed
                     .sockets
                     .keys()
                     .any(|key| matches!(key, FrontendKey::Address { ip: at, .. } if *at == ip));
                 assert!(!used, "{ip} is needed");
-                assert!(observed.addresses.remove(&ip), "{ip} is not there");
+                assert!(observed.addresses.remove(&ip), "{ip} does not exist");
             }
             Operation::Open(key, filter, rules) => {
                 if let FrontendKey::Address { ip, .. } = key {
@@ -29,9 +29,9 @@ fn carry_out(plan: &Plan, observed: &mut Observed) {
                 );
             }
             Operation::SetFilter(key, filter) => {
-                let held = observed.sockets.get_mut(&key).unwrap();
-                assert_eq!(held.0.at, filter.at, "{key} listens elsewhere");
-                held.0 = filter;
+                let (current, _) = observed.sockets.get_mut(&key).unwrap();
+                assert_eq!(current.at, filter.at, "{key} listens elsewhere");
+                *current = filter;
             }
             Operation::SetRules(key, rules) => observed.sockets.get_mut(&key).unwrap().1 = rules,
             Operation::Close(key) => assert!(observed.sockets.remove(&key).is_some(), "{key} is closed"),
@@ -42,33 +42,37 @@ fn carry_out(plan: &Plan, observed: &mut Observed) {
 fn keys() -> impl Strategy<Value = FrontendKey> {
     (0..3u8, 0..2u16, any::<bool>(), any::<bool>()).prop_map(|(ip, port, udp, address)| {
         let protocol = if udp { Protocol::Udp } else { Protocol::Tcp };
-        match address {
-            true => FrontendKey::Address {
+        if address {
+            FrontendKey::Address {
                 ip: [10, 96, 0, ip].into(),
                 protocol,
                 port,
-            },
-            false => FrontendKey::NodePort {
+            }
+        } else {
+            FrontendKey::NodePort {
                 family: svcnet_netlink::nft::Family::Ip,
                 protocol,
                 port,
-            },
+            }
         }
     })
 }
 
-fn wishes() -> impl Strategy<Value = Option<DesiredFrontend>> {
+fn endpoint(n: u8) -> Endpoint {
+    Endpoint {
+        at: ([10, 244, 0, n], 80).into(),
+        local: true,
+        weight: 1,
+    }
+}
+
+fn desired_frontends() -> impl Strategy<Value = Option<DesiredFrontend>> {
     let filter = prop_oneof![
         Just(AllowedClients::AllClients),
         Just(AllowedClients::NoClient),
         Just(AllowedClients::Inside(["10.0.0.0/8".parse().unwrap()].into()))
     ];
     let relay = (filter, 1..4u8).prop_map(|(from, count)| {
-        let endpoint = |n| Endpoint {
-            at: ([10, 244, 0, n], 80).into(),
-            local: true,
-            weight: 1,
-        };
         let rules = Rules {
             inside: (0..count).map(endpoint).collect(),
             outside: None,
@@ -79,7 +83,11 @@ fn wishes() -> impl Strategy<Value = Option<DesiredFrontend>> {
         let filter = SocketFilter {
             sources: None,
             from,
-            at: (count == 3).then(|| [[192, 0, 2, count].into()].into()),
+            at: if count == 3 {
+                Some([[192, 0, 2, count].into()].into())
+            } else {
+                None
+            },
         };
         Some(DesiredFrontend::Relay {
             filter,
@@ -92,21 +100,26 @@ fn wishes() -> impl Strategy<Value = Option<DesiredFrontend>> {
 proptest! {
     /// Incremental changes give the same result as a start from scratch.
     #[test]
-    fn changes_add_up_to_the_full_result(batches in prop::collection::vec(prop::collection::vec((keys(), wishes()), 1..4), 1..12)) {
-        let (mut desired, mut observed) = (Desired::default(), Observed::default());
+    fn changes_add_up_to_the_full_result(batches in prop::collection::vec(prop::collection::vec((keys(), desired_frontends()), 1..4), 1..12)) {
+        let mut desired = Desired::default();
+        let mut observed = Observed::default();
+
         for batch in batches {
-            let mut touched = BTreeSet::new();
-            for (key, wanted) in batch {
-                desired.set(key, wanted);
-                touched.insert(key);
+            let mut changed = BTreeSet::new();
+            for (key, frontend) in batch {
+                desired.set(key, frontend);
+                changed.insert(key);
             }
-            carry_out(&some(&desired, &observed, touched), &mut observed);
-            prop_assert_eq!(all(&desired, &observed), Plan::default());
+
+            apply(&incremental(&desired, &observed, changed), &mut observed);
+            prop_assert_eq!(full(&desired, &observed), Plan::default());
+
             let mut scratch = Observed::default();
-            carry_out(&all(&desired, &scratch), &mut scratch);
+            apply(&full(&desired, &scratch), &mut scratch);
             prop_assert_eq!(&scratch, &observed);
         }
-        carry_out(&all(&Desired::default(), &observed), &mut observed);
+
+        apply(&full(&Desired::default(), &observed), &mut observed);
         prop_assert_eq!(observed, Observed::default());
     }
 }

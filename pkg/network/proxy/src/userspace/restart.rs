@@ -33,7 +33,7 @@ impl Default for Restart {
 }
 
 impl Restart {
-    pub(super) fn hands_over(&self) -> bool {
+    pub(super) fn should_hand_over(&self) -> bool {
         self.shutdown.is_cancelled() && self.handover.has_grace_period()
     }
 }

@@ -181,30 +181,37 @@ mod tests {
         networks.iter().map(|net| net.parse().unwrap()).collect()
     }
 
+    fn program_length(sources: Option<&[&str]>, from: AllowedClients, ipv6: bool) -> Option<usize> {
+        let filter = SocketFilter {
+            sources: sources.map(networks),
+            from,
+            at: None,
+        };
+        filter.filter(ipv6).map(|filter| filter.len())
+    }
+
     #[test]
     fn each_source_network_takes_a_few_instructions() {
-        let length = |sources: Option<&[&str]>, from: AllowedClients, ipv6| {
-            let filter = SocketFilter {
-                sources: sources.map(networks),
-                from,
-                at: None,
-            };
-            filter.filter(ipv6).map(|filter| filter.len())
-        };
-        assert_eq!(length(None, AllowedClients::AllClients, false), None);
+        assert_eq!(program_length(None, AllowedClients::AllClients, false), None);
         assert_eq!(
-            length(Some(&["10.0.0.0/8"]), AllowedClients::NoClient, false),
+            program_length(Some(&["10.0.0.0/8"]), AllowedClients::NoClient, false),
             Some(1)
         );
+
         let three = AllowedClients::Inside(networks(&["10.0.0.0/8", "0.0.0.0/0", "fd00::/48"]));
-        assert_eq!(length(None, three, false), Some(3 + 4 + 1 + 1));
+        assert_eq!(program_length(None, three, false), Some(3 + 4 + 1 + 1));
+
         let two = AllowedClients::Inside(networks(&["10.0.0.0/8", "fd00::/48"]));
-        assert_eq!(length(None, two.clone(), true), Some(3 + 7 + 1));
+        assert_eq!(program_length(None, two.clone(), true), Some(3 + 7 + 1));
+
         let sources = ["10.0.0.0/8", "fd00::/32"];
         assert_eq!(
-            length(Some(&sources), AllowedClients::AllClients, false),
+            program_length(Some(&sources), AllowedClients::AllClients, false),
             Some(4 + 1 + 1)
         );
-        assert_eq!(length(Some(&sources), two, false), Some(4 + 1 + 3 + 4 + 1));
+        assert_eq!(
+            program_length(Some(&sources), two, false),
+            Some(4 + 1 + 3 + 4 + 1)
+        );
     }
 }

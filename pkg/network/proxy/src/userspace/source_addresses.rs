@@ -46,7 +46,7 @@ impl Sources {
     }
 
     /// Makes the address local and returns a guard, or `None` on failure. Requires CAP_NET_ADMIN.
-    pub(crate) fn hold(&self, ip: IpAddr) -> Option<Source> {
+    pub(crate) fn acquire(&self, ip: IpAddr) -> Option<Source> {
         let mut inner = self.0.lock();
         if !inner.connections.contains_key(&ip) {
             if let Err(error) = inner.rtnl.claim_local_address(LocalFor::RelaySource, ip) {
@@ -65,7 +65,7 @@ impl Sources {
     }
 
     /// Whether a backend or a connection still needs source addresses.
-    pub(crate) fn are_held(&self) -> bool {
+    pub(crate) fn is_in_use(&self) -> bool {
         !self.0.lock().connections.is_empty()
     }
 

@@ -92,21 +92,23 @@ async fn relay(
     permit: OwnedSemaphorePermit,
 ) {
     let Ok(local) = client.local_addr() else { return };
-    let _address = choice.shared.addresses.hold(local.ip());
+    let _address = choice.shared.addresses.acquire(local.ip());
     // Subscribed before the first check, so that no change is missed.
     let mut changes = choice.shared.changes();
 
-    let (server, chosen, _permit) = match connect(peer, local, &choice).await {
-        Ok((server, chosen)) => (server, chosen, Some(permit)),
+    let (server, endpoint, _permit) = match connect(peer, local, &choice).await {
+        Ok((server, endpoint)) => (server, endpoint, Some(permit)),
         Err(NoEndpointReason::NoEndpoint) => return reset(&client),
         // Waiting connections have their own limit, so that they do not block others.
         Err(NoEndpointReason::Denied) => {
             drop(permit);
-            let Some((server, chosen)) = wait(&client, &mut changes, peer, local, &choice).await else {
+            let Some((server, endpoint)) =
+                wait_until_allowed(&client, &mut changes, peer, local, &choice).await
+            else {
                 return reset(&client);
             };
             let permit = choice.shared.connections.clone().acquire_owned().await.ok();
-            (server, chosen, permit)
+            (server, endpoint, permit)
         }
     };
 
@@ -119,7 +121,7 @@ async fn relay(
         _ = stream.set_nodelay(true);
     }
 
-    if copy_bidirectional(&client, &server, &chosen, changes)
+    if copy_bidirectional(&client, &server, &endpoint, changes)
         .await
         .is_err()
     {
@@ -133,7 +135,7 @@ async fn relay(
 async fn copy_bidirectional(
     client: &TcpStream,
     server: &TcpStream,
-    chosen: &SelectedEndpoint,
+    endpoint: &SelectedEndpoint,
     mut changes: Option<watch::Receiver<u64>>,
 ) -> io::Result<()> {
     let both = async { tokio::try_join!(copy(client, server), copy(server, client)) };
@@ -143,10 +145,10 @@ async fn copy_bidirectional(
             changes.borrow_and_update();
         }
 
-        let allowed = chosen.is_allowed();
+        let allowed = endpoint.is_allowed();
         tokio::select! {
             result = &mut both, if allowed => return result.map(drop),
-            () = next(&mut changes) => {}
+            () = next_policy_change(&mut changes) => {}
             () = peer_closed(client), if !allowed => return Err(io::ErrorKind::ConnectionReset.into()),
             () = peer_closed(server), if !allowed => return Err(io::ErrorKind::ConnectionReset.into()),
         }
@@ -184,7 +186,7 @@ async fn copy(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
 }
 
 /// Waits for the next change of policies; forever if there will be none.
-async fn next(changes: &mut Option<watch::Receiver<u64>>) {
+async fn next_policy_change(changes: &mut Option<watch::Receiver<u64>>) {
     if let Some(receiver) = changes {
         if receiver.changed().await.is_ok() {
             return;
@@ -206,7 +208,7 @@ async fn peer_closed(stream: &TcpStream) {
 
 /// Keeps a denied client waiting until policies allow it or it disconnects. `None` if the connection should
 /// be closed.
-async fn wait(
+async fn wait_until_allowed(
     client: &TcpStream,
     changes: &mut Option<watch::Receiver<u64>>,
     peer: SocketAddr,
@@ -217,17 +219,17 @@ async fn wait(
     let deadline = Instant::now() + DENIED_MAX;
     let retry = async {
         loop {
-            _ = timeout(WAIT_RETRY_INTERVAL, next(changes)).await;
+            _ = timeout(WAIT_RETRY_INTERVAL, next_policy_change(changes)).await;
             match connect(peer, local, choice).await {
                 Err(NoEndpointReason::Denied) => {}
                 Err(NoEndpointReason::NoEndpoint) => return None,
-                Ok(served) => return Some(served),
+                Ok(connected) => return Some(connected),
             }
         }
     };
 
     tokio::select! {
-        served = timeout_at(deadline, retry) => served.ok().flatten(),
+        connected = timeout_at(deadline, retry) => connected.ok().flatten(),
         () = peer_closed(client) => None,
     }
 }
@@ -244,30 +246,30 @@ async fn connect(
     for limit in CONNECT_TIMEOUTS {
         let untried = choice.choose(peer.ip(), local, &[&refused[..], &timed_out[..]].concat());
         // An endpoint that timed out may still respond; one that refused will not.
-        let chosen = match untried {
-            Ok(chosen) => chosen,
+        let endpoint = match untried {
+            Ok(endpoint) => endpoint,
             Err(_) => match choice.choose(peer.ip(), local, &refused) {
-                Ok(chosen) => chosen,
+                Ok(endpoint) => endpoint,
                 // Some endpoints were reached but refused, so the client is refused too.
                 Err(NoEndpointReason::Denied) if !refused.is_empty() => {
                     return Err(NoEndpointReason::NoEndpoint);
                 }
-                Err(unserved) => return Err(unserved),
+                Err(reason) => return Err(reason),
             },
         };
 
-        let failed: io::Error = match timeout(limit, connect_endpoint(&chosen)).await {
-            Ok(Ok(server)) => return Ok((server, chosen)),
+        let error: io::Error = match timeout(limit, connect_endpoint(&endpoint)).await {
+            Ok(Ok(server)) => return Ok((server, endpoint)),
             Ok(Err(error)) => {
-                refused.push(chosen.at);
+                refused.push(endpoint.at);
                 error
             }
             Err(_) => {
-                timed_out.push(chosen.at);
+                timed_out.push(endpoint.at);
                 io::ErrorKind::TimedOut.into()
             }
         };
-        tracing::debug!(src.addr = %peer, dst.addr = %chosen.at, reason = %failed, "an endpoint does not \
+        tracing::debug!(src.addr = %peer, dst.addr = %endpoint.at, reason = %error, "an endpoint does not \
             respond");
     }
 
@@ -275,12 +277,12 @@ async fn connect(
 }
 
 /// Connects to an endpoint from the required source address.
-async fn connect_endpoint(chosen: &SelectedEndpoint) -> io::Result<TcpStream> {
-    let Some(source) = &chosen.from else {
-        return TcpStream::connect(chosen.at).await;
+async fn connect_endpoint(endpoint: &SelectedEndpoint) -> io::Result<TcpStream> {
+    let Some(source) = &endpoint.from else {
+        return TcpStream::connect(endpoint.at).await;
     };
 
-    let socket = if chosen.at.is_ipv4() {
+    let socket = if endpoint.at.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
         TcpSocket::new_v6()?
@@ -290,7 +292,7 @@ async fn connect_endpoint(chosen: &SelectedEndpoint) -> io::Result<TcpStream> {
     // Delays the choice of the port until the endpoint is known, which gives more ports for each endpoint.
     setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
     socket.bind(SocketAddr::new(source.ip, 0))?;
-    socket.connect(chosen.at).await
+    socket.connect(endpoint.at).await
 }
 
 /// Allows binding to an address that is on no link.

@@ -68,11 +68,11 @@ struct Client {
 
 /// A client's socket to its endpoint.
 struct Session {
-    chosen: SelectedEndpoint,
+    endpoint: SelectedEndpoint,
     socket: UdpSocket,
     started_at: Instant,
-    used: Mutex<Instant>,
-    answered: AtomicBool,
+    last_used: Mutex<Instant>,
+    has_reply: AtomicBool,
 }
 
 impl UdpRelay {
@@ -98,7 +98,7 @@ impl UdpRelay {
 
     /// Sets the rules for new clients, and for clients whose endpoint was removed.
     pub(crate) fn set_rules(&self, rules: &Rules) {
-        self.retain_clients(|session| rules.has(session.chosen.at));
+        self.retain_clients(|session| rules.has_endpoint(session.endpoint.at));
     }
 
     /// Acquires a permit for a new client, if necessary by evicting one that has received its response.
@@ -117,7 +117,7 @@ impl UdpRelay {
             .is_none_or(|last| now.duration_since(last) >= EVICT_INTERVAL)
         {
             shortage.evicted = Some(now);
-            self.retain_clients(|session| !session.is_done(now));
+            self.retain_clients(|session| !session.is_evictable(now));
         }
 
         let permit = sessions.clone().try_acquire_owned().ok();
@@ -155,7 +155,7 @@ impl UdpRelay {
             return std::future::pending().await;
         };
         while changes.changed().await.is_ok() {
-            self.retain_clients(|session| session.chosen.is_allowed());
+            self.retain_clients(|session| session.endpoint.is_allowed());
         }
         std::future::pending().await
     }
@@ -222,21 +222,21 @@ impl UdpRelay {
         let permit = self.permit()?;
         let Peer { client, local } = peer;
         // Denied datagrams are dropped, as in the kernel.
-        let chosen = self
+        let endpoint = self
             .choice
             .choose(client.ip(), SocketAddr::new(local, self.port), &[])
             .ok()?;
 
-        let session = match socket_to(&chosen) {
+        let session = match socket_to(&endpoint) {
             Ok(socket) => Arc::new(Session {
-                chosen,
+                endpoint,
                 socket,
                 started_at: Instant::now(),
-                used: Mutex::new(Instant::now()),
-                answered: AtomicBool::new(false),
+                last_used: Mutex::new(Instant::now()),
+                has_reply: AtomicBool::new(false),
             }),
             Err(error) => {
-                tracing::debug!(%error, dst.addr = %chosen.at, "cannot open a socket to an endpoint");
+                tracing::debug!(%error, dst.addr = %endpoint.at, "cannot open a socket to an endpoint");
                 return None;
             }
         };
@@ -256,7 +256,7 @@ impl UdpRelay {
         drop(clients);
 
         // A concurrent change of policies did not see this client.
-        if session.chosen.is_allowed() {
+        if session.endpoint.is_allowed() {
             return Some(session);
         }
         self.retain_clients(|kept| !std::ptr::eq(kept, &*session));
@@ -291,7 +291,7 @@ impl UdpRelay {
         loop {
             match session.socket.try_recv(&mut buffer) {
                 Ok(length) => {
-                    session.answered.store(true, Ordering::Relaxed);
+                    session.has_reply.store(true, Ordering::Relaxed);
                     session.touch();
                     if let Err(error) = send(&self.socket, peer, &buffer[..length]) {
                         tracing::trace!(%error, dst.addr = %peer.client, "send to a client");
@@ -306,42 +306,42 @@ impl UdpRelay {
 
 impl Session {
     fn touch(&self) {
-        *self.used.lock() = Instant::now();
+        *self.last_used.lock() = Instant::now();
     }
 
-    fn used(&self) -> Instant {
-        *self.used.lock()
+    fn last_used(&self) -> Instant {
+        *self.last_used.lock()
     }
 
     fn deadline(&self) -> Instant {
-        let used = self.used();
-        let answered = self.answered.load(Ordering::Relaxed);
-        used + idle(answered, used.duration_since(self.started_at))
+        let last_used = self.last_used();
+        let has_reply = self.has_reply.load(Ordering::Relaxed);
+        last_used + idle_timeout(has_reply, last_used.duration_since(self.started_at))
     }
 
     /// Whether the client has received its response, and is unlikely to send more.
-    fn is_done(&self, now: Instant) -> bool {
-        let used = self.used();
-        let answered = self.answered.load(Ordering::Relaxed);
-        answered
-            && used.duration_since(self.started_at) < STREAM_AFTER
-            && now.duration_since(used) >= IDLE_BEFORE_EVICTION
+    fn is_evictable(&self, now: Instant) -> bool {
+        let last_used = self.last_used();
+        let has_reply = self.has_reply.load(Ordering::Relaxed);
+        has_reply
+            && last_used.duration_since(self.started_at) < STREAM_AFTER
+            && now.duration_since(last_used) >= IDLE_BEFORE_EVICTION
     }
 }
 
 /// The idle timeout of a client, depending on how long it was active.
-fn idle(answered: bool, active: Duration) -> Duration {
-    if answered && active > STREAM_AFTER {
+fn idle_timeout(has_reply: bool, active: Duration) -> Duration {
+    if has_reply && active > STREAM_AFTER {
         IDLE_STREAM
     } else {
         IDLE
     }
 }
 
-fn socket_to(chosen: &SelectedEndpoint) -> io::Result<UdpSocket> {
-    let at = chosen.at;
+fn socket_to(endpoint: &SelectedEndpoint) -> io::Result<UdpSocket> {
+    let at = endpoint.at;
     let socket = Socket::new(Domain::for_address(at), Type::DGRAM.nonblocking(), None)?;
-    if let Some(source) = &chosen.from {
+    if let Some(source) = &endpoint.from {
         bind_source(&socket, source.ip)?;
         socket.bind(&SocketAddr::new(source.ip, 0).into())?;
     }
@@ -425,13 +425,17 @@ mod tests {
     #[test]
     fn only_streams_are_kept_for_long() {
         let seconds = Duration::from_secs;
-        assert_eq!(idle(false, seconds(0)), seconds(30), "no answer");
-        assert_eq!(idle(true, seconds(1)), seconds(30), "a question and its answer");
-        assert_eq!(idle(true, seconds(3)), seconds(120), "a stream");
+        assert_eq!(idle_timeout(false, seconds(0)), seconds(30), "no reply");
         assert_eq!(
-            idle(false, seconds(3)),
+            idle_timeout(true, seconds(1)),
             seconds(30),
-            "a client that nobody answers"
+            "a request and its reply"
+        );
+        assert_eq!(idle_timeout(true, seconds(3)), seconds(120), "a stream");
+        assert_eq!(
+            idle_timeout(false, seconds(3)),
+            seconds(30),
+            "a stream without replies"
         );
     }
 }

@@ -175,15 +175,18 @@ mod tests {
         Change::Apply(Arc::new(from_value(service).unwrap()))
     }
 
-    fn served(view: &View) -> String {
+    fn frontend_keys(view: &View) -> String {
         let all = frontends("a/web", view, &Settings::default());
         let all: Vec<String> = all.iter().map(|frontend| frontend.key.to_string()).collect();
         all.join(", ")
     }
 
+    fn address(last: u8) -> IpAddr {
+        IpAddr::from([192, 0, 2, last])
+    }
+
     #[test]
     fn a_granted_port_answers_on_the_addresses_that_nothing_else_uses() {
-        let address = |last: u8| IpAddr::from([192, 0, 2, last]);
         let mut view = View::new("n1");
         let mut dirty = BTreeSet::new();
         view.change_services(service("web", json!([])), &mut dirty);
@@ -199,24 +202,24 @@ mod tests {
             ..ports.clone()
         };
         view.change_held_ports(confined, &mut dirty);
-        assert_eq!(served(&view), "10.96.0.7:8080 tcp");
+        assert_eq!(frontend_keys(&view), "10.96.0.7:8080 tcp");
 
         view.change_held_ports(ports, &mut dirty);
         assert_eq!(
-            served(&view),
+            frontend_keys(&view),
             "10.96.0.7:8080 tcp, 192.0.2.1:8080 tcp, 192.0.2.2:8080 tcp"
         );
 
         dirty.clear();
         view.change_services(service("pool", json!([{"ip": "192.0.2.2"}])), &mut dirty);
         assert!(dirty.contains("a/web"));
-        assert_eq!(served(&view), "10.96.0.7:8080 tcp, 192.0.2.1:8080 tcp");
+        assert_eq!(frontend_keys(&view), "10.96.0.7:8080 tcp, 192.0.2.1:8080 tcp");
 
         view.limit_addresses(&"primary".parse().unwrap(), &mut dirty);
-        assert_eq!(served(&view), "10.96.0.7:8080 tcp");
+        assert_eq!(frontend_keys(&view), "10.96.0.7:8080 tcp");
 
         dirty.clear();
         view.change_held_ports(HeldPorts::default(), &mut dirty);
-        assert!(dirty.contains("a/web") && served(&view).contains("node port 30080"));
+        assert!(dirty.contains("a/web") && frontend_keys(&view).contains("node port 30080"));
     }
 }

@@ -60,7 +60,7 @@ impl NodeFacts {
             addresses: node::internal_ips(node).collect(),
             pod_cidrs: node::pod_cidrs(node).iter().map(|cidr| cidr.net()).collect(),
             forwarded: ForwardedPort::of(node)
-                .map(|one| (one.service.to_string().into(), one.protocol, one.port))
+                .map(|port| (port.service.to_string().into(), port.protocol, port.port))
                 .collect(),
         }
     }
@@ -145,7 +145,7 @@ impl Names {
     }
 
     /// Drops names that no endpoint has any more.
-    pub(super) fn forget_unused(&mut self) {
+    pub(super) fn remove_unused(&mut self) {
         self.known.retain(|name| Name::strong_count(name) > 1);
         self.known.shrink_if_sparse();
         self.released = 0;
@@ -156,10 +156,10 @@ impl Names {
         self.released += slice.ports.len() + slice.endpoints.len();
     }
 
-    /// Like [`forget_unused`](Self::forget_unused), but so rarely that the cost is proportional to the changes.
-    pub(super) fn forget_unused_if_due(&mut self) {
+    /// Like [`remove_unused`](Self::forget_unused), but so rarely that the cost is proportional to the changes.
+    pub(super) fn remove_unused_if_due(&mut self) {
         if self.released > self.known.len() / 16 {
-            self.forget_unused();
+            self.remove_unused();
         }
     }
 }

@@ -8,10 +8,13 @@ use serde_json::json;
 use svcnet_proxy::ipvs::{self, Drained, LINK};
 use svcnet_proxy::{FrontendKey, Nftables};
 
-use crate::world::{self, A, B, C, TIMEOUT, World, ask, ask_on, ask_udp, connect, node_ports, service, udp};
-use crate::{NODE_PORT, VIP, backend, listing, names, web, weights};
+use crate::world::{
+    self, A, B, C, TIMEOUT, World, connect, connect_udp, request, request_on, request_udp, service,
+    with_node_ports,
+};
+use crate::{NODE_PORT, VIP, backend, listing, reached_endpoints, web, weights};
 
-/// A world with a Service that also has a node port, and open connections to it from each vantage.
+/// A world with a Service that also has a node port, and open connections to it from outside, a pod and the node.
 struct Handover {
     world: World,
     open: Vec<(TcpStream, String)>,
@@ -20,11 +23,12 @@ struct Handover {
 impl Handover {
     fn new() -> Self {
         let mut world = web(&[A, B, C]);
-        world.service(service(
+        world.apply_service(service(
             "web",
             "10.96.1.1",
-            node_ports(json!({ "type": "NodePort" })),
+            with_node_ports(json!({ "type": "NodePort" })),
         ));
+
         let from = [
             (&world.client, VIP),
             (&world.client, NODE_PORT),
@@ -33,7 +37,7 @@ impl Handover {
         ];
         let open = from.map(|(from, to)| {
             let mut stream = connect(from, to, TIMEOUT).unwrap();
-            let (name, _) = ask_on(&mut stream).unwrap();
+            let name = request_on(&mut stream).unwrap().name;
             (stream, name)
         });
         Self {
@@ -42,20 +46,23 @@ impl Handover {
         }
     }
 
-    fn take_over(&mut self) {
+    fn switch_to_nftables(&mut self) {
         let services = world::settings().service_cidrs;
-        let open = || Nftables::open(&world::pod_networks(), &services).unwrap();
-        let backend = self.world.node.run(open).unwrap();
+        let backend = self
+            .world
+            .node
+            .run(|| Nftables::open(&world::pod_networks(), &services).unwrap())
+            .unwrap();
         self.world.switch(Box::new(backend));
     }
 
-    fn leave(&self) -> Drained {
+    fn drain_ipvs(&self) -> Drained {
         self.world.node.run(|| ipvs::drain().unwrap()).unwrap().drained
     }
 
-    fn all_go_on(&mut self) {
+    fn assert_connections_survive(&mut self) {
         for (stream, name) in &mut self.open {
-            assert_eq!(ask_on(stream).unwrap().0, *name, "the connection survives");
+            assert_eq!(request_on(stream).unwrap().name, *name, "the connection survives");
         }
     }
 }
@@ -64,33 +71,41 @@ impl Handover {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn nftables_takes_over_and_open_connections_go_on() {
     let mut handover = Handover::new();
-    let listen = || TcpListener::bind("0.0.0.0:2222").unwrap();
-    let listener = handover.world.node.run(listen).unwrap();
-    let datagrams = udp(&handover.world.client, VIP);
-    ask_udp(&datagrams, TIMEOUT).unwrap();
-    handover.take_over();
+    let listener = handover
+        .world
+        .node
+        .run(|| TcpListener::bind("0.0.0.0:2222").unwrap())
+        .unwrap();
+    let udp_client = connect_udp(&handover.world.client, VIP);
+    request_udp(&udp_client, TIMEOUT).unwrap();
+
+    handover.switch_to_nftables();
     for _ in 0..2 {
         assert_eq!(
-            handover.leave(),
+            handover.drain_ipvs(),
             Drained::Pending(2),
             "{}",
             listing(&handover.world)
         );
-        handover.all_go_on();
+        handover.assert_connections_survive();
     }
+
     let keys: Vec<FrontendKey> = handover.world.engine().desired().map(|f| f.key).collect();
     let world = &handover.world;
-    let forget = || svcnet_proxy::nftables::forget(keys.iter().copied()).unwrap();
-    world.node.run(forget).unwrap();
+    world
+        .node
+        .run(|| svcnet_proxy::nftables::forget(keys.iter().copied()).unwrap())
+        .unwrap();
     assert!(weights(world, VIP, 6).iter().all(|(_, weight)| *weight == 0));
     assert!(
         weights(world, VIP, 17).is_empty(),
         "UDP has no connections to keep"
     );
-    ask_udp(&datagrams, TIMEOUT).unwrap();
+    request_udp(&udp_client, TIMEOUT).unwrap();
+
     for from in [&world.client, &world.a, &world.node] {
-        ask(from, VIP).unwrap();
-        ask(from, NODE_PORT).unwrap();
+        request(from, VIP).unwrap();
+        request(from, NODE_PORT).unwrap();
         let error = connect(from, "10.96.1.1:2222", TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "a port of the host");
     }
@@ -101,37 +116,46 @@ fn nftables_takes_over_and_open_connections_go_on() {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn connections_taken_over_by_nftables_return_or_end() {
     let mut handover = Handover::new();
-    handover.take_over();
-    assert_eq!(handover.leave(), Drained::Pending(2));
+    handover.switch_to_nftables();
+    assert_eq!(handover.drain_ipvs(), Drained::Pending(2));
+
     let previous = handover.world.node.run(backend).unwrap();
     handover.world.switch(previous);
-    let clean = || svcnet_proxy::nftables::cleanup().unwrap();
-    assert!(handover.world.node.run(clean).unwrap());
+    assert!(
+        handover
+            .world
+            .node
+            .run(|| svcnet_proxy::nftables::cleanup().unwrap())
+            .unwrap()
+    );
     assert!(
         weights(&handover.world, VIP, 6)
             .iter()
             .all(|(_, weight)| *weight == 1)
     );
-    handover.all_go_on();
-    assert_eq!(names(&handover.world.client, VIP), ["a", "b", "c"]);
+    handover.assert_connections_survive();
+    assert_eq!(reached_endpoints(&handover.world.client, VIP), ["a", "b", "c"]);
 
-    handover.take_over();
-    assert_eq!(handover.leave(), Drained::Pending(2));
+    handover.switch_to_nftables();
+    assert_eq!(handover.drain_ipvs(), Drained::Pending(2));
+
     // Closed by a reset, which the kernel soon forgets.
     for (stream, _) in handover.open.drain(..) {
         let linger = socket2::SockRef::from(&stream);
         linger.set_linger(Some(Duration::ZERO)).unwrap();
     }
+
     let deadline = Instant::now() + 4 * TIMEOUT;
-    while handover.leave() != Drained::Done {
+    while handover.drain_ipvs() != Drained::Done {
         assert!(Instant::now() < deadline, "{}", listing(&handover.world));
         std::thread::sleep(Duration::from_millis(500));
     }
-    assert_eq!(handover.leave(), Drained::Nothing);
+    assert_eq!(handover.drain_ipvs(), Drained::Nothing);
+
     let world = &handover.world;
     let links = world::run(&world.node, "ip", &["-br", "link"]);
     assert!(!links.contains(LINK), "{links}");
     let tables = world::run(&world.node, "nft", &["list", "tables"]);
     assert!(!tables.contains("svcnet-ipvs"), "{tables}");
-    ask(&world.client, VIP).unwrap();
+    request(&world.client, VIP).unwrap();
 }

@@ -1,4 +1,4 @@
-//! The IPVS backend against a real kernel: services read back, and real connections from each vantage.
+//! The IPVS backend against a real kernel: services read back, and real connections from all kinds of clients.
 //! `test/vm/run ipvs-kernel` runs these tests in a virtual machine.
 #![allow(
     clippy::unwrap_used,
@@ -28,7 +28,8 @@ use svcnet_proxy::inspect::affinity_of_client;
 use svcnet_proxy::ipvs::{self, Config, Ipvs, LINK};
 use svcnet_proxy::{Backend, Mode, Protocol};
 use world::{
-    A, B, C, CLIENT, NODE, TIMEOUT, World, ask, ask_on, ask_udp, connect, ip, node_ports, service, slice, udp,
+    A, B, C, CLIENT, NODE, Response, TIMEOUT, World, connect, connect_udp, ip, request, request_on,
+    request_udp, service, slice, with_node_ports,
 };
 
 const VIP: &str = "10.96.1.1:80";
@@ -44,13 +45,13 @@ fn backend() -> Box<dyn Backend> {
 }
 
 fn world() -> World {
-    let world = World::with(backend);
-    reach_from_outside(&world);
+    let world = World::with_backend(backend);
+    route_cluster_ips(&world);
     world
 }
 
 /// Routes ClusterIPs to the node from outside, too.
-fn reach_from_outside(world: &World) {
+fn route_cluster_ips(world: &World) {
     ip(&world.client, &format!("route add 10.96.0.0/12 via {NODE}"));
 }
 
@@ -91,37 +92,41 @@ fn with_scheduler(mut service: Value, scheduler: &str) -> Value {
 }
 
 /// The names of all endpoints that answer. Scheduling is round-robin, so a few connections find them all.
-fn names(ns: &OwnedNetNs, to: &str) -> Vec<String> {
-    let names: BTreeSet<String> = (0..6).map(|_| ask(ns, to).unwrap().0).collect();
+fn reached_endpoints(ns: &OwnedNetNs, to: &str) -> Vec<String> {
+    let names: BTreeSet<String> = (0..6).map(|_| request(ns, to).unwrap().name).collect();
     names.into_iter().collect()
 }
 
 /// A world with a Service that has these endpoints.
 fn web(endpoints: &[&str]) -> World {
     let mut world = world();
-    world.service(service("web", "10.96.1.1", json!({})));
-    world.slice(slice("web", endpoints));
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    world.apply_slice(slice("web", endpoints));
     world
+}
+
+/// Only the names, because a new link reports its state a moment later.
+fn link_names(world: &World) -> Vec<String> {
+    world::run(&world.node, "ip", &["-br", "link"])
+        .lines()
+        .filter_map(|line| line.split_whitespace().next())
+        .map(str::to_string)
+        .collect()
 }
 
 #[test]
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn the_kernel_supports_ipvs_and_the_probe_leaves_nothing() {
     let world = world();
-    // Names only: a new link reports its state a moment later.
-    let links = || {
-        let shown = world::run(&world.node, "ip", &["-br", "link"]);
-        let names = shown.lines().filter_map(|line| line.split_whitespace().next());
-        names.map(str::to_string).collect::<Vec<_>>()
-    };
-    assert!(links().iter().any(|name| name == LINK));
+    assert!(link_names(&world).iter().any(|name| name == LINK));
+
     world.node.run(|| ipvs::cleanup().unwrap()).unwrap();
-    let before = links();
+    let before = link_names(&world);
     world
         .node
         .run(|| ipvs::probe().unwrap_or_else(|error| panic!("{error}")))
         .unwrap();
-    assert_eq!(links(), before);
+    assert_eq!(link_names(&world), before);
 }
 
 #[test]
@@ -133,24 +138,28 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
         (&world.node, "the node"),
         (&world.client, "outside"),
     ] {
-        assert_eq!(names(from, VIP), ["a", "b", "c"], "from {what}");
+        assert_eq!(reached_endpoints(from, VIP), ["a", "b", "c"], "from {what}");
     }
+
     for _ in 0..4 {
-        let (name, peer) = ask(&world.a, VIP).unwrap();
-        let wanted = if name == "a" { "10.244.1.1" } else { A };
+        let Response { name, peer } = request(&world.a, VIP).unwrap();
+        let expected = if name == "a" { "10.244.1.1" } else { A };
         assert_eq!(
-            peer, wanted,
+            peer, expected,
             "{name}: a pod that reaches itself is masqueraded, others are not"
         );
-        let (name, peer) = ask_udp(&udp(&world.a, VIP), TIMEOUT).unwrap();
-        let wanted = if name == "a" { "10.244.1.1" } else { A };
-        assert_eq!(peer, wanted, "{name} over UDP");
-        let (name, peer) = ask(&world.client, VIP).unwrap();
-        let wanted = if name == "c" { "172.31.0.1" } else { "10.244.1.1" };
-        assert_eq!(peer, wanted, "{name}: outside clients are masqueraded");
-        let (name, peer) = ask(&world.node, VIP).unwrap();
-        let wanted = if name == "c" { "172.31.0.1" } else { "10.244.1.1" };
-        assert_eq!(peer, wanted, "{name}: the node uses its own address");
+
+        let Response { name, peer } = request_udp(&connect_udp(&world.a, VIP), TIMEOUT).unwrap();
+        let expected = if name == "a" { "10.244.1.1" } else { A };
+        assert_eq!(peer, expected, "{name} over UDP");
+
+        let Response { name, peer } = request(&world.client, VIP).unwrap();
+        let expected = if name == "c" { "172.31.0.1" } else { "10.244.1.1" };
+        assert_eq!(peer, expected, "{name}: outside clients are masqueraded");
+
+        let Response { name, peer } = request(&world.node, VIP).unwrap();
+        let expected = if name == "c" { "172.31.0.1" } else { "10.244.1.1" };
+        assert_eq!(peer, expected, "{name}: the node uses its own address");
     }
 }
 
@@ -158,10 +167,13 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn two_endpoints_take_turns() {
     let world = web(&[A, B]);
-    let answers: Vec<String> = (0..10).map(|_| ask(&world.client, VIP).unwrap().0).collect();
-    for pair in answers.windows(2) {
-        assert_ne!(pair[0], pair[1], "{answers:?}");
+    let responders: Vec<String> = (0..10)
+        .map(|_| request(&world.client, VIP).unwrap().name)
+        .collect();
+    for pair in responders.windows(2) {
+        assert_ne!(pair[0], pair[1], "{responders:?}");
     }
+
     let text = listing(&world);
     let lines: Vec<Vec<&str>> = text
         .lines()
@@ -176,6 +188,7 @@ fn two_endpoints_take_turns() {
             "TCP and UDP: {text}"
         );
     }
+
     // All of our tables can be listed, with names.
     let rules = world.listing();
     assert!(
@@ -189,32 +202,34 @@ fn two_endpoints_take_turns() {
 fn schedulers_are_changed_in_place() {
     let mut world = web(&[A, B]);
     let mut established = connect(&world.client, VIP, TIMEOUT).unwrap();
-    ask_on(&mut established).unwrap();
+    request_on(&mut established).unwrap();
+
     for scheduler in [
         "rr", "wrr", "lc", "wlc", "dh", "sh", "sed", "nq", "lblc", "lblcr", "mh",
     ] {
-        world.service(with_scheduler(service("web", "10.96.1.1", json!({})), scheduler));
+        world.apply_service(with_scheduler(service("web", "10.96.1.1", json!({})), scheduler));
         let services = kernel(&world).services().unwrap();
         let found = services
             .iter()
             .find(|s| s.identity == Identity::Address(at(VIP, 6)))
             .unwrap();
         assert_eq!(found.scheduler, scheduler);
-        ask(&world.client, VIP).unwrap_or_else(|error| panic!("by {scheduler}: {error}"));
+        request(&world.client, VIP).unwrap_or_else(|error| panic!("by {scheduler}: {error}"));
     }
-    ask_on(&mut established).expect("the connection survives");
+    request_on(&mut established).expect("the connection survives");
+
     // Source hashing sends a client to the same endpoint each time, and breaks no connection while another
     // endpoint drains.
     for scheduler in ["sh", "mh"] {
-        world.service(with_scheduler(service("web", "10.96.1.1", json!({})), scheduler));
-        world.slice(slice("web", &[A, B]));
-        assert_eq!(names(&world.client, VIP).len(), 1, "{scheduler}");
-        for rest in [A, B] {
-            world.slice(slice("web", &[rest]));
+        world.apply_service(with_scheduler(service("web", "10.96.1.1", json!({})), scheduler));
+        world.apply_slice(slice("web", &[A, B]));
+        assert_eq!(reached_endpoints(&world.client, VIP).len(), 1, "{scheduler}");
+        for remaining_ip in [A, B] {
+            world.apply_slice(slice("web", &[remaining_ip]));
             assert_eq!(
-                names(&world.client, VIP).len(),
+                reached_endpoints(&world.client, VIP).len(),
                 1,
-                "{scheduler}, only {rest} is left"
+                "{scheduler}, only {remaining_ip} is left"
             );
         }
     }
@@ -224,31 +239,34 @@ fn schedulers_are_changed_in_place() {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn node_ports_answer_on_each_address_of_the_node() {
     let mut world = world();
-    world.service(service(
+    world.apply_service(service(
         "web",
         "10.96.1.1",
-        node_ports(json!({ "type": "NodePort" })),
+        with_node_ports(json!({ "type": "NodePort" })),
     ));
-    world.slice(slice("web", &[A, C]));
+    world.apply_slice(slice("web", &[A, C]));
+
     let port = format!("{NODE}:30080");
     for (from, what) in [
         (&world.client, "outside"),
         (&world.node, "the node"),
         (&world.b, "a pod"),
     ] {
-        assert_eq!(names(from, &port), ["a", "c"], "from {what}");
+        assert_eq!(reached_endpoints(from, &port), ["a", "c"], "from {what}");
     }
     assert_eq!(
-        names(&world.b, "10.244.1.1:30080"),
+        reached_endpoints(&world.b, "10.244.1.1:30080"),
         ["a", "c"],
         "the pods' side of the node"
     );
+
     for _ in 0..4 {
-        let (name, peer) = ask(&world.client, &port).unwrap();
-        let wanted = if name == "a" { "10.244.1.1" } else { "172.31.0.1" };
-        assert_eq!(peer, wanted, "policy Cluster masquerades");
-        ask_udp(&udp(&world.client, &port), TIMEOUT).unwrap();
+        let Response { name, peer } = request(&world.client, &port).unwrap();
+        let expected = if name == "a" { "10.244.1.1" } else { "172.31.0.1" };
+        assert_eq!(peer, expected, "policy Cluster masquerades");
+        request_udp(&connect_udp(&world.client, &port), TIMEOUT).unwrap();
     }
+
     // An address that the node gets later.
     ip(&world.node, "addr add 172.30.0.77/24 dev lan");
     assert!(
@@ -256,7 +274,8 @@ fn node_ports_answer_on_each_address_of_the_node() {
         "the foreign change is noticed"
     );
     world.sync();
-    assert_eq!(names(&world.client, "172.30.0.77:30080"), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.client, "172.30.0.77:30080"), ["a", "c"]);
+
     ip(&world.node, "addr del 172.30.0.77/24 dev lan");
     assert!(world.engine().check().unwrap(), "this change is noticed, too");
     world.sync();
@@ -272,20 +291,22 @@ fn node_ports_answer_on_each_address_of_the_node() {
 fn external_policy_local_keeps_source_addresses() {
     let mut world = world();
     let spec = json!({ "type": "LoadBalancer", "externalTrafficPolicy": "Local" });
-    world.service(service("web", "10.96.1.1", node_ports(spec)));
-    world.slice(slice("web", &[A, C]));
+    world.apply_service(service("web", "10.96.1.1", with_node_ports(spec)));
+    world.apply_slice(slice("web", &[A, C]));
+
     for to in [format!("{NODE}:30080"), "203.0.113.7:80".into()] {
         for _ in 0..3 {
             assert_eq!(
-                ask(&world.client, &to).unwrap(),
-                ("a".into(), CLIENT.into()),
+                request(&world.client, &to).unwrap(),
+                Response::new("a", CLIENT),
                 "{to}"
             );
         }
-        ask(&world.b, &to).unwrap();
-        ask(&world.node, &to).unwrap();
+        request(&world.b, &to).unwrap();
+        request(&world.node, &to).unwrap();
     }
-    world.slice(slice("web", &[C]));
+
+    world.apply_slice(slice("web", &[C]));
     let node_port = format!("{NODE}:30080");
     let error = connect(&world.client, &node_port, Duration::from_secs(2)).unwrap_err();
     assert_eq!(
@@ -293,12 +314,14 @@ fn external_policy_local_keeps_source_addresses() {
         ErrorKind::TimedOut,
         "a node port drops clients from outside"
     );
+
     for to in [node_port.as_str(), "203.0.113.7:80"] {
-        assert_eq!(ask(&world.b, to).unwrap().0, "c", "{to} from a pod");
-        assert_eq!(ask(&world.node, to).unwrap().0, "c", "{to} from the node");
+        assert_eq!(request(&world.b, to).unwrap().name, "c", "{to} from a pod");
+        assert_eq!(request(&world.node, to).unwrap().name, "c", "{to} from the node");
     }
+
     // An announced address, which is about to move to the other node.
-    assert_eq!(ask(&world.client, "203.0.113.7:80").unwrap().0, "c");
+    assert_eq!(request(&world.client, "203.0.113.7:80").unwrap().name, "c");
 }
 
 #[test]
@@ -310,29 +333,33 @@ fn nothing_but_the_services_ports_is_open_at_their_addresses() {
         .run(|| TcpListener::bind("0.0.0.0:2222").unwrap())
         .unwrap();
     connect(&world.client, &format!("{NODE}:2222"), TIMEOUT).expect("the host's own port");
+
     for (from, what) in [
         (&world.client, "outside"),
         (&world.a, "a pod"),
         (&world.node, "the node"),
     ] {
-        let begin = Instant::now();
+        let start = Instant::now();
         let error = connect(from, "10.96.1.1:2222", TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "from {what}");
-        assert!(begin.elapsed() < TIMEOUT, "at once");
+        assert!(start.elapsed() < TIMEOUT, "at once");
     }
+
     world::run(&world.client, "ping", &["-c", "1", "-w", "10", "10.96.1.1"]);
+
     // Without endpoints it is refused too, though its port stays listed.
-    world.slice(slice("web", &[]));
+    world.apply_slice(slice("web", &[]));
     for from in [&world.client, &world.a, &world.node] {
         let error = connect(from, VIP, TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     }
     for from in [&world.client, &world.a] {
-        let error = ask_udp(&udp(from, VIP), TIMEOUT).unwrap_err();
+        let error = request_udp(&connect_udp(from, VIP), TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "UDP");
     }
-    world.slice(slice("web", &[A]));
-    ask(&world.client, VIP).unwrap();
+
+    world.apply_slice(slice("web", &[A]));
+    request(&world.client, VIP).unwrap();
     drop(listener);
 }
 
@@ -342,38 +369,48 @@ fn session_affinity_keeps_clients_at_their_endpoint() {
     let mut world = world();
     let affinity = json!({ "sessionAffinity": "ClientIP", "sessionAffinityConfig": { "clientIP": { "timeoutSeconds": 600 } } });
     let sticky = service("web", "10.96.1.1", affinity);
-    world.service(sticky.clone());
-    world.slice(slice("web", &[A, B]));
-    assert_eq!(names(&world.client, VIP).len(), 1, "one client, one endpoint");
+    world.apply_service(sticky.clone());
+    world.apply_slice(slice("web", &[A, B]));
+
+    assert_eq!(
+        reached_endpoints(&world.client, VIP).len(),
+        1,
+        "one client, one endpoint"
+    );
     assert!(
         listing(&world).contains("rr persistent 600"),
         "{}",
         listing(&world)
     );
+
     // When its endpoint is removed, the client moves to another.
-    let (name, _) = ask(&world.client, VIP).unwrap();
-    let (goes, stays, other) = if name == "a" { (A, B, "b") } else { (B, A, "a") };
-    assert_eq!(kept(&world).as_deref(), Some(goes));
-    world.slice(slice("web", &[stays]));
-    assert_eq!(names(&world.client, VIP), [other]);
-    assert_eq!(kept(&world).as_deref(), Some(stays));
+    let name = request(&world.client, VIP).unwrap().name;
+    let (removed, remaining, other) = if name == "a" { (A, B, "b") } else { (B, A, "a") };
+    assert_eq!(affinity_endpoint(&world).as_deref(), Some(removed));
+    world.apply_slice(slice("web", &[remaining]));
+    assert_eq!(reached_endpoints(&world.client, VIP), [other]);
+    assert_eq!(affinity_endpoint(&world).as_deref(), Some(remaining));
+
     // The same after affinity was off, and at a new Service with the same address and port.
-    world.service(service("web", "10.96.1.1", json!({})));
-    world.slice(slice("web", &[goes]));
-    world.service(sticky.clone());
-    assert_eq!(names(&world.client, VIP), [name.as_str()]);
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    world.apply_slice(slice("web", &[removed]));
+    world.apply_service(sticky.clone());
+    assert_eq!(reached_endpoints(&world.client, VIP), [name.as_str()]);
+
     world.apply_all(Vec::new(), Vec::new());
-    world.apply_all(vec![sticky], vec![slice("web", &[stays])]);
-    assert_eq!(names(&world.client, VIP), [other]);
+    world.apply_all(vec![sticky], vec![slice("web", &[remaining])]);
+    assert_eq!(reached_endpoints(&world.client, VIP), [other]);
 }
 
 /// The address of the endpoint that the client keeps.
-fn kept(world: &World) -> Option<String> {
-    let (from, to) = (CLIENT.parse().unwrap(), VIP.parse().unwrap());
-    let kept = world
+fn affinity_endpoint(world: &World) -> Option<String> {
+    let from = CLIENT.parse().unwrap();
+    let to = VIP.parse().unwrap();
+    let endpoint = world
         .node
-        .run(|| affinity_of_client(Mode::Ipvs, from, to, Protocol::Tcp).unwrap());
-    kept.unwrap().map(|at| at.ip().to_string())
+        .run(|| affinity_of_client(Mode::Ipvs, from, to, Protocol::Tcp).unwrap())
+        .unwrap();
+    endpoint.map(|at| at.ip().to_string())
 }
 
 #[test]
@@ -381,70 +418,78 @@ fn kept(world: &World) -> Option<String> {
 fn an_endpoint_that_goes_keeps_its_connections_until_they_end() {
     let mut world = web(&[A, B]);
     let mut established = connect(&world.client, VIP, TIMEOUT).unwrap();
-    let (name, _) = ask_on(&mut established).unwrap();
-    let (goes, stays, other) = if name == "a" { (A, B, "b") } else { (B, A, "a") };
-    world.slice(slice("web", &[stays]));
-    let mut expected = [(goes.to_string(), 0), (stays.to_string(), 1)];
+    let name = request_on(&mut established).unwrap().name;
+    let (removed, remaining, other) = if name == "a" { (A, B, "b") } else { (B, A, "a") };
+
+    world.apply_slice(slice("web", &[remaining]));
+    let mut expected = [(removed.to_string(), 0), (remaining.to_string(), 1)];
     expected.sort();
     assert_eq!(weights(&world, VIP, 6), expected);
     assert_eq!(
         weights(&world, VIP, 17),
-        [(stays.to_string(), 1)],
+        [(remaining.to_string(), 1)],
         "UDP does not drain"
     );
-    assert_eq!(names(&world.client, VIP), [other], "new connections");
+    assert_eq!(reached_endpoints(&world.client, VIP), [other], "new connections");
+
     // A restart of the agent changes none of this.
     let services = vec![service("web", "10.96.1.1", json!({}))];
     world.restart();
     assert_eq!(
-        world.apply_all(services, vec![slice("web", &[stays])]).operations,
+        world
+            .apply_all(services, vec![slice("web", &[remaining])])
+            .operations,
         0
     );
-    world.tidy();
+    world.collect_garbage();
     assert_eq!(weights(&world, VIP, 6), expected, "the endpoint drains");
     assert_eq!(
-        ask_on(&mut established).unwrap().0,
+        request_on(&mut established).unwrap().name,
         name,
         "the connection survives"
     );
+
     // Closed by a reset, which the kernel soon forgets.
     let linger = socket2::SockRef::from(&established);
     linger.set_linger(Some(Duration::ZERO)).unwrap();
     drop(established);
+
     let deadline = Instant::now() + 4 * TIMEOUT;
     while weights(&world, VIP, 6).len() > 1 {
         assert!(Instant::now() < deadline, "{}", listing(&world));
         std::thread::sleep(Duration::from_millis(500));
-        world.tidy();
+        world.collect_garbage();
     }
-    assert_eq!(weights(&world, VIP, 6), [(stays.to_string(), 1)]);
+    assert_eq!(weights(&world, VIP, 6), [(remaining.to_string(), 1)]);
 }
 
 #[test]
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn udp_clients_come_to_the_endpoints_that_there_are() {
     let mut world = world();
-    let socket = udp(&world.client, VIP);
+    let socket = connect_udp(&world.client, VIP);
     socket.send(b"?").unwrap();
-    world.service(service("web", "10.96.1.1", json!({})));
-    let reach = |name: &str| {
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    let wait_for_endpoint = |name: &str| {
         let deadline = Instant::now() + TIMEOUT;
         // The kernel may forget the connection only on the first packet to the removed endpoint.
-        while ask_udp(&socket, Duration::from_millis(300))
-            .ok()
-            .map(|(name, _)| name)
-            .as_deref()
-            != Some(name)
-        {
+        while !request_udp(&socket, Duration::from_millis(300)).is_ok_and(|response| response.name == name) {
             assert!(Instant::now() < deadline, "still not at {name}");
         }
     };
+
     // Packets sent before the first endpoint existed left an unanswered conntrack entry.
-    let report = world.slice(slice("web", &[C]));
+    let report = world.apply_slice(slice("web", &[C]));
     assert!(report.cleared > 0, "{report:?}");
-    reach("c");
-    world.slice(slice("web", &[A]));
-    reach("a");
+    wait_for_endpoint("c");
+
+    world.apply_slice(slice("web", &[A]));
+    wait_for_endpoint("a");
+}
+
+fn set_weight_zero(ip: &str) -> Operation {
+    let destination = Destination::masquerade(format!("{ip}:8080").parse().unwrap(), 0);
+    Operation::SetDestination(Identity::Address(at(VIP, 6)), destination)
 }
 
 #[test]
@@ -452,27 +497,25 @@ fn udp_clients_come_to_the_endpoints_that_there_are() {
 fn a_restart_writes_nothing_and_repairs_what_is_wrong() {
     let mut world = web(&[A, B]);
     let mut established = connect(&world.client, VIP, TIMEOUT).unwrap();
-    ask_on(&mut established).unwrap();
-    let lists = || {
-        (
-            vec![service("web", "10.96.1.1", json!({}))],
-            vec![slice("web", &[A, B])],
-        )
-    };
+    request_on(&mut established).unwrap();
+    let services = vec![service("web", "10.96.1.1", json!({}))];
+    let slices = vec![slice("web", &[A, B])];
+
     world.restart();
-    let (services, slices) = lists();
-    assert_eq!(world.apply_all(services, slices).operations, 0, "all is listed");
+    assert_eq!(
+        world.apply_all(services.clone(), slices.clone()).operations,
+        0,
+        "all is listed"
+    );
+
     // An agent died and left weights of zero: both endpoints serve again (k8s#92019).
-    let set = |ip: &str| {
-        let destination = Destination::masquerade(format!("{ip}:8080").parse().unwrap(), 0);
-        Operation::SetDestination(Identity::Address(at(VIP, 6)), destination)
-    };
-    kernel(&world).apply(&[set(A), set(B)]).unwrap();
+    kernel(&world)
+        .apply(&[set_weight_zero(A), set_weight_zero(B)])
+        .unwrap();
     world.restart();
-    let (services, slices) = lists();
     assert_eq!(world.apply_all(services, slices).operations, 2);
     assert_eq!(weights(&world, VIP, 6), [(A.to_string(), 1), (B.to_string(), 1)]);
-    ask_on(&mut established).expect("the connection survives");
+    request_on(&mut established).expect("the connection survives");
 }
 
 #[test]
@@ -480,14 +523,16 @@ fn a_restart_writes_nothing_and_repairs_what_is_wrong() {
 fn removed_virtual_services_are_restored() {
     let mut world = web(&[A, B]);
     let before = listing(&world);
+
     world::run(&world.node, "ipvsadm", &["-C"]);
     let deadline = Instant::now() + TIMEOUT;
     while listing(&world) != before {
         assert!(Instant::now() < deadline, "{}", listing(&world));
         std::thread::sleep(Duration::from_millis(200));
-        world.tidy();
+        world.collect_garbage();
     }
-    ask(&world.client, VIP).unwrap();
+    request(&world.client, VIP).unwrap();
+
     for command in [
         format!("link del {LINK}"),
         format!("addr del 10.96.1.1/32 dev {LINK}"),
@@ -495,50 +540,60 @@ fn removed_virtual_services_are_restored() {
         ip(&world.node, &command);
         assert!(world.engine().check().unwrap(), "{command} is noticed");
         world.sync();
-        ask(&world.client, VIP).unwrap();
+        request(&world.client, VIP).unwrap();
     }
+
     world::run(&world.node, "nft", &["flush", "ruleset"]);
     assert!(world.engine().check().unwrap());
     world.sync();
-    assert_eq!(ask(&world.a, VIP).map(|_| ()).ok(), Some(()));
+    request(&world.a, VIP).unwrap();
     assert!(world.listing().contains("svcnet-ipvs"));
+}
+
+fn source_range_spec(range: &str) -> Value {
+    json!({ "type": "LoadBalancer", "loadBalancerSourceRanges": [range] })
 }
 
 #[test]
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn source_ranges_admit_some_clients() {
     let mut world = world();
-    let spec = |range: &str| json!({ "type": "LoadBalancer", "loadBalancerSourceRanges": [range] });
-    world.service(service("web", "10.96.1.1", spec("192.0.2.0/24")));
-    world.slice(slice("web", &[A]));
+    world.apply_service(service("web", "10.96.1.1", source_range_spec("192.0.2.0/24")));
+    world.apply_slice(slice("web", &[A]));
+
     let error = connect(&world.client, "203.0.113.7:80", Duration::from_secs(2)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut);
-    ask(&world.client, VIP).expect("the cluster's address is not restricted");
-    world.service(service("web", "10.96.1.1", spec("172.30.0.0/24")));
-    ask(&world.client, "203.0.113.7:80").unwrap();
+    request(&world.client, VIP).expect("the cluster's address is not restricted");
+
+    world.apply_service(service("web", "10.96.1.1", source_range_spec("172.30.0.0/24")));
+    request(&world.client, "203.0.113.7:80").unwrap();
 }
 
 #[test]
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn ipv6_works_too() {
     let mut world = world();
-    world.service(service("six", "fd00:96::1", json!({ "ipFamilies": ["IPv6"] })));
+    world.apply_service(service("six", "fd00:96::1", json!({ "ipFamilies": ["IPv6"] })));
     world::serve(&world.a, "a6", "fd00:244:1::5");
     world::serve(&world.b, "b6", "fd00:244:1::6");
-    world.slice(slice("six", &["fd00:244:1::5", "fd00:244:1::6"]));
+    world.apply_slice(slice("six", &["fd00:244:1::5", "fd00:244:1::6"]));
+
     let vip = "[fd00:96::1]:80";
-    assert_eq!(names(&world.a, vip), ["a6", "b6"], "from a pod");
-    assert_eq!(names(&world.node, vip), ["a6", "b6"], "from the node");
-    assert_eq!(ask_udp(&udp(&world.b, vip), TIMEOUT).map(|_| ()).ok(), Some(()));
+    assert_eq!(reached_endpoints(&world.a, vip), ["a6", "b6"], "from a pod");
+    assert_eq!(reached_endpoints(&world.node, vip), ["a6", "b6"], "from the node");
+    request_udp(&connect_udp(&world.b, vip), TIMEOUT).unwrap();
+
     let error = connect(&world.a, "[fd00:96::1]:81", TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
-    for (name, peer) in (0..8).map(|_| ask(&world.a, vip).unwrap()) {
-        let wanted = if name == "a6" {
+
+    for _ in 0..8 {
+        let Response { name, peer } = request(&world.a, vip).unwrap();
+        let expected = if name == "a6" {
             "fd00:244:1::1"
         } else {
             "fd00:244:1::5"
         };
-        assert_eq!(peer, wanted, "{name}");
+        assert_eq!(peer, expected, "{name}");
     }
 }
 
@@ -546,12 +601,12 @@ fn ipv6_works_too() {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn cleanup_removes_only_our_virtual_services() {
     let mut world = world();
-    world.service(service(
+    world.apply_service(service(
         "web",
         "10.96.1.1",
-        node_ports(json!({ "type": "NodePort" })),
+        with_node_ports(json!({ "type": "NodePort" })),
     ));
-    world.slice(slice("web", &[A]));
+    world.apply_slice(slice("web", &[A]));
     let foreign = Service {
         identity: Identity::Address(at(&format!("{NODE}:3306"), 6)),
         scheduler: "wlc".into(),
@@ -561,6 +616,7 @@ fn cleanup_removes_only_our_virtual_services() {
     let mut kernel = kernel(&world);
     kernel.apply(&[Operation::AddService(foreign.clone())]).unwrap();
     assert!(kernel.services().unwrap().len() > 4);
+
     assert!(
         world.node.run(|| ipvs::cleanup().unwrap()).unwrap(),
         "there was something to clean up"
@@ -569,6 +625,7 @@ fn cleanup_removes_only_our_virtual_services() {
     let links = world::run(&world.node, "ip", &["-br", "link"]);
     assert!(!links.contains(LINK), "{links}");
     assert_eq!(world::run(&world.node, "nft", &["list", "tables"]), "");
+
     assert!(
         !world.node.run(|| ipvs::cleanup().unwrap()).unwrap(),
         "nothing is left"

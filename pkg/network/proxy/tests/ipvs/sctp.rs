@@ -31,8 +31,8 @@ fn serve(ns: &OwnedNetNs, name: &'static str, address: &str) {
                 let peer = peer.as_socket().unwrap().ip();
                 let mut byte = [0];
                 while matches!(stream.read(&mut byte), Ok(1)) {
-                    let answer = format!("{name} {peer}");
-                    if stream.write_all(answer.as_bytes()).is_err() {
+                    let response = format!("{name} {peer}");
+                    if stream.write_all(response.as_bytes()).is_err() {
                         return;
                     }
                 }
@@ -42,57 +42,65 @@ fn serve(ns: &OwnedNetNs, name: &'static str, address: &str) {
 }
 
 /// The endpoint that answers, and the client address it saw.
-fn ask(ns: &OwnedNetNs, from: &str, to: &str) -> (String, String) {
+fn request(ns: &OwnedNetNs, from: &str, to: &str) -> (String, String) {
     let mut stream = ns.run(|| socket(from, 0).unwrap()).unwrap();
     let at: SocketAddr = to.parse().unwrap();
     let connected = stream.connect_timeout(&at.into(), TIMEOUT);
     connected.unwrap_or_else(|error| panic!("{from} to {to}: {error}"));
+
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"?").unwrap();
-    let mut answer = [0; 64];
-    let length = stream.read(&mut answer).unwrap();
-    let answer = String::from_utf8_lossy(&answer[..length]).into_owned();
-    let (name, peer) = answer.split_once(' ').unwrap();
+
+    let mut response = [0; 64];
+    let length = stream.read(&mut response).unwrap();
+    let response = String::from_utf8_lossy(&response[..length]).into_owned();
+    let (name, peer) = response.split_once(' ').unwrap();
     (name.to_string(), peer.to_string())
 }
 
-/// Asks until each of these has answered.
-fn all_answer(ns: &OwnedNetNs, from: &str, to: &str, wanted: [(&str, &str); 2]) {
-    let wanted: BTreeSet<(String, String)> = wanted.map(|(a, b)| (a.to_string(), b.to_string())).into();
-    let (begin, mut found) = (Instant::now(), BTreeSet::new());
-    while found != wanted {
-        found.insert(ask(ns, from, to));
+/// Sends requests until each of these responses has been received.
+fn wait_for_responses(ns: &OwnedNetNs, from: &str, to: &str, expected: [(&str, &str); 2]) {
+    let expected: BTreeSet<(String, String)> = expected.map(|(a, b)| (a.to_string(), b.to_string())).into();
+    let start = Instant::now();
+    let mut found = BTreeSet::new();
+
+    while found != expected {
+        found.insert(request(ns, from, to));
         assert!(
-            found.is_subset(&wanted),
-            "{from} to {to}: {found:?}, not {wanted:?}"
+            found.is_subset(&expected),
+            "{from} to {to}: {found:?}, not {expected:?}"
         );
-        assert!(begin.elapsed() < 2 * TIMEOUT, "{from} to {to}: only {found:?}");
+        assert!(start.elapsed() < 2 * TIMEOUT, "{from} to {to}: only {found:?}");
     }
 }
 
 fn associations_reach_every_endpoint(mut world: World) {
     serve(&world.a, "a", A);
     serve(&world.c, "c", C);
+
     let ports = json!([{ "name": "s", "port": 80, "protocol": "SCTP", "nodePort": 30080 }]);
-    world.service(service(
+    world.apply_service(service(
         "web",
         "10.96.1.1",
         json!({ "type": "NodePort", "ports": ports }),
     ));
     let mut endpoints = slice("web", &[A, C]);
     endpoints["ports"] = json!([{ "name": "s", "port": 8080, "protocol": "SCTP" }]);
-    world.slice(endpoints.clone());
+    world.apply_slice(endpoints.clone());
+
     let masqueraded = [("a", "10.244.1.1"), ("c", "172.31.0.1")];
-    all_answer(&world.b, B, VIP, [("a", B), ("c", B)]);
-    all_answer(&world.b, B, NODE_PORT, [("a", B), ("c", B)]);
-    all_answer(&world.client, CLIENT, VIP, masqueraded);
-    all_answer(&world.client, CLIENT, NODE_PORT, masqueraded);
-    all_answer(&world.node, NODE, VIP, masqueraded);
+    wait_for_responses(&world.b, B, VIP, [("a", B), ("c", B)]);
+    wait_for_responses(&world.b, B, NODE_PORT, [("a", B), ("c", B)]);
+    wait_for_responses(&world.client, CLIENT, VIP, masqueraded);
+    wait_for_responses(&world.client, CLIENT, NODE_PORT, masqueraded);
+    wait_for_responses(&world.node, NODE, VIP, masqueraded);
+
     // A removed endpoint gets no new associations.
     endpoints["endpoints"] = json!([{ "addresses": [C], "nodeName": "n2", "conditions": {} }]);
-    world.slice(endpoints);
+    world.apply_slice(endpoints);
     for _ in 0..4 {
-        assert_eq!(ask(&world.client, CLIENT, NODE_PORT).0, "c");
+        let (name, _) = request(&world.client, CLIENT, NODE_PORT);
+        assert_eq!(name, "c");
     }
 }
 
@@ -100,7 +108,7 @@ fn associations_reach_every_endpoint(mut world: World) {
 #[ignore = "needs SCTP sockets: test/vm/run ipvs-kernel"]
 fn sctp_through_nftables() {
     let world = World::new();
-    crate::reach_from_outside(&world);
+    crate::route_cluster_ips(&world);
     associations_reach_every_endpoint(world);
 }
 

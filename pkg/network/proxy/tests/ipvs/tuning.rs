@@ -6,6 +6,13 @@ use svcnet_proxy::{Backend, HostSettings, Sysctls};
 
 use crate::{kernel, world};
 
+fn tuning(strict_arp: bool, tcp: u32, udp: u32) -> Tuning {
+    Tuning {
+        strict_arp,
+        timeouts: ipvs::Timeouts { tcp, tcp_fin: 0, udp },
+    }
+}
+
 #[test]
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn strict_arp_and_timeouts_are_set_when_asked_for_and_put_back() {
@@ -16,56 +23,61 @@ fn strict_arp_and_timeouts_are_set_when_asked_for_and_put_back() {
             .run(|| svcnet_netlink::sysctl::read(name).unwrap())
             .unwrap()
     };
+
     assert_eq!(read("net/ipv4/vs/conntrack"), "1");
     assert_eq!(read("net/ipv4/vs/expire_nodest_conn"), "1");
     assert_eq!(read("net/ipv4/vs/expire_quiescent_template"), "1");
     assert_eq!(read("net/ipv4/conf/all/arp_ignore"), "0", "not requested");
-    let (mut kernel, dir) = (kernel(&world), tempfile::tempdir().unwrap());
+
+    let mut kernel = kernel(&world);
+    let dir = tempfile::tempdir().unwrap();
     let before = kernel.timeouts().unwrap();
-    let tuning = |strict_arp, tcp, udp| Tuning {
-        strict_arp,
-        timeouts: ipvs::Timeouts { tcp, tcp_fin: 0, udp },
-    };
     let config = Config {
         sysctls: Some(Sysctls::new(dir.path())),
         ..Config::default()
     };
     let mut backend = world.node.run(|| Ipvs::open(&config).unwrap()).unwrap();
+
     let mut converge = |tuning: Tuning| {
-        let body = || {
-            let host = HostSettings {
-                tuning,
-                ..HostSettings::default()
-            };
-            assert!(backend.configure(&host), "there are changes to apply");
-            backend.converge(&mut std::iter::empty(), false).unwrap();
-            let again = backend.converge(&mut std::iter::empty(), false).unwrap();
-            assert_eq!(again.operations, 0, "no changes are left");
-        };
-        world.node.run(body).unwrap();
+        world
+            .node
+            .run(|| {
+                let host = HostSettings {
+                    tuning,
+                    ..HostSettings::default()
+                };
+                assert!(backend.configure(&host), "there are changes to apply");
+                backend.converge(&mut std::iter::empty(), false).unwrap();
+                let again = backend.converge(&mut std::iter::empty(), false).unwrap();
+                assert_eq!(again.operations, 0, "no changes are left");
+            })
+            .unwrap();
     };
-    let arp = || {
-        (
+    let arp_settings = || {
+        [
             read("net/ipv4/conf/all/arp_ignore"),
             read("net/ipv4/conf/all/arp_announce"),
-        )
+        ]
     };
-    let is = |ignore: &str, announce: &str| (ignore.to_string(), announce.to_string());
+
     converge(tuning(true, 1000, 60));
-    assert_eq!(arp(), is("1", "2"));
-    let wanted = Timeouts {
+    assert_eq!(arp_settings(), ["1", "2"]);
+    let expected = Timeouts {
         tcp: 1000,
         udp: 60,
         ..before
     };
-    assert_eq!(kernel.timeouts().unwrap(), wanted);
+    assert_eq!(kernel.timeouts().unwrap(), expected);
+
     // At run time, one setting is added and another dropped.
     converge(tuning(false, 0, 90));
-    assert_eq!(arp(), is("0", "0"));
+    assert_eq!(arp_settings(), ["0", "0"]);
     assert_eq!(kernel.timeouts().unwrap(), Timeouts { udp: 90, ..before });
+
     converge(tuning(true, 0, 0));
-    assert_eq!(arp(), is("1", "2"));
+    assert_eq!(arp_settings(), ["1", "2"]);
     assert_eq!(kernel.timeouts().unwrap(), before);
+
     converge(tuning(false, 0, 0));
-    assert_eq!(arp(), is("0", "0"));
+    assert_eq!(arp_settings(), ["0", "0"]);
 }

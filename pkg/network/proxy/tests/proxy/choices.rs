@@ -7,35 +7,37 @@ use serde_json::json;
 use socket2::{Domain, Socket, Type};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::world::{self, A, B, C, World, annotated, ask, names, run, service, slice};
+use crate::world::{self, A, B, C, World, reached_endpoints, request, run, service, slice, with_annotations};
 
 const VIP: &str = "10.96.1.1:80";
 
-fn scheduled(scheduler: &str, weights: &str) -> serde_json::Value {
+fn service_with_scheduler(scheduler: &str, weights: &str) -> serde_json::Value {
     let annotations = json!({ "svcnet.io/scheduler": scheduler, "svcnet.io/weights": weights });
-    annotated(service("web", "10.96.1.1", json!({})), annotations)
+    with_annotations(service("web", "10.96.1.1", json!({})), annotations)
 }
 
-fn asked(ns: &OwnedNetNs, count: usize) -> Vec<String> {
-    (0..count).map(|_| ask(ns, VIP).unwrap().0).collect()
+fn request_many(ns: &OwnedNetNs, count: usize) -> Vec<String> {
+    (0..count).map(|_| request(ns, VIP).unwrap().name).collect()
 }
 
 #[test]
 fn round_robin_is_independent_of_other_services() {
     let mut world = World::new();
-    world.slice(slice("web", &[A, B, C]));
-    world.service(scheduled("rr", "10.244.1.5=7"));
-    let other = annotated(
+    world.apply_slice(slice("web", &[A, B, C]));
+    world.apply_service(service_with_scheduler("rr", "10.244.1.5=7"));
+    let other = with_annotations(
         service("other", "10.96.1.2", json!({})),
         json!({ "svcnet.io/scheduler": "rr" }),
     );
-    world.service(other);
-    world.slice(slice("other", &[A, B, C]));
+    world.apply_service(other);
+    world.apply_slice(slice("other", &[A, B, C]));
+
     let mut order = Vec::new();
     for _ in 0..9 {
-        order.push(ask(&world.b, VIP).unwrap().0);
-        ask(&world.b, "10.96.1.2:80").unwrap();
+        order.push(request(&world.b, VIP).unwrap().name);
+        request(&world.b, "10.96.1.2:80").unwrap();
     }
+
     let first: BTreeSet<&String> = order[..3].iter().collect();
     assert_eq!(first.len(), 3, "{order:?}");
     assert!((3..9).all(|n| order[n] == order[n - 3]), "{order:?}");
@@ -44,23 +46,26 @@ fn round_robin_is_independent_of_other_services() {
 #[test]
 fn weighted_round_robin_is_exact_and_weight_zero_gets_no_connections() {
     let mut world = World::new();
-    world.slice(slice("web", &[A, B, C]));
-    world.service(scheduled("wrr", "node/n1=3, 10.244.1.6=0"));
-    let asked = asked(&world.b, 40);
-    let count = |name: &str| asked.iter().filter(|n| *n == name).count();
+    world.apply_slice(slice("web", &[A, B, C]));
+    world.apply_service(service_with_scheduler("wrr", "node/n1=3, 10.244.1.6=0"));
+
+    let responders = request_many(&world.b, 40);
+    let count = |name: &str| responders.iter().filter(|n| *n == name).count();
     assert_eq!((count("a"), count("b"), count("c")), (30, 0, 10));
+
     // An established connection keeps its endpoint when weights change.
-    world.service(scheduled("wrr", ""));
+    world.apply_service(service_with_scheduler("wrr", ""));
     let mut stream = world::connect(&world.a, VIP, world::TIMEOUT).unwrap();
-    let name = world::ask_on(&mut stream).unwrap().0;
+    let name = world::request_on(&mut stream).unwrap().name;
     let address = match name.as_str() {
         "a" => A,
         "b" => B,
         _ => C,
     };
-    world.service(scheduled("wrr", &format!("{address}=0")));
-    assert_eq!(world::ask_on(&mut stream).unwrap().0, name);
-    assert!(!names(&world.a, VIP).contains(&name));
+
+    world.apply_service(service_with_scheduler("wrr", &format!("{address}=0")));
+    assert_eq!(world::request_on(&mut stream).unwrap().name, name);
+    assert!(!reached_endpoints(&world.a, VIP).contains(&name));
 }
 
 #[test]
@@ -70,19 +75,21 @@ fn source_hashing_keeps_clients_at_their_endpoint() {
         &world.client,
         &format!("route add 10.96.0.0/12 via {}", world::NODE),
     );
-    world.slice(slice("web", &[A, B, C]));
+    world.apply_slice(slice("web", &[A, B, C]));
+
     for scheduler in ["sh", "mh"] {
-        world.service(scheduled(scheduler, ""));
+        world.apply_service(service_with_scheduler(scheduler, ""));
         for ns in [&world.a, &world.b, &world.client] {
-            let asked: BTreeSet<String> = asked(ns, 12).into_iter().collect();
-            assert_eq!(asked.len(), 1, "{scheduler}: {asked:?}");
+            let responders: BTreeSet<String> = request_many(ns, 12).into_iter().collect();
+            assert_eq!(responders.len(), 1, "{scheduler}: {responders:?}");
         }
+
         // Other clients get other endpoints: many sources reach them all.
         let mut reached = BTreeSet::new();
         for last in 20..60 {
             let source = format!("172.30.0.{last}");
             world::ip(&world.client, &format!("addr add {source}/32 dev eth0"));
-            reached.insert(ask_from(&world.client, &source));
+            reached.insert(request_from(&world.client, &source));
             world::ip(&world.client, &format!("addr del {source}/32 dev eth0"));
         }
         assert_eq!(reached.len(), 3, "{scheduler}: {reached:?}");
@@ -90,15 +97,19 @@ fn source_hashing_keeps_clients_at_their_endpoint() {
 }
 
 /// The endpoint that answers a connection from `source`.
-fn ask_from(ns: &OwnedNetNs, source: &str) -> String {
-    let (from, to): (SocketAddr, SocketAddr) = (format!("{source}:0").parse().unwrap(), VIP.parse().unwrap());
-    let connect = || {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.bind(&from.into()).unwrap();
-        socket.connect_timeout(&to.into(), world::TIMEOUT).unwrap();
-        TcpStream::from(socket)
-    };
-    world::ask_on(&mut ns.run(connect).unwrap()).unwrap().0
+fn request_from(ns: &OwnedNetNs, source: &str) -> String {
+    let from: SocketAddr = format!("{source}:0").parse().unwrap();
+    let to: SocketAddr = VIP.parse().unwrap();
+
+    let mut stream = ns
+        .run(|| {
+            let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+            socket.bind(&from.into()).unwrap();
+            socket.connect_timeout(&to.into(), world::TIMEOUT).unwrap();
+            TcpStream::from(socket)
+        })
+        .unwrap();
+    world::request_on(&mut stream).unwrap().name
 }
 
 /// The endpoint at each position of the table.
@@ -107,9 +118,9 @@ fn maglev_table(world: &World) -> Vec<String> {
     let tcp = listing
         .split(['{', ','])
         .filter(|part| part.contains("10.96.1.1 . tcp"));
-    let mut places: Vec<(usize, String)> = tcp
+    let mut slots: Vec<(usize, String)> = tcp
         .map(|part| {
-            let place = part
+            let priority = part
                 .split(" . ")
                 .nth(3)
                 .unwrap()
@@ -121,22 +132,24 @@ fn maglev_table(world: &World) -> Vec<String> {
                 .next()
                 .unwrap()
                 .trim_end_matches([' ', '}', '\n', '\t']);
-            let index = place.rsplit(':').next().unwrap();
+            let index = priority.rsplit(':').next().unwrap();
             (usize::from_str_radix(index, 16).unwrap(), endpoint.to_string())
         })
         .collect();
-    places.sort();
-    places.into_iter().map(|(_, endpoint)| endpoint).collect()
+
+    slots.sort();
+    slots.into_iter().map(|(_, endpoint)| endpoint).collect()
 }
 
 #[test]
 fn the_maglev_table_does_not_depend_on_history() {
     let mut world = World::new();
-    world.service(scheduled("mh", ""));
-    world.slice(slice("web", &[C, B, A]));
+    world.apply_service(service_with_scheduler("mh", ""));
+    world.apply_slice(slice("web", &[C, B, A]));
     let three = maglev_table(&world);
     assert_eq!(three.len(), 1021);
-    world.slice(slice("web", &[A, C]));
+
+    world.apply_slice(slice("web", &[A, C]));
     let two = maglev_table(&world);
     let moved = three
         .iter()
@@ -144,11 +157,13 @@ fn the_maglev_table_does_not_depend_on_history() {
         .filter(|(b, a)| b != a && !b.starts_with(B))
         .count();
     assert!(moved < 1021 / 8, "{moved} of 1021 entries moved needlessly");
-    world.slice(slice("web", &[B, A, C]));
+
+    world.apply_slice(slice("web", &[B, A, C]));
     assert_eq!(maglev_table(&world), three);
+
     // Another node computes the same table on its own.
     let mut other = World::new();
-    other.slice(slice("web", &[A, B, C]));
-    other.service(scheduled("mh", ""));
+    other.apply_slice(slice("web", &[A, B, C]));
+    other.apply_service(service_with_scheduler("mh", ""));
     assert_eq!(maglev_table(&other), three);
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::world::{self, A, B, C, NODE, TIMEOUT, World, ask_on, names, service, slice};
+use crate::world::{self, A, B, C, NODE, TIMEOUT, World, reached_endpoints, request_on, service, slice};
 
 const VIP: &str = "10.96.1.1:80";
 const ROUNDS: usize = 120;
@@ -24,28 +24,51 @@ const PORTS: std::ops::Range<u16> = 1024..65_000;
 /// Pause between a client's connections, so that its ports last.
 const PAUSE: Duration = Duration::from_micros(500);
 
-/// Names and addresses of the endpoints in each round.
-const CHOICES: [(&[&str], &[&str]); 6] = [
-    (&["a"], &[A]),
-    (&["a", "b"], &[A, B]),
-    (&["b"], &[B]),
-    (&["b", "c"], &[B, C]),
-    (&["a", "b", "c"], &[A, B, C]),
-    (&["c"], &[C]),
-];
+/// The endpoints of the Service in one round.
+#[derive(Clone, Copy)]
+struct Endpoints {
+    names: &'static [&'static str],
+    addresses: &'static [&'static str],
+}
 
-fn choice(round: usize) -> (&'static [&'static str], &'static [&'static str]) {
-    CHOICES[round % CHOICES.len()]
+fn endpoints_in(round: usize) -> Endpoints {
+    const ROTATION: [Endpoints; 6] = [
+        Endpoints {
+            names: &["a"],
+            addresses: &[A],
+        },
+        Endpoints {
+            names: &["a", "b"],
+            addresses: &[A, B],
+        },
+        Endpoints {
+            names: &["b"],
+            addresses: &[B],
+        },
+        Endpoints {
+            names: &["b", "c"],
+            addresses: &[B, C],
+        },
+        Endpoints {
+            names: &["a", "b", "c"],
+            addresses: &[A, B, C],
+        },
+        Endpoints {
+            names: &["c"],
+            addresses: &[C],
+        },
+    ];
+    ROTATION[round % ROTATION.len()]
 }
 
 /// Progress of the changes.
 #[derive(Default)]
 struct Progress {
     /// The last round whose changes may have reached the kernel.
-    begun: AtomicUsize,
+    started: AtomicUsize,
     /// The last round whose changes are in the kernel.
     done: AtomicUsize,
-    ended: AtomicBool,
+    stopped: AtomicBool,
 }
 
 /// Opens connections one after another.
@@ -58,7 +81,7 @@ impl Client {
         Self(
             ns.run(|| {
                 let thread = std::thread::Builder::new().name(ns.name().to_string());
-                thread.spawn(move || connect_until_ended(&progress))
+                thread.spawn(move || connect_until_stopped(&progress))
             })
             .unwrap()
             .unwrap(),
@@ -71,12 +94,13 @@ impl Client {
     }
 }
 
-fn connect_until_ended(progress: &Progress) -> usize {
+fn connect_until_stopped(progress: &Progress) -> usize {
     let mut count = 0;
     for port in PORTS {
-        if progress.ended.load(Ordering::SeqCst) {
+        if progress.stopped.load(Ordering::SeqCst) {
             break;
         }
+
         let oldest = progress.done.load(Ordering::SeqCst);
         let mut stream = match connect_from(port) {
             Ok(stream) => stream,
@@ -84,18 +108,20 @@ fn connect_until_ended(progress: &Progress) -> usize {
             Err(error) if error.kind() == ErrorKind::AddrInUse => continue,
             Err(error) => panic!("connection {count} from port {port}, in round {oldest}: {error}"),
         };
-        let (name, _) = ask_on(&mut stream).unwrap();
-        let newest = progress.begun.load(Ordering::SeqCst);
+
+        let name = request_on(&mut stream).unwrap().name;
+        let newest = progress.started.load(Ordering::SeqCst);
         assert!(
-            (oldest..=newest).any(|round| choice(round).0.contains(&&*name)),
+            (oldest..=newest).any(|round| endpoints_in(round).names.contains(&&*name)),
             "{name} answered in rounds {oldest} to {newest}, when it was not an endpoint"
         );
+
         // Close with a reset: a client has few ports, and TIME_WAIT would hold each for a minute.
-        let at_once = libc::linger {
+        let no_linger = libc::linger {
             l_onoff: 1,
             l_linger: 0,
         };
-        setsockopt(&stream, sockopt::Linger, &at_once).unwrap();
+        setsockopt(&stream, sockopt::Linger, &no_linger).unwrap();
         count += 1;
         drop(stream);
         std::thread::sleep(PAUSE);
@@ -108,6 +134,7 @@ fn connect_from(port: u16) -> io::Result<TcpStream> {
     socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;
     let vip: SocketAddr = VIP.parse().unwrap();
     socket.connect_timeout(&vip.into(), TIMEOUT)?;
+
     let stream = TcpStream::from(socket);
     stream.set_read_timeout(Some(TIMEOUT))?;
     Ok(stream)
@@ -115,27 +142,30 @@ fn connect_from(port: u16) -> io::Result<TcpStream> {
 
 /// Changes a Service's endpoints under clients. All backends listen throughout, so a failed connection was
 /// sent to a missing endpoint.
-fn churn(mut after: impl FnMut(&mut World, usize)) -> World {
+fn churn(mut after_round: impl FnMut(&mut World, usize)) -> World {
     let mut world = World::new();
-    world.service(web());
-    world.slice(slice("web", choice(0).1));
+    world.apply_service(web());
+    world.apply_slice(slice("web", endpoints_in(0).addresses));
+
     let progress = Arc::new(Progress::default());
     // Clients on the node, outside it, and on the endpoints, which may reach themselves while they are being
     // removed.
     world::ip(&world.client, &format!("route add 10.96.0.0/12 via {NODE}"));
     let sources = [&world.node, &world.client, &world.a, &world.b];
     let clients = sources.map(|ns| Client::start(ns, &progress));
+
     for round in 1..=ROUNDS {
-        progress.begun.store(round, Ordering::SeqCst);
-        world.slice(slice("web", choice(round).1));
+        progress.started.store(round, Ordering::SeqCst);
+        world.apply_slice(slice("web", endpoints_in(round).addresses));
         progress.done.store(round, Ordering::SeqCst);
-        after(&mut world, round);
+        after_round(&mut world, round);
         // A client has failed or run out of ports.
         if clients.iter().any(|client| client.0.is_finished()) {
             break;
         }
     }
-    progress.ended.store(true, Ordering::SeqCst);
+
+    progress.stopped.store(true, Ordering::SeqCst);
     for client in clients {
         assert!(client.join() > 0);
     }
@@ -151,12 +181,17 @@ fn no_connection_is_lost_while_endpoints_come_and_go() {
     let mut world = churn(|world, round| {
         if round % 100 == 0 {
             world.restart();
-            let report = world.apply_all(vec![web()], vec![slice("web", choice(round).1)]);
+            let report = world.apply_all(vec![web()], vec![slice("web", endpoints_in(round).addresses)]);
             assert_eq!(report.operations, 0);
         }
     });
-    world.slice(slice("web", &[B]));
-    assert_eq!(names(&world.a, VIP), ["b"], "removed endpoints get none");
+
+    world.apply_slice(slice("web", &[B]));
+    assert_eq!(
+        reached_endpoints(&world.a, VIP),
+        ["b"],
+        "removed endpoints get none"
+    );
 }
 
 /// A change adds map entries before anything refers to them: a packet in flight still sees the old rules.
@@ -165,6 +200,6 @@ fn no_connection_is_lost_in_a_new_chain() {
     churn(|world, _| {
         // Long after all packets that saw the old rules, as cleanup always is.
         std::thread::sleep(Duration::from_millis(2));
-        world.tidy();
+        world.collect_garbage();
     });
 }

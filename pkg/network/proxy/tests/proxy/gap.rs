@@ -13,26 +13,21 @@
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 use svcnet_netlink::conntrack;
 use svcnet_netlink::nft::{Family, Socket};
 
-use crate::world::{A, TIMEOUT, World, ask_on, connect, ip, run, service, slice};
+use crate::world::{A, TIMEOUT, World, connect, ip, request_on, run, service, slice};
 
 const VIP: &str = "10.96.1.1:80";
-
-fn web() -> (Vec<Value>, Vec<Value>) {
-    (
-        vec![service("web", "10.96.1.1", json!({}))],
-        vec![slice("web", &[A])],
-    )
-}
 
 /// A world in which untranslated packets are lost silently.
 fn world() -> World {
     let mut world = World::new();
-    let (services, slices) = web();
-    world.apply_all(services, slices);
+    world.apply_all(
+        vec![service("web", "10.96.1.1", json!({}))],
+        vec![slice("web", &[A])],
+    );
     ip(
         &world.node,
         "neigh add 10.96.1.1 lladdr 02:00:00:00:00:01 dev svcnet0 nud permanent",
@@ -40,32 +35,35 @@ fn world() -> World {
     world
 }
 
-fn lose_the_table(world: &World) {
+fn delete_table(world: &World) {
     run(&world.node, "nft", &["delete", "table", "ip", "svcnet"]);
 }
 
-fn make_it_anew(world: &mut World) {
+fn repair_table(world: &mut World) {
     assert!(world.engine().check().unwrap(), "the foreign change is noticed");
     world.sync();
 }
 
 /// Conntrack entries from the node to the address that have seen no reply.
-fn unanswered(world: &World) -> usize {
-    let list = || {
+fn count_unreplied(world: &World) -> usize {
+    let to: SocketAddr = VIP.parse().unwrap();
+    let entries = world.node.run(|| {
         let mut socket = Socket::open().unwrap();
-        let to: std::net::SocketAddr = VIP.parse().unwrap();
-        let ours = |entry: &conntrack::Entry| entry.is_unanswered() && entry.original.destination == to;
-        conntrack::list(&mut socket, Family::Ip, 6, ours).unwrap().len()
-    };
-    world.node.run(list).unwrap()
+        conntrack::list(&mut socket, Family::Ip, 6, |entry| {
+            entry.is_unanswered() && entry.original.destination == to
+        })
+        .unwrap()
+    });
+    entries.unwrap().len()
 }
 
-fn nat_of_others(world: &World) {
+fn add_foreign_nat_table(world: &World) {
     run(&world.node, "nft", &["add", "table", "ip", "other"]);
     for (hook, priority) in [("output", "-100"), ("postrouting", "100")] {
         let chain = format!("{{ type nat hook {hook} priority {priority} ; }}");
         run(&world.node, "nft", &["add", "chain", "ip", "other", hook, &chain]);
     }
+
     // Like the overlay's rule: it makes the kernel track connections.
     let rule = "add rule ip other postrouting ip daddr 198.51.100.1 masquerade";
     run(&world.node, "nft", &rule.split(' ').collect::<Vec<_>>());
@@ -73,56 +71,62 @@ fn nat_of_others(world: &World) {
 
 #[test]
 fn open_connections_survive_the_loss_of_the_table() {
-    for others in [false, true] {
+    for has_foreign_nat in [false, true] {
         let mut world = world();
-        if others {
-            nat_of_others(&world);
+        if has_foreign_nat {
+            add_foreign_nat_table(&world);
         }
         let mut stream = connect(&world.node, VIP, TIMEOUT).unwrap();
-        ask_on(&mut stream).unwrap();
-        lose_the_table(&world);
-        if others {
-            ask_on(&mut stream)
+        request_on(&mut stream).unwrap();
+
+        delete_table(&world);
+        if has_foreign_nat {
+            request_on(&mut stream)
                 .unwrap_or_else(|error| panic!("the earlier translation still applies: {error}"));
         } else {
             // The request is lost, and retransmitted when the table is back.
             std::io::Write::write_all(&mut stream, b"?").unwrap();
         }
-        make_it_anew(&mut world);
-        let answer = ask_on(&mut stream);
-        assert_eq!(answer.unwrap().0, "a", "with others: {others}");
+
+        repair_table(&mut world);
+        let response = request_on(&mut stream).unwrap();
+        assert_eq!(response.name, "a", "with a foreign NAT table: {has_foreign_nat}");
     }
 }
 
 #[test]
 fn connections_opened_without_the_table_are_served_once_it_is_back() {
     let mut world = world();
-    nat_of_others(&world);
-    lose_the_table(&world);
-    let connecting = {
-        let start = || std::thread::spawn(|| TcpStream::connect_timeout(&VIP.parse().unwrap(), TIMEOUT));
-        world.node.run(start).unwrap()
-    };
-    let begun = Instant::now();
-    while unanswered(&world) == 0 {
-        assert!(begun.elapsed() < TIMEOUT, "the connection is tracked");
+    add_foreign_nat_table(&world);
+    delete_table(&world);
+
+    let connecting = world
+        .node
+        .run(|| std::thread::spawn(|| TcpStream::connect_timeout(&VIP.parse().unwrap(), TIMEOUT)))
+        .unwrap();
+    let started = Instant::now();
+    while count_unreplied(&world) == 0 {
+        assert!(started.elapsed() < TIMEOUT, "the connection is tracked");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
-    make_it_anew(&mut world);
+
+    repair_table(&mut world);
     let mut stream = connecting.join().unwrap().unwrap();
-    assert_eq!(ask_on(&mut stream).unwrap().0, "a");
+    assert_eq!(request_on(&mut stream).unwrap().name, "a");
 }
 
 /// Connects from the node to the address, from the given source port.
 fn connect_from(world: &World, port: u16, timeout: Duration) -> std::io::Result<TcpStream> {
-    let begin = || {
-        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
-        socket.set_reuse_address(true)?;
-        socket.bind(&SocketAddr::from(([0, 0, 0, 0], port)).into())?;
-        socket.connect_timeout(&VIP.parse::<SocketAddr>().unwrap().into(), timeout)?;
-        Ok(socket.into())
-    };
-    world.node.run(begin).unwrap()
+    world
+        .node
+        .run(|| {
+            let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
+            socket.set_reuse_address(true)?;
+            socket.bind(&SocketAddr::from(([0, 0, 0, 0], port)).into())?;
+            socket.connect_timeout(&VIP.parse::<SocketAddr>().unwrap().into(), timeout)?;
+            Ok(socket.into())
+        })
+        .unwrap()
 }
 
 #[test]
@@ -133,13 +137,16 @@ fn a_source_port_used_for_a_dead_endpoint_reaches_a_live_one() {
         &world.node,
         "neigh add 10.244.1.99 lladdr 02:00:00:00:00:01 dev svcnet0 nud permanent",
     );
-    world.slice(slice("web", &[dead]));
+    world.apply_slice(slice("web", &[dead]));
+
     let port = 40_000;
     assert!(connect_from(&world, port, Duration::from_millis(100)).is_err());
-    assert_eq!(unanswered(&world), 1);
-    world.slice(slice("web", &[A]));
-    world.tidy();
-    assert_eq!(unanswered(&world), 0);
+    assert_eq!(count_unreplied(&world), 1);
+
+    world.apply_slice(slice("web", &[A]));
+    world.collect_garbage();
+    assert_eq!(count_unreplied(&world), 0);
+
     let mut stream = connect_from(&world, port, TIMEOUT).unwrap();
-    assert_eq!(ask_on(&mut stream).unwrap().0, "a");
+    assert_eq!(request_on(&mut stream).unwrap().name, "a");
 }

@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use svcnet_proxy::inspect::Kernel;
 use svcnet_proxy::{Frontend, FrontendKey, Mode, inspect, nftables};
 
-use crate::world::{self, A, B, C, World, annotated, node_ports, run, service, slice};
+use crate::world::{self, A, B, C, World, run, service, slice, with_annotations, with_node_ports};
 
 /// One Service of each kind.
-fn assortment() -> (Vec<Value>, Vec<Value>) {
+fn sample_objects() -> (Vec<Value>, Vec<Value>) {
     let sticky = json!({ "sessionAffinity": "ClientIP" });
     let local = json!({ "type": "LoadBalancer", "externalTrafficPolicy": "Local",
                         "loadBalancerSourceRanges": ["192.0.2.0/25", "203.0.113.7/32"] });
-    let mut local = service("local", "10.96.1.3", node_ports(local));
+    let mut local = service("local", "10.96.1.3", with_node_ports(local));
     local["status"] = json!({"loadBalancer": {"ingress": [{"ip": "172.30.0.200"}]}});
     let services = vec![
         service("web", "10.96.1.1", json!({})),
@@ -22,11 +22,11 @@ fn assortment() -> (Vec<Value>, Vec<Value>) {
         local,
         service("empty", "10.96.1.4", json!({})),
         service("six", "fd00:96::1", sticky),
-        chosen("turns", "10.96.1.5", "rr"),
-        chosen("six-turns", "fd00:96::2", "rr"),
-        chosen("hashed", "10.96.1.6", "sh"),
-        chosen("six-hashed", "fd00:96::3", "sh"),
-        chosen("maglev", "10.96.1.8", "mh"),
+        service_with_scheduler("turns", "10.96.1.5", "rr"),
+        service_with_scheduler("six-turns", "fd00:96::2", "rr"),
+        service_with_scheduler("hashed", "10.96.1.6", "sh"),
+        service_with_scheduler("six-hashed", "fd00:96::3", "sh"),
+        service_with_scheduler("maglev", "10.96.1.8", "mh"),
     ];
     let slices = vec![
         slice("web", &[A, B, C]),
@@ -42,22 +42,23 @@ fn assortment() -> (Vec<Value>, Vec<Value>) {
     (services, slices)
 }
 
-fn chosen(name: &str, address: &str, scheduler: &str) -> Value {
-    annotated(
+fn service_with_scheduler(name: &str, address: &str, scheduler: &str) -> Value {
+    with_annotations(
         service(name, address, json!({})),
         json!({ "svcnet.io/scheduler": scheduler }),
     )
 }
 
-fn inside<T: Send>(world: &World, body: impl FnOnce() -> T + Send) -> T {
+fn in_node_netns<T: Send>(world: &World, body: impl FnOnce() -> T + Send) -> T {
     world.node.run(body).unwrap()
 }
 
 /// Drops what only our format has, and sorts what has no order.
-fn comparable(object: &Value) -> Option<String> {
+fn normalize_object(object: &Value) -> Option<String> {
     let mut object = object.clone();
     let (_, inner) = object.as_object_mut()?.iter_mut().next()?;
     let inner = inner.as_object_mut()?;
+
     for extra in ["comment", "typeof"] {
         if extra == "typeof" || inner.get("name").is_some_and(|name| name == "svcnet") {
             inner.remove(extra);
@@ -66,45 +67,52 @@ fn comparable(object: &Value) -> Option<String> {
     if let Some(Value::Array(elements)) = inner.get_mut("elem") {
         elements.sort_by_cached_key(Value::to_string);
     }
+
     // nft 1.0.6 leaves `dynamic` out.
     if let Some(Value::Array(flags)) = inner.get_mut("flags") {
         flags.retain(|flag| flag != "dynamic");
     }
+
     // nft has no JSON for a map that a rule updates or deletes from, and omits the match that a reset
     // implies.
     let expr = inner.get("expr").map(Value::to_string).unwrap_or_default();
-    let unlike = expr.contains("tcp reset")
+    let differs_in_nft = expr.contains("tcp reset")
         || inner
             .get("comment")
             .is_some_and(|comment| comment == "the endpoint was removed")
         || inner
             .get("chain")
             .is_some_and(|c| c.to_string().contains("affinity-"));
-    (!unlike).then(|| object.to_string())
+    if differs_in_nft {
+        return None;
+    }
+    Some(object.to_string())
 }
 
 #[test]
 fn the_tables_print_like_nft() {
     let mut world = World::new();
-    let (services, slices) = assortment();
+    let (services, slices) = sample_objects();
     world.apply_all(services, slices);
-    let listings = inside(&world, || nftables::listings().unwrap());
+
+    let listings = in_node_netns(&world, || nftables::listings().unwrap());
     assert_eq!(listings.len(), 2);
     for (listing, family) in listings.iter().zip(["ip", "ip6"]) {
-        let theirs = run(&world.node, "nft", &["-j", "list", "table", family, "svcnet"]);
-        let theirs: Value = serde_json::from_str(&theirs).unwrap();
-        let theirs = theirs["nftables"].as_array().unwrap();
-        let theirs: BTreeSet<String> = theirs
+        let expected = run(&world.node, "nft", &["-j", "list", "table", family, "svcnet"]);
+        let expected: Value = serde_json::from_str(&expected).unwrap();
+        let expected = expected["nftables"].as_array().unwrap();
+        let expected: BTreeSet<String> = expected
             .iter()
             .filter(|object| object.get("metainfo").is_none())
-            .filter_map(comparable)
+            .filter_map(normalize_object)
             .collect();
-        let ours: BTreeSet<String> = listing
+        let actual: BTreeSet<String> = listing
             .objects()
-            .filter_map(|object| comparable(&object))
+            .filter_map(|object| normalize_object(&object))
             .collect();
-        let missing: Vec<&String> = theirs.difference(&ours).collect();
-        let extra: Vec<&String> = ours.difference(&theirs).collect();
+
+        let missing: Vec<&String> = expected.difference(&actual).collect();
+        let extra: Vec<&String> = actual.difference(&expected).collect();
         assert!(
             missing.is_empty() && extra.is_empty(),
             "{family}:\nnft alone:\n{missing:#?}\nours alone:\n{extra:#?}"
@@ -112,41 +120,46 @@ fn the_tables_print_like_nft() {
     }
 }
 
+fn differs_in_nft(line: &str) -> bool {
+    [
+        "hook",
+        "update @",
+        "delete @",
+        "tcp reset",
+        "flags",
+        "dynamic",
+        "timeout",
+    ]
+    .iter()
+    .any(|part| line.contains(part))
+}
+
 /// The content of a text without its layout, and without what nft 1.0.6 writes differently: priorities by
 /// name, times in hours, the protocol that a reset or an updated key implies.
-fn said(text: &str) -> BTreeSet<String> {
+fn normalize_listing(text: &str) -> BTreeSet<String> {
     let words = text.split([',', '\n']).map(|line| {
         let line = line.replace("elements = {", "").replace('}', "");
         line.split_whitespace().collect::<Vec<_>>().join(" ")
     });
-    let unlike = |line: &String| {
-        [
-            "hook",
-            "update @",
-            "delete @",
-            "tcp reset",
-            "flags",
-            "dynamic",
-            "timeout",
-        ]
-        .iter()
-        .any(|part| line.contains(part))
-    };
-    words.filter(|line| !line.is_empty() && !unlike(line)).collect()
+    words
+        .filter(|line| !line.is_empty() && !differs_in_nft(line))
+        .collect()
 }
 
 #[test]
 fn listings_match_those_of_nft() {
     let mut world = World::new();
-    let (services, slices) = assortment();
+    let (services, slices) = sample_objects();
     world.apply_all(services, slices);
-    for listing in inside(&world, || nftables::listings().unwrap()) {
-        let ours = said(&listing.to_string());
+
+    for listing in in_node_netns(&world, || nftables::listings().unwrap()) {
+        let actual = normalize_listing(&listing.to_string());
         let header = listing.to_string();
         let family = header.split(' ').nth(1).unwrap();
-        let theirs = said(&run(&world.node, "nft", &["list", "table", family, "svcnet"]));
-        let missing: Vec<&String> = theirs.difference(&ours).collect();
-        let extra: Vec<&String> = ours.difference(&theirs).collect();
+        let expected = normalize_listing(&run(&world.node, "nft", &["list", "table", family, "svcnet"]));
+
+        let missing: Vec<&String> = expected.difference(&actual).collect();
+        let extra: Vec<&String> = actual.difference(&expected).collect();
         assert!(
             missing.is_empty() && extra.is_empty(),
             "{family}:\nnft alone:\n{missing:#?}\nours alone:\n{extra:#?}"
@@ -179,25 +192,26 @@ fn frontends(services: &[Value], slices: &[Value]) -> Vec<Frontend> {
 #[test]
 fn diff_shows_differences_and_changes_nothing() {
     let mut world = World::new();
-    let (services, slices) = assortment();
+    let (services, slices) = sample_objects();
     let desired = frontends(&services, &slices);
     world.apply_all(services, slices);
-    let kernel = || Kernel::open(on_node(&config()), Mode::Nftables).unwrap();
-    let mut tables = inside(&world, kernel);
+    let mut tables = in_node_netns(&world, || {
+        Kernel::open(on_node(&config()), Mode::Nftables).unwrap()
+    });
     let plan = tables.diff(desired.clone()).unwrap();
     assert!(plan.is_empty(), "{plan}");
 
-    let (web, sticky) = (
-        key(&desired, "default/web:http"),
-        key(&desired, "default/sticky:http"),
-    );
+    let web = key(&desired, "default/web:http");
+    let sticky = key(&desired, "default/sticky:http");
     let damage = "delete element ip svcnet services { 10.96.1.1 . tcp . 80 }";
     run(&world.node, "nft", &damage.split(' ').collect::<Vec<_>>());
+
     for _ in 0..2 {
         let plan = tables.diff(desired.clone()).unwrap();
         assert_eq!(plan.len(), 1, "{plan}");
         assert!(plan.concerns(web) && !plan.concerns(sticky), "{plan}");
     }
+
     run(&world.node, "nft", &["flush", "ruleset"]);
     let plan = tables.diff(desired.clone()).unwrap();
     assert!(
@@ -213,34 +227,34 @@ fn key(desired: &[Frontend], name: &str) -> FrontendKey {
 #[test]
 fn diff_finds_missing_relay_addresses_and_sockets() {
     let mut world = World::userspace();
-    let (mut services, mut slices) = assortment();
+    let (mut services, mut slices) = sample_objects();
     let mut sctp = service("sctp", "10.96.1.9", json!({}));
     sctp["spec"]["ports"] = json!([{ "name": "s", "port": 80, "protocol": "SCTP" }]);
     services.push(sctp);
     slices.push(slice("sctp", &[A]));
+
     let desired = frontends(&services, &slices);
     world.apply_all(services.clone(), slices.clone());
-    let look = |desired: &[Frontend]| {
-        let body = || {
+    let diff = |desired: &[Frontend]| {
+        in_node_netns(&world, || {
             let mut kernel = Kernel::open(on_node(&config()), Mode::Userspace).unwrap();
             kernel.diff(desired.iter().cloned()).unwrap()
-        };
-        inside(&world, body)
+        })
     };
-    let all = look(&desired);
+
+    let all = diff(&desired);
     assert!(all.is_empty(), "{all}");
     assert_eq!(all.impossible().len(), 1, "SCTP is not relayed");
-    let (web, empty) = (
-        key(&desired, "default/web:http"),
-        key(&desired, "default/empty:http"),
-    );
+    let web = key(&desired, "default/web:http");
+    let empty = key(&desired, "default/empty:http");
     assert!(!all.concerns(web) && !all.concerns(empty));
+
     let node_ports = desired
         .iter()
         .filter(|f| matches!(f.key, FrontendKey::NodePort { .. }));
     assert_eq!(node_ports.count(), 2, "node ports are compared, too");
 
-    let ruleset = inside(&world, || inspect::Ruleset::read().unwrap());
+    let ruleset = in_node_netns(&world, || inspect::Ruleset::read().unwrap());
     let text = ruleset.to_string();
     assert!(text.contains("listening: 10.96.1.1:80 tcp\n"), "{text}");
     let relays = &ruleset.json("0")["relays"]["addresses"];
@@ -253,23 +267,28 @@ fn diff_finds_missing_relay_addresses_and_sockets() {
     let mut more = services.clone();
     more.push(service("late", "10.96.1.10", json!({})));
     slices.push(slice("late", &[A]));
-    let late = frontends(&more, &slices);
-    let missing = look(&late);
-    let late_key = key(&late, "default/late:http");
+    let extended = frontends(&more, &slices);
+
+    let missing = diff(&extended);
+    let added_key = key(&extended, "default/late:http");
     assert_eq!(
         missing.to_string(),
         "add 10.96.1.10\nopen 10.96.1.10:80 tcp\nopen 10.96.1.10:80 udp\n"
     );
-    assert_eq!(missing.of(late_key), ["add 10.96.1.10", "open 10.96.1.10:80 tcp"]);
-    assert!(missing.concerns(late_key) && !missing.concerns(web));
+    assert_eq!(
+        missing.of(added_key),
+        ["add 10.96.1.10", "open 10.96.1.10:80 tcp"]
+    );
+    assert!(missing.concerns(added_key) && !missing.concerns(web));
+
     let without: Vec<Frontend> = desired
         .iter()
         .filter(|f| !f.name.starts_with("default/web:"))
         .cloned()
         .collect();
-    let needless = look(&without);
+    let stale = diff(&without);
     assert_eq!(
-        needless.to_string(),
+        stale.to_string(),
         "close 10.96.1.1:80 tcp\nclose 10.96.1.1:80 udp\ndelete 10.96.1.1\n"
     );
 }
@@ -277,7 +296,7 @@ fn diff_finds_missing_relay_addresses_and_sockets() {
 #[test]
 fn live_connections_are_counted_and_closed_ones_are_not() {
     let mut world = World::new();
-    let (services, slices) = assortment();
+    let (services, slices) = sample_objects();
     let desired = frontends(&services, &slices);
     world.apply_all(services, slices);
     let web = desired
@@ -285,6 +304,7 @@ fn live_connections_are_counted_and_closed_ones_are_not() {
         .find(|f| &*f.name == "default/web:http")
         .unwrap()
         .clone();
+
     let open: Vec<TcpStream> = (0..6)
         .map(|_| {
             world
@@ -293,14 +313,16 @@ fn live_connections_are_counted_and_closed_ones_are_not() {
                 .unwrap()
         })
         .collect();
-    let counted = |world: &World| -> usize {
-        let connections = inside(world, || inspect::count(&desired).unwrap());
+    let count_connections = |world: &World| -> usize {
+        let connections = in_node_netns(world, || inspect::count(&desired).unwrap());
         web.endpoints().map(|e| connections.to(web.key, e.at)).sum()
     };
-    assert_eq!(counted(&world), open.len());
+
+    assert_eq!(count_connections(&world), open.len());
+
     drop(open);
     let deadline = std::time::Instant::now() + world::TIMEOUT;
-    while counted(&world) > 0 {
+    while count_connections(&world) > 0 {
         assert!(
             std::time::Instant::now() < deadline,
             "closed connections still count"

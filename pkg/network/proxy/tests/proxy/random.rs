@@ -19,9 +19,9 @@ enum Step {
         name: u8,
         kind: u8,
         external: u8,
-        choice: u8,
+        scheduling: u8,
     },
-    NoService {
+    DeleteService {
         name: u8,
     },
     Slice {
@@ -35,7 +35,7 @@ enum Step {
         zone: u8,
         address: u8,
     },
-    NoSlice {
+    DeleteSlice {
         name: u8,
         part: u8,
     },
@@ -47,19 +47,19 @@ fn step() -> impl Strategy<Value = Step> {
     let endpoints = proptest::collection::btree_set(0u8..10, 0..6);
     prop_oneof![
         4 => (0u8..5, 0u8..6, 0u8..3, 0u8..12)
-            .prop_map(|(name, kind, external, choice)| Step::Service { name, kind, external, choice }),
-        1 => (0u8..5).prop_map(|name| Step::NoService { name }),
+            .prop_map(|(name, kind, external, scheduling)| Step::Service { name, kind, external, scheduling }),
+        1 => (0u8..5).prop_map(|name| Step::DeleteService { name }),
         6 => (0u8..5, 0u8..2, endpoints, 0u8..3, 0u8..4).prop_map(|(name, part, endpoints, conditions, hints)| {
             Step::Slice { name, part, endpoints, conditions, hints }
         }),
         1 => (0u8..3, 0u8..2).prop_map(|(zone, address)| Step::Node { zone, address }),
-        1 => (0u8..5, 0u8..2).prop_map(|(name, part)| Step::NoSlice { name, part }),
+        1 => (0u8..5, 0u8..2).prop_map(|(name, part)| Step::DeleteSlice { name, part }),
         1 => Just(Step::Restart),
         1 => (0u8..3).prop_map(Step::Flush),
     ]
 }
 
-fn service(name: u8, kind: u8, external: u8, choice: u8) -> Value {
+fn service(name: u8, kind: u8, external: u8, scheduling: u8) -> Value {
     let mut spec = json!({
         "type": "ClusterIP", "clusterIP": format!("10.96.0.{name}"),
         "clusterIPs": [format!("10.96.0.{name}"), format!("fd00:96::{name}")],
@@ -69,6 +69,7 @@ fn service(name: u8, kind: u8, external: u8, choice: u8) -> Value {
             { "name": "c", "port": 53, "protocol": "SCTP", "nodePort": 31_000 + u32::from(name) },
         ],
     });
+
     match kind {
         1 => spec["sessionAffinity"] = json!("ClientIP"),
         2 => spec["externalTrafficPolicy"] = json!("Local"),
@@ -77,14 +78,16 @@ fn service(name: u8, kind: u8, external: u8, choice: u8) -> Value {
         5 => spec["clusterIP"] = json!("None"),
         _ => {}
     }
+
     if external > 0 {
         // All Services compete for the first address. The other one is outside every accepted range.
         let address = ["203.0.113.1", "198.51.100.1"][usize::from(external - 1)];
         spec["externalIPs"] = json!([address]);
         spec["type"] = json!("LoadBalancer");
     }
+
     let ingress = json!({ "loadBalancer": { "ingress": [{ "ip": format!("203.0.113.{}", 100 + name) }] } });
-    let annotations = match choice {
+    let annotations = match scheduling {
         1 => json!({ "svcnet.io/scheduler": "rr" }),
         2 => json!({ "svcnet.io/scheduler": "sh" }),
         3 => json!({ "svcnet.io/scheduler": "wrr", "svcnet.io/weights": "pod-1=3, node/n0=2" }),
@@ -110,6 +113,7 @@ fn slice(name: u8, part: u8, endpoints: &BTreeSet<u8>, conditions: u8, hints: u8
         1 => json!({ "ready": false, "serving": true, "terminating": true }),
         _ => json!({ "ready": false }),
     };
+
     // Part 0 is IPv4 and part 1 is IPv6.
     let address = |n: &u8| {
         if part == 0 {
@@ -131,6 +135,7 @@ fn slice(name: u8, part: u8, endpoints: &BTreeSet<u8>, conditions: u8, hints: u8
             "targetRef": { "kind": "Pod", "name": format!("pod-{n}") }, "conditions": conditions, "hints": hints,
         })
     };
+
     let endpoints: Vec<Value> = endpoints.iter().map(endpoint).collect();
     json!({
         "metadata": {
@@ -152,8 +157,8 @@ fn object<K: serde::de::DeserializeOwned>(value: &Value) -> Arc<K> {
 
 fn open(ns: &OwnedNetNs) -> Nftables {
     let networks = ["10.244.0.0/16".parse().unwrap(), "fd00:244::/32".parse().unwrap()];
-    let open = || Nftables::open(&networks, &settings().service_cidrs).unwrap();
-    ns.run(open).unwrap()
+    ns.run(|| Nftables::open(&networks, &settings().service_cidrs).unwrap())
+        .unwrap()
 }
 
 /// Not all addresses: the table changes with the node's address.
@@ -197,7 +202,7 @@ impl Cluster {
 }
 
 /// The kernel's state, ignoring the order of endpoints within a frontend.
-fn held(ns: &OwnedNetNs, node: Option<&Value>) -> BTreeSet<String> {
+fn kernel_state(ns: &OwnedNetNs, node: Option<&Value>) -> BTreeSet<String> {
     let mut backend = open(ns);
     let address = node.map(|node| {
         node["status"]["addresses"][0]["address"]
@@ -211,19 +216,22 @@ fn held(ns: &OwnedNetNs, node: Option<&Value>) -> BTreeSet<String> {
         ..HostSettings::default()
     };
     backend.configure(&host);
+
     let observed = backend.observe().unwrap();
     assert!(observed.rebuild.is_empty(), "tables as declared");
+
     // The order of a Maglev table matters.
-    let is_table = |key: &FrontendKey| observed.elements.contains_key(&ElementKey::Endpoint(*key, 1020));
+    let is_maglev = |key: &FrontendKey| observed.elements.contains_key(&ElementKey::Endpoint(*key, 1020));
     let tables: BTreeSet<FrontendKey> = observed
         .elements
         .keys()
         .filter_map(|element_key| match element_key {
-            ElementKey::Endpoint(key, _) if is_table(key) => Some(*key),
+            ElementKey::Endpoint(key, _) if is_maglev(key) => Some(*key),
             _ => None,
         })
         .collect();
-    let mut held: BTreeSet<String> = observed
+
+    let mut state: BTreeSet<String> = observed
         .elements
         .into_iter()
         .map(|(element_key, (value, comment))| match element_key {
@@ -233,14 +241,20 @@ fn held(ns: &OwnedNetNs, node: Option<&Value>) -> BTreeSet<String> {
             element_key => format!("{element_key} {value} {comment:?}"),
         })
         .collect();
-    held.extend(
+
+    state.extend(
         observed
             .shared_chains
             .iter()
             .map(|shared_chain| format!("{shared_chain:?}")),
     );
-    held.extend(observed.affinity_timeouts.iter().map(|stay| format!("{stay:?}")));
-    held
+    state.extend(
+        observed
+            .affinity_timeouts
+            .iter()
+            .map(|timeout| format!("{timeout:?}")),
+    );
+    state
 }
 
 proptest! {
@@ -248,17 +262,19 @@ proptest! {
 
     #[test]
     fn the_kernel_state_matches_a_fresh_start(steps in proptest::collection::vec(step(), 1..25)) {
-        let (ns, fresh) = (OwnedNetNs::unique("svcnet-rnd").unwrap(), OwnedNetNs::unique("svcnet-rnd").unwrap());
+        let ns = OwnedNetNs::unique("svcnet-rnd").unwrap();
+        let fresh = OwnedNetNs::unique("svcnet-rnd").unwrap();
         let mut cluster = Cluster::default();
         let (mut engine, _) = cluster.start(&ns);
+
         for step in steps {
             match &step {
-                Step::Service { name, kind, external, choice } => {
-                    let service = service(*name, *kind, *external, *choice);
+                Step::Service { name, kind, external, scheduling } => {
+                    let service = service(*name, *kind, *external, *scheduling);
                     engine.apply_change(Update::Services(Change::Apply(object(&service))));
                     cluster.services.insert(*name, service);
                 }
-                Step::NoService { name } => {
+                Step::DeleteService { name } => {
                     if let Some(service) = cluster.services.remove(name) {
                         engine.apply_change(Update::Services(Change::Delete(object(&service))));
                     }
@@ -268,7 +284,7 @@ proptest! {
                     engine.apply_change(Update::Slices(Change::Apply(object(&slice))));
                     cluster.slices.insert((*name, *part), slice);
                 }
-                Step::NoSlice { name, part } => {
+                Step::DeleteSlice { name, part } => {
                     if let Some(slice) = cluster.slices.remove(&(*name, *part)) {
                         engine.apply_change(Update::Slices(Change::Delete(object(&slice))));
                     }
@@ -282,20 +298,23 @@ proptest! {
                 Step::Flush(what) => {
                     let command = ["flush ruleset", "flush map ip svcnet services", "delete table ip6 svcnet"]
                         [usize::from(*what)];
-                    let run = || std::process::Command::new("nft").args(command.split(' ')).status().unwrap();
-                    prop_assert!(ns.run(run).unwrap().success());
+                    let status = ns.run(|| std::process::Command::new("nft").args(command.split(' ')).status());
+                    prop_assert!(status.unwrap().unwrap().success());
                     engine.check().unwrap();
                 }
             }
+
             engine.sync().unwrap();
-            let (mut from_nothing, _) = cluster.start(&fresh);
-            for engine in [&mut engine, &mut from_nothing] {
+
+            let (mut fresh_engine, _) = cluster.start(&fresh);
+            for engine in [&mut engine, &mut fresh_engine] {
                 // Entries kept for packets in flight are deleted after two seconds.
                 engine.tidy().unwrap();
                 engine.tidy().unwrap();
             }
-            prop_assert_eq!(held(&ns, cluster.node.as_ref()), held(&fresh, cluster.node.as_ref()), "after {:?}", step);
-            prop_assert_eq!(cluster.start(&ns).1, 0, "a start over a right state writes nothing");
+
+            prop_assert_eq!(kernel_state(&ns, cluster.node.as_ref()), kernel_state(&fresh, cluster.node.as_ref()), "after {:?}", step);
+            prop_assert_eq!(cluster.start(&ns).1, 0, "a restart on a converged kernel writes nothing");
         }
     }
 }

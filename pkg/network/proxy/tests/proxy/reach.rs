@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use svcnet_proxy::{
@@ -13,10 +14,10 @@ use svcnet_proxy::{
 };
 use svcnet_runtime::Change;
 
-/// Does nothing: the test asks the engine for the desired state.
-struct Nowhere;
+/// Does nothing: the test queries the engine for the desired state.
+struct NullBackend;
 
-impl Backend for Nowhere {
+impl Backend for NullBackend {
     fn name(&self) -> &'static str {
         "nowhere"
     }
@@ -38,18 +39,25 @@ impl Backend for Nowhere {
     }
 }
 
-#[derive(Debug, Clone)]
-struct Pod {
-    node: u8,
-    /// Ready, terminating and serving, terminating and not serving, not ready.
-    condition: u8,
-    zones: BTreeSet<u8>,
-    nodes: BTreeSet<u8>,
-    takes_none: bool,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Ready,
+    ServingTerminating,
+    Terminating,
+    NotReady,
 }
 
 #[derive(Debug, Clone)]
-struct World {
+struct Pod {
+    node: u8,
+    condition: Condition,
+    zones: BTreeSet<u8>,
+    nodes: BTreeSet<u8>,
+    has_weight_zero: bool,
+}
+
+#[derive(Debug, Clone)]
+struct Cluster {
     pods: Vec<Pod>,
     /// This node's zone, if it has one.
     zone: Option<u8>,
@@ -69,7 +77,7 @@ enum Client {
 enum Target {
     ClusterIp,
     NodePort,
-    Balancer,
+    LoadBalancer,
     External,
 }
 
@@ -87,92 +95,129 @@ fn address(index: usize) -> IpAddr {
     format!("10.244.0.{}", index + 1).parse().unwrap()
 }
 
-/// What Kubernetes promises, with one exception.
-fn promised(world: &World, client: Client, target: Target) -> Outcome {
-    let all: Vec<(usize, &Pod)> = world
+/// Pods by their addresses.
+type Pods<'a> = BTreeMap<IpAddr, &'a Pod>;
+
+fn select<'a>(pods: &Pods<'a>, predicate: impl Fn(&Pod) -> bool) -> Pods<'a> {
+    let mut selected = pods.clone();
+    selected.retain(|_, pod| predicate(pod));
+    selected
+}
+
+/// The ready pods that topology hints allow.
+fn apply_hints<'a>(ready: &Pods<'a>, zone: Option<u8>) -> Pods<'a> {
+    let for_node = select(ready, |pod| pod.nodes.contains(&THIS_NODE));
+    if !for_node.is_empty() && ready.values().all(|pod| !pod.nodes.is_empty()) {
+        return for_node;
+    }
+
+    let for_zone = select(ready, |pod| zone.is_some_and(|zone| pod.zones.contains(&zone)));
+    if !for_zone.is_empty() && ready.values().all(|pod| !pod.zones.is_empty()) {
+        return for_zone;
+    }
+
+    ready.clone()
+}
+
+/// The outcome that Kubernetes specifies, with one exception.
+fn expected_outcome(cluster: &Cluster, client: Client, target: Target) -> Outcome {
+    let pods: Pods<'_> = cluster
         .pods
         .iter()
         .enumerate()
-        .filter(|(_, pod)| !pod.takes_none)
+        .filter(|(_, pod)| !pod.has_weight_zero)
+        .map(|(index, pod)| (address(index), pod))
         .collect();
-    let with = |condition: u8| -> Vec<(usize, &Pod)> {
-        all.iter()
-            .copied()
-            .filter(|(_, pod)| pod.condition == condition)
-            .collect()
+    let ready = select(&pods, |pod| pod.condition == Condition::Ready);
+    let terminating = select(&pods, |pod| pod.condition == Condition::ServingTerminating);
+    let local_ready = select(&ready, |pod| pod.node == THIS_NODE);
+    let local_terminating = select(&terminating, |pod| pod.node == THIS_NODE);
+
+    // The exception: an announced address uses other nodes until it moves there.
+    let uses_other_nodes = target == Target::LoadBalancer
+        && local_ready.is_empty()
+        && (!ready.is_empty() || local_terminating.is_empty());
+    let is_local_only = match target {
+        Target::ClusterIp => cluster.internal_local,
+        _ => cluster.external_local && client == Client::Outside && !uses_other_nodes,
     };
-    let (ready, going) = (with(0), with(1));
-    let here = |pods: &[(usize, &Pod)]| -> Vec<usize> {
-        pods.iter()
-            .filter(|(_, pod)| pod.node == THIS_NODE)
-            .map(|(index, _)| *index)
-            .collect()
-    };
-    let everywhere =
-        |pods: &[(usize, &Pod)]| -> Vec<usize> { pods.iter().map(|(index, _)| *index).collect() };
-    let cluster = if ready.is_empty() {
-        everywhere(&going)
+
+    let cluster_wide = if ready.is_empty() {
+        terminating
     } else {
-        let for_node: Vec<_> = ready
-            .iter()
-            .copied()
-            .filter(|(_, p)| p.nodes.contains(&THIS_NODE))
-            .collect();
-        let for_zone: Vec<_> = ready
-            .iter()
-            .copied()
-            .filter(|(_, p)| world.zone.is_some_and(|zone| p.zones.contains(&zone)))
-            .collect();
-        if !for_node.is_empty() && ready.iter().all(|(_, p)| !p.nodes.is_empty()) {
-            everywhere(&for_node)
-        } else if !for_zone.is_empty() && ready.iter().all(|(_, p)| !p.zones.is_empty()) {
-            everywhere(&for_zone)
-        } else {
-            everywhere(&ready)
-        }
+        apply_hints(&ready, cluster.zone)
     };
-    // Not of Kubernetes: an announced address uses other nodes until it moves there.
-    let borrows = target == Target::Balancer
-        && here(&ready).is_empty()
-        && (!ready.is_empty() || here(&going).is_empty());
-    let bound = match target {
-        Target::ClusterIp => world.internal_local,
-        _ => world.external_local && client == Client::Outside && !borrows,
-    };
-    let local = if here(&ready).is_empty() {
-        here(&going)
+    let local = if local_ready.is_empty() {
+        local_terminating
     } else {
-        here(&ready)
+        local_ready
     };
-    let chosen = if bound { &local } else { &cluster };
-    if !chosen.is_empty() {
-        Outcome::Reaches(chosen.iter().map(|index| address(*index)).collect())
-    } else if cluster.is_empty() {
+    let selected = if is_local_only { &local } else { &cluster_wide };
+
+    if !selected.is_empty() {
+        Outcome::Reaches(selected.keys().copied().collect())
+    } else if cluster_wide.is_empty() {
         Outcome::Refused
     } else {
         Outcome::Dropped
     }
 }
 
-fn let_in(world: &World, client: Client, target: Target) -> bool {
+fn is_allowed_source(cluster: &Cluster, client: Client, target: Target) -> bool {
+    if target != Target::LoadBalancer {
+        return true;
+    }
+
     let from_range = match client {
         Client::Outside => [0, 2].as_slice(),
         Client::Pod => &[1],
         Client::Node => &[2],
     };
-    let range = world.range.filter(|_| target == Target::Balancer);
-    range.is_none_or(|range| from_range.contains(&range))
+    cluster.range.is_none_or(|range| from_range.contains(&range))
 }
 
 fn object<K: serde::de::DeserializeOwned>(value: Value) -> Arc<K> {
     Arc::new(serde_json::from_value(value).unwrap())
 }
 
+fn policy(local: bool) -> &'static str {
+    if local { "Local" } else { "Cluster" }
+}
+
+fn hints(prefix: &str, numbers: &BTreeSet<u8>) -> Vec<Value> {
+    numbers
+        .iter()
+        .map(|n| json!({ "name": format!("{prefix}{n}") }))
+        .collect()
+}
+
+fn endpoint(index: usize, pod: &Pod) -> Value {
+    let conditions = match pod.condition {
+        Condition::Ready => json!({ "ready": true, "serving": true, "terminating": false }),
+        Condition::ServingTerminating => json!({ "ready": false, "serving": true, "terminating": true }),
+        Condition::Terminating => json!({ "ready": false, "serving": false, "terminating": true }),
+        Condition::NotReady => json!({ "ready": false, "serving": false, "terminating": false }),
+    };
+    json!({
+        "addresses": [address(index)], "nodeName": format!("n{}", pod.node), "conditions": conditions,
+        "targetRef": { "kind": "Pod", "name": format!("pod-{index}") },
+        "hints": { "forZones": hints("z", &pod.zones), "forNodes": hints("n", &pod.nodes) },
+    })
+}
+
+fn slice(part: u8, endpoints: &[Value]) -> Arc<EndpointSlice> {
+    object(json!({
+        "metadata": {
+            "namespace": "ns", "name": format!("s-{part}"), "labels": { "kubernetes.io/service-name": "s" },
+        },
+        "addressType": "IPv4", "ports": [{ "name": "", "port": 8080 }], "endpoints": endpoints,
+    }))
+}
+
 /// Expresses the cluster as API objects, with the endpoints in two slices.
-fn told(world: &World) -> Engine {
-    let policy = |local: bool| if local { "Local" } else { "Cluster" };
-    let weights: Vec<String> = (0..world.pods.len())
-        .filter(|n| world.pods[*n].takes_none)
+fn engine_for(cluster: &Cluster) -> Engine {
+    let weights: Vec<String> = (0..cluster.pods.len())
+        .filter(|n| cluster.pods[*n].has_weight_zero)
         .map(|n| format!("pod-{n}=0"))
         .collect();
     let service = json!({
@@ -180,56 +225,38 @@ fn told(world: &World) -> Engine {
         "spec": {
             "type": "LoadBalancer", "clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"],
             "externalIPs": ["203.0.113.1", "198.51.100.1"],
-            "internalTrafficPolicy": policy(world.internal_local), "externalTrafficPolicy": policy(world.external_local),
-            "loadBalancerSourceRanges": world.range.map(|range| vec![RANGES[usize::from(range)]]),
+            "internalTrafficPolicy": policy(cluster.internal_local), "externalTrafficPolicy": policy(cluster.external_local),
+            "loadBalancerSourceRanges": cluster.range.map(|range| vec![RANGES[usize::from(range)]]),
             "ports": [{ "port": 80, "nodePort": 30080 }],
         },
         "status": { "loadBalancer": { "ingress": [{ "ip": "203.0.113.9" }] } },
     });
-    let names = |prefix: &str, numbers: &BTreeSet<u8>| -> Vec<Value> {
-        numbers
-            .iter()
-            .map(|n| json!({ "name": format!("{prefix}{n}") }))
-            .collect()
-    };
-    let endpoint = |(index, pod): (usize, &Pod)| {
-        let conditions = match pod.condition {
-            0 => json!({ "ready": true, "serving": true, "terminating": false }),
-            1 => json!({ "ready": false, "serving": true, "terminating": true }),
-            2 => json!({ "ready": false, "serving": false, "terminating": true }),
-            _ => json!({ "ready": false, "serving": false, "terminating": false }),
-        };
-        json!({
-            "addresses": [address(index)], "nodeName": format!("n{}", pod.node), "conditions": conditions,
-            "targetRef": { "kind": "Pod", "name": format!("pod-{index}") },
-            "hints": { "forZones": names("z", &pod.zones), "forNodes": names("n", &pod.nodes) },
-        })
-    };
-    let all: Vec<Value> = world.pods.iter().enumerate().map(endpoint).collect();
+
+    let all: Vec<Value> = cluster
+        .pods
+        .iter()
+        .enumerate()
+        .map(|(index, pod)| endpoint(index, pod))
+        .collect();
     let (first, second) = all.split_at(all.len() / 2);
-    let slice = |part: u8, endpoints: &[Value]| {
-        object(json!({
-            "metadata": {
-                "namespace": "ns", "name": format!("s-{part}"), "labels": { "kubernetes.io/service-name": "s" },
-            },
-            "addressType": "IPv4", "ports": [{ "name": "", "port": 8080 }], "endpoints": endpoints,
-        }))
-    };
-    let labels = world
+
+    let labels = cluster
         .zone
         .map(|zone| json!({ "topology.kubernetes.io/zone": format!("z{zone}") }));
     let node = json!({ "metadata": { "name": format!("n{THIS_NODE}"), "labels": labels } });
+
     let settings = Settings {
         external_ranges: vec!["203.0.113.0/24".parse().unwrap()],
         ..Settings::default()
     };
-    let mut engine = Engine::new(&format!("n{THIS_NODE}"), settings, Box::new(Nowhere));
+    let mut engine = Engine::new(&format!("n{THIS_NODE}"), settings, Box::new(NullBackend));
     engine.apply_change(Update::Services(Change::Reset(vec![object(service)])));
     engine.apply_change(Update::Slices(Change::Reset(vec![
         slice(1, first),
         slice(2, second),
     ])));
     engine.sync().unwrap();
+
     // The zone comes last: everything that depends on it must follow.
     engine.apply_change(Update::Node(Change::Apply(object(node))));
     engine.sync().unwrap();
@@ -240,7 +267,7 @@ fn key(target: Target) -> FrontendKey {
     let protocol = Protocol::Tcp;
     let (ip, port) = match target {
         Target::ClusterIp => ("10.96.0.1", 80),
-        Target::Balancer => ("203.0.113.9", 80),
+        Target::LoadBalancer => ("203.0.113.9", 80),
         Target::External => ("203.0.113.1", 80),
         Target::NodePort => {
             return FrontendKey::NodePort {
@@ -268,35 +295,41 @@ fn outcome(frontend: &Frontend, client: Client) -> Outcome {
     }
 }
 
+fn hint_numbers() -> impl Strategy<Value = BTreeSet<u8>> {
+    proptest::collection::btree_set(0u8..3, 0..3)
+}
+
 fn pod() -> impl Strategy<Value = Pod> {
-    let some = || proptest::collection::btree_set(0u8..3, 0..3);
     // Mostly with hints, or they would rarely take effect.
     let hints = prop_oneof![
         2 => Just((BTreeSet::new(), BTreeSet::new())),
-        3 => (some(), Just(BTreeSet::new())),
-        3 => (some(), some()),
+        3 => (hint_numbers(), Just(BTreeSet::new())),
+        3 => (hint_numbers(), hint_numbers()),
     ];
-    (
-        0u8..3,
-        prop_oneof![3 => Just(0u8), 3 => 1u8..4],
-        hints,
-        prop::bool::weighted(0.15),
-    )
-        .prop_map(|(node, condition, (zones, nodes), takes_none)| Pod {
+    let not_ready = vec![
+        Condition::ServingTerminating,
+        Condition::Terminating,
+        Condition::NotReady,
+    ];
+    let condition = prop_oneof![Just(Condition::Ready), prop::sample::select(not_ready)];
+
+    (0u8..3, condition, hints, prop::bool::weighted(0.15)).prop_map(
+        |(node, condition, (zones, nodes), has_weight_zero)| Pod {
             node,
             condition,
             zones,
             nodes,
-            takes_none,
-        })
+            has_weight_zero,
+        },
+    )
 }
 
-fn world() -> impl Strategy<Value = World> {
+fn cluster() -> impl Strategy<Value = Cluster> {
     let pods = proptest::collection::vec(pod(), 0..6);
     let zone = proptest::option::weighted(0.8, 0u8..3);
     let range = proptest::option::of(0u8..3);
     (pods, zone, any::<bool>(), any::<bool>(), range).prop_map(
-        |(pods, zone, internal_local, external_local, range)| World {
+        |(pods, zone, internal_local, external_local, range)| Cluster {
             pods,
             zone,
             internal_local,
@@ -310,21 +343,23 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn each_client_reaches_what_the_service_promises(world in world()) {
-        let engine = told(&world);
+    fn each_client_reaches_what_the_service_promises(cluster in cluster()) {
+        let engine = engine_for(&cluster);
         let frontends: BTreeMap<FrontendKey, Frontend> = engine.desired().map(|f| (f.key, f)).collect();
         prop_assert_eq!(frontends.len(), 4, "and none at the address that no range accepts");
-        for target in [Target::ClusterIp, Target::NodePort, Target::Balancer, Target::External] {
+
+        for target in [Target::ClusterIp, Target::NodePort, Target::LoadBalancer, Target::External] {
             let frontend = &frontends[&key(target)];
             for (client, at) in [
                 (Client::Pod, "10.244.9.9"), (Client::Node, "172.30.0.11"), (Client::Outside, "172.30.0.100"),
             ] {
-                let wanted = promised(&world, client, target);
-                prop_assert_eq!(outcome(frontend, client), wanted, "{:?} to {:?}", client, target);
+                let expected = expected_outcome(&cluster, client, target);
+                prop_assert_eq!(outcome(frontend, client), expected, "{:?} to {:?}", client, target);
+
                 let at: IpAddr = at.parse().unwrap();
                 let sources = frontend.sources.as_ref();
-                let is_in = sources.is_none_or(|sources| sources.iter().any(|net| net.contains(&at)));
-                prop_assert_eq!(is_in, let_in(&world, client, target), "{:?} let in to {:?}", client, target);
+                let is_allowed = sources.is_none_or(|sources| sources.iter().any(|net| net.contains(&at)));
+                prop_assert_eq!(is_allowed, is_allowed_source(&cluster, client, target), "{:?} allowed to connect to {:?}", client, target);
             }
         }
     }

@@ -16,9 +16,10 @@ const RAW: i32 = 3;
 const INIT: u8 = 1;
 const INIT_ACK: u8 = 2;
 
-fn raw(ns: &OwnedNetNs) -> Socket {
-    let open = || Socket::new(Domain::IPV4, Type::from(RAW), Some(Protocol::from(SCTP))).unwrap();
-    let socket = ns.run(open).unwrap();
+fn raw_socket(ns: &OwnedNetNs) -> Socket {
+    let socket = ns
+        .run(|| Socket::new(Domain::IPV4, Type::from(RAW), Some(Protocol::from(SCTP))).unwrap())
+        .unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
 }
@@ -46,6 +47,7 @@ fn packet(kind: u8, from: u16, to: u16, tag: u32) -> Vec<u8> {
     bytes.extend([0; 4]);
     bytes.extend([kind, 0, 0, 20]);
     bytes.extend([0, 0, 0, 7, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1]);
+
     let sum = crc32c(&bytes);
     bytes[8..12].copy_from_slice(&sum.to_le_bytes());
     bytes
@@ -56,23 +58,26 @@ fn send(socket: &Socket, to: Ipv4Addr, bytes: &[u8]) {
     socket.send_to(bytes, &to).unwrap();
 }
 
-/// Source, ports and kind of the next packet with a valid checksum.
+/// Receives the next packet of that kind and port, verifies its checksum, and returns its source.
 fn receive(socket: &Socket, kind: u8, to_port: u16) -> (Ipv4Addr, u16) {
-    let begin = Instant::now();
+    let start = Instant::now();
     loop {
         assert!(
-            begin.elapsed() < TIMEOUT,
+            start.elapsed() < TIMEOUT,
             "no packet of kind {kind} for port {to_port}"
         );
+
         let mut bytes = [0u8; 256];
         let length = std::io::Read::read(&mut &*socket, &mut bytes).unwrap();
         let header = usize::from(bytes[0] & 0xf) * 4;
         let mut sctp = bytes[header..length].to_vec();
-        let port = |at: usize| u16::from_be_bytes([sctp[at], sctp[at + 1]]);
-        let (from, to) = (port(0), port(2));
+
+        let from = u16::from_be_bytes([sctp[0], sctp[1]]);
+        let to = u16::from_be_bytes([sctp[2], sctp[3]]);
         if sctp[12] != kind || to != to_port {
             continue;
         }
+
         let sum = u32::from_le_bytes(sctp[8..12].try_into().unwrap());
         sctp[8..12].fill(0);
         assert_eq!(sum, crc32c(&sctp), "the checksum follows the ports");
@@ -80,8 +85,7 @@ fn receive(socket: &Socket, kind: u8, to_port: u16) -> (Ipv4Addr, u16) {
     }
 }
 
-fn sctp(spec: serde_json::Value) -> serde_json::Value {
-    let mut spec = spec;
+fn sctp_service(mut spec: serde_json::Value) -> serde_json::Value {
     spec["ports"] = json!([{ "name": "s", "port": 80, "protocol": "SCTP", "nodePort": 30080 }]);
     service("web", "10.96.1.1", spec)
 }
@@ -95,33 +99,41 @@ fn endpoints(addresses: &[&str]) -> serde_json::Value {
 #[test]
 fn sctp_is_translated_there_and_back_and_follows_its_endpoints() {
     let mut world = World::new();
-    world.service(sctp(json!({ "type": "NodePort" })));
-    world.slice(endpoints(&[A]));
-    let (a, b, c) = (raw(&world.a), raw(&world.b), raw(&world.c));
-    let client = raw(&world.client);
-    let (node, pod) = (NODE.parse().unwrap(), B.parse::<Ipv4Addr>().unwrap());
+    world.apply_service(sctp_service(json!({ "type": "NodePort" })));
+    world.apply_slice(endpoints(&[A]));
+
+    let a = raw_socket(&world.a);
+    let b = raw_socket(&world.b);
+    let c = raw_socket(&world.c);
+    let client = raw_socket(&world.client);
+    let node = NODE.parse().unwrap();
+    let pod = B.parse::<Ipv4Addr>().unwrap();
+
     // From a pod to the ClusterIP: its source address is kept.
     send(&b, "10.96.1.1".parse().unwrap(), &packet(INIT, 5000, 80, 0));
     assert_eq!(receive(&a, INIT, 8080), (pod, 5000));
     send(&a, pod, &packet(INIT_ACK, 8080, 5000, 7));
     assert_eq!(receive(&b, INIT_ACK, 5000), ("10.96.1.1".parse().unwrap(), 80));
+
     // From outside to the node port: masqueraded.
     send(&client, node, &packet(INIT, 5001, 30080, 0));
     let (source, port) = receive(&a, INIT, 8080);
     assert_eq!(source, "10.244.1.1".parse::<Ipv4Addr>().unwrap());
     send(&a, source, &packet(INIT_ACK, 8080, port, 7));
     assert_eq!(receive(&client, INIT_ACK, 5001), (node, 30080));
+
     // A client that starts over from the same port gets the new endpoint.
-    let report = world.slice(endpoints(&[C]));
+    let report = world.apply_slice(endpoints(&[C]));
     assert_eq!(report.cleared, 2);
     send(&client, node, &packet(INIT, 5001, 30080, 0));
     assert_eq!(
         receive(&c, INIT, 8080).0,
         "172.31.0.1".parse::<Ipv4Addr>().unwrap()
     );
+
     // Policy Local keeps the source.
-    world.slice(endpoints(&[A, C]));
-    world.service(sctp(
+    world.apply_slice(endpoints(&[A, C]));
+    world.apply_service(sctp_service(
         json!({ "type": "NodePort", "externalTrafficPolicy": "Local" }),
     ));
     send(&client, node, &packet(INIT, 5002, 30080, 0));

@@ -2,45 +2,48 @@
 
 use serde_json::{Value, json};
 
-use crate::world::{A, B, C, NODE, World, annotated, ask, names, node_ports, run, serve, service, slice};
+use crate::world::{
+    A, B, C, NODE, World, reached_endpoints, request, run, serve, service, slice, with_annotations,
+    with_node_ports,
+};
 
 const VIP: &str = "10.96.1.1:80";
 
 /// One Service of each kind.
-fn assortment() -> (Vec<Value>, Vec<Value>) {
+fn sample_objects() -> (Vec<Value>, Vec<Value>) {
     let sticky = json!({ "type": "NodePort", "sessionAffinity": "ClientIP" });
     let local = json!({ "type": "LoadBalancer", "externalTrafficPolicy": "Local" });
-    let mut sticky = service("sticky", "10.96.1.2", node_ports(sticky));
+    let mut sticky = service("sticky", "10.96.1.2", with_node_ports(sticky));
     for port in sticky["spec"]["ports"].as_array_mut().unwrap() {
         port["nodePort"] = json!(30081);
     }
     let services = vec![
         service("web", "10.96.1.1", json!({})),
         sticky,
-        service("local", "10.96.1.3", node_ports(local)),
+        service("local", "10.96.1.3", with_node_ports(local)),
         service("empty", "10.96.1.4", json!({})),
         service("six", "fd00:96::1", json!({ "sessionAffinity": "ClientIP" })),
-        annotated(
+        with_annotations(
             service("turns", "10.96.1.5", json!({})),
             json!({ "svcnet.io/scheduler": "rr" }),
         ),
-        annotated(
+        with_annotations(
             service("six-turns", "fd00:96::2", json!({})),
             json!({ "svcnet.io/scheduler": "rr" }),
         ),
-        annotated(
+        with_annotations(
             service("hashed", "10.96.1.6", json!({})),
             json!({ "svcnet.io/scheduler": "sh" }),
         ),
-        annotated(
+        with_annotations(
             service("six-hashed", "fd00:96::3", json!({})),
             json!({ "svcnet.io/scheduler": "sh" }),
         ),
-        annotated(
+        with_annotations(
             service("weighed", "10.96.1.7", json!({})),
             json!({ "svcnet.io/scheduler": "wrr", "svcnet.io/weights": format!("{A}=2") }),
         ),
-        annotated(
+        with_annotations(
             service("maglev", "10.96.1.8", json!({})),
             json!({ "svcnet.io/scheduler": "mh" }),
         ),
@@ -60,16 +63,20 @@ fn assortment() -> (Vec<Value>, Vec<Value>) {
     (services, slices)
 }
 
+fn ruleset_with_handles(world: &World) -> String {
+    run(&world.node, "nft", &["-a", "list", "ruleset"])
+}
+
 #[test]
 fn a_restart_with_correct_kernel_state_writes_nothing() {
     let mut world = World::new();
-    let (services, slices) = assortment();
+    let (services, slices) = sample_objects();
     assert!(world.apply_all(services.clone(), slices.clone()).operations > 0);
-    let handles = |world: &World| run(&world.node, "nft", &["-a", "list", "ruleset"]);
-    let before = handles(&world);
+    let before = ruleset_with_handles(&world);
+
     world.restart();
     assert_eq!(world.apply_all(services.clone(), slices.clone()).operations, 0);
-    assert_eq!(handles(&world), before);
+    assert_eq!(ruleset_with_handles(&world), before);
 
     // Only changes made while it was down are written.
     world.restart();
@@ -77,28 +84,30 @@ fn a_restart_with_correct_kernel_state_writes_nothing() {
     fewer[0] = slice("web", &[A, C]);
     let report = world.apply_all(services, fewer);
     assert!((1..20).contains(&report.operations), "{report:?}");
-    assert_eq!(names(&world.a, VIP), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.a, VIP), ["a", "c"]);
+}
+
+fn sorted_listing(world: &World) -> Vec<String> {
+    let mut lines: Vec<String> = world
+        .listing()
+        .split([',', '\n'])
+        .map(|l| l.trim().to_string())
+        .collect();
+    lines.sort();
+    lines
 }
 
 #[test]
 fn foreign_changes_are_noticed_and_repaired() {
     let mut world = World::new();
-    let (services, slices) = assortment();
+    let (services, slices) = sample_objects();
     world.apply_all(services, slices);
     assert!(
         !world.engine().check().unwrap(),
         "our own changes do not count as foreign"
     );
-    let listing = |world: &World| {
-        let mut lines: Vec<String> = world
-            .listing()
-            .split([',', '\n'])
-            .map(|l| l.trim().to_string())
-            .collect();
-        lines.sort();
-        lines
-    };
-    let right = listing(&world);
+
+    let expected = sorted_listing(&world);
     for damage in [
         "flush ruleset",
         "delete table ip svcnet",
@@ -115,19 +124,21 @@ fn foreign_changes_are_noticed_and_repaired() {
             !damage.contains("stranger"),
             "{damage}"
         );
+
         world.sync();
         if !damage.contains("stranger") {
-            assert_eq!(listing(&world), right, "{damage}");
+            assert_eq!(sorted_listing(&world), expected, "{damage}");
         }
-        assert_eq!(names(&world.a, VIP), ["a", "b", "c"], "{damage}");
+        assert_eq!(reached_endpoints(&world.a, VIP), ["a", "b", "c"], "{damage}");
     }
 }
 
 #[test]
 fn the_ruleset_prints_completely() {
     let mut world = World::new();
-    let (services, slices) = assortment();
+    let (services, slices) = sample_objects();
     world.apply_all(services, slices);
+
     let listing = world.listing();
     for line in [
         "comment \"svcnet proxy #",
@@ -159,8 +170,9 @@ fn the_ruleset_prints_completely() {
 #[test]
 fn packets_leave_without_our_priority() {
     let mut world = World::new();
-    let (services, slices) = assortment();
+    let (services, slices) = sample_objects();
     world.apply_all(services, slices);
+
     let probe = "table ip probe {
         counter priorities {}
         counter translated {}
@@ -177,21 +189,27 @@ fn packets_leave_without_our_priority() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), probe).unwrap();
     run(&world.node, "nft", &["-f", file.path().to_str().unwrap()]);
+
     for from in [&world.a, &world.node] {
         for n in 1..=8 {
             // With and without endpoints, with and without session affinity.
-            let _ = ask(from, &format!("10.96.1.{n}:80"));
+            let _ = request(from, &format!("10.96.1.{n}:80"));
         }
     }
     for _ in 0..2 {
-        let _ = ask(&world.client, &format!("{NODE}:30080"));
+        let _ = request(&world.client, &format!("{NODE}:30080"));
     }
-    let packets = |counter| {
+    let has_packets = |counter| {
         let listed = run(&world.node, "nft", &["list", "counter", "ip", "probe", counter]);
         !listed.contains("packets 0 ")
     };
-    assert!(packets("translated"), "packets passed the probe");
-    assert!(!packets("priorities"), "no packet has our priority");
+
+    assert!(has_packets("translated"), "packets passed the probe");
+    assert!(!has_packets("priorities"), "no packet has our priority");
+}
+
+fn sticky_endpoints(world: &World) -> [Vec<String>; 2] {
+    ["10.96.1.2:80", "[fd00:96::1]:80"].map(|to| reached_endpoints(&world.b, to))
 }
 
 /// An operator saves the host's ruleset and loads it at boot. If our tables made that fail, the host would
@@ -201,52 +219,56 @@ fn a_saved_ruleset_loads_again() {
     let mut world = World::new();
     serve(&world.a, "a", "fd00:244:1::5");
     serve(&world.b, "b", "fd00:244:1::6");
-    let (mut services, slices) = assortment();
+    let (mut services, slices) = sample_objects();
     let ranges = json!({
         "type": "LoadBalancer", "loadBalancerSourceRanges": ["172.30.0.0/24", "10.244.0.0/16"],
     });
     services.push(service("ranges", "10.96.1.9", ranges));
     world.apply_all(services.clone(), slices.clone());
-    let kept = |world: &World| ["10.96.1.2:80", "[fd00:96::1]:80"].map(|to| names(&world.b, to));
-    let before = kept(&world);
+
+    let before = sticky_endpoints(&world);
     assert!(before.iter().all(|names| names.len() == 1), "{before:?}");
+
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), format!("flush ruleset\n{}", world.listing())).unwrap();
     run(&world.node, "nft", &["-f", file.path().to_str().unwrap()]);
-    for takes_over in [false, true] {
-        if takes_over {
+
+    for restart in [false, true] {
+        if restart {
             world.restart();
             world.apply_all(services.clone(), slices.clone());
         }
-        assert_eq!(names(&world.a, VIP), ["a", "b", "c"]);
-        assert_eq!(kept(&world), before);
+        assert_eq!(reached_endpoints(&world.a, VIP), ["a", "b", "c"]);
+        assert_eq!(sticky_endpoints(&world), before);
     }
+}
+
+fn many_services() -> (Vec<Value>, Vec<Value>) {
+    (0..10_000u32)
+        .map(|n| {
+            let name = format!("s{n}");
+            let vip = format!("10.100.{}.{}", n / 250, n % 250 + 1);
+            (service(&name, &vip, json!({})), slice(&name, &[A, B, C]))
+        })
+        .unzip::<Value, Value, Vec<_>, Vec<_>>()
 }
 
 #[test]
 fn changes_among_ten_thousand_services_are_small() {
     let mut world = World::new();
-    let many = || {
-        (0..10_000u32)
-            .map(|n| {
-                let name = format!("s{n}");
-                let vip = format!("10.100.{}.{}", n / 250, n % 250 + 1);
-                (service(&name, &vip, json!({})), slice(&name, &[A, B, C]))
-            })
-            .unzip::<Value, Value, Vec<_>, Vec<_>>()
-    };
-    let (services, slices) = many();
+    let (services, slices) = many_services();
     world.apply_all(services, slices);
-    assert_eq!(names(&world.a, "10.100.39.250:80"), ["a", "b", "c"]);
+    assert_eq!(reached_endpoints(&world.a, "10.100.39.250:80"), ["a", "b", "c"]);
     assert!(!world.engine().check().unwrap(), "there was no foreign change");
-    let report = world.slice(slice("s9999", &[A, B]));
+
+    let report = world.apply_slice(slice("s9999", &[A, B]));
     assert!(report.operations <= 16, "{report:?}");
     assert!(report.bytes < 8_000, "{report:?}");
-    assert_eq!(names(&world.a, "10.100.39.250:80"), ["a", "b"]);
-    world.slice(slice("s9999", &[A, B, C]));
+    assert_eq!(reached_endpoints(&world.a, "10.100.39.250:80"), ["a", "b"]);
+    world.apply_slice(slice("s9999", &[A, B, C]));
 
     world.restart();
-    let (services, slices) = many();
+    let (services, slices) = many_services();
     let report = world.apply_all(services, slices);
     assert_eq!(report.operations, 0, "{report:?}");
 }
@@ -254,9 +276,10 @@ fn changes_among_ten_thousand_services_are_small() {
 #[test]
 fn cleanup_removes_our_tables_and_nothing_else() {
     let mut world = World::new();
-    let (services, slices) = assortment();
+    let (services, slices) = sample_objects();
     world.apply_all(services, slices);
     run(&world.node, "nft", &["add", "table", "ip", "stranger"]);
+
     assert!(
         world
             .node
@@ -264,6 +287,7 @@ fn cleanup_removes_our_tables_and_nothing_else() {
             .unwrap()
     );
     assert_eq!(world.listing().trim(), "table ip stranger {\n}");
+
     assert!(
         !world
             .node
@@ -272,25 +296,31 @@ fn cleanup_removes_our_tables_and_nothing_else() {
     );
 }
 
+fn service_with_external_ip(name: &str, vip: &str) -> Value {
+    service(name, vip, json!({ "externalIPs": ["203.0.113.20"] }))
+}
+
 #[test]
 fn two_services_with_one_address_are_resolved_by_name() {
     let mut world = World::new();
-    let external = |name: &str, vip: &str| service(name, vip, json!({ "externalIPs": ["203.0.113.20"] }));
-    world.service(external("zebra", "10.96.1.1"));
-    world.slice(slice("zebra", &[A]));
-    assert_eq!(names(&world.b, "203.0.113.20:80"), ["a"]);
-    world.slice(slice("ant", &[B]));
-    world.service(external("ant", "10.96.1.2"));
+    world.apply_service(service_with_external_ip("zebra", "10.96.1.1"));
+    world.apply_slice(slice("zebra", &[A]));
+    assert_eq!(reached_endpoints(&world.b, "203.0.113.20:80"), ["a"]);
+
+    world.apply_slice(slice("ant", &[B]));
+    world.apply_service(service_with_external_ip("ant", "10.96.1.2"));
     assert_eq!(
-        names(&world.a, "203.0.113.20:80"),
+        reached_endpoints(&world.a, "203.0.113.20:80"),
         ["b"],
         "the first Service by name has it"
     );
-    world.slice(slice("zebra", &[C]));
-    assert_eq!(names(&world.a, "203.0.113.20:80"), ["b"]);
-    world.service(service("ant", "10.96.1.2", json!({})));
+
+    world.apply_slice(slice("zebra", &[C]));
+    assert_eq!(reached_endpoints(&world.a, "203.0.113.20:80"), ["b"]);
+
+    world.apply_service(service("ant", "10.96.1.2", json!({})));
     assert_eq!(
-        names(&world.a, "203.0.113.20:80"),
+        reached_endpoints(&world.a, "203.0.113.20:80"),
         ["c"],
         "the other Service gets it once it is released"
     );

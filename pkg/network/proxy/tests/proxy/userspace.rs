@@ -1,4 +1,4 @@
-//! Real connections through userspace relays, from each vantage.
+//! Real connections through userspace relays, from all kinds of clients.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr};
@@ -13,13 +13,13 @@ use svcnet_proxy::Protocol;
 use tokio::sync::watch;
 
 use crate::world::{
-    self, A, B, C, CLIENT, NODE, TIMEOUT, World, ask, ask_on, ask_udp, connect, names, node_ports, service,
-    slice, udp,
+    self, A, B, C, CLIENT, NODE, Response, TIMEOUT, World, connect, connect_udp, reached_endpoints, request,
+    request_on, request_udp, service, slice, with_node_ports,
 };
 
 const VIP: &str = "10.96.1.1:80";
 /// Long enough for any reply to have arrived.
-const A_WHILE: Duration = Duration::from_millis(700);
+const DROP_TIMEOUT: Duration = Duration::from_millis(700);
 
 fn local_addresses(world: &World) -> Vec<String> {
     let found = world
@@ -29,47 +29,50 @@ fn local_addresses(world: &World) -> Vec<String> {
     found.into_iter().map(|ip| ip.to_string()).collect()
 }
 
-fn until(what: &str, mut so: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
-    while !so() {
+    while !condition() {
         assert!(Instant::now() < deadline, "timed out: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 /// Whether the error means a closed port.
-fn refused(error: &std::io::Error) -> bool {
+fn is_connection_refused(error: &std::io::Error) -> bool {
     error.kind() == ErrorKind::ConnectionRefused
 }
 
 /// Whether pod b is refused. A closing socket may accept one more connection.
 fn is_refused(world: &World) -> bool {
-    connect(&world.b, VIP, TIMEOUT).is_err_and(|error| refused(&error))
+    connect(&world.b, VIP, TIMEOUT).is_err_and(|error| is_connection_refused(&error))
 }
 
 #[test]
 fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
     let mut world = World::userspace();
-    world.service(service("web", "10.96.1.1", json!({})));
-    world.slice(slice("web", &[A, B, C]));
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    world.apply_slice(slice("web", &[A, B, C]));
     assert_eq!(local_addresses(&world), ["10.96.1.1"]);
+
     world::ip(&world.client, &format!("route add 10.96.0.0/12 via {NODE}"));
-    for (from, who) in [
+    for (from, origin) in [
         (&world.a, "a pod"),
         (&world.node, "the node"),
         (&world.client, "outside"),
     ] {
-        assert_eq!(names(from, VIP), ["a", "b", "c"], "from {who}");
-        let mut heard: Vec<String> = (0..40)
-            .map(|_| ask_udp(&udp(from, VIP), TIMEOUT).unwrap().0)
+        assert_eq!(reached_endpoints(from, VIP), ["a", "b", "c"], "from {origin}");
+        let mut responders: Vec<String> = (0..40)
+            .map(|_| request_udp(&connect_udp(from, VIP), TIMEOUT).unwrap().name)
             .collect();
-        heard.sort();
-        heard.dedup();
-        assert_eq!(heard, ["a", "b", "c"], "over UDP from {who}");
+        responders.sort();
+        responders.dedup();
+        assert_eq!(responders, ["a", "b", "c"], "over UDP from {origin}");
     }
-    assert_eq!(ask(&world.a, VIP).unwrap().1.split('.').count(), 4);
+    assert_eq!(request(&world.a, VIP).unwrap().peer.split('.').count(), 4);
+
     let other = connect(&world.a, "10.96.1.1:81", TIMEOUT).unwrap_err();
-    assert!(refused(&other), "a port without a Service: {other}");
+    assert!(is_connection_refused(&other), "a port without a Service: {other}");
+
     // Only the owner answers ARP for it.
     let arp = world
         .node
@@ -80,21 +83,26 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
 #[test]
 fn node_ports_answer_on_every_address_of_the_node() {
     let mut world = World::userspace();
-    world.service(service(
+    world.apply_service(service(
         "web",
         "10.96.1.1",
-        node_ports(json!({ "type": "NodePort" })),
+        with_node_ports(json!({ "type": "NodePort" })),
     ));
-    world.slice(slice("web", &[A]));
+    world.apply_slice(slice("web", &[A]));
+
     for (from, to) in [
         (&world.client, format!("{NODE}:30080")),
         (&world.node, "127.0.0.1:30080".into()),
         (&world.node, format!("{NODE}:30080")),
         (&world.b, "10.244.1.1:30080".into()),
     ] {
-        assert_eq!(ask(from, &to).unwrap().0, "a", "{to}");
+        assert_eq!(request(from, &to).unwrap().name, "a", "{to}");
         // Connected sockets accept replies only from the address they sent to.
-        assert_eq!(ask_udp(&udp(from, &to), TIMEOUT).unwrap().0, "a", "{to} over UDP");
+        assert_eq!(
+            request_udp(&connect_udp(from, &to), TIMEOUT).unwrap().name,
+            "a",
+            "{to} over UDP"
+        );
     }
 }
 
@@ -103,61 +111,87 @@ fn node_ports_answer_on_every_address_of_the_node() {
 fn node_ports_answer_only_on_configured_addresses() {
     let mut world = World::userspace();
     world.restart_with_node_ports_on("192.0.2.0/24,localhost");
-    let web = service("web", "10.96.1.1", node_ports(json!({ "type": "NodePort" })));
+    let web = service("web", "10.96.1.1", with_node_ports(json!({ "type": "NodePort" })));
     world.apply_all(vec![web], vec![slice("web", &[A])]);
-    assert_eq!(ask(&world.node, "127.0.0.1:30080").unwrap().0, "a");
+
+    assert_eq!(request(&world.node, "127.0.0.1:30080").unwrap().name, "a");
+
     let port = format!("{NODE}:30080");
     for from in [&world.client, &world.node] {
         let error = connect(from, &port, TIMEOUT).unwrap_err();
-        assert!(refused(&error), "{error}");
-        assert!(refused(&ask_udp(&udp(from, &port), TIMEOUT).unwrap_err()));
+        assert!(is_connection_refused(&error), "{error}");
+        assert!(is_connection_refused(
+            &request_udp(&connect_udp(from, &port), TIMEOUT).unwrap_err()
+        ));
     }
+
     world::ip(&world.node, "addr add 192.0.2.7/32 dev lo");
-    until("the new address answers", || {
-        connect(&world.b, "192.0.2.7:30080", TIMEOUT).is_ok_and(|mut stream| ask_on(&mut stream).is_ok())
+    wait_until("the new address answers", || {
+        connect(&world.b, "192.0.2.7:30080", TIMEOUT).is_ok_and(|mut stream| request_on(&mut stream).is_ok())
     });
     assert_eq!(
-        ask_udp(&udp(&world.b, "192.0.2.7:30080"), TIMEOUT).unwrap().0,
+        request_udp(&connect_udp(&world.b, "192.0.2.7:30080"), TIMEOUT)
+            .unwrap()
+            .name,
         "a"
     );
-    assert_eq!(ask(&world.node, "127.0.0.1:30080").unwrap().0, "a");
+    assert_eq!(request(&world.node, "127.0.0.1:30080").unwrap().name, "a");
 }
 
 #[test]
 fn ipv6_services_are_relayed() {
     let mut world = World::userspace();
-    let (pod, vip) = ("fd00:244:1::5", "[fd00:96::1]:80");
+    let pod = "fd00:244:1::5";
+    let vip = "[fd00:96::1]:80";
     world::serve(&world.a, "a", pod);
-    let spec = node_ports(json!({ "type": "NodePort", "clusterIPs": ["fd00:96::1"] }));
-    world.service(service("web", "fd00:96::1", spec));
-    world.slice(slice("web", &[pod]));
-    assert_eq!(ask(&world.b, vip).unwrap().0, "a");
-    assert_eq!(ask_udp(&udp(&world.b, vip), TIMEOUT).unwrap().0, "a");
-    assert_eq!(ask(&world.node, "[::1]:30080").unwrap().0, "a");
-    assert_eq!(ask_udp(&udp(&world.node, "[::1]:30080"), TIMEOUT).unwrap().0, "a");
+    let spec = with_node_ports(json!({ "type": "NodePort", "clusterIPs": ["fd00:96::1"] }));
+    world.apply_service(service("web", "fd00:96::1", spec));
+    world.apply_slice(slice("web", &[pod]));
+
+    assert_eq!(request(&world.b, vip).unwrap().name, "a");
+    assert_eq!(
+        request_udp(&connect_udp(&world.b, vip), TIMEOUT).unwrap().name,
+        "a"
+    );
+    assert_eq!(request(&world.node, "[::1]:30080").unwrap().name, "a");
+    assert_eq!(
+        request_udp(&connect_udp(&world.node, "[::1]:30080"), TIMEOUT)
+            .unwrap()
+            .name,
+        "a"
+    );
 }
 
 #[test]
 fn relays_refuse_without_endpoints_and_drop_without_local_ones() {
     let mut world = World::userspace();
-    world.service(service(
+    world.apply_service(service(
         "web",
         "10.96.1.1",
         json!({ "internalTrafficPolicy": "Local" }),
     ));
+
     let error = connect(&world.a, VIP, TIMEOUT).unwrap_err();
-    assert!(refused(&error), "{error}");
-    assert!(refused(&ask_udp(&udp(&world.a, VIP), TIMEOUT).unwrap_err()));
-    world.slice(slice("web", &[C]));
-    let error = connect(&world.a, VIP, A_WHILE).unwrap_err();
+    assert!(is_connection_refused(&error), "{error}");
+    assert!(is_connection_refused(
+        &request_udp(&connect_udp(&world.a, VIP), TIMEOUT).unwrap_err()
+    ));
+
+    world.apply_slice(slice("web", &[C]));
+    let error = connect(&world.a, VIP, DROP_TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
-    let error = ask_udp(&udp(&world.a, VIP), A_WHILE).unwrap_err();
+    let error = request_udp(&connect_udp(&world.a, VIP), DROP_TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::WouldBlock, "{error}");
-    world.slice(slice("web", &[A, C]));
-    assert_eq!(names(&world.b, VIP), ["a"]);
-    assert_eq!(ask_udp(&udp(&world.b, VIP), TIMEOUT).unwrap().0, "a");
-    world.slice(slice("web", &[]));
-    until("it is refused", || is_refused(&world));
+
+    world.apply_slice(slice("web", &[A, C]));
+    assert_eq!(reached_endpoints(&world.b, VIP), ["a"]);
+    assert_eq!(
+        request_udp(&connect_udp(&world.b, VIP), TIMEOUT).unwrap().name,
+        "a"
+    );
+
+    world.apply_slice(slice("web", &[]));
+    wait_until("it is refused", || is_refused(&world));
 }
 
 /// Policy `Local`: pods and the node reach any endpoint, outside clients only local ones.
@@ -165,44 +199,51 @@ fn relays_refuse_without_endpoints_and_drop_without_local_ones() {
 fn external_clients_are_dropped_without_local_endpoints() {
     let mut world = World::userspace();
     let spec = json!({ "type": "NodePort", "externalTrafficPolicy": "Local" });
-    world.service(service("web", "10.96.1.1", node_ports(spec)));
-    world.slice(slice("web", &[C]));
+    world.apply_service(service("web", "10.96.1.1", with_node_ports(spec)));
+    world.apply_slice(slice("web", &[C]));
+
     let port = format!("{NODE}:30080");
-    assert_eq!(ask(&world.node, &port).unwrap().0, "c");
-    assert_eq!(ask(&world.a, "10.244.1.1:30080").unwrap().0, "c");
-    let error = connect(&world.client, &port, A_WHILE).unwrap_err();
+    assert_eq!(request(&world.node, &port).unwrap().name, "c");
+    assert_eq!(request(&world.a, "10.244.1.1:30080").unwrap().name, "c");
+    let error = connect(&world.client, &port, DROP_TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
-    world.slice(slice("web", &[B, C]));
-    assert_eq!(names(&world.client, &port), ["b"]);
-    assert_eq!(names(&world.a, "10.244.1.1:30080"), ["b", "c"]);
+
+    world.apply_slice(slice("web", &[B, C]));
+    assert_eq!(reached_endpoints(&world.client, &port), ["b"]);
+    assert_eq!(reached_endpoints(&world.a, "10.244.1.1:30080"), ["b", "c"]);
+}
+
+fn load_balancer(range: &str) -> Value {
+    let spec = json!({ "type": "LoadBalancer", "loadBalancerSourceRanges": [range] });
+    service("web", "10.96.1.1", spec)
 }
 
 #[test]
 fn source_ranges_admit_only_their_addresses() {
     let mut world = World::userspace();
-    let of = |range: &str| {
-        let spec = json!({ "type": "LoadBalancer", "loadBalancerSourceRanges": [range] });
-        service("web", "10.96.1.1", spec)
-    };
-    world.service(of("192.0.2.0/24"));
-    world.slice(slice("web", &[A]));
-    let error = connect(&world.client, "203.0.113.7:80", A_WHILE).unwrap_err();
+    world.apply_service(load_balancer("192.0.2.0/24"));
+    world.apply_slice(slice("web", &[A]));
+
+    let error = connect(&world.client, "203.0.113.7:80", DROP_TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
-    assert!(ask_udp(&udp(&world.client, "203.0.113.7:80"), A_WHILE).is_err());
-    let error = connect(&world.node, "203.0.113.7:80", A_WHILE).unwrap_err();
+    assert!(request_udp(&connect_udp(&world.client, "203.0.113.7:80"), DROP_TIMEOUT).is_err());
+    let error = connect(&world.node, "203.0.113.7:80", DROP_TIMEOUT).unwrap_err();
     assert_eq!(
         error.kind(),
         ErrorKind::TimedOut,
         "the policy applies to the node, too: {error}"
     );
-    world.service(of(&format!("{CLIENT}/32")));
-    assert_eq!(ask(&world.client, "203.0.113.7:80").unwrap().0, "a");
+
+    world.apply_service(load_balancer(&format!("{CLIENT}/32")));
+    assert_eq!(request(&world.client, "203.0.113.7:80").unwrap().name, "a");
     assert_eq!(
-        ask_udp(&udp(&world.client, "203.0.113.7:80"), TIMEOUT).unwrap().0,
+        request_udp(&connect_udp(&world.client, "203.0.113.7:80"), TIMEOUT)
+            .unwrap()
+            .name,
         "a"
     );
     assert_eq!(
-        ask(&world.b, VIP).unwrap().0,
+        request(&world.b, VIP).unwrap().name,
         "a",
         "source ranges do not apply to the ClusterIP"
     );
@@ -211,26 +252,34 @@ fn source_ranges_admit_only_their_addresses() {
 #[test]
 fn connections_outlive_their_endpoint_and_their_service() {
     let mut world = World::userspace();
-    world.service(service("web", "10.96.1.1", json!({})));
-    world.slice(slice("web", &[A]));
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    world.apply_slice(slice("web", &[A]));
+
     let mut stream = connect(&world.b, VIP, TIMEOUT).unwrap();
-    assert_eq!(ask_on(&mut stream).unwrap().0, "a");
-    let datagrams = udp(&world.b, VIP);
-    assert_eq!(ask_udp(&datagrams, TIMEOUT).unwrap().0, "a");
-    world.slice(slice("web", &[C]));
-    assert_eq!(ask_on(&mut stream).unwrap().0, "a", "the connection drains");
-    assert_eq!(names(&world.b, VIP), ["c"]);
+    assert_eq!(request_on(&mut stream).unwrap().name, "a");
+    let udp_client = connect_udp(&world.b, VIP);
+    assert_eq!(request_udp(&udp_client, TIMEOUT).unwrap().name, "a");
+
+    world.apply_slice(slice("web", &[C]));
     assert_eq!(
-        ask_udp(&datagrams, TIMEOUT).unwrap().0,
+        request_on(&mut stream).unwrap().name,
+        "a",
+        "the connection drains"
+    );
+    assert_eq!(reached_endpoints(&world.b, VIP), ["c"]);
+    assert_eq!(
+        request_udp(&udp_client, TIMEOUT).unwrap().name,
         "c",
         "datagrams reach the new endpoint"
     );
+
     world.apply_all(Vec::new(), Vec::new());
-    assert_eq!(ask_on(&mut stream).unwrap().0, "a");
+    assert_eq!(request_on(&mut stream).unwrap().name, "a");
     assert_eq!(local_addresses(&world), ["10.96.1.1"], "still needed");
-    until("it is refused", || is_refused(&world));
+    wait_until("it is refused", || is_refused(&world));
+
     drop(stream);
-    until("the address goes with its last connection", || {
+    wait_until("the address goes with its last connection", || {
         local_addresses(&world).is_empty()
     });
 }
@@ -243,46 +292,50 @@ fn each_direction_closes_separately_and_resets_are_forwarded() {
         .run(|| std::net::TcpListener::bind((A, 8080)).err())
         .unwrap();
     assert!(server.is_some(), "the pod's usual server is running");
-    let own = world
+
+    let listener = world
         .b
         .run(|| std::net::TcpListener::bind((B, 9000)).unwrap())
         .unwrap();
-    let mut to_own = slice("web", &[B]);
-    to_own["ports"] = json!([{ "name": "http", "port": 9000, "protocol": "TCP" }]);
-    world.service(service("web", "10.96.1.1", json!({})));
-    world.slice(to_own);
+    let mut custom_slice = slice("web", &[B]);
+    custom_slice["ports"] = json!([{ "name": "http", "port": 9000, "protocol": "TCP" }]);
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    world.apply_slice(custom_slice);
+
     let mut client = connect(&world.a, VIP, TIMEOUT).unwrap();
     client.write_all(b"all").unwrap();
     client.shutdown(Shutdown::Write).unwrap();
-    let (mut served, _) = own.accept().unwrap();
+
+    let (mut accepted, _) = listener.accept().unwrap();
     let mut text = String::new();
-    served.read_to_string(&mut text).unwrap();
+    accepted.read_to_string(&mut text).unwrap();
     assert_eq!(text, "all");
-    served.write_all(b"and back").unwrap();
-    drop(served);
+
+    accepted.write_all(b"and back").unwrap();
+    drop(accepted);
     text.clear();
     client.read_to_string(&mut text).unwrap();
     assert_eq!(text, "and back");
+
     // Closing with unread data sends a reset.
     let mut client = connect(&world.a, VIP, TIMEOUT).unwrap();
     client.write_all(b"unread").unwrap();
-    let (mut served, _) = own.accept().unwrap();
-    served.read_exact(&mut [0]).unwrap();
-    drop(served);
+    let (mut accepted, _) = listener.accept().unwrap();
+    accepted.read_exact(&mut [0]).unwrap();
+    drop(accepted);
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let error = client.read(&mut [0]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
+
     // An unresponsive endpoint is skipped.
-    drop(own);
-    let other: Value = {
-        let mut slice = slice("web", &[B, A]);
-        slice["ports"] = json!([{ "name": "http", "port": 8080, "protocol": "TCP" }]);
-        slice
-    };
-    world.slice(other);
+    drop(listener);
+    let mut other = slice("web", &[B, A]);
+    other["ports"] = json!([{ "name": "http", "port": 8080, "protocol": "TCP" }]);
+    world.apply_slice(other);
     world::ip(&world.b, "addr del 10.244.1.6/32 dev eth0");
+
     for _ in 0..6 {
-        assert_eq!(ask(&world.node, VIP).unwrap().0, "a");
+        assert_eq!(request(&world.node, VIP).unwrap().name, "a");
     }
 }
 
@@ -290,45 +343,51 @@ fn each_direction_closes_separately_and_resets_are_forwarded() {
 fn clients_keep_their_endpoint_until_it_is_removed() {
     let mut world = World::userspace();
     let spec = json!({ "sessionAffinity": "ClientIP" });
-    world.service(service("web", "10.96.1.1", spec));
-    world.slice(slice("web", &[A, C]));
-    let first = names(&world.b, VIP);
+    world.apply_service(service("web", "10.96.1.1", spec));
+    world.apply_slice(slice("web", &[A, C]));
+
+    let first = reached_endpoints(&world.b, VIP);
     assert_eq!(first.len(), 1);
-    let (left, name) = if first == ["a"] { (C, "c") } else { (A, "a") };
-    world.slice(slice("web", &[left]));
-    assert_eq!(names(&world.b, VIP), [name]);
-    world.slice(slice("web", &[A, C]));
-    assert_eq!(names(&world.b, VIP), [name]);
+
+    let (remaining, name) = if first == ["a"] { (C, "c") } else { (A, "a") };
+    world.apply_slice(slice("web", &[remaining]));
+    assert_eq!(reached_endpoints(&world.b, VIP), [name]);
+
+    world.apply_slice(slice("web", &[A, C]));
+    assert_eq!(reached_endpoints(&world.b, VIP), [name]);
 }
 
 /// Another program removes the addresses; another process holds a port and later releases it.
 #[test]
 fn foreign_changes_are_repaired() {
     let mut world = World::userspace();
-    let thief = world
+    let foreign_listener = world
         .node
         .run(|| std::net::TcpListener::bind("0.0.0.0:30080").unwrap())
         .unwrap();
-    world.service(service(
+    world.apply_service(service(
         "web",
         "10.96.1.1",
-        node_ports(json!({ "type": "NodePort" })),
+        with_node_ports(json!({ "type": "NodePort" })),
     ));
-    world.slice(slice("web", &[A]));
+    world.apply_slice(slice("web", &[A]));
+
     assert_eq!(
-        ask_udp(&udp(&world.client, &format!("{NODE}:30080")), TIMEOUT)
+        request_udp(&connect_udp(&world.client, &format!("{NODE}:30080")), TIMEOUT)
             .unwrap()
-            .0,
+            .name,
         "a"
     );
-    drop(thief);
-    until("the port is served", || {
+
+    drop(foreign_listener);
+    wait_until("the port is served", || {
         connect(&world.client, &format!("{NODE}:30080"), TIMEOUT)
-            .is_ok_and(|mut stream| ask_on(&mut stream).is_ok())
+            .is_ok_and(|mut stream| request_on(&mut stream).is_ok())
     });
+
     world::ip(&world.node, "route del local 10.96.1.1 dev lo table local");
-    until("the address is back", || local_addresses(&world) == ["10.96.1.1"]);
-    assert_eq!(ask(&world.b, VIP).unwrap().0, "a");
+    wait_until("the address is back", || local_addresses(&world) == ["10.96.1.1"]);
+    assert_eq!(request(&world.b, VIP).unwrap().name, "a");
 }
 
 /// A link loses the address, as when this mode takes over from ipvs.
@@ -336,22 +395,23 @@ fn foreign_changes_are_repaired() {
 fn an_address_removed_from_a_link_becomes_local() {
     let mut world = World::userspace();
     world::ip(&world.node, "address add 10.96.1.1/32 dev lo");
-    world.service(service("web", "10.96.1.1", json!({})));
-    world.slice(slice("web", &[A]));
-    assert_eq!(names(&world.b, VIP), ["a"]);
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    world.apply_slice(slice("web", &[A]));
+    assert_eq!(reached_endpoints(&world.b, VIP), ["a"]);
     assert!(local_addresses(&world).is_empty(), "the link has it");
+
     world::ip(&world.node, "address delete 10.96.1.1/32 dev lo");
-    until("the address is local again", || {
+    wait_until("the address is local again", || {
         local_addresses(&world) == ["10.96.1.1"]
     });
-    assert_eq!(names(&world.b, VIP), ["a"]);
+    assert_eq!(reached_endpoints(&world.b, VIP), ["a"]);
 }
 
 /// A process that died leaves addresses behind; the next one adopts and removes them.
 #[test]
 fn state_of_an_earlier_process_is_taken_over() {
     let mut world = World::userspace();
-    let place = |ip: &str| {
+    let add_relay_address = |ip: &str| {
         let ip = ip.parse().unwrap();
         world
             .node
@@ -363,13 +423,15 @@ fn state_of_an_earlier_process_is_taken_over() {
             })
             .unwrap();
     };
-    place("10.96.1.1");
-    place("10.96.1.2");
+    add_relay_address("10.96.1.1");
+    add_relay_address("10.96.1.2");
+
     world.restart();
     let web = service("web", "10.96.1.1", json!({}));
     world.apply_all(vec![web.clone()], vec![slice("web", &[A])]);
     assert_eq!(local_addresses(&world), ["10.96.1.1"]);
-    assert_eq!(ask(&world.b, VIP).unwrap().0, "a");
+    assert_eq!(request(&world.b, VIP).unwrap().name, "a");
+
     let again = world.apply_all(vec![web], vec![slice("web", &[A])]);
     assert_eq!(again.operations, 0);
 }
@@ -377,7 +439,7 @@ fn state_of_an_earlier_process_is_taken_over() {
 /// The source address of relayed connections to remote pods: the broadcast address of the pod bridge.
 const RELAY: &str = "10.244.1.255";
 
-/// Denies given clients given endpoints.
+/// A policy that denies some pairs of client and endpoint.
 #[derive(Debug, Default)]
 struct Policy {
     denied: Mutex<Vec<(IpAddr, IpAddr)>>,
@@ -402,10 +464,13 @@ impl ConnectionPolicy for Policy {
         if self.denied.lock().unwrap().contains(&(client, endpoint.ip())) {
             return PolicyDecision::Denied;
         }
-        let elsewhere = endpoint.ip() == C.parse::<IpAddr>().unwrap();
-        PolicyDecision::Allowed {
-            from: elsewhere.then(|| RELAY.parse().unwrap()),
-        }
+
+        let from = if endpoint.ip() == C.parse::<IpAddr>().unwrap() {
+            Some(RELAY.parse().unwrap())
+        } else {
+            None
+        };
+        PolicyDecision::Allowed { from }
     }
 
     fn changes(&self) -> watch::Receiver<u64> {
@@ -423,74 +488,88 @@ fn sources(world: &World) -> Vec<IpAddr> {
     found.unwrap()
 }
 
+fn is_stalled(stream: &mut std::net::TcpStream) -> bool {
+    stream.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
+    stream
+        .read(&mut [0])
+        .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+}
+
 #[test]
 fn relays_enforce_network_policies() {
     let policy = Arc::new(Policy::default());
-    let mut world = World::relaying(Some(policy.clone()));
-    world.service(service("web", "10.96.1.1", json!({})));
-    world.slice(slice("web", &[A, C]));
+    let mut world = World::userspace_with_policy(Some(policy.clone()));
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    world.apply_slice(slice("web", &[A, C]));
+
     for _ in 0..20 {
-        let seen = [
-            ask(&world.b, VIP).unwrap(),
-            ask_udp(&udp(&world.b, VIP), TIMEOUT).unwrap(),
+        let responses = [
+            request(&world.b, VIP).unwrap(),
+            request_udp(&connect_udp(&world.b, VIP), TIMEOUT).unwrap(),
         ];
-        for (name, seen) in seen {
-            assert_eq!(seen.starts_with(RELAY), name == "c", "{name} saw {seen}");
+        for Response { name, peer } in responses {
+            assert_eq!(peer.starts_with(RELAY), name == "c", "{name} saw {peer}");
         }
     }
     assert_eq!(sources(&world), [RELAY.parse::<IpAddr>().unwrap()]);
+
     // One of two endpoints is denied: the other one serves. The policy is not consulted for the node itself.
     policy.deny(&[(B, C)]);
-    assert_eq!(names(&world.b, VIP), ["a"]);
-    assert_eq!(names(&world.node, VIP), ["a", "c"]);
+    assert_eq!(reached_endpoints(&world.b, VIP), ["a"]);
+    assert_eq!(reached_endpoints(&world.node, VIP), ["a", "c"]);
+
     // Both are denied: open connections stall, new ones wait, datagrams are dropped; all resume when allowed.
-    let mut stands = connect(&world.b, VIP, TIMEOUT).unwrap();
-    assert_eq!(ask_on(&mut stands).unwrap().0, "a");
-    let datagrams = udp(&world.b, VIP);
-    assert_eq!(ask_udp(&datagrams, TIMEOUT).unwrap().0, "a");
+    let mut established = connect(&world.b, VIP, TIMEOUT).unwrap();
+    assert_eq!(request_on(&mut established).unwrap().name, "a");
+    let udp_client = connect_udp(&world.b, VIP);
+    assert_eq!(request_udp(&udp_client, TIMEOUT).unwrap().name, "a");
+
     policy.deny(&[(B, C), (B, A)]);
-    let silent = |stream: &mut std::net::TcpStream| {
-        stream.set_read_timeout(Some(A_WHILE)).unwrap();
-        stream
-            .read(&mut [0])
-            .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
-    };
-    until("datagrams are lost", || ask_udp(&datagrams, A_WHILE).is_err());
-    let mut begins = connect(&world.b, VIP, TIMEOUT).unwrap();
-    for stream in [&mut stands, &mut begins] {
+    wait_until("datagrams are lost", || {
+        request_udp(&udp_client, DROP_TIMEOUT).is_err()
+    });
+    let mut pending = connect(&world.b, VIP, TIMEOUT).unwrap();
+    for stream in [&mut established, &mut pending] {
         stream.write_all(b"?").unwrap();
-        assert!(silent(stream));
+        assert!(is_stalled(stream));
     }
+
     assert_eq!(
-        ask(&world.a, VIP).unwrap().1.split('.').count(),
+        request(&world.a, VIP).unwrap().peer.split('.').count(),
         4,
         "others are served"
     );
+
     policy.deny(&[(B, C)]);
-    for stream in [&mut stands, &mut begins] {
+    for stream in [&mut established, &mut pending] {
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let mut answer = [0; 64];
-        let length = stream.read(&mut answer).unwrap();
-        assert!(answer[..length].starts_with(b"a "), "{:?}", &answer[..length]);
+        let mut response = [0; 64];
+        let length = stream.read(&mut response).unwrap();
+        assert!(response[..length].starts_with(b"a "), "{:?}", &response[..length]);
     }
-    until("datagrams arrive", || ask_udp(&datagrams, A_WHILE).is_ok());
+    wait_until("datagrams arrive", || {
+        request_udp(&udp_client, DROP_TIMEOUT).is_ok()
+    });
+
     // The address stays while a connection needs it, and is removed with the mode.
     policy.deny(&[]);
-    world.slice(slice("web", &[C]));
-    let mut far = connect(&world.b, VIP, TIMEOUT).unwrap();
-    assert_eq!(ask_on(&mut far).unwrap().0, "c");
-    let nftables = || -> Box<dyn svcnet_proxy::Backend> {
-        Box::new(
-            svcnet_proxy::Nftables::open(&world::pod_networks(), &world::settings().service_cidrs).unwrap(),
-        )
-    };
-    let nftables = world.node.run(nftables).unwrap();
-    world.switch(nftables);
+    world.apply_slice(slice("web", &[C]));
+    let mut remote = connect(&world.b, VIP, TIMEOUT).unwrap();
+    assert_eq!(request_on(&mut remote).unwrap().name, "c");
+
+    let nftables = world
+        .node
+        .run(|| {
+            svcnet_proxy::Nftables::open(&world::pod_networks(), &world::settings().service_cidrs).unwrap()
+        })
+        .unwrap();
+    world.switch(Box::new(nftables));
     // Send nothing more: unless another table does NAT, the new mode would take the connection for one of its
     // own.
     assert_eq!(sources(&world).len(), 1);
-    drop(far);
-    until("the address is removed", || sources(&world).is_empty());
+
+    drop(remote);
+    wait_until("the address is removed", || sources(&world).is_empty());
 }
 
 /// A resolver sends each query from a new port. With 20,000 open files there are sockets for 4,383 clients.
@@ -498,12 +577,13 @@ fn relays_enforce_network_policies() {
 fn short_questions_do_not_use_up_the_sockets() {
     const CLIENTS: usize = 5_000;
     let mut world = World::userspace();
-    world.service(service("web", "10.96.1.1", json!({})));
-    world.slice(slice("web", &[A]));
+    world.apply_service(service("web", "10.96.1.1", json!({})));
+    world.apply_slice(slice("web", &[A]));
+
     for _ in 0..CLIENTS {
-        until("an answer", || {
+        wait_until("an answer", || {
             // A datagram may be lost until the first clients have been silent for a second.
-            ask_udp(&udp(&world.b, VIP), A_WHILE).is_ok()
+            request_udp(&connect_udp(&world.b, VIP), DROP_TIMEOUT).is_ok()
         });
     }
 }

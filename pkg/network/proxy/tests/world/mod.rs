@@ -50,16 +50,22 @@ pub(crate) fn ip(ns: &OwnedNetNs, arguments: &str) {
 }
 
 /// One command per line, run as one batch: starting a program is slow in an emulated machine.
-fn ip_all(ns: &OwnedNetNs, lines: &str) {
-    let start = || {
-        let mut command = Command::new("ip");
-        command.args(["-batch", "-"]).stdin(Stdio::piped());
-        command.stderr(Stdio::piped()).spawn().unwrap()
-    };
-    let mut child = ns.run(start).unwrap();
+fn ip_batch(ns: &OwnedNetNs, lines: &str) {
+    let mut child = ns
+        .run(|| {
+            Command::new("ip")
+                .args(["-batch", "-"])
+                .stdin(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()
+                .unwrap()
+        })
+        .unwrap();
+
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(lines.as_bytes()).unwrap();
     drop(stdin);
+
     let output = child.wait_with_output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "ip -batch: {errors}\n{lines}");
@@ -79,47 +85,55 @@ pub(crate) fn sysctl(ns: &OwnedNetNs, name: &str, value: &str) {
         .unwrap();
 }
 
+fn new_netns() -> OwnedNetNs {
+    OwnedNetNs::unique("svcnet-px").unwrap()
+}
+
 impl World {
     pub(crate) fn new() -> Self {
-        Self::with(nftables)
+        Self::with_backend(nftables)
     }
 
     /// With the userspace proxy.
     pub(crate) fn userspace() -> Self {
-        Self::relaying(None)
+        Self::userspace_with_policy(None)
     }
 
     /// The userspace proxy with an optional policy for its relays.
-    pub(crate) fn relaying(policy: Option<Arc<dyn ConnectionPolicy>>) -> Self {
-        let mut world = Self::bare(nftables);
+    pub(crate) fn userspace_with_policy(policy: Option<Arc<dyn ConnectionPolicy>>) -> Self {
+        let mut world = Self::without_engine(nftables);
         let sysctls = Sysctls::new(world.run_dir.path());
         let pods = ["10.244.0.0/16".parse().unwrap(), "fd00:244::/32".parse().unwrap()];
-        let start = || Relays::start(&pods, sysctls, policy).unwrap();
-        world.relays = Some(world.node.run(start).unwrap());
+        let relays = world
+            .node
+            .run(|| Relays::start(&pods, sysctls, policy).unwrap())
+            .unwrap();
+        world.relays = Some(relays);
         world.with_engine()
     }
 
     /// With another backend, opened in the node's namespace.
-    pub(crate) fn with(open: fn() -> Box<dyn Backend>) -> Self {
-        Self::bare(open).with_engine()
+    pub(crate) fn with_backend(open: fn() -> Box<dyn Backend>) -> Self {
+        Self::without_engine(open).with_engine()
     }
 
-    fn bare(open: fn() -> Box<dyn Backend>) -> Self {
-        let ns = || OwnedNetNs::unique("svcnet-px").unwrap();
+    fn without_engine(open: fn() -> Box<dyn Backend>) -> Self {
         let world = Self {
-            node: ns(),
-            client: ns(),
-            a: ns(),
-            b: ns(),
-            c: ns(),
+            node: new_netns(),
+            client: new_netns(),
+            a: new_netns(),
+            b: new_netns(),
+            c: new_netns(),
             open,
             engine: None,
             relays: None,
             run_dir: tempfile::tempdir().unwrap(),
         };
+
         let node = &world.node;
-        prepare(node);
-        let (client, c) = (world.client.name(), world.c.name());
+        configure_node(node);
+        let client = world.client.name();
+        let c = world.c.name();
         let links = format!(
             "link set lo up
              link add svcnet0 type bridge
@@ -136,26 +150,30 @@ impl World {
              link set far up
              route add 10.244.2.0/24 via 172.31.0.2"
         );
-        ip_all(node, &links);
+        ip_batch(node, &links);
+
         for (pod, address) in [(&world.a, A), (&world.b, B)] {
             ip(pod, "link set lo up");
-            plug(node, pod, address);
+            attach_pod(node, pod, address);
         }
-        let outside = format!(
+
+        let client_commands = format!(
             "link set lo up
              addr add {CLIENT}/24 dev eth0
              link set eth0 up
              route add 203.0.113.0/24 via {NODE}"
         );
-        ip_all(&world.client, &outside);
-        let elsewhere = format!(
+        ip_batch(&world.client, &client_commands);
+
+        let other_node_commands = format!(
             "link set lo up
              addr add 172.31.0.2/24 dev eth0
              addr add {C}/32 dev lo
              link set eth0 up
              route add 10.244.1.0/24 via 172.31.0.1"
         );
-        ip_all(&world.c, &elsewhere);
+        ip_batch(&world.c, &other_node_commands);
+
         serve(&world.a, "a", A);
         serve(&world.b, "b", B);
         serve(&world.c, "c", C);
@@ -176,11 +194,14 @@ impl World {
     /// The variant with `--nodeport-addresses`.
     pub(crate) fn restart_with_node_ports_on(&mut self, addresses: &str) {
         let relays = self.relays.clone();
-        let open = || match relays {
-            Some(relays) => Box::new(Userspace::open(&relays).unwrap()),
-            None => (self.open)(),
-        };
-        let backend = self.node.run(open).unwrap();
+        let backend = self
+            .node
+            .run(|| match relays {
+                Some(relays) => Box::new(Userspace::open(&relays).unwrap()),
+                None => (self.open)(),
+            })
+            .unwrap();
+
         let mut engine = Engine::new("n1", settings(), backend);
         engine.set_node_ports(addresses.parse().unwrap());
         self.engine = Some(engine);
@@ -208,28 +229,28 @@ impl World {
     }
 
     /// Deletes what changes leave behind, as the proxy does after a second or two.
-    pub(crate) fn tidy(&mut self) {
+    pub(crate) fn collect_garbage(&mut self) {
         for _ in 0..2 {
             let engine = self.engine.as_mut().unwrap();
-            let tidied = self.node.run(|| engine.tidy()).unwrap();
-            tidied.unwrap_or_else(|error| panic!("{error}"));
+            let result = self.node.run(|| engine.tidy()).unwrap();
+            result.unwrap_or_else(|error| panic!("{error}"));
         }
     }
 
-    pub(crate) fn service(&mut self, service: Value) -> Report {
+    pub(crate) fn apply_service(&mut self, service: Value) -> Report {
         self.engine()
             .apply_change(Update::Services(Change::Apply(object(service))));
         self.sync()
     }
 
-    pub(crate) fn slice(&mut self, slice: Value) -> Report {
+    pub(crate) fn apply_slice(&mut self, slice: Value) -> Report {
         self.engine()
             .apply_change(Update::Slices(Change::Apply(object(slice))));
         self.sync()
     }
 
     /// Applies this node's Node object: its zone and main address.
-    pub(crate) fn node_object(&mut self, zone: &str, address: &str) -> Report {
+    pub(crate) fn apply_node(&mut self, zone: &str, address: &str) -> Report {
         let node = json!({
             "metadata": { "name": "n1", "labels": { "topology.kubernetes.io/zone": zone } },
             "status": { "addresses": [{ "type": "InternalIP", "address": address }] },
@@ -241,8 +262,8 @@ impl World {
 
     pub(crate) fn sync(&mut self) -> Report {
         let engine = self.engine.as_mut().unwrap();
-        let synced = self.node.run(|| engine.sync()).unwrap();
-        synced.unwrap_or_else(|error| panic!("{error}"))
+        let result = self.node.run(|| engine.sync()).unwrap();
+        result.unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// The node's whole ruleset as `nft list ruleset` prints it, as text and as JSON.
@@ -261,7 +282,7 @@ fn nftables() -> Box<dyn Backend> {
 }
 
 /// Configures a node as the overlay and CNI roles do.
-fn prepare(node: &OwnedNetNs) {
+fn configure_node(node: &OwnedNetNs) {
     sysctl(node, "net/ipv4/ip_forward", "1");
     // As the overlay role does. Redirects also use up the kernel's rate limit for ICMP errors to a host.
     sysctl(node, "net/ipv4/conf/all/send_redirects", "0");
@@ -278,20 +299,22 @@ fn prepare(node: &OwnedNetNs) {
 }
 
 /// A pod as the CNI role sets it up.
-pub(crate) fn plug(node: &OwnedNetNs, pod: &OwnedNetNs, address: &str) {
+pub(crate) fn attach_pod(node: &OwnedNetNs, pod: &OwnedNetNs, address: &str) {
     let last = address.rsplit('.').next().unwrap();
-    let at_node = format!(
+    let node_commands = format!(
         "link add pod{last} type veth peer name eth0 netns {}
          link set pod{last} master svcnet0 up
          link set dev pod{last} type bridge_slave isolated on
          route add fd00:244:1::{last}/128 dev svcnet0",
         pod.name()
     );
-    ip_all(node, &at_node);
+    ip_batch(node, &node_commands);
+
     // As the overlay role does with a rule against ICMPv6 redirects: bridge ports are isolated, so a pod that
     // is redirected to its neighbour could no longer reach it.
     sysctl(pod, "net/ipv6/conf/eth0/accept_redirects", "0");
-    let inside = format!(
+
+    let pod_commands = format!(
         "addr add {address}/32 dev eth0
          addr add fd00:244:1::{last}/128 dev eth0 nodad
          link set eth0 up
@@ -300,7 +323,7 @@ pub(crate) fn plug(node: &OwnedNetNs, pod: &OwnedNetNs, address: &str) {
          route add fd00:244:1::1 dev eth0
          route add default via fd00:244:1::1 dev eth0"
     );
-    ip_all(pod, &inside);
+    ip_batch(pod, &pod_commands);
 }
 
 pub(crate) fn settings() -> Settings {
@@ -317,30 +340,32 @@ pub(crate) fn object<K: serde::de::DeserializeOwned>(value: Value) -> Arc<K> {
 
 /// `default/NAME` with `spec` merged in; port 80 over TCP and UDP.
 pub(crate) fn service(name: &str, cluster_ip: &str, spec: Value) -> Value {
-    let mut whole = json!({
+    let mut merged = json!({
         "clusterIP": cluster_ip, "clusterIPs": [cluster_ip], "type": "ClusterIP",
         "ports": [
             { "name": "http", "port": 80, "protocol": "TCP" },
             { "name": "udp", "port": 80, "protocol": "UDP" },
         ],
     });
+
     for (key, value) in spec.as_object().unwrap() {
-        whole[key] = value.clone();
+        merged[key] = value.clone();
     }
-    let status = match whole["type"].as_str() {
+
+    let status = match merged["type"].as_str() {
         Some("LoadBalancer") => json!({ "loadBalancer": { "ingress": [{ "ip": "203.0.113.7" }] } }),
         _ => json!({}),
     };
-    json!({ "metadata": { "namespace": "default", "name": name }, "spec": whole, "status": status })
+    json!({ "metadata": { "namespace": "default", "name": name }, "spec": merged, "status": status })
 }
 
-pub(crate) fn annotated(mut service: Value, annotations: Value) -> Value {
+pub(crate) fn with_annotations(mut service: Value, annotations: Value) -> Value {
     service["metadata"]["annotations"] = annotations;
     service
 }
 
 /// Node ports 30080 for TCP and UDP.
-pub(crate) fn node_ports(mut spec: Value) -> Value {
+pub(crate) fn with_node_ports(mut spec: Value) -> Value {
     spec["ports"] = json!([
         { "name": "http", "port": 80, "protocol": "TCP", "nodePort": 30080 },
         { "name": "udp", "port": 80, "protocol": "UDP", "nodePort": 30080 },
@@ -348,13 +373,16 @@ pub(crate) fn node_ports(mut spec: Value) -> Value {
     spec
 }
 
+fn node_of(ip: &str) -> &'static str {
+    if ip == C { "n2" } else { "n1" }
+}
+
 /// The slice of a Service with these endpoints ready.
 pub(crate) fn slice(service: &str, endpoints: &[&str]) -> Value {
     let v6 = endpoints.iter().any(|e| e.contains(':'));
-    let node = |ip: &str| if ip == C { "n2" } else { "n1" };
     let endpoints: Vec<Value> = endpoints
         .iter()
-        .map(|ip| json!({ "addresses": [ip], "nodeName": node(ip), "conditions": {} }))
+        .map(|ip| json!({ "addresses": [ip], "nodeName": node_of(ip), "conditions": {} }))
         .collect();
     json!({
         "metadata": {
@@ -370,15 +398,16 @@ pub(crate) fn slice(service: &str, endpoints: &[&str]) -> Value {
     })
 }
 
-/// Answers on port 8080 over TCP and UDP with `NAME PEER`. A TCP connection stays open: each line gets an
-/// answer.
+/// Responds on port 8080 over TCP and UDP with `NAME PEER`. A TCP connection stays open, and each byte gets a
+/// response.
 pub(crate) fn serve(ns: &OwnedNetNs, name: &'static str, address: &str) {
     serve_at(ns, name, (address.parse::<IpAddr>().unwrap(), 8080).into());
 }
 
 pub(crate) fn serve_at(ns: &OwnedNetNs, name: &'static str, at: SocketAddr) {
-    let bind = || (TcpListener::bind(at).unwrap(), UdpSocket::bind(at).unwrap());
-    let (tcp, udp) = ns.run(bind).unwrap();
+    let tcp = ns.run(|| TcpListener::bind(at).unwrap()).unwrap();
+    let udp = ns.run(|| UdpSocket::bind(at).unwrap()).unwrap();
+
     std::thread::spawn(move || {
         for stream in tcp.incoming() {
             let Ok(mut stream) = stream else { return };
@@ -396,6 +425,7 @@ pub(crate) fn serve_at(ns: &OwnedNetNs, name: &'static str, at: SocketAddr) {
             });
         }
     });
+
     std::thread::spawn(move || {
         let mut buffer = [0; 64];
         while let Ok((_, peer)) = udp.recv_from(&mut buffer) {
@@ -404,10 +434,27 @@ pub(crate) fn serve_at(ns: &OwnedNetNs, name: &'static str, at: SocketAddr) {
     });
 }
 
-/// The endpoint that answers over TCP, and the client address it saw.
-pub(crate) fn ask(ns: &OwnedNetNs, to: &str) -> std::io::Result<(String, String)> {
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Response {
+    /// The name of the endpoint that responded.
+    pub(crate) name: String,
+    /// The client address that the endpoint saw.
+    pub(crate) peer: String,
+}
+
+impl Response {
+    pub(crate) fn new(name: &str, peer: &str) -> Self {
+        Self {
+            name: name.to_string(),
+            peer: peer.to_string(),
+        }
+    }
+}
+
+/// Sends a request over a new TCP connection.
+pub(crate) fn request(ns: &OwnedNetNs, to: &str) -> std::io::Result<Response> {
     let mut stream = connect(ns, to, TIMEOUT)?;
-    ask_on(&mut stream)
+    request_on(&mut stream)
 }
 
 pub(crate) fn connect(ns: &OwnedNetNs, to: &str, timeout: Duration) -> std::io::Result<TcpStream> {
@@ -415,24 +462,26 @@ pub(crate) fn connect(ns: &OwnedNetNs, to: &str, timeout: Duration) -> std::io::
     ns.run(|| TcpStream::connect_timeout(&to, timeout)).unwrap()
 }
 
-pub(crate) fn ask_on(stream: &mut TcpStream) -> std::io::Result<(String, String)> {
+pub(crate) fn request_on(stream: &mut TcpStream) -> std::io::Result<Response> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"?")?;
+
     let mut line = String::new();
     let mut byte = [0];
     while stream.read(&mut byte)? == 1 && byte[0] != b'\n' {
         line.push(char::from(byte[0]));
     }
-    Ok(words(&line))
+
+    Ok(parse_response(&line))
 }
 
-fn words(line: &str) -> (String, String) {
+fn parse_response(line: &str) -> Response {
     let (name, peer) = line.split_once(' ').unwrap_or_else(|| panic!("answer {line:?}"));
-    (name.to_string(), peer.to_string())
+    Response::new(name, peer)
 }
 
 /// A connected UDP socket, to send several requests from one source port.
-pub(crate) fn udp(ns: &OwnedNetNs, to: &str) -> UdpSocket {
+pub(crate) fn connect_udp(ns: &OwnedNetNs, to: &str) -> UdpSocket {
     let to: SocketAddr = to.parse().unwrap();
     let any = if to.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
     ns.run(|| {
@@ -443,16 +492,16 @@ pub(crate) fn udp(ns: &OwnedNetNs, to: &str) -> UdpSocket {
     .unwrap()
 }
 
-pub(crate) fn ask_udp(socket: &UdpSocket, timeout: Duration) -> std::io::Result<(String, String)> {
+pub(crate) fn request_udp(socket: &UdpSocket, timeout: Duration) -> std::io::Result<Response> {
     let mut buffer = [0; 64];
     socket.set_read_timeout(Some(timeout))?;
     socket.send(b"?")?;
     let length = socket.recv(&mut buffer)?;
-    Ok(words(std::str::from_utf8(&buffer[..length]).unwrap()))
+    Ok(parse_response(std::str::from_utf8(&buffer[..length]).unwrap()))
 }
 
 /// The names of all endpoints that answer over many connections.
-pub(crate) fn names(ns: &OwnedNetNs, to: &str) -> Vec<String> {
-    let names: std::collections::BTreeSet<String> = (0..40).map(|_| ask(ns, to).unwrap().0).collect();
+pub(crate) fn reached_endpoints(ns: &OwnedNetNs, to: &str) -> Vec<String> {
+    let names: std::collections::BTreeSet<String> = (0..40).map(|_| request(ns, to).unwrap().name).collect();
     names.into_iter().collect()
 }

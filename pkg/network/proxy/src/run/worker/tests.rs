@@ -9,18 +9,27 @@ use crate::run::QUEUE_LENGTH;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn until(what: &str, mut so: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
-    while !so() {
+    while !condition() {
         assert!(Instant::now() < deadline, "not in time: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-fn worker() -> (Fake, Health, mpsc::Sender<Message>, std::thread::JoinHandle<()>) {
-    let (fake, health) = (Fake::default(), Health::default());
+/// A worker on its own thread, with a fake backend.
+struct Fixture {
+    fake: Fake,
+    health: Health,
+    sender: mpsc::Sender<Message>,
+    thread: std::thread::JoinHandle<()>,
+}
+
+fn spawn_worker() -> Fixture {
+    let fake = Fake::default();
+    let health = Health::default();
     let engine = Engine::new("n1", Settings::default(), Box::new(fake.clone()));
-    let out = Outputs {
+    let outputs = Outputs {
         health: health.component("proxy"),
         proxy_health: ProxyHealth::default(),
         checks: watch::Sender::default(),
@@ -29,10 +38,16 @@ fn worker() -> (Fake, Health, mpsc::Sender<Message>, std::thread::JoinHandle<()>
         recorder: Recorder::new("test").0,
         node: "n1".to_string(),
     };
-    let worker = Worker::new(engine, out, Duration::from_millis(1)).unwrap();
+
+    let worker = Worker::new(engine, outputs, Duration::from_millis(1)).unwrap();
     let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     let thread = std::thread::spawn(move || worker.work(receiver));
-    (fake, health, sender, thread)
+    Fixture {
+        fake,
+        health,
+        sender,
+        thread,
+    }
 }
 
 fn send(sender: &mpsc::Sender<Message>, update: Update) {
@@ -41,18 +56,23 @@ fn send(sender: &mpsc::Sender<Message>, update: Update) {
 
 #[test]
 fn the_proxy_is_ready_after_the_first_sync() {
-    let (fake, health, sender, thread) = worker();
+    let Fixture {
+        fake,
+        health,
+        sender,
+        thread,
+    } = spawn_worker();
     assert!(!health.report().0);
+
     fake.fail(3);
     send(
         &sender,
         Update::Services(Change::Reset(vec![service("a", "10.96.0.1", None)])),
     );
     send(&sender, Update::Slices(Change::Reset(Vec::new())));
-    until("it tries again until it is taken", || {
-        fake.names() == ["default/a"]
-    });
-    until("it is ready", || health.report().0);
+    wait_until("a retry succeeds", || fake.names() == ["default/a"]);
+    wait_until("it is ready", || health.report().0);
+
     for number in 0..100 {
         send(
             &sender,
@@ -63,21 +83,26 @@ fn the_proxy_is_ready_after_the_first_sync() {
             ))),
         );
     }
-    until("all are there", || fake.names().len() == 101);
+    wait_until("all Services are programmed", || fake.names().len() == 101);
+
     drop(sender);
     thread.join().unwrap();
 }
 
 #[test]
 fn foreign_changes_are_checked() {
-    let (fake, _, sender, thread) = worker();
+    let Fixture {
+        fake, sender, thread, ..
+    } = spawn_worker();
     send(&sender, Update::Services(Change::Reset(Vec::new())));
     send(&sender, Update::Slices(Change::Reset(Vec::new())));
-    until("the first sync", || fake.calls().contains(&"converge"));
-    sender.blocking_send(Message::Touched).ok().unwrap();
-    fake.0.lock().unwrap().touched = true;
-    sender.blocking_send(Message::Touched).ok().unwrap();
-    until("it looks", || fake.calls().contains(&"converge"));
+    wait_until("the first sync", || fake.calls().contains(&"converge"));
+
+    sender.blocking_send(Message::CheckDrift).ok().unwrap();
+    fake.0.lock().unwrap().has_drifted = true;
+    sender.blocking_send(Message::CheckDrift).ok().unwrap();
+    wait_until("the drift is repaired", || fake.calls().contains(&"converge"));
+
     drop(sender);
     thread.join().unwrap();
 }
