@@ -8,7 +8,7 @@ use kube::client::Body;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 use svcnet_runtime::reason;
 
 use crate::manifest::{ANNOTATION_FILE, Checksum, Document, ObjectRef};

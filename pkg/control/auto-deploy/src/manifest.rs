@@ -6,7 +6,7 @@ use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 
 /// Annotation of every applied object: the path of its file in the folder. Only objects that still have it
 /// are deleted.

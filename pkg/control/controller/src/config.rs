@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use svcnet_api::types::CidrList;
+use svcnet_model::types::CidrList;
 use svcnet_runtime::Context;
 
 use crate::alloc::ServiceAllocator;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, bail};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::controller::{self, Controller};
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::{Component, Context, Informers};

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-pub(crate) use svcnet_api::types::Family;
+pub(crate) use svcnet_model::types::Family;
 
 pub(crate) fn to_bits(address: IpAddr) -> u128 {
     match address {

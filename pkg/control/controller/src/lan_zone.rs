@@ -11,9 +11,9 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use serde_json::{Value, json};
-use svcnet_api::read::{endpoint_slice, node};
-use svcnet_api::types::{Family, ObjectKey};
-use svcnet_api::wellknown::{
+use svcnet_model::read::{endpoint_slice, node};
+use svcnet_model::types::{Family, ObjectKey};
+use svcnet_model::wellknown::{
     LABEL_MANAGED_BY, LABEL_SERVICE_NAME, LAN_ZONE_PORT, NAMESPACE_SYSTEM, ROLE_LAN_ZONE,
 };
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};

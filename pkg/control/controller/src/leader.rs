@@ -5,7 +5,7 @@
 //! acquired the Lease.
 
 use futures::future::BoxFuture;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Context;
 use svcnet_runtime::leader::{Candidate, Timing};
 use tokio_util::sync::CancellationToken;
@@ -15,7 +15,7 @@ use crate::controllers::{COMPONENT, Controllers};
 use crate::lease_handover::LeaseHandover;
 
 /// The Lease of all controllers, in `kube-system`. A selection of controllers has its own.
-pub const LEASE: &str = svcnet_api::wellknown::LEASE_CONTROLLER;
+pub const LEASE: &str = svcnet_model::wellknown::LEASE_CONTROLLER;
 const NAMESPACE: &str = "kube-system";
 
 /// Subscribes to the watches of additional controllers, and returns their future. They share the watches and

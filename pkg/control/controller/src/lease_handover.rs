@@ -11,7 +11,7 @@ use std::future::pending;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::Api;
 use kube::api::{DeleteParams, PostParams};
-use svcnet_api::wellknown::{LEASE_CONTROLLER, NAMESPACE_SYSTEM};
+use svcnet_model::wellknown::{LEASE_CONTROLLER, NAMESPACE_SYSTEM};
 use svcnet_runtime::Context;
 use svcnet_runtime::leader::Timing;
 use tokio::time::{sleep, timeout};

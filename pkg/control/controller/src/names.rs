@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::DynamicObject;
-use svcnet_api::wellknown::{GROUP_GATEWAY, ROLE_LAN_ZONE, ROLE_MDNS};
+use svcnet_model::wellknown::{GROUP_GATEWAY, ROLE_LAN_ZONE, ROLE_MDNS};
 use svcnet_runtime::{Change, Context, Informers, ResourceName, Scope, if_any};
 use tokio::sync::mpsc::Receiver;
 

@@ -1,5 +1,5 @@
 //! Publishes the nodes' addresses in the status of LoadBalancer Services that use them. The agents decide
-//! which ports are free ([`svcnet_api::node_addresses`]).
+//! which ports are free ([`svcnet_model::node_addresses`]).
 //!
 //! The addresses have `ipMode: Proxy`, so that no other node intercepts them: in IPVS mode, it would have to
 //! assign them to itself.
@@ -12,10 +12,10 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::Api;
 use serde_json::{Value, json};
-use svcnet_api::metallb::CONDITION_ADDRESS;
-use svcnet_api::node_addresses::{self, CONDITION, Grants, Port, SERVICES_MAX};
-use svcnet_api::read::{node, service};
-use svcnet_api::types::{Family, ObjectKey, legacy};
+use svcnet_model::metallb::CONDITION_ADDRESS;
+use svcnet_model::node_addresses::{self, CONDITION, Grants, Port, SERVICES_MAX};
+use svcnet_model::read::{node, service};
+use svcnet_model::types::{Family, ObjectKey, legacy};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Index, Informers, Scope};
@@ -323,7 +323,7 @@ mod tests {
         controller.observe(Event::Node(Change::Reset(nodes)), &mut |_| {});
 
         let request = Request {
-            ports: [Port(80, svcnet_api::types::Protocol::Tcp)].into(),
+            ports: [Port(80, svcnet_model::types::Protocol::Tcp)].into(),
             families: vec![Family::V4],
         };
         let status = controller.desired(&ObjectKey::new("default", "web"), &request);

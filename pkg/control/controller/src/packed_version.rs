@@ -1,7 +1,7 @@
 //! A [`Version`] without allocations, for indexes of all pods: 32 bytes instead of 128.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use svcnet_api::meta::canonical_revision;
+use svcnet_model::meta::canonical_revision;
 
 use crate::versioned_index::{StoredVersion, Version};
 

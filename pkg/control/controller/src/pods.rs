@@ -4,9 +4,9 @@ use std::fmt;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
-use svcnet_api::read::pod;
-use svcnet_api::types::{ObjectKey, Pod};
-use svcnet_api::wellknown::ANNOTATION_ROLES;
+use svcnet_model::read::pod;
+use svcnet_model::types::{ObjectKey, Pod};
+use svcnet_model::wellknown::ANNOTATION_ROLES;
 use svcnet_runtime::controller::{Events, changes};
 use svcnet_runtime::{Change, Informers, Scope, SharedKey};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use svcnet_api::wellknown::LEASE_CONTROLLER;
+use svcnet_model::wellknown::LEASE_CONTROLLER;
 
 /// The controller that other distributions lack.
 const LOADBALANCER: &str = "loadbalancer";
@@ -112,7 +112,7 @@ impl fmt::Display for Selection {
 
 #[cfg(test)]
 mod tests {
-    use svcnet_api::wellknown::LEASE_LOADBALANCER;
+    use svcnet_model::wellknown::LEASE_LOADBALANCER;
 
     use super::*;
 

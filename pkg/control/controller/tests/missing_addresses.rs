@@ -3,8 +3,8 @@
 
 use k8s_openapi::api::core::v1::Service;
 use serde_json::{Value, json};
-use svcnet_api::metallb::IPAddressPool;
 use svcnet_controller::{AddressObjects, missing_addresses};
+use svcnet_model::metallb::IPAddressPool;
 
 fn pool(name: &str, spec: Value) -> IPAddressPool {
     let metadata = json!({"name": name, "namespace": "metallb-system"});

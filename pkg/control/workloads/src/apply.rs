@@ -6,8 +6,8 @@ use kube::Resource;
 use kube::api::{ApiResource, DeleteParams, GetParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::Request;
 use serde_json::Value;
-use svcnet_api::meta;
-use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_model::meta;
+use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::{ResourceName, WholeObject, lenient};
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_text::terminal::printable;
 
 use crate::kind::Kind;

@@ -2,7 +2,7 @@
 //! dependents that it no longer matches, as `ControllerRefManager` of kube-controller-manager does.
 
 use serde_json::{Value, json};
-use svcnet_api::wellknown::ANNOTATION_MIRROR;
+use svcnet_model::wellknown::ANNOTATION_MIRROR;
 use svcnet_runtime::ResourceName;
 
 use crate::kind::Kind;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::ResourceName;
 
 use crate::kind::{Key, Kind, POD};

@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use kube::api::{Patch, PatchParams};
 use kube::core::{Request, Status};
 use serde_json::{Value, json};
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 use svcnet_runtime::reason;
 
 /// How often a scale is read if nothing else changes: the resync period of Kubernetes' disruption controller.

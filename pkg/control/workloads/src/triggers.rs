@@ -1,6 +1,6 @@
 //! Maps a change to the keys of the objects that have to be planned again.
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::job;
 use crate::kind::{Key, Kind};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kube::Resource;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::{Change, Index, Update};
 use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinHandle;

@@ -63,13 +63,13 @@ pub mod decide {
 }
 
 /// The namespace of ingress-nginx, where users and their tools expect the ingress.
-pub const NAMESPACE: &str = svcnet_api::ingress_names::NAMESPACE;
+pub const NAMESPACE: &str = svcnet_model::ingress_names::NAMESPACE;
 /// The Service through which external clients reach the ingress, and the ConfigMap with its defaults.
-pub const CONTROLLER: &str = svcnet_api::ingress_names::CONTROLLER;
+pub const CONTROLLER: &str = svcnet_model::ingress_names::CONTROLLER;
 /// `spec.controller` of the IngressClasses of ingress-nginx.
-const NGINX_CONTROLLER: &str = svcnet_api::ingress_class::CONTROLLER_NGINX;
+const NGINX_CONTROLLER: &str = svcnet_model::ingress_class::CONTROLLER_NGINX;
 /// The prefix of all files in the run directory.
-const FILE_PREFIX: &str = svcnet_api::ingress_names::FILE_PREFIX;
+const FILE_PREFIX: &str = svcnet_model::ingress_names::FILE_PREFIX;
 
 /// The name of the Pod in [`NAMESPACE`] that represents the ingress of a node.
 pub fn pod_name(node: &str) -> String {

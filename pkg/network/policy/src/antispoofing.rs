@@ -16,7 +16,7 @@
 
 use std::net::Ipv6Addr;
 
-use svcnet_api::types::MacAddr;
+use svcnet_model::types::MacAddr;
 use svcnet_netlink::nft::{
     Batch, Chain, ChainKind, Concat, Contents, DataType, Error, EtherType, Family, Field, Hook, Rule,
     Ruleset, Set, Socket, Table, TypeOf,

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::types::MacAddr;
+use svcnet_model::types::MacAddr;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::model::ObjectKey;

@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use svcnet_api::connection_policy::{Client, ConnectionPolicy, HostNetworkPod, PolicyDecision};
+use svcnet_model::connection_policy::{Client, ConnectionPolicy, HostNetworkPod, PolicyDecision};
 use tokio::sync::watch;
 
 use crate::model::{ObjectKey, Protocol};
@@ -48,8 +48,8 @@ impl crate::userspace::Evaluator {
 pub mod evaluate {
     pub use crate::userspace::*;
 
-    #[deprecated = "replaced by `svcnet_api::connection_policy::PolicyDecision`"]
-    pub type Decision = svcnet_api::connection_policy::PolicyDecision;
+    #[deprecated = "replaced by `svcnet_model::connection_policy::PolicyDecision`"]
+    pub type Decision = svcnet_model::connection_policy::PolicyDecision;
 }
 
 pub(crate) mod manifests {

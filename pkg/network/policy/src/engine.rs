@@ -6,7 +6,7 @@ use std::mem;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::RwLockReadGuard;
 
-use svcnet_api::types::PodCidr;
+use svcnet_model::types::PodCidr;
 use svcnet_netlink::nft::Family;
 use svcnet_runtime::ops::shrink::Shrink as _;
 

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_api::types::Protocol;
+use svcnet_model::types::Protocol;
 use svcnet_netlink::conntrack::{self, Entry};
 use svcnet_netlink::nft::{Error, Family, Socket};
 

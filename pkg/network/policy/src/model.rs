@@ -5,9 +5,9 @@ use std::fmt;
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use svcnet_api::selector::{LabelSelector, SelectorError};
-use svcnet_api::types::legacy;
-pub use svcnet_api::types::{ObjectKey, Protocol};
+use svcnet_model::selector::{LabelSelector, SelectorError};
+use svcnet_model::types::legacy;
+pub use svcnet_model::types::{ObjectKey, Protocol};
 
 const POLICY_TYPE_INGRESS: &str = "Ingress";
 const POLICY_TYPE_EGRESS: &str = "Egress";

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde_json::{Value, json};
 use svcnet_api::manifest;
-use svcnet_api::read::pod;
-use svcnet_api::types::{Pod, PodCidr};
+use svcnet_model::read::pod;
+use svcnet_model::types::{Pod, PodCidr};
 
 use crate::manifests::{LABEL_NAME, Manifests, metadata_text};
 use crate::model::{ObjectKey, Protocol};

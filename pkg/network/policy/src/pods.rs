@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use svcnet_api::types::Pod;
+use svcnet_model::types::Pod;
 use svcnet_runtime::{Change, Index, Update};
 
 use crate::attach::Attachment;

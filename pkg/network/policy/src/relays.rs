@@ -1,9 +1,9 @@
 //! The pod networks from whose reserved address relays connect (see [`crate::userspace`]).
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::read::node::pod_cidrs;
-use svcnet_api::types::{CidrList, PodCidr};
-use svcnet_api::{ingress_node, proxy_mode};
+use svcnet_model::read::node::pod_cidrs;
+use svcnet_model::types::{CidrList, PodCidr};
+use svcnet_model::{ingress_node, proxy_mode};
 
 /// The networks of another node whose relays are accepted. Empty if the node has neither relays nor an
 /// ingress, or if the networks are outside a verified cluster CIDR.

@@ -10,8 +10,8 @@ use anyhow::{Context as _, anyhow};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde::Serialize;
-use svcnet_api::read::node::pod_cidrs;
-use svcnet_api::types::{CidrList, ObjectKey, Pod, PodCidr};
+use svcnet_model::read::node::pod_cidrs;
+use svcnet_model::types::{CidrList, ObjectKey, Pod, PodCidr};
 use svcnet_netlink::nft::{self, Family, Socket};
 use svcnet_runtime::telemetry::milliseconds;
 use svcnet_runtime::{

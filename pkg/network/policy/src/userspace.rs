@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use svcnet_api::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
-use svcnet_api::types::PodCidr;
+use svcnet_model::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
+use svcnet_model::types::PodCidr;
 use svcnet_netlink::nft::{Error, Family, Socket};
 use svcnet_sync::Mutex;
 use tokio::sync::watch;
@@ -178,7 +178,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use serde_json::json;
-    use svcnet_api::connection_policy::HostNetworkPod;
+    use svcnet_model::connection_policy::HostNetworkPod;
 
     use super::*;
     use crate::engine::Engine;

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use svcnet_api::read::pod;
-use svcnet_api::types::Pod;
-use svcnet_api::wellknown::ANNOTATION_RUNTIME_UID;
+use svcnet_model::read::pod;
+use svcnet_model::types::Pod;
+use svcnet_model::wellknown::ANNOTATION_RUNTIME_UID;
 use svcnet_sort::CompactSort as _;
 
 use crate::model::{Direction, Namespaces, ObjectKey, PodSelector, Policy, Protocol};

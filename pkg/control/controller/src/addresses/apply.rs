@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{DeleteParams, PostParams};
 use serde_json::json;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::controller::Writer;
 
 use super::{Event, LABEL_FAMILY, LABEL_MANAGED_BY, MANAGER, Plan};

@@ -5,8 +5,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde_json::json;
-use svcnet_api::types::legacy;
-use svcnet_api::{ApiError, FieldError, FieldPath, Kind};
+use svcnet_api::{ApiError, Kind};
+use svcnet_model::types::legacy;
+use svcnet_model::{FieldError, FieldPath};
 use svcnet_runtime::ops::series::{Gauge, Labels};
 
 use super::fields::ServiceFields;

@@ -2,8 +2,8 @@
 //! as kube-apiserver does (pkg/registry/core/service/storage/alloc.go).
 
 use serde_json::{Value, json};
-use svcnet_api::types::legacy;
-use svcnet_api::{FieldError, FieldPath};
+use svcnet_model::types::legacy;
+use svcnet_model::{FieldError, FieldPath};
 
 use super::fields::{FamilyPolicy, HEADLESS, ServiceFields};
 use crate::family::Family;

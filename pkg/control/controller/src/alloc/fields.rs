@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use serde_json::{Map, Value, json};
-use svcnet_api::types::legacy;
+use svcnet_model::types::legacy;
 use svcnet_sort::CompactSort as _;
 
 use crate::family::Family;

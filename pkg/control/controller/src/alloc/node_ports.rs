@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use svcnet_api::types::NodePortRange;
+use svcnet_model::types::NodePortRange;
 
 use super::number_range::{NumberRange, RangeRejection};
 

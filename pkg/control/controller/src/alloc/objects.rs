@@ -16,10 +16,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, FINALIZER_SERVICE_CIDR};
-use svcnet_api::{
-    ApiError, Claims, FieldError, FieldPath, Fields as _, Kind, Operation, Request, Reservation, meta,
-};
+use svcnet_api::{ApiError, Claims, Kind, Operation, Request, Reservation};
+use svcnet_model::wellknown::{ANNOTATION_HOST_PORTS, FINALIZER_SERVICE_CIDR};
+use svcnet_model::{FieldError, FieldPath, Fields as _, meta};
 use svcnet_sync::Mutex;
 
 use super::addresses::AddressRangeError;

@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde_json::Value;
-use svcnet_api::types::{CidrList, NodePortRange};
-use svcnet_api::{Admission, ApiError, Kind, Operation, Request, Reservation, meta};
+use svcnet_api::{Admission, ApiError, Kind, Operation, Request, Reservation};
+use svcnet_model::meta;
+use svcnet_model::types::{CidrList, NodePortRange};
 use svcnet_sync::Mutex;
 
 use super::addresses::AddressRangeError;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use svcnet_api::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
+use svcnet_model::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
 use svcnet_sort::CompactSort as _;
 
 use super::model::{

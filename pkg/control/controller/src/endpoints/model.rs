@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use svcnet_api::read::{pod, service};
-use svcnet_api::types::{self, Protocol};
+use svcnet_model::read::{pod, service};
+use svcnet_model::types::{self, Protocol};
 use svcnet_runtime::interned::{Internable, Pool};
 use svcnet_runtime::{Interned, SharedLabels};
 

@@ -5,8 +5,8 @@ use std::fmt;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use svcnet_api::types::ObjectKey;
 use svcnet_fnv::{BASIS_64, fnv1a_64};
+use svcnet_model::types::ObjectKey;
 
 use super::desired::{Desired, Group, sorted};
 use super::model::{ANNOTATION_OVER_CAPACITY, Endpoint, Endpoints, Family, ForeignMetadata, Labels, Slice};

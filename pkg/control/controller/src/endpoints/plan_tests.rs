@@ -1,6 +1,6 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
-use svcnet_api::wellknown::LABEL_MANAGED_BY;
+use svcnet_model::wellknown::LABEL_MANAGED_BY;
 
 use super::*;
 use crate::endpoints::desired::{mirrored, selected};

@@ -109,7 +109,7 @@ fn shorten<'a>(lists: impl Iterator<Item = &'a mut Vec<Address>>, total: usize, 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use svcnet_api::types::Protocol;
+    use svcnet_model::types::Protocol;
 
     use super::*;
 

@@ -9,9 +9,9 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
-use svcnet_api::read::node;
-use svcnet_api::types::canonical_quantity;
-use svcnet_api::wellknown::ROLE_SERVER;
+use svcnet_model::read::node;
+use svcnet_model::types::canonical_quantity;
+use svcnet_model::wellknown::ROLE_SERVER;
 
 use super::desired::Group;
 use super::model::{Endpoint, Family, Hints};
@@ -277,7 +277,7 @@ fn balance(zones: &mut [String], allocations: &BTreeMap<&str, Allocation>) {
 mod tests {
     use serde_json::json;
 
-    use svcnet_api::wellknown::ANNOTATION_ROLES;
+    use svcnet_model::wellknown::ANNOTATION_ROLES;
 
     use super::*;
 

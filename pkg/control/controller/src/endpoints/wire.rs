@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use svcnet_api::types::{Protocol, legacy};
-use svcnet_api::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
+use svcnet_model::types::{Protocol, legacy};
+use svcnet_model::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
 use svcnet_runtime::Interned;
 
 use super::model::{

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_api::metallb::SpecialRange;
-use svcnet_api::types::{Family, ObjectKey, Protocol};
+use svcnet_model::metallb::SpecialRange;
+use svcnet_model::types::{Family, ObjectKey, Protocol};
 
 use super::pool::Pool;
 use super::pools::PoolSet;
@@ -343,7 +343,7 @@ fn may_share(existing: &SharingKey, new: &SharingKey) -> Result<(), NotShared> {
 mod tests {
     use proptest::prelude::*;
     use serde_json::json;
-    use svcnet_api::metallb::IPAddressPool;
+    use svcnet_model::metallb::IPAddressPool;
 
     use super::super::pools::set_of;
     use super::*;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use svcnet_api::metallb::SpecialRange;
-use svcnet_api::types::{Family, ObjectKey};
+use svcnet_model::metallb::SpecialRange;
+use svcnet_model::types::{Family, ObjectKey};
 
 use super::addresses::{Addresses, UnassignedReason};
 use super::pool::{Pool, Requester};

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use serde_json::{Value, json};
-use svcnet_api::metallb::CONDITION_ADDRESS;
+use svcnet_model::metallb::CONDITION_ADDRESS;
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::events::reference;
 

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
-use svcnet_api::Fields as _;
-use svcnet_api::metallb::{CONFIG_MAP_NAME, LegacyConfig, NamespaceEffect};
-use svcnet_api::reserved_addresses::{self, Reserved};
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::{NAMESPACE_METALLB, NAMESPACE_SYSTEM};
+use svcnet_model::Fields as _;
+use svcnet_model::metallb::{CONFIG_MAP_NAME, LegacyConfig, NamespaceEffect};
+use svcnet_model::reserved_addresses::{self, Reserved};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::{NAMESPACE_METALLB, NAMESPACE_SYSTEM};
 use svcnet_runtime::{Change, Index, ResourceName, Scope};
 
 use super::Event;

@@ -6,8 +6,8 @@ use std::fmt;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
-use svcnet_api::metallb::{IPAddressPool, SpecialRange};
-use svcnet_api::types::{Family, ObjectKey};
+use svcnet_model::metallb::{IPAddressPool, SpecialRange};
+use svcnet_model::types::{Family, ObjectKey};
 
 use super::Event;
 use super::configuration::Configuration;

@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use kube::api::DynamicObject;
-use svcnet_api::metallb::IPAddressPool;
-use svcnet_api::types::{Family, ObjectKey};
+use svcnet_model::metallb::IPAddressPool;
+use svcnet_model::types::{Family, ObjectKey};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::{Change, Index, Informers, Scope, Update};

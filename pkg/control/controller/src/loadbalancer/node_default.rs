@@ -1,8 +1,8 @@
 //! Decides between a pool and the nodes' addresses.
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::node_addresses;
-use svcnet_api::read::service;
+use svcnet_model::node_addresses;
+use svcnet_model::read::service;
 
 use super::service::ANNOTATION_POOL;
 
@@ -33,7 +33,7 @@ impl NodeDefault {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use svcnet_api::node_addresses::CONDITION;
+    use svcnet_model::node_addresses::CONDITION;
 
     use super::*;
     use crate::requests::condition;

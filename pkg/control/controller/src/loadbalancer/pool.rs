@@ -5,9 +5,9 @@ use std::fmt;
 use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
-use svcnet_api::metallb::{AddressRange, IPAddressPool, Rank, ServiceAllocation, SpecialRange};
-use svcnet_api::selector::{LabelSelector, SelectorError};
-use svcnet_api::types::Family;
+use svcnet_model::metallb::{AddressRange, IPAddressPool, Rank, ServiceAllocation, SpecialRange};
+use svcnet_model::selector::{LabelSelector, SelectorError};
+use svcnet_model::types::Family;
 
 use super::configuration::ConfigError;
 

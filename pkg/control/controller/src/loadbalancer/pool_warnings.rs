@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
-use svcnet_api::metallb::IPAddressPool;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::metallb::IPAddressPool;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Change;
 
 use super::Event;

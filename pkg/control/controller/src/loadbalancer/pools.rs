@@ -1,15 +1,15 @@
 //! The pools that LoadBalancer addresses come from: all IPAddressPools and the legacy ConfigMap.
 //!
 //! An error in one object does not affect the others. An object that becomes invalid keeps its last valid
-//! state. If two pools overlap, the first ([`svcnet_api::metallb::Rank`]) stays in use, and the other is
+//! state. If two pools overlap, the first ([`svcnet_model::metallb::Rank`]) stays in use, and the other is
 //! idle: it assigns no new addresses, but Services keep theirs.
 
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_api::metallb::{Conflict, NamespaceEffect, SpecialRange};
-use svcnet_api::types::{Family, ObjectKey};
-use svcnet_api::wellknown::NAMESPACE_METALLB;
+use svcnet_model::metallb::{Conflict, NamespaceEffect, SpecialRange};
+use svcnet_model::types::{Family, ObjectKey};
+use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Index;
 use svcnet_sort::CompactSort as _;
 
@@ -339,7 +339,7 @@ impl fmt::Display for ReportedObject {
 }
 
 #[cfg(test)]
-pub(super) fn set_of(objects: &[svcnet_api::metallb::IPAddressPool]) -> PoolSet {
+pub(super) fn set_of(objects: &[svcnet_model::metallb::IPAddressPool]) -> PoolSet {
     let mut configuration = super::configuration::Configuration::default();
     configuration.observe(super::Event::Pool(super::pool_warnings::reset(objects)));
     configuration.pool_set()
@@ -350,7 +350,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use serde_json::{Value, json};
-    use svcnet_api::metallb::{ANNOTATION_IGNORED, IPAddressPool};
+    use svcnet_model::metallb::{ANNOTATION_IGNORED, IPAddressPool};
 
     use super::*;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_api::metallb::Neighbours;
-use svcnet_api::reserved_addresses::Reserved;
+use svcnet_model::metallb::Neighbours;
+use svcnet_model::reserved_addresses::Reserved;
 use svcnet_runtime::Index;
 
 use super::configuration::ConfigError;

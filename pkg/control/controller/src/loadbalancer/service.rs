@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1 as core;
-use svcnet_api::metallb::refusal;
-use svcnet_api::read::service;
-use svcnet_api::types::{Family, legacy};
+use svcnet_model::metallb::refusal;
+use svcnet_model::read::service;
+use svcnet_model::types::{Family, legacy};
 
 use super::addresses::{SharingKey, Usage, UsedPort};
 
@@ -115,7 +115,7 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
     if !service::is_load_balancer(object) {
         return Request::Nothing;
     }
-    if service::load_balancer_class(object) != class || svcnet_api::node_addresses::is_in_use(object) {
+    if service::load_balancer_class(object) != class || svcnet_model::node_addresses::is_in_use(object) {
         return Request::OtherClass;
     }
 

@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Namespace;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Index, Informers, Scope};
 use tokio::time::Instant;

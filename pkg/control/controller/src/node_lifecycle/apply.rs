@@ -6,9 +6,9 @@ use kube::Api;
 use kube::api::{DeleteParams, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
-use svcnet_api::metallb::{GROUP, VERSION};
-use svcnet_api::types::{ObjectKey, Pod};
-use svcnet_api::wellknown::{LABEL_L2_STATUS_NODE, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE};
+use svcnet_model::metallb::{GROUP, VERSION};
+use svcnet_model::types::{ObjectKey, Pod};
+use svcnet_model::wellknown::{LABEL_L2_STATUS_NODE, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE};
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::events::reference;
 

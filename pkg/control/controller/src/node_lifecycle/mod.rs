@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::read::{node, pod};
-use svcnet_api::types::{ObjectKey, Pod};
-use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
+use svcnet_model::read::{node, pod};
+use svcnet_model::types::{ObjectKey, Pod};
+use svcnet_model::wellknown::NAMESPACE_NODE_LEASE;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Informers, Scope, SharedKey, Update};
 use tokio::sync::watch;

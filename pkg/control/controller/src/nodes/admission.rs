@@ -3,8 +3,9 @@
 
 use ipnet::IpNet;
 use serde_json::Value;
-use svcnet_api::types::{CidrList, legacy};
-use svcnet_api::{Admission, ApiError, FieldError, FieldPath, Fields as _, Kind, Request, Reservation};
+use svcnet_api::{Admission, ApiError, Kind, Request, Reservation};
+use svcnet_model::types::{CidrList, legacy};
+use svcnet_model::{FieldError, FieldPath, Fields as _};
 
 /// Rejects Nodes with a pod CIDR outside the cluster's.
 #[derive(Debug, Clone)]

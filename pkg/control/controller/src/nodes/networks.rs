@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use svcnet_api::types::CidrList;
+use svcnet_model::types::CidrList;
 
 use crate::alloc::slots::Slots;
 use crate::family::{add, to_bits};

@@ -6,7 +6,7 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::Status;
 use kube::{Api, Error};
 use serde_json::json;
-use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::WholeObject;
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::events::reference;

@@ -389,7 +389,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Node;
     use proptest::prelude::*;
     use serde_json::{Value, json};
-    use svcnet_api::types::PodWithRequests;
+    use svcnet_model::types::PodWithRequests;
 
     use super::*;
 

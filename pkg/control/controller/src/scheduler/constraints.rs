@@ -6,10 +6,10 @@ use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use serde_json::{Value, json};
-use svcnet_api::Fields as _;
-use svcnet_api::selector::{LabelSelector, NodeSelector, tolerates};
-use svcnet_api::types::pod::PodSpec;
-use svcnet_api::types::{ObjectKey, Pod, PodWithRequests, ResourceAmounts};
+use svcnet_model::Fields as _;
+use svcnet_model::selector::{LabelSelector, NodeSelector, tolerates};
+use svcnet_model::types::pod::PodSpec;
+use svcnet_model::types::{ObjectKey, Pod, PodWithRequests, ResourceAmounts};
 use svcnet_runtime::{Index, SharedLabels};
 
 const DEFAULT_SCHEDULER: &str = "default-scheduler";

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Namespace, Node};
-use svcnet_api::read::pod;
-use svcnet_api::types::{ObjectKey, PodWithRequests};
-use svcnet_api::wellknown::NAMESPACE_SYSTEM;
+use svcnet_model::read::pod;
+use svcnet_model::types::{ObjectKey, PodWithRequests};
+use svcnet_model::wellknown::NAMESPACE_SYSTEM;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, SharedKey, Update, WholeObject};
 use tokio::time::Instant;

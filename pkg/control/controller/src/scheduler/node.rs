@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, Taint};
-use svcnet_api::read::node;
-use svcnet_api::types::ResourceAmounts;
+use svcnet_model::read::node;
+use svcnet_model::types::ResourceAmounts;
 
 use super::constraints::{HostPort, PodFacts};
 

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde_json::{Value, json};
-use svcnet_api::read::volume::{Claim, Class, Phase, Volume};
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::ANNOTATION_SELECTED_NODE;
+use svcnet_model::read::volume::{Claim, Class, Phase, Volume};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::ANNOTATION_SELECTED_NODE;
 use svcnet_runtime::{Change, Index, ResourceName, WholeObject};
 
 use super::constraints::{Labels, PodFacts};

@@ -6,10 +6,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
-use svcnet_api::read::node;
-use svcnet_api::selector::tolerates;
-use svcnet_api::types::Pod;
-use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
+use svcnet_model::read::node;
+use svcnet_model::selector::tolerates;
+use svcnet_model::types::Pod;
+use svcnet_model::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
 
 use super::limiter::{NodeHealth, ZoneKey};
 use crate::versioned_index::Version;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use tokio::time::Instant;
 
 /// `--unhealthy-zone-threshold`, which applies from `FAILED_MIN` failed nodes on.

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use svcnet_api::admission::{Admission, Operation, Request, Reservation};
 use svcnet_api::error::ApiError;
-use svcnet_api::{Fields as _, registry};
+use svcnet_api::registry;
+use svcnet_model::Fields as _;
 
 use crate::harness::Cluster;
 

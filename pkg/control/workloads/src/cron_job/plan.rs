@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use svcnet_api::types::{CronSchedule, ObjectKey};
+use svcnet_model::types::{CronSchedule, ObjectKey};
 use svcnet_sort::CompactSort as _;
 
 use crate::kind::{Kind, api_version};

@@ -3,8 +3,8 @@
 use k8s_openapi::api::core::v1::Toleration;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use svcnet_api::Fields as _;
-use svcnet_api::selector::{NodeSelector, tolerates};
+use svcnet_model::Fields as _;
+use svcnet_model::selector::{NodeSelector, tolerates};
 
 use crate::object::manifest::Manifest;
 use crate::object::meta::Labels;

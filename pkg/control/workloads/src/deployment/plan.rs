@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use jiff::Timestamp;
 use serde_json::json;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
 use super::annotations::{self, REVISION, desired_replicas, max_replicas, revision};

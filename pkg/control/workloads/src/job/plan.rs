@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use svcnet_api::Fields as _;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::Fields as _;
+use svcnet_model::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
 use super::pod_counts::PodCounts;

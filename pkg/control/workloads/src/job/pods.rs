@@ -1,7 +1,7 @@
 //! The pods of a Job.
 
 use serde_json::{Value, json};
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 
 use crate::kind::POD;
 use crate::object::job::{FINALIZER, Job};

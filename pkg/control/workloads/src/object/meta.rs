@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::interned::{Internable, Pool};
 use svcnet_runtime::undecodable::is_placeholder;
 use svcnet_runtime::{Interned, SharedKey, SharedLabels};

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::{Node, Taint};
 use kube::ResourceExt as _;
-use svcnet_api::read;
-use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_VOLUMES};
+use svcnet_model::read;
+use svcnet_model::wellknown::{ANNOTATION_ROLES, ROLE_VOLUMES};
 
 use super::meta::Labels;
 

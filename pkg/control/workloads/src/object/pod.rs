@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use svcnet_api::types::Pod;
-use svcnet_api::types::pod::{ContainerStatus, PodSpec};
-use svcnet_api::{Fields as _, read};
+use svcnet_model::types::Pod;
+use svcnet_model::types::pod::{ContainerStatus, PodSpec};
+use svcnet_model::{Fields as _, read};
 
 use super::meta::Meta;
 use super::{Entry, count};

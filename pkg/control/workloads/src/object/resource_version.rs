@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use svcnet_api::meta::canonical_revision;
+use svcnet_model::meta::canonical_revision;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ResourceVersion {

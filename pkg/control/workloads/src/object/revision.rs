@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 use svcnet_api::registry::by_kind;
-use svcnet_api::{Fields as _, schema};
+use svcnet_api::schema;
+use svcnet_model::Fields as _;
 use svcnet_runtime::WholeObject;
 
 use super::meta::Meta;

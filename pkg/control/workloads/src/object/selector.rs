@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
-use svcnet_api::selector::LabelSelector;
+use svcnet_model::selector::LabelSelector;
 
 use super::meta::Labels;
 

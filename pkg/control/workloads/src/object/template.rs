@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
-use svcnet_api::read::pod_template::remove_unset;
+use svcnet_model::read::pod_template::remove_unset;
 
 use super::manifest::Manifest;
 use super::meta::Labels;

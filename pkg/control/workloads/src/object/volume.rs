@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use svcnet_api::Fields as _;
-use svcnet_api::read::volume as read;
+use svcnet_model::Fields as _;
+use svcnet_model::read::volume as read;
 use svcnet_runtime::WholeObject;
 
 use super::meta::Meta;

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
-use svcnet_api::{Fields as _, meta};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::{Fields as _, meta};
 
 use super::retention;
 use crate::kind::{Kind, POD};

@@ -6,7 +6,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 
 use crate::kind::Kind;
 use crate::object::meta::{Meta, controller_reference};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::undecodable::is_placeholder;
 use svcnet_runtime::{Change, Index, ResourceName, WholeObject};
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::{RecentDeletions, SharedKey};
 
 use crate::object::Entry;

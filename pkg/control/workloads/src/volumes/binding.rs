@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use svcnet_api::read::volume::{ANNOTATION_BOUND_BY_CONTROLLER, Class, Mismatch, NO_PROVISIONER, Phase};
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::ANNOTATION_SELECTED_NODE;
+use svcnet_model::read::volume::{ANNOTATION_BOUND_BY_CONTROLLER, Class, Mismatch, NO_PROVISIONER, Phase};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::ANNOTATION_SELECTED_NODE;
 
 use super::{consumer_node, provisioning};
 use crate::kind::Kind;

@@ -8,8 +8,8 @@ mod provisioning;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
-use svcnet_api::read::volume::{ANNOTATION_BOUND_BY_CONTROLLER, Phase};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::read::volume::{ANNOTATION_BOUND_BY_CONTROLLER, Phase};
+use svcnet_model::types::ObjectKey;
 
 pub(crate) use self::binding::plan_claim;
 pub(crate) use self::provisioning::create_class;

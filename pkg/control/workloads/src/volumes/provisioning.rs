@@ -3,11 +3,11 @@
 
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
-use svcnet_api::read::volume::{
+use svcnet_model::read::volume::{
     ANNOTATION_PROVISIONED_BY, BUILT_IN_CLASS, BUILT_IN_PROVISIONER, Class, LABEL_HOSTNAME,
 };
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::{ANNOTATION_SELECTED_NODE, CLAIMS_DIR};
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::{ANNOTATION_SELECTED_NODE, CLAIMS_DIR};
 use svcnet_runtime::create;
 
 use super::consumer_node;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::response::Parts;
 use ring::digest::{SHA256, digest};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::ops::shrink::Shrink as _;
 use svcnet_sync::Mutex;
 

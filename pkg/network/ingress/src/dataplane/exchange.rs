@@ -125,7 +125,7 @@ impl Worker {
         let token = request
             .uri
             .path()
-            .strip_prefix(svcnet_api::acme::CHALLENGE_PATH)?;
+            .strip_prefix(svcnet_model::acme::CHALLENGE_PATH)?;
         let key_authorization = self.shared.challenges.load().get(token)?.clone();
 
         let mut response = Response::new(Body::text(key_authorization));

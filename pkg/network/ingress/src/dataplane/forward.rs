@@ -10,7 +10,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header};
 use hyper::body::Body as _;
 use hyper::client::conn::http2::SendRequest;
 use rustls_pki_types::ServerName;
-use svcnet_api::connection_policy::PolicyDecision;
+use svcnet_model::connection_policy::PolicyDecision;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Worker;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::{HeaderValue, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::ops::series::{Counter, Labels};
 use svcnet_sync::Mutex;
 use tokio::sync::Semaphore;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustls::server::Acceptor;
-use svcnet_api::connection_policy::PolicyDecision;
+use svcnet_model::connection_policy::PolicyDecision;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;

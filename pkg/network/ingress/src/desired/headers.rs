@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail};
 use http::{HeaderName, HeaderValue};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use super::Builder;
 use crate::desired::problem::Problem;

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 use svcnet_sort::CompactSort as _;
 

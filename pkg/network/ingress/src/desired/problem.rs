@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::nginx::annotations::Finding;
 

@@ -6,8 +6,8 @@ use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Update;
 
 use super::{Builder, Desired, IngressEntry, desired_on_node, served, www_counterpart};

@@ -4,7 +4,7 @@
 //! port to another holder. If that would omit all remaining nodes, they are kept so that the other listeners
 //! and their names keep working, and the `Programmed` condition reports the listener instead.
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use super::attach::{Attachments, GatewayListener};
 use super::ports::{GatewayPorts, service, service_key, uses_nodes};

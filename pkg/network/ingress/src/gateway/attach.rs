@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use super::desired::certificate;
 use super::mutual_tls::client_auth;

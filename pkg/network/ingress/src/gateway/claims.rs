@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_names::{ClaimOrder, Claimant, Kind};
 
 use super::attach::{Attempt, GatewayListener};

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::gateway::Reference;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::gateway::Reference;
+use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 use svcnet_sort::CompactSort as _;
 

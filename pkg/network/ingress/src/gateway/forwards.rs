@@ -11,10 +11,10 @@ use std::net::SocketAddr;
 use anyhow::{anyhow, bail};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
-use svcnet_api::forwarded_port;
-use svcnet_api::read::endpoint_slice;
-use svcnet_api::types::{ObjectKey, Protocol};
-use svcnet_api::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
+use svcnet_model::forwarded_port;
+use svcnet_model::read::endpoint_slice;
+use svcnet_model::types::{ObjectKey, Protocol};
+use svcnet_model::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
 use svcnet_runtime::Index;
 
 use super::attach::{Attachments, Attempt};

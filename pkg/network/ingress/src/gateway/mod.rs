@@ -21,7 +21,7 @@ pub mod services;
 pub mod status;
 pub mod tls_policies;
 
-pub use svcnet_api::gateway::CONTROLLER;
+pub use svcnet_model::gateway::CONTROLLER;
 
 pub use crate::routing::entry_point::{EntryPoint, EntryPoint as Entrance};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use super::attach::{Clients, Unresolved};
 use super::desired::certificate;

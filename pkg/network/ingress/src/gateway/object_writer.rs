@@ -14,10 +14,10 @@ use kube::api::{ApiResource, DeleteParams, DynamicObject, GetParams, Patch, Patc
 use kube::core::Request;
 use serde::Deserialize as _;
 use serde_json::Value;
-use svcnet_api::Fields as _;
-use svcnet_api::read::endpoint_slice::service;
-use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::LABEL_MANAGED_BY;
+use svcnet_model::Fields as _;
+use svcnet_model::read::endpoint_slice::service;
+use svcnet_model::types::ObjectKey;
+use svcnet_model::wellknown::LABEL_MANAGED_BY;
 use svcnet_runtime::{Change, Index, Reconciler, SyncError, Trigger, lenient};
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::watch;

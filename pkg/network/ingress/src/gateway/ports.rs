@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::ops::Range;
 
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::types::{ObjectKey, Protocol as Transport};
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::types::{ObjectKey, Protocol as Transport};
 use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, GatewayListener};
@@ -78,7 +78,7 @@ pub enum Holder<'v> {
 
 /// The name of a Gateway's Service.
 pub fn service_name(gateway: &str) -> String {
-    svcnet_api::ingress_names::service_name(gateway)
+    svcnet_model::ingress_names::service_name(gateway)
 }
 
 /// The key of a Gateway's Service.
@@ -88,7 +88,7 @@ pub(crate) fn service_key(gateway: &ObjectKey) -> ObjectKey {
 
 /// The label value that identifies a Gateway. The Gateway's name may be too long for a label.
 pub fn label_value(gateway: &str) -> String {
-    svcnet_api::ingress_names::label_value(gateway)
+    svcnet_model::ingress_names::label_value(gateway)
 }
 
 /// The Service of a Gateway, if it exists.

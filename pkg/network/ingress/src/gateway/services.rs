@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::gateway::GROUP;
-use svcnet_api::types::{Family, ObjectKey};
-use svcnet_api::wellknown::{
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::gateway::GROUP;
+use svcnet_model::types::{Family, ObjectKey};
+use svcnet_model::wellknown::{
     ANNOTATION_PORT_WEIGHTS_PREFIX, ANNOTATION_WEIGHTS, LABEL_MANAGED_BY, LABEL_SERVICE_NAME,
 };
 use svcnet_runtime::Index;

@@ -1,6 +1,6 @@
 //! Applies BackendTLSPolicies to the backends of routes.
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use super::mutual_tls::{authorities, backend_certificate};
 use crate::routing::backend_tls::{BackendTls, PolicyVerifier};

@@ -10,7 +10,7 @@ use k8s_openapi::api::networking::v1 as networking;
 use serde_json::Value;
 use svcnet_api::manifest::{self, ManifestError};
 use svcnet_api::registry;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 use svcnet_text::terminal::printable;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::api::networking::v1::Ingress;
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::gateway::GROUP;
-use svcnet_api::types::{ObjectKey, Protocol};
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::gateway::GROUP;
+use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_ports::{Claim, Entry, Holder, Ledger, Port, Reach, Refusal, Role};
 use svcnet_runtime::events::reference;
 

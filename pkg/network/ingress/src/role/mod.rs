@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use svcnet_api::connection_policy::{ConnectionPolicy, HostNetworkPod};
-use svcnet_api::types::ObjectKey;
 use svcnet_handover::Inherited;
+use svcnet_model::connection_policy::{ConnectionPolicy, HostNetworkPod};
+use svcnet_model::types::ObjectKey;
 use svcnet_ports::{Arbiter, Ledger, Role, WaitingEvents};
 use svcnet_runtime::ops::series::{Gauge, Labels};
 use svcnet_runtime::{Component, Context, if_any};

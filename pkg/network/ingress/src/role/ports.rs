@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use socket2::Socket;
-use svcnet_api::types::Protocol;
+use svcnet_model::types::Protocol;
 use svcnet_netlink::listening_process::listening_processes;
 use svcnet_ports::{Claim, Port};
 use svcnet_runtime::SyncError;
@@ -182,8 +182,8 @@ fn listen(
 mod tests {
     use std::net::TcpListener;
 
-    use svcnet_api::connection_policy::HostNetworkPod;
-    use svcnet_api::types::ObjectKey;
+    use svcnet_model::connection_policy::HostNetworkPod;
+    use svcnet_model::types::ObjectKey;
     use svcnet_netlink::netns::OwnedNetNs;
 
     use super::*;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use ipnet::IpNet;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::routing::regex::Regex;
 use crate::routing::rules::Rules;

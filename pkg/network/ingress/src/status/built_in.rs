@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
 use k8s_openapi::api::networking::v1::IngressClass;
 use kube::core::Status;
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::create;
 use tokio::time::{Instant, sleep_until};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::desired::Desired;
 use crate::desired::problem::Problem;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::desired::missing_headers;
 use crate::desired::problem::Problem;

@@ -10,9 +10,9 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
-use svcnet_api::read::pod;
-use svcnet_api::types;
-use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS};
+use svcnet_model::read::pod;
+use svcnet_model::types;
+use svcnet_model::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS};
 
 use crate::{CONTROLLER, NAMESPACE};
 

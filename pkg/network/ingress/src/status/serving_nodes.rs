@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::read::node;
-use svcnet_api::types;
-use svcnet_api::wellknown::CONDITION_PROXY_MODE;
+use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::read::node;
+use svcnet_model::types;
+use svcnet_model::wellknown::CONDITION_PROXY_MODE;
 use svcnet_runtime::{Change, Context, Index, Scope};
 use tokio::sync::mpsc::Receiver;
 

@@ -7,8 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use svcnet_api::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
-use svcnet_api::types::Protocol;
+use svcnet_model::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
+use svcnet_model::types::Protocol;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_sync::Mutex;

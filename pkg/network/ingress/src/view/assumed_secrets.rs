@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::routing::certificate::Certificate;
 use crate::view::{Secret, View};

@@ -11,10 +11,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::api::networking::v1 as networking;
-use svcnet_api::ingress_class::{self, CONTROLLER_INTERNAL, CONTROLLER_NGINX, CONTROLLER_SVCNET, Owner};
-use svcnet_api::read::service::{self, TargetPort};
-use svcnet_api::read::{endpoint_slice, ingress};
-use svcnet_api::types::{Family, ObjectKey, Protocol};
+use svcnet_model::ingress_class::{self, CONTROLLER_INTERNAL, CONTROLLER_NGINX, CONTROLLER_SVCNET, Owner};
+use svcnet_model::read::service::{self, TargetPort};
+use svcnet_model::read::{endpoint_slice, ingress};
+use svcnet_model::types::{Family, ObjectKey, Protocol};
 use svcnet_runtime::Index;
 
 use crate::nginx::annotations::{Annotations, Effect, Finding};
@@ -23,7 +23,7 @@ use crate::routing::path::PathMatch;
 use crate::routing::regex::{Regex, budget};
 use crate::view::gateway::{LABEL_GATEWAY, SERVICE_PREFIX};
 
-pub use svcnet_api::read::ingress::ClassName;
+pub use svcnet_model::read::ingress::ClassName;
 
 pub use crate::routing::secret::{Secret, Users};
 pub use crate::routing::table::PortRef;
@@ -443,7 +443,7 @@ impl Service {
 
         Self {
             external: assigned.chain(external).collect(),
-            is_refused: svcnet_api::metallb::refusal(object).is_some(),
+            is_refused: svcnet_model::metallb::refusal(object).is_some(),
             gateway,
             external_name: service::external_name(object).map(str::to_string),
             ports: service::ports(object).map(ServicePort::of).collect(),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Method};
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::desired::{Desired, desired_with_claims};
 use svcnet_ingress::gateway::EntryPoint;
 use svcnet_ingress::nginx::annotations::PREFIX;
@@ -14,6 +13,7 @@ use svcnet_ingress::routing::request::{Request, Scheme};
 use svcnet_ingress::routing::table::Endpoints;
 use svcnet_ingress::routing::{Answer, RouteMatch};
 use svcnet_ingress::view::{Class, Ingress, Secret, Service, Slice, View};
+use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 
 /// The client of all requests.

@@ -1,7 +1,7 @@
 //! Default backends, and the errors that they replace.
 
 use serde_json::json;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::world::{C, World, pod, world};
 

@@ -61,8 +61,8 @@ arrives: true"
     }
     assert!(explain(&cluster.view, "w.test:80", None, &|_| None).is_err());
 
-    let class = svcnet_api::types::ObjectKey::new("", "nginx");
-    let key = svcnet_api::types::ObjectKey::new("default", "w");
+    let class = svcnet_model::types::ObjectKey::new("", "nginx");
+    let key = svcnet_model::types::ObjectKey::new("default", "w");
     let mut ingress = cluster.view.ingresses.get(&key).unwrap().clone();
     ingress.class = svcnet_ingress::view::ClassName::Spec("nginx".to_string());
     cluster.view.ingresses.set(key, Some(ingress));

@@ -1,6 +1,6 @@
 //! Headers that Ingresses take from ConfigMaps and snippets.
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::cluster::{Cluster, Get};
 use crate::world::{AUTH, pod, world};

@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
 use serde_json::json;
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::inspect::report::Objects;
 use svcnet_ingress::view::{Service, Slice};
+use svcnet_model::types::ObjectKey;
 
 use crate::world::{AUTH, World, pod, world};
 

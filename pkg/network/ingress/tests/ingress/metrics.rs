@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::ops::series::render;
 
 use crate::world::{C, World, pod, world};

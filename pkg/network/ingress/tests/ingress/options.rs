@@ -3,8 +3,8 @@
 use std::io::Write as _;
 
 use serde_json::json;
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::view::Class;
+use svcnet_model::types::ObjectKey;
 
 use crate::cluster::{Cluster, Get};
 use crate::world::{AUTH, C, ok, pod, world};

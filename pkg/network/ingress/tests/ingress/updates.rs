@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::json;
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::desired::{Changes, Desired};
 use svcnet_ingress::routing::table::{Endpoints, Name};
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Update;
 
 use crate::cluster::{Cluster, backend_of};

@@ -7,10 +7,10 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use svcnet_api::connection_policy::{Client, ConnectionPolicy, HostNetworkPod, PolicyDecision};
-use svcnet_api::types::{ObjectKey, Protocol};
 use svcnet_ingress::dataplane::{Config, Listener, Names, Server, self_signed};
 use svcnet_ingress::routing::request::Scheme;
+use svcnet_model::connection_policy::{Client, ConnectionPolicy, HostNetworkPod, PolicyDecision};
+use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::netns::OwnedNetNs;

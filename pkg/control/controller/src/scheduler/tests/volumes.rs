@@ -1,4 +1,4 @@
-use svcnet_api::wellknown::ANNOTATION_SELECTED_NODE;
+use svcnet_model::wellknown::ANNOTATION_SELECTED_NODE;
 
 use super::*;
 

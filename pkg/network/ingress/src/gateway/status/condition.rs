@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde_json::{Value, json};
-use svcnet_api::read::gateway::Conditions;
+use svcnet_model::read::gateway::Conditions;
 use svcnet_text::terminal::printable;
 
 use crate::gateway::attach::{Rejection, Unaccepted, Unresolved};

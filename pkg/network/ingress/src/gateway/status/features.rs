@@ -1,7 +1,7 @@
 //! `status.supportedFeatures` of the GatewayClass.
 
 use serde_json::{Value, json};
-use svcnet_api::Fields as _;
+use svcnet_model::Fields as _;
 
 /// The prefix of the features that need the experimental field `retry` of HTTPRoutes.
 const RETRY: &str = "HTTPRouteRetry";

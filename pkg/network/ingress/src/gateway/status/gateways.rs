@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use svcnet_api::gateway::GROUP;
-use svcnet_api::read::gateway::{Conditions, ListenerStatus, Status};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::gateway::GROUP;
+use svcnet_model::read::gateway::{Conditions, ListenerStatus, Status};
+use svcnet_model::types::ObjectKey;
 
 use super::condition::{Condition, conditions, set};
 use super::{Addresses, Write, push_if_changed};

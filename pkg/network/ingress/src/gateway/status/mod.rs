@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
 use serde_json::{Value, json};
-use svcnet_api::Fields;
-use svcnet_api::gateway::GROUP;
-use svcnet_api::read::gateway::{Conditions, ParentStatus, Status};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::Fields;
+use svcnet_model::gateway::GROUP;
+use svcnet_model::read::gateway::{Conditions, ParentStatus, Status};
+use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 use svcnet_runtime::ResourceName;
 

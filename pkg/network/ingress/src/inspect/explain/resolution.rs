@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use super::Explanation;
 use crate::gateway::{EntryPoint, ports};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use ipnet::IpNet;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::routing::settings::{BackendProtocol, RetryOn};
 use crate::routing::template::Template;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail};
 use http::StatusCode;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::nginx::annotations::keys::{auth_snippet, set_cache_durations};
 use crate::nginx::annotations::values::{

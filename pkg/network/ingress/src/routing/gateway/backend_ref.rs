@@ -5,9 +5,9 @@ use std::sync::Arc;
 use anyhow::{Result, anyhow, bail};
 use http::{HeaderName, header};
 use serde_json::Value;
-use svcnet_api::Fields;
-use svcnet_api::read::gateway as read;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::Fields;
+use svcnet_model::read::gateway as read;
+use svcnet_model::types::ObjectKey;
 
 use super::cors::Cors;
 use super::fields::OptionalFields as _;

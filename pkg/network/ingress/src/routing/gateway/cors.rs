@@ -3,7 +3,7 @@
 use anyhow::{Result, anyhow};
 use http::{HeaderMap, HeaderValue, Method, header};
 use serde_json::Value;
-use svcnet_api::Fields;
+use svcnet_model::Fields;
 
 use super::fields::OptionalFields as _;
 use crate::routing::request::Request;

@@ -1,4 +1,4 @@
-//! Accessors for the objects of the Gateway API, in addition to [`svcnet_api::Fields`].
+//! Accessors for the objects of the Gateway API, in addition to [`svcnet_model::Fields`].
 //!
 //! The CustomResourceDefinitions in a cluster may be of any release, so a field that is missing or has
 //! another type reads as absent, and does not invalidate its object.

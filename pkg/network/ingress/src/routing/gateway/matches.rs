@@ -4,7 +4,7 @@ use anyhow::{Result, anyhow};
 use http::{HeaderName, Method};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
-use svcnet_api::Fields;
+use svcnet_model::Fields;
 
 use super::backend_ref::header_name;
 use super::fields::OptionalFields as _;

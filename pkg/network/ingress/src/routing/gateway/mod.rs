@@ -6,7 +6,7 @@ pub(crate) mod fields;
 pub mod matches;
 pub mod redirect;
 
-pub use svcnet_api::read::gateway::covers;
+pub use svcnet_model::read::gateway::covers;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 use http::StatusCode;
 use serde_json::Value;
-use svcnet_api::Fields;
+use svcnet_model::Fields;
 
 use super::fields::OptionalFields as _;
 use crate::routing::path::escape;

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::{HeaderName, HeaderValue, Method, StatusCode};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use self::canary::choose_canary;
 use crate::routing::client_auth::AuthRejection;

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use crate::routing::backend_tls::BackendTls;
 use crate::routing::certificate::{Certificate, wildcard};

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 
 use super::{Backend, Mirror, Route};
 use crate::routing::backend_tls::BackendTls;

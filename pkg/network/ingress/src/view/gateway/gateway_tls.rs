@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use svcnet_api::read::gateway as read;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::read::gateway as read;
+use svcnet_model::types::ObjectKey;
 
 use super::core_object;
 

@@ -1,8 +1,8 @@
 //! ListenerSets: listeners that other teams add to a Gateway.
 
 use kube::api::DynamicObject;
-use svcnet_api::read::gateway as read;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::read::gateway as read;
+use svcnet_model::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
 use super::{GATEWAYS, Gateway, Listener, Object, View, key_of_kind};

@@ -11,9 +11,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::DynamicObject;
 use serde_json::Value;
-use svcnet_api::gateway::{CONTROLLER, GROUP, Reference};
-use svcnet_api::read::gateway::{self as read, ObjectRef, ParentRef, TlsMode};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::gateway::{CONTROLLER, GROUP, Reference};
+use svcnet_model::read::gateway::{self as read, ObjectRef, ParentRef, TlsMode};
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::{Index, ResourceName};
 
 use self::gateway_tls::GatewayTls;
@@ -23,7 +23,7 @@ use self::tls_policy::TlsPolicy;
 use crate::routing::gateway::fields::OptionalFields as _;
 use crate::routing::regex::budget;
 
-pub use svcnet_api::read::gateway::Namespaces;
+pub use svcnet_model::read::gateway::Namespaces;
 
 pub use crate::routing::gateway::{Protocol, RouteKind, backend_ref, cors, covers, redirect};
 
@@ -123,9 +123,9 @@ const fn resource(version: &'static str, kind: &'static str, plural: &'static st
 }
 
 /// The label on the objects generated for a Gateway, as in other implementations.
-pub const LABEL_GATEWAY: &str = svcnet_api::ingress_names::LABEL_GATEWAY;
+pub const LABEL_GATEWAY: &str = svcnet_model::ingress_names::LABEL_GATEWAY;
 /// The name prefix of the Services of svcnet's Gateways.
-pub const SERVICE_PREFIX: &str = svcnet_api::ingress_names::SERVICE_PREFIX;
+pub const SERVICE_PREFIX: &str = svcnet_model::ingress_names::SERVICE_PREFIX;
 pub const CLASSES: ResourceName = resource("v1", "GatewayClass", "gatewayclasses");
 pub const GATEWAYS: ResourceName = resource("v1", "Gateway", "gateways");
 pub const LISTENER_SETS: ResourceName = resource("v1", "ListenerSet", "listenersets");

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::Result;
 use http::StatusCode;
 use serde_json::Value;
-use svcnet_api::Fields;
-use svcnet_api::gateway::duration;
+use svcnet_model::Fields;
+use svcnet_model::gateway::duration;
 
 use super::RouteKind;
 use super::backend_ref::{BackendRef, Filter, MirrorRef};

@@ -2,8 +2,8 @@
 
 use kube::api::DynamicObject;
 use serde_json::Value;
-use svcnet_api::Fields;
-use svcnet_api::types::ObjectKey;
+use svcnet_model::Fields;
+use svcnet_model::types::ObjectKey;
 
 use super::{Object, spec};
 use crate::routing::gateway::fields::OptionalFields as _;

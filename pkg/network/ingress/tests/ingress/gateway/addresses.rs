@@ -4,12 +4,12 @@ use std::net::IpAddr;
 
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::gateway::EntryPoint;
 use svcnet_ingress::gateway::services::{Kind, ServingNode, objects, obsolete};
 use svcnet_ingress::gateway::status::{Addresses, plan};
 use svcnet_ingress::view::gateway::Object;
 use svcnet_ingress::view::{Service, Slice};
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Index;
 
 use super::{NOW, apply, route, to};

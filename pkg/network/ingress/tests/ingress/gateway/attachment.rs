@@ -5,9 +5,9 @@ use std::convert::Infallible;
 use kube::api::DynamicObject;
 use kube::client::Body;
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::inspect::explain::explain;
 use svcnet_ingress::view::gateway::{RouteKind, View, labels};
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::{Change, Informers, Scope};
 use tokio_util::sync::CancellationToken;
 

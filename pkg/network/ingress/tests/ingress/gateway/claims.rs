@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
+use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 
 use super::{PARENT, apply, conditions, gateway, http, route, to};

@@ -20,10 +20,10 @@ mod tls;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 use svcnet_api::registry;
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::desired::Desired;
 use svcnet_ingress::gateway::status::{Addresses, Write, plan_with_claims};
 use svcnet_ingress::view::gateway::{Object, RouteKind};
+use svcnet_model::types::ObjectKey;
 
 use crate::cluster::Cluster;
 

@@ -14,7 +14,6 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 use svcnet_api::registry;
-use svcnet_api::types::ObjectKey;
 use svcnet_ingress::dataplane::Listener;
 use svcnet_ingress::gateway::EntryPoint;
 use svcnet_ingress::gateway::attach::attach;
@@ -24,6 +23,7 @@ use svcnet_ingress::gateway::status::{Addresses, plan};
 use svcnet_ingress::routing::certificate::Certificate;
 use svcnet_ingress::view::Service;
 use svcnet_ingress::view::gateway::View;
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Index;
 
 use super::NOW;
