@@ -101,7 +101,7 @@ impl Devices {
                     _ => return Ok(false),
                 };
 
-                let is_current = identity == control::Identity::this(port);
+                let is_current = identity == control::Identity::current(port);
                 Ok(is_current || process::take_over(&link.name, port, &self.socket(&link.name)).is_ok())
             }
             _ => Ok(false),
@@ -110,7 +110,7 @@ impl Devices {
 
     async fn create(&self, rt: &mut Rtnl<Shared>, name: &str, port: u16) -> anyhow::Result<Link> {
         // Fails if there is no previous process, and may fail with one of another release.
-        let former = control::read(&self.socket(name)).unwrap_or_default();
+        let previous = control::read(&self.socket(name)).unwrap_or_default();
         rt.delete_link_named(name).await?;
 
         match rt.add_wireguard(name).await {
@@ -121,7 +121,7 @@ impl Devices {
                 process::start(name, port, &self.socket(name))?;
 
                 // Keep peer endpoints: NAT traversal takes seconds.
-                let endpoints = former.peers.iter().map(|peer| {
+                let endpoints = previous.peers.iter().map(|peer| {
                     Change::Peer(PeerChange {
                         key: peer.key,
                         endpoint: peer.endpoint,

@@ -95,10 +95,12 @@ mod tests {
     fn a_key_is_created_once_and_only_its_owner_reads_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("wireguard/node.key");
+
         let key = PrivateKey::read_or_create(&path).unwrap();
         assert_eq!(PrivateKey::read_or_create(&path).unwrap(), key);
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert!(!format!("{key:?}").contains(&key.reveal()));
+
         std::fs::write(&path, "half").unwrap();
         let error = PrivateKey::read_or_create(&path).unwrap_err().to_string();
         assert!(error.ends_with("does not contain a WireGuard key: delete it to generate a new one"));

@@ -37,7 +37,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    pub(crate) fn this(port: u16) -> Self {
+    pub(crate) fn current(port: u16) -> Self {
         let program = std::fs::metadata("/proc/self/exe");
         Self {
             program: program.map_or((0, 0), |file| (file.len(), file.mtime())),

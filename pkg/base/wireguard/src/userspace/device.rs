@@ -49,7 +49,7 @@ pub struct Server {
 }
 
 /// Why a device stops.
-enum Stop {
+enum StopReason {
     LinkDeleted,
     /// The connection of the process that takes over.
     Replaced(UnixStream),
@@ -105,7 +105,7 @@ impl Server {
         server.spawn("timers", Self::run_timers, &sender)?;
         server.spawn("control", Self::serve, &sender)?;
 
-        let Ok(Stop::Replaced(stream)) = stops.recv() else {
+        let Ok(StopReason::Replaced(stream)) = stops.recv() else {
             return Ok(());
         };
 
@@ -128,8 +128,8 @@ impl Server {
     fn spawn(
         self: &Arc<Self>,
         name: &str,
-        work: fn(&Self) -> Option<Stop>,
-        stops: &mpsc::Sender<Stop>,
+        work: fn(&Self) -> Option<StopReason>,
+        stops: &mpsc::Sender<StopReason>,
     ) -> io::Result<JoinHandle<()>> {
         let server = Arc::clone(self);
         let stops = stops.clone();
@@ -148,7 +148,7 @@ impl Server {
     /// Decrypts the datagrams that peers still send in the sessions of this process.
     fn drain(&self, successor: &Successor) {
         let mut buffer = vec![0; PACKET_BYTES];
-        let mut opened = vec![0; PACKET_BYTES];
+        let mut plaintext = vec![0; PACKET_BYTES];
         let mut coalescer = Coalescer::default();
         // Data needs no reply, and the kernel would refuse to send one to port 0.
         let from = Endpoint {
@@ -157,7 +157,7 @@ impl Server {
         };
 
         while let Some(datagram) = successor.receive(&mut buffer) {
-            if let Some(packet) = self.open_datagram(&self.table.read(), datagram, from, &mut opened) {
+            if let Some(packet) = self.decrypt_datagram(&self.table.read(), datagram, from, &mut plaintext) {
                 coalescer.push(packet, |packet| self.write_to_tun(packet));
             }
             coalescer.flush(|packet| self.write_to_tun(packet));
@@ -165,14 +165,14 @@ impl Server {
     }
 
     /// Returns the packet in a datagram, unless the predecessor has to decrypt it.
-    fn open_datagram<'a>(
+    fn decrypt_datagram<'a>(
         &self,
         table: &Table,
         datagram: &[u8],
         from: Endpoint,
         buffer: &'a mut [u8],
     ) -> Option<&'a [u8]> {
-        let packet = table.open(datagram, from, buffer, &self.socket);
+        let packet = table.decrypt(datagram, from, buffer, &self.socket);
         if packet.is_none()
             && let Some(predecessor) = &self.predecessor
             && table.is_for_unknown_session(datagram)
@@ -186,39 +186,39 @@ impl Server {
         self.is_replaced.load(Ordering::SeqCst)
     }
 
-    fn encrypt(&self) -> Option<Stop> {
+    fn encrypt(&self) -> Option<StopReason> {
         let mut buffer = vec![0; PACKET_BYTES];
         let mut scratch = Vec::new();
-        let mut sealed = EncryptedBatch::default();
+        let mut encrypted = EncryptedBatch::default();
 
         while !self.is_replaced() {
             let read = match (&self.tun).read(&mut buffer) {
                 Ok(length) => &mut buffer[..length],
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(_) => return Some(Stop::LinkDeleted),
+                Err(_) => return Some(StopReason::LinkDeleted),
             };
 
             let table = self.table.read();
             let to = read.get(offload::HEADER..).and_then(Tunn::dst_address);
-            let Some(mut peer) = to.and_then(|to| table.peer(table.owner(to)?)) else {
+            let Some(mut peer) = to.and_then(|to| table.peer(table.route(to)?)) else {
                 continue;
             };
 
             offload::split(read, &mut scratch, |packet| {
-                peer.seal(packet, &mut sealed, &self.socket)
+                peer.encrypt(packet, &mut encrypted, &self.socket)
             });
 
             let endpoint = peer.endpoint;
             drop(peer);
             drop(table);
-            sealed.send(&self.socket, endpoint);
+            encrypted.send(&self.socket, endpoint);
         }
         None
     }
 
-    fn decrypt(&self) -> Option<Stop> {
+    fn decrypt(&self) -> Option<StopReason> {
         let mut buffer = vec![0; PACKET_BYTES];
-        let mut opened = vec![0; PACKET_BYTES];
+        let mut plaintext = vec![0; PACKET_BYTES];
         let mut cmsg_buffer = nix::cmsg_space!(libc::in6_pktinfo, libc::c_int);
         let mut coalescer = Coalescer::default();
 
@@ -229,7 +229,7 @@ impl Server {
 
             let table = self.table.read();
             for datagram in buffer[..batch.length].chunks(batch.size) {
-                if let Some(packet) = self.open_datagram(&table, datagram, batch.from, &mut opened) {
+                if let Some(packet) = self.decrypt_datagram(&table, datagram, batch.from, &mut plaintext) {
                     coalescer.push(packet, |packet| self.write_to_tun(packet));
                 }
             }
@@ -239,7 +239,7 @@ impl Server {
         None
     }
 
-    fn run_timers(&self) -> Option<Stop> {
+    fn run_timers(&self) -> Option<StopReason> {
         loop {
             std::thread::sleep(TICK);
 
@@ -251,29 +251,29 @@ impl Server {
             drop(table);
 
             if !expired.is_empty() {
-                self.table.write().forget(&expired);
+                self.table.write().remove_tunnels(&expired);
             }
         }
     }
 
-    fn serve(&self) -> Option<Stop> {
+    fn serve(&self) -> Option<StopReason> {
         // Errors are ignored here, because the agent reports its failed requests.
         for stream in self.control.incoming().flatten() {
-            if let Ok(Some(stop)) = self.answer(stream) {
+            if let Ok(Some(stop)) = self.handle_request(stream) {
                 return Some(stop);
             }
         }
         None
     }
 
-    fn answer(&self, stream: UnixStream) -> io::Result<Option<Stop>> {
+    fn handle_request(&self, stream: UnixStream) -> io::Result<Option<StopReason>> {
         // Check the peer's UID, because the mode of the socket depends on the umask.
         if getsockopt(&stream, PeerCredentials)?.uid() != geteuid().as_raw() {
             return Err(ErrorKind::PermissionDenied.into());
         }
 
         match control::receive(&stream)? {
-            Request::Identity => control::send(&stream, &Identity::this(self.port))?,
+            Request::Identity => control::send(&stream, &Identity::current(self.port))?,
             Request::Read => {
                 let device = self.table.read().read(self.port);
                 control::send(&stream, &device)?;
@@ -286,7 +286,7 @@ impl Server {
                 drop(table);
                 control::send(&stream, &result)?;
             }
-            Request::HandOver => return Ok(Some(Stop::Replaced(stream))),
+            Request::HandOver => return Ok(Some(StopReason::Replaced(stream))),
         }
 
         Ok(None)

@@ -12,7 +12,8 @@ pub fn offload(data: &[u8]) {
     });
     round_trip(&segments);
 
-    let (mut packets, mut rest) = (Vec::new(), data);
+    let mut packets = Vec::new();
+    let mut rest = data;
     while let Some((&length, after)) = rest.split_first() {
         let (packet, following) = after.split_at(usize::from(length).min(after.len()));
         packets.push(packet.to_vec());
@@ -23,7 +24,8 @@ pub fn offload(data: &[u8]) {
 
 /// Joining packets and splitting the result restores them, except for the fields that are computed again.
 fn round_trip(packets: &[Vec<u8>]) {
-    let (mut coalescer, mut writes) = (Coalescer::default(), Vec::new());
+    let mut coalescer = Coalescer::default();
+    let mut writes = Vec::new();
     for packet in packets {
         coalescer.push(packet, |write| writes.push(write.to_vec()));
     }
@@ -36,6 +38,7 @@ fn round_trip(packets: &[Vec<u8>]) {
         })
         .expect("a write that the kernel can split");
     }
+
     let expected: Vec<_> = packets
         .iter()
         .map(|packet| without_computed_fields(packet))
@@ -50,6 +53,7 @@ fn without_computed_fields(packet: &[u8]) -> Vec<u8> {
         Some(0x60..=0x6f) => &[4, 5, 56, 57],
         _ => &[],
     };
+
     let mut packet = packet.to_vec();
     for &offset in offsets {
         if let Some(byte) = packet.get_mut(offset) {

@@ -126,14 +126,14 @@ impl Coalescer {
         };
 
         let Segment { start, headers, .. } = first;
-        let joined = pending.len() - headers;
+        let payload_length = pending.len() - headers;
         segment.start == start
             && segment.headers == headers
             && segment.payload <= first.payload
-            && joined.is_multiple_of(first.payload)
+            && payload_length.is_multiple_of(first.payload)
             && pending.len() + segment.payload <= usize::from(u16::MAX)
             && pending[start + FLAGS] == ACK
-            && sequence(next, start) == sequence(pending, start).wrapping_add(joined as u32)
+            && sequence(next, start) == sequence(pending, start).wrapping_add(payload_length as u32)
             && same_ip_header(pending, next, start)
             && same_tcp_header(&pending[start..headers], &next[start..headers])
     }
@@ -267,8 +267,8 @@ mod tests {
 
     use super::*;
 
-    /// What the kernel hands over for a large write to a TCP connection, and where its TCP header begins.
-    fn large(is_v4: bool, payload: &[u8], size: u16) -> (Vec<u8>, usize) {
+    /// Builds a TCP GSO packet as the tun device delivers it. Also returns the offset of its TCP header.
+    fn gso_packet(is_v4: bool, payload: &[u8], size: u16) -> (Vec<u8>, usize) {
         let ip = if is_v4 {
             vec![
                 0x45, 0, 0, 0, 0, 7, 0x40, 0, 64, TCP, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2,
@@ -277,32 +277,19 @@ mod tests {
             [&[0x60, 0, 0, 0, 0, 0, TCP, 64][..], &[1; 16], &[2; 16]].concat()
         };
         let tcp = [
-            0,
-            80,
-            1,
-            0,
-            255,
-            255,
-            255,
-            0,
-            0,
-            0,
-            0,
-            9,
-            0x50,
-            ACK | PSH,
-            1,
-            0,
-            0,
-            0,
-            0,
-            0,
-        ];
+            // Ports, sequence number and acknowledgement number.
+            &[0, 80, 1, 0, 255, 255, 255, 0, 0, 0, 0, 9][..],
+            // Data offset, flags, window, checksum and urgent pointer.
+            &[0x50, ACK | PSH, 1, 0, 0, 0, 0, 0],
+        ]
+        .concat();
+
         let start = ip.len();
         let mut packet = [&ip[..], &tcp, payload].concat();
         set_length(&mut packet, start);
         let partial = sum(&[], pseudo_header(&packet, start));
         packet[start + CHECKSUM..][..2].copy_from_slice(&partial.to_be_bytes());
+
         let fields = [start as u16 + 20, size, start as u16, 16].map(u16::to_ne_bytes);
         let kind = [NEEDS_CHECKSUM, if is_v4 { GSO_TCPV4 } else { GSO_TCPV6 }];
         ([&kind[..], fields.as_flattened(), &packet].concat(), start)
@@ -316,12 +303,13 @@ mod tests {
         all
     }
 
-    fn joined(segments: &[Vec<u8>]) -> Vec<Vec<u8>> {
-        let (mut joiner, mut all) = (Coalescer::default(), Vec::new());
+    fn coalesce(segments: &[Vec<u8>]) -> Vec<Vec<u8>> {
+        let mut coalescer = Coalescer::default();
+        let mut all = Vec::new();
         for segment in segments {
-            joiner.push(segment, |packet| all.push(packet.to_vec()));
+            coalescer.push(segment, |packet| all.push(packet.to_vec()));
         }
-        joiner.flush(|packet| all.push(packet.to_vec()));
+        coalescer.flush(|packet| all.push(packet.to_vec()));
         all
     }
 
@@ -333,11 +321,12 @@ mod tests {
 
     #[test]
     fn segments_after_a_gap_or_of_another_connection_stay_apart() {
-        let mut all = segments(&large(true, &[7; 500], 100).0);
+        let mut all = segments(&gso_packet(true, &[7; 500], 100).0);
         all.remove(1);
-        assert_eq!(joined(&all).len(), 2);
+        assert_eq!(coalesce(&all).len(), 2);
+
         all[3][21] = 81;
-        assert_eq!(joined(&all).len(), 3);
+        assert_eq!(coalesce(&all).len(), 3);
     }
 
     proptest! {
@@ -347,27 +336,31 @@ mod tests {
             payload in prop::collection::vec(any::<u8>(), 301..2000),
             size in 50u16..300,
         ) {
-            let (read, start) = large(is_v4, &payload, size);
+            let (read, start) = gso_packet(is_v4, &payload, size);
             let segments = segments(&read);
+
             prop_assert_eq!(segments.len(), payload.len().div_ceil(size.into()));
             for segment in &segments {
                 prop_assert_eq!(sum(&segment[start..], pseudo_header(segment, start)), 0xffff);
                 prop_assert!(!is_v4 || sum(&segment[..start], 0) == 0xffff);
             }
-            prop_assert_eq!(joined(&segments), [read]);
+
+            prop_assert_eq!(coalesce(&segments), [read]);
         }
 
         #[test]
         fn damaged_packets_cause_no_panic(is_v4: bool, at in 0usize..70, byte: u8, length in 0usize..300) {
-            let (mut read, _) = large(is_v4, &[7; 250], 100);
-            let whole = segments(&read);
+            let (mut read, _) = gso_packet(is_v4, &[7; 250], 100);
+            let intact = segments(&read);
+
             read[at] = byte;
             read.truncate(length);
             prop_assert!(segments(&read).len() <= length);
-            let mut damaged = whole[1].clone();
+
+            let mut damaged = intact[1].clone();
             damaged[at] = byte;
             damaged.truncate(length);
-            prop_assert!(joined(&[whole[0].clone(), damaged, whole[2].clone()]).len() <= 3);
+            prop_assert!(coalesce(&[intact[0].clone(), damaged, intact[2].clone()]).len() <= 3);
         }
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Peer {
     /// `None` while the device has no key.
     pub(super) tunnel: Option<Tunnel>,
     /// The tunnel of the device's previous key. The peer uses it until it learns the new key.
-    pub(super) retired: Option<Tunnel>,
+    pub(super) previous_tunnel: Option<Tunnel>,
     pub(super) endpoint: Option<Endpoint>,
     pub(super) keepalive_seconds: u16,
     pub(super) received_bytes: u64,
@@ -71,7 +71,7 @@ impl Peer {
         Self {
             key,
             tunnel: None,
-            retired: None,
+            previous_tunnel: None,
             endpoint: None,
             keepalive_seconds: 0,
             received_bytes: 0,
@@ -91,32 +91,32 @@ impl Peer {
 
     /// Encrypts packets, of which only the last may be shorter than the first. Without a session, they wait
     /// for one.
-    pub(super) fn seal(&mut self, packet: &[u8], sealed: &mut EncryptedBatch, socket: &Socket) {
+    pub(super) fn encrypt(&mut self, packet: &[u8], encrypted: &mut EncryptedBatch, socket: &Socket) {
         let Some(session) = self.session() else {
             if self.queued_bytes + packet.len() <= QUEUED_BYTES_MAX {
                 self.queued_bytes += packet.len();
                 self.queued.push_back((Instant::now(), packet.to_vec()));
             }
-            return self.initiate(socket);
+            return self.initiate_handshake(socket);
         };
 
-        let end = sealed.length + packet.len() + OVERHEAD;
-        if sealed.buffer.len() < end {
-            sealed.buffer.resize(end, 0);
+        let end = encrypted.length + packet.len() + OVERHEAD;
+        if encrypted.buffer.len() < end {
+            encrypted.buffer.resize(end, 0);
         }
 
         if let TunnResult::WriteToNetwork(datagram) =
-            session.encapsulate(packet, &mut sealed.buffer[sealed.length..])
+            session.encapsulate(packet, &mut encrypted.buffer[encrypted.length..])
         {
-            if sealed.length == 0 {
-                sealed.size = datagram.len();
+            if encrypted.length == 0 {
+                encrypted.size = datagram.len();
             }
-            sealed.length = end;
+            encrypted.length = end;
         }
     }
 
     /// Starts a handshake, unless one is under way.
-    fn initiate(&mut self, socket: &Socket) {
+    fn initiate_handshake(&mut self, socket: &Socket) {
         let Some(tunnel) = &mut self.tunnel else {
             return;
         };
@@ -136,17 +136,17 @@ impl Peer {
     pub(super) fn keep_alive(&mut self, socket: &Socket) {
         self.last_sent = Instant::now();
         if self.session().is_none() {
-            return self.initiate(socket);
+            return self.initiate_handshake(socket);
         }
 
-        let mut sealed = EncryptedBatch::default();
-        self.seal(&[], &mut sealed, socket);
-        sealed.send(socket, self.endpoint);
+        let mut encrypted = EncryptedBatch::default();
+        self.encrypt(&[], &mut encrypted, socket);
+        encrypted.send(socket, self.endpoint);
     }
 
     /// Handles a datagram for the tunnel of that index, or a handshake initiation. Returns the packet in it,
     /// and its source.
-    pub(super) fn open<'a>(
+    pub(super) fn decrypt<'a>(
         &mut self,
         index: Option<u32>,
         datagram: &[u8],
@@ -155,8 +155,10 @@ impl Peer {
         socket: &Socket,
     ) -> Option<(&'a [u8], IpAddr)> {
         let kind = *datagram.first()?;
-        let tunnel = match &mut self.retired {
-            Some(retired) if Some(retired.index) == index && kind == TYPE_DATA => retired,
+        let tunnel = match &mut self.previous_tunnel {
+            Some(previous_tunnel) if Some(previous_tunnel.index) == index && kind == TYPE_DATA => {
+                previous_tunnel
+            }
             _ => self.tunnel.as_mut()?,
         };
 
@@ -194,18 +196,18 @@ impl Peer {
         self.endpoint = Some(from);
         self.received_bytes += datagram.len() as u64;
         if !self.queued.is_empty() && self.session().is_some() {
-            self.release(socket);
+            self.flush_queue(socket);
         }
 
         packet
     }
 
-    fn release(&mut self, socket: &Socket) {
-        let mut sealed = EncryptedBatch::default();
+    fn flush_queue(&mut self, socket: &Socket) {
+        let mut encrypted = EncryptedBatch::default();
         self.queued_bytes = 0;
         for (_, packet) in std::mem::take(&mut self.queued) {
-            self.seal(&packet, &mut sealed, socket);
-            sealed.send(socket, self.endpoint);
+            self.encrypt(&packet, &mut encrypted, socket);
+            encrypted.send(socket, self.endpoint);
         }
     }
 
@@ -231,10 +233,10 @@ impl Peer {
             self.queued.pop_front();
         }
 
-        let expired = self.retired.take_if(|retired| {
+        let expired = self.previous_tunnel.take_if(|previous_tunnel| {
             // Only expire its sessions: nothing is sent with the previous key.
-            retired.protocol.update_timers(&mut buffer);
-            retired.protocol.time_since_last_handshake().is_none()
+            previous_tunnel.protocol.update_timers(&mut buffer);
+            previous_tunnel.protocol.time_since_last_handshake().is_none()
         });
         expired.map(|tunnel| tunnel.index)
     }

@@ -101,9 +101,9 @@ fn reap_later(child: Child) {
 }
 
 pub(crate) fn port_in_use(port: u16) -> String {
-    let holders = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
-    let advice = match holders.into_iter().find(|holder| holder.protocol == "udp") {
-        Some(holder) => format!("by {holder}: stop that program"),
+    let processes = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
+    let advice = match processes.into_iter().find(|process| process.protocol == "udp") {
+        Some(process) => format!("by {process}: stop that program"),
         None => "by another WireGuard interface: remove it (flannel's: svcnet cleanup --foreign flannel)"
             .to_string(),
     };

@@ -38,7 +38,7 @@ pub(super) struct Table {
 
 impl Table {
     /// Returns the peer with the longest prefix that contains an address.
-    pub(super) fn owner(&self, address: IpAddr) -> Option<&Key> {
+    pub(super) fn route(&self, address: IpAddr) -> Option<&Key> {
         self.lengths
             .iter()
             .rev()
@@ -51,7 +51,7 @@ impl Table {
 
     /// Handles a datagram, and returns the packet in it. Senders that do not know the public key get no
     /// response.
-    pub(super) fn open<'a>(
+    pub(super) fn decrypt<'a>(
         &self,
         datagram: &[u8],
         from: Endpoint,
@@ -62,25 +62,26 @@ impl Table {
         let (key, index) = match Tunn::parse_incoming_packet(datagram).ok()? {
             Packet::HandshakeInit(initiation) => {
                 // Verify the MAC and the rate limit before the expensive decryption.
-                if let Err(refusal) = identity
-                    .limiter
-                    .verify_packet(Some(from.remote.ip()), datagram, buffer)
+                if let Err(rejection) =
+                    identity
+                        .limiter
+                        .verify_packet(Some(from.remote.ip()), datagram, buffer)
                 {
-                    if let TunnResult::WriteToNetwork(cookie) = refusal {
+                    if let TunnResult::WriteToNetwork(cookie) = rejection {
                         socket.send(cookie, from);
                     }
                     return None;
                 }
-                let half = parse_handshake_anon(&identity.secret, &identity.public, &initiation);
-                (half.ok()?.peer_static_public, None)
+                let half_handshake = parse_handshake_anon(&identity.secret, &identity.public, &initiation);
+                (half_handshake.ok()?.peer_static_public, None)
             }
             Packet::HandshakeResponse(message) => self.tunnel_of(message.receiver_idx)?,
             Packet::PacketCookieReply(message) => self.tunnel_of(message.receiver_idx)?,
             Packet::PacketData(message) => self.tunnel_of(message.receiver_idx)?,
         };
 
-        let (packet, source) = self.peer(&key)?.open(index, datagram, from, buffer, socket)?;
-        if self.owner(source) != Some(&key) {
+        let (packet, source) = self.peer(&key)?.decrypt(index, datagram, from, buffer, socket)?;
+        if self.route(source) != Some(&key) {
             return None;
         }
         Some(packet)
@@ -142,7 +143,7 @@ impl Table {
         table
     }
 
-    /// Runs the timers, and returns the tunnels to [`forget`](Self::forget).
+    /// Runs the timers, and returns the tunnels to [remove](Self::remove_tunnels).
     pub(super) fn tick(&self, socket: &Socket) -> Vec<u32> {
         if let Some(identity) = &self.identity {
             identity.limiter.reset_count();
@@ -153,7 +154,7 @@ impl Table {
             .collect()
     }
 
-    pub(super) fn forget(&mut self, tunnels: &[u32]) {
+    pub(super) fn remove_tunnels(&mut self, tunnels: &[u32]) {
         self.tunnels.retain(|index, _| !tunnels.contains(index));
     }
 
@@ -205,12 +206,12 @@ impl Table {
         for key in keys {
             let tunnel = self.new_tunnel(key);
             let dropped = self.peer(&key).and_then(|mut peer| {
-                let former = std::mem::replace(&mut peer.tunnel, tunnel);
+                let previous = std::mem::replace(&mut peer.tunnel, tunnel);
                 // The peer may still send through the sessions of the process that this one replaces.
-                if former.is_none() {
+                if previous.is_none() {
                     peer.keep_alive(socket);
                 }
-                std::mem::replace(&mut peer.retired, former)
+                std::mem::replace(&mut peer.previous_tunnel, previous)
             });
             if let Some(dropped) = dropped {
                 self.tunnels.remove(&dropped.index);
@@ -254,8 +255,8 @@ impl Table {
         }
 
         // As in the kernel, the first keepalive is sent at once.
-        let former = std::mem::replace(&mut peer.keepalive_seconds, change.keepalive_seconds);
-        if former == 0 && change.keepalive_seconds > 0 {
+        let previous = std::mem::replace(&mut peer.keepalive_seconds, change.keepalive_seconds);
+        if previous == 0 && change.keepalive_seconds > 0 {
             peer.keep_alive(socket);
         }
     }
