@@ -19,9 +19,9 @@ pub struct ClientQuota(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    free: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
     total: usize,
-    held: Mutex<HashMap<IpAddr, usize>>,
+    permit_counts: Mutex<HashMap<IpAddr, usize>>,
 }
 
 /// A permit, released on drop.
@@ -35,22 +35,22 @@ pub struct Permit {
 impl ClientQuota {
     pub fn new(total: usize) -> Self {
         Self(Arc::new(Inner {
-            free: Arc::new(Semaphore::new(total)),
+            semaphore: Arc::new(Semaphore::new(total)),
             total,
-            held: Mutex::default(),
+            permit_counts: Mutex::default(),
         }))
     }
 
     /// Acquires a permit; `None` if the client has used its share, or if all permits are taken.
     pub fn take(&self, client: IpAddr) -> Option<Permit> {
-        let mut held = self.0.held.lock();
-        let count = held.get(&client).copied().unwrap_or_default();
-        if count >= CLIENT_MIN.max(self.0.free.available_permits()) {
+        let mut permit_counts = self.0.permit_counts.lock();
+        let count = permit_counts.get(&client).copied().unwrap_or_default();
+        if count >= CLIENT_MIN.max(self.0.semaphore.available_permits()) {
             return None;
         }
 
-        let permit = self.0.free.clone().try_acquire_owned().ok()?;
-        held.insert(client, count + 1);
+        let permit = self.0.semaphore.clone().try_acquire_owned().ok()?;
+        permit_counts.insert(client, count + 1);
 
         Some(Permit {
             quota: self.clone(),
@@ -62,17 +62,17 @@ impl ClientQuota {
     pub async fn all_free(&self) {
         let all = u32::try_from(self.0.total).unwrap_or(u32::MAX);
         // Fails only for a closed semaphore, and this one is never closed.
-        _ = self.0.free.acquire_many(all).await;
+        _ = self.0.semaphore.acquire_many(all).await;
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut held = self.quota.0.held.lock();
-        if let Some(count) = held.get_mut(&self.client) {
+        let mut permit_counts = self.quota.0.permit_counts.lock();
+        if let Some(count) = permit_counts.get_mut(&self.client) {
             *count -= 1;
             if *count == 0 {
-                held.remove(&self.client);
+                permit_counts.remove(&self.client);
             }
         }
     }
@@ -93,22 +93,28 @@ mod tests {
     #[tokio::test]
     async fn one_client_cannot_take_all_seats() {
         let quota = ClientQuota::new(1000);
+
         let first = take_all(&quota, 1);
         let second = take_all(&quota, 2);
         let third = take_all(&quota, 3);
+
         assert_eq!([first.len(), second.len(), third.len()], [500, 250, 125]);
         assert!(quota.take(client(4)).is_some());
+
         drop(first);
         assert!(take_all(&quota, 2).len() > 50, "freed permits are shared again");
+
         drop((second, third));
         quota.all_free().await;
-        assert!(quota.0.held.lock().is_empty());
+        assert!(quota.0.permit_counts.lock().is_empty());
     }
 
     #[test]
     fn few_seats_go_to_the_first_client() {
         let quota = ClientQuota::new(3);
+
         let all = take_all(&quota, 1);
+
         assert_eq!(all.len(), 3);
         assert!(quota.take(client(2)).is_none());
     }

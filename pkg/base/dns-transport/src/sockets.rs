@@ -25,11 +25,11 @@ impl Sockets {
     /// TCP comes first and its port is not shared. That stops a second svcnet server, which could otherwise
     /// share the UDP port and take half of the datagrams unnoticed.
     pub fn bind(address: SocketAddr, udp_count: usize) -> io::Result<Self> {
-        let tcp = tcp(address)?;
+        let tcp = bind_tcp(address)?;
         // With port 0, UDP uses the port that the kernel chose for TCP.
         let address = tcp.local_addr()?;
         let udp = (0..udp_count.max(1))
-            .map(|_| udp(address))
+            .map(|_| bind_udp(address))
             .collect::<io::Result<_>>()?;
         Ok(Self { udp, tcp })
     }
@@ -37,7 +37,7 @@ impl Sockets {
     /// Binds an address for TCP and once for UDP. Fails if another program uses either port, even one that
     /// offers to share it.
     pub fn bind_exclusive(address: SocketAddr) -> io::Result<Self> {
-        let tcp = tcp(address)?;
+        let tcp = bind_tcp(address)?;
         let udp = vec![UdpSocket::bind(tcp.local_addr()?)?];
         Ok(Self { udp, tcp })
     }
@@ -57,7 +57,7 @@ impl Sockets {
     }
 }
 
-fn tcp(address: SocketAddr) -> io::Result<TcpListener> {
+fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM.nonblocking(),
@@ -75,7 +75,7 @@ fn tcp(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-fn udp(address: SocketAddr) -> io::Result<UdpSocket> {
+fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_port(true)?;
     if address.is_ipv6() {

@@ -10,14 +10,14 @@ use tokio_util::sync::CancellationToken;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Receives datagrams of up to `length_max` bytes until shutdown. `answer` sends the replies to each batch.
+/// Receives datagrams of up to `length_max` bytes until shutdown. `respond` sends the replies to each batch.
 ///
 /// The socket keeps its blocking mode, which the next process shares.
 pub async fn serve(
     socket: &UdpSocket,
     length_max: usize,
     shutdown: &CancellationToken,
-    mut answer: impl FnMut(&mut Batch),
+    mut respond: impl FnMut(&mut Batch),
 ) {
     let socket = loop {
         let copy = socket.as_fd().try_clone_to_owned();
@@ -32,7 +32,7 @@ pub async fn serve(
     let mut batch = Batch::new(length_max);
     while let Some(Ok(mut ready)) = shutdown.run_until_cancelled(socket.readable()).await {
         match ready.try_io(|socket| batch.try_receive(socket.as_fd())) {
-            Ok(Ok(_)) => answer(&mut batch),
+            Ok(Ok(_)) => respond(&mut batch),
             // The host may be out of memory for a moment.
             Ok(Err(_)) => tokio::time::sleep(RETRY_DELAY).await,
             Err(_would_block) => {}
