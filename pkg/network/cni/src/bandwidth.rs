@@ -13,7 +13,7 @@ use crate::protocol::{Attachment, Bandwidth, Rate};
 
 const IFB_PREFIX: &str = "ifb";
 /// The size of an Ethernet header with tags.
-const FRAME_EXTRA: u64 = 22;
+const FRAME_OVERHEAD: u64 = 22;
 
 /// The name of an attachment's `ifb` link.
 pub fn ifb_name(attachment: &Attachment) -> String {
@@ -27,11 +27,11 @@ pub fn is_ifb_name(name: &str) -> bool {
 
 /// The token bucket for a rate. The burst holds at least one packet, or no packet would ever pass. It holds
 /// at most one second of traffic, because runtimes without a setting (containerd) request 512 MB.
-fn bucket(rate: Rate, mtu: u32) -> TokenBucket {
+fn token_bucket(rate: Rate, mtu: u32) -> TokenBucket {
     let rate_bytes = (rate.rate_bits / 8).max(1);
     let burst = (rate.burst_bits / 8)
         .min(rate_bytes)
-        .max(u64::from(mtu) + FRAME_EXTRA);
+        .max(u64::from(mtu) + FRAME_OVERHEAD);
     TokenBucket {
         rate_bytes,
         burst_bytes: u32::try_from(burst).unwrap_or(u32::MAX),
@@ -53,7 +53,7 @@ pub fn apply(
     };
 
     if let Some(rate) = bandwidth.ingress {
-        rt.limit_link(link.index, bucket(rate, mtu))?;
+        rt.limit_link(link.index, token_bucket(rate, mtu))?;
     }
 
     if let Some(rate) = bandwidth.egress {
@@ -63,7 +63,7 @@ pub fn apply(
         rt.delete_link_named(&name)?;
         rt.add_ifb(&name, mtu)?;
         if let Some(ifb) = rt.link(&name)? {
-            rt.limit_link(ifb.index, bucket(rate, mtu))?;
+            rt.limit_link(ifb.index, token_bucket(rate, mtu))?;
             rt.redirect_ingress(link.index, ifb.index)?;
         }
     }
@@ -125,7 +125,7 @@ fn mismatch(
 ) -> Result<Option<String>, rt::Error> {
     let Some(rate) = rate else { return Ok(None) };
 
-    let desired = bucket(rate, mtu).rate_bytes;
+    let desired = token_bucket(rate, mtu).rate_bytes;
     let qdiscs = match rt.link(name)? {
         Some(link) => rt.qdiscs(link.index)?,
         None => Vec::new(),
@@ -147,28 +147,27 @@ fn mismatch(
 mod tests {
     use super::*;
 
+    fn bucket_for(rate_bits: u64, burst_bits: u64) -> TokenBucket {
+        let rate = Rate {
+            rate_bits,
+            burst_bits,
+        };
+        token_bucket(rate, 1450)
+    }
+
     #[test]
     fn bursts_lie_between_a_packet_and_a_second() {
-        let burst = |rate_bits, burst_bits| {
-            bucket(
-                Rate {
-                    rate_bits,
-                    burst_bits,
-                },
-                1450,
-            )
-        };
         assert_eq!(
-            burst(8_000_000, 4_000_000),
+            bucket_for(8_000_000, 4_000_000),
             TokenBucket {
                 rate_bytes: 1_000_000,
                 burst_bytes: 500_000
             }
         );
-        assert_eq!(burst(8_000_000, u64::from(u32::MAX)).burst_bytes, 1_000_000);
-        assert_eq!(burst(8_000_000, 8).burst_bytes, 1472);
-        assert_eq!(burst(8_000, 8_000_000).burst_bytes, 1472);
-        assert_eq!(burst(1, 1).rate_bytes, 1);
+        assert_eq!(bucket_for(8_000_000, u64::from(u32::MAX)).burst_bytes, 1_000_000);
+        assert_eq!(bucket_for(8_000_000, 8).burst_bytes, 1472);
+        assert_eq!(bucket_for(8_000, 8_000_000).burst_bytes, 1472);
+        assert_eq!(bucket_for(1, 1).rate_bytes, 1);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use svcnet_netlink::{Rtnl, rt};
 
 pub use crate::compat::bridge::*;
 use crate::link::{is_link_local, mac_of};
-use crate::other_bridges::is_on;
+use crate::other_bridges::is_enabled;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Desired {
@@ -151,7 +151,10 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Operation> {
 pub fn observe<'a, S: Socket>(rt: &'a mut Rtnl<S>, desired: &'a Desired) -> Answer<'a, S, Observed> {
     rt.run(|mut rt| async move {
         let mut observed = Observed {
-            filters: BRIDGE_FILTERS.into_iter().filter(|name| is_on(name)).collect(),
+            filters: BRIDGE_FILTERS
+                .into_iter()
+                .filter(|name| is_enabled(name))
+                .collect(),
             ..Observed::default()
         };
 
@@ -285,31 +288,34 @@ async fn index_of(rt: &mut Rtnl<Shared>, name: &str) -> Result<Option<u32>, rt::
 mod tests {
     use super::*;
 
+    fn plan_text(desired: &Desired, observed: &Observed) -> String {
+        plan(desired, observed)
+            .iter()
+            .map(|op| format!("{op}\n"))
+            .collect()
+    }
+
     #[test]
     fn the_plan_creates_repairs_and_leaves_alone() {
         let cidrs = ["10.244.1.0/24".parse().unwrap()];
         let ports: BTreeSet<String> = ["v1", "v2", "gone"].map(String::from).into();
         let desired = desired(&cidrs, 1450, ports);
-        let text = |observed: &Observed| {
-            plan(&desired, observed)
-                .iter()
-                .map(|op| format!("{op}\n"))
-                .collect::<String>()
-        };
         let present: BTreeSet<String> = ["v1", "v2"].map(String::from).into();
-        let nothing = Observed {
+
+        let no_bridge = Observed {
             present: present.clone(),
             ..Observed::default()
         };
         assert_eq!(
-            text(&nothing),
+            plan_text(&desired, &no_bridge),
             "add bridge svcnet0 mac 0a:58:0a:f4:01:01\n\
              change link svcnet0 up mac 0a:58:0a:f4:01:01 mtu 1450\n\
              set address 10.244.1.1/24 dev svcnet0\n\
              attach v1 to svcnet0\n\
              attach v2 to svcnet0\n"
         );
-        let right = Observed {
+
+        let converged = Observed {
             link: Some(ObservedLink {
                 is_bridge: true,
                 mac: Some(desired.mac),
@@ -321,17 +327,22 @@ mod tests {
             present,
             filters: BTreeSet::new(),
         };
-        assert_eq!(text(&right), "");
+        assert_eq!(plan_text(&desired, &converged), "");
+
         let filtered = Observed {
             filters: BRIDGE_FILTERS[..1].iter().copied().collect(),
-            ..right.clone()
+            ..converged.clone()
         };
-        assert_eq!(text(&filtered), "sysctl net/bridge/bridge-nf-call-iptables = 0\n");
-        let mut partly = right;
-        partly.plugged.remove("v1");
-        partly.addresses = ["10.9.9.1/24".parse().unwrap()].into();
         assert_eq!(
-            text(&partly),
+            plan_text(&desired, &filtered),
+            "sysctl net/bridge/bridge-nf-call-iptables = 0\n"
+        );
+
+        let mut drifted = converged;
+        drifted.plugged.remove("v1");
+        drifted.addresses = ["10.9.9.1/24".parse().unwrap()].into();
+        assert_eq!(
+            plan_text(&desired, &drifted),
             "delete address 10.9.9.1/24 dev svcnet0\nset address 10.244.1.1/24 dev svcnet0\nattach v1 to svcnet0\n"
         );
     }

@@ -62,12 +62,12 @@ impl Client {
             path: self.socket.clone(),
             source,
         })?;
-        let answer = exchange(stream, invocation).map_err(|source| Error::Broken {
+        let response = exchange(stream, invocation).map_err(|source| Error::Broken {
             path: self.socket.clone(),
             source,
         })?;
 
-        match answer {
+        match response {
             Answer::Result(value) => Ok(value),
             Answer::Error(error) => Err(error.into()),
         }
@@ -75,8 +75,8 @@ impl Client {
 
     /// Attaches a container through its interface `eth0`, like CNI ADD.
     pub fn add(&self, container: &str, netns: &Path, pod: Option<&PodRef>) -> Result<AddResult, Error> {
-        let answer = self.call(&invocation(Command::Add, container, netns, pod))?;
-        let result = serde_json::from_value(answer)
+        let response = self.call(&invocation(Command::Add, container, netns, pod))?;
+        let result = serde_json::from_value(response)
             .context(code::DECODE, "failed to decode the svcnet agent's response")?;
         Ok(result)
     }
@@ -93,9 +93,9 @@ fn exchange(mut stream: UnixStream, invocation: &Invocation) -> io::Result<Answe
     stream.write_all(&serde_json::to_vec(invocation)?)?;
     stream.shutdown(Shutdown::Write)?;
 
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(serde_json::from_slice(&answer)?)
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    Ok(serde_json::from_slice(&response)?)
 }
 
 fn invocation(command: Command, container: &str, netns: &Path, pod: Option<&PodRef>) -> Invocation {

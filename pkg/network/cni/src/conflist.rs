@@ -158,10 +158,10 @@ fn link_program(dir: &Path, path: &Path) -> io::Result<()> {
     }
 
     fs::create_dir_all(dir)?;
-    let draft = draft(path);
-    remove(&draft)?;
-    symlink(program, &draft)?;
-    rename(&draft, path)
+    let temp_path = draft(path);
+    remove(&temp_path)?;
+    symlink(program, &temp_path)?;
+    rename(&temp_path, path)
 }
 
 /// Installs a copy of this program as the plugin, for hosts without the program itself. The rename does not
@@ -169,7 +169,7 @@ fn link_program(dir: &Path, path: &Path) -> io::Result<()> {
 pub fn copy_plugin(dir: &Path) -> anyhow::Result<()> {
     let plugin = dir.join(PLUGIN);
     let loopback = dir.join(loopback::NAME);
-    let loopback_is_ours = fs::symlink_metadata(&loopback).is_err() || is_same(&loopback, &plugin);
+    let loopback_is_ours = fs::symlink_metadata(&loopback).is_err() || is_same_file(&loopback, &plugin);
 
     copy_program(dir, &plugin).with_context(|| install_context(&plugin))?;
     if loopback_is_ours {
@@ -180,20 +180,20 @@ pub fn copy_plugin(dir: &Path) -> anyhow::Result<()> {
 
 fn copy_program(dir: &Path, path: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let draft = draft(path);
-    remove(&draft)?;
+    let temp_path = draft(path);
+    remove(&temp_path)?;
 
     // Copying preserves the file mode.
-    fs::copy(std::env::current_exe()?, &draft)?;
-    fs::File::open(&draft)?.sync_all()?;
-    rename(&draft, path)
+    fs::copy(std::env::current_exe()?, &temp_path)?;
+    fs::File::open(&temp_path)?.sync_all()?;
+    rename(&temp_path, path)
 }
 
 fn replace_with_hard_link(original: &Path, link: &Path) -> io::Result<()> {
-    let draft = draft(link);
-    remove(&draft)?;
-    fs::hard_link(original, &draft)?;
-    rename(&draft, link)
+    let temp_path = draft(link);
+    remove(&temp_path)?;
+    fs::hard_link(original, &temp_path)?;
+    rename(&temp_path, link)
 }
 
 fn install_context(path: &Path) -> String {
@@ -201,7 +201,7 @@ fn install_context(path: &Path) -> String {
 }
 
 /// Whether two names refer to the same file or program.
-fn is_same(a: &Path, b: &Path) -> bool {
+fn is_same_file(a: &Path, b: &Path) -> bool {
     has_same_inode(a, b) || has_same_target(a, b)
 }
 
@@ -232,7 +232,7 @@ pub fn installed(conf_dir: &Path, bin_dir: &Path) -> Vec<PathBuf> {
 
     let program = bin_dir.join(PLUGIN);
     let loopback = bin_dir.join(loopback::NAME);
-    let drafts = [
+    let temp_paths = [
         conf_dir.join(LEGACY_TEMP_FILE),
         draft(&conf_dir.join(FILE_NAME)),
         draft(&program),
@@ -241,13 +241,13 @@ pub fn installed(conf_dir: &Path, bin_dir: &Path) -> Vec<PathBuf> {
         bin_dir.join(format!(".{}", loopback::NAME)),
     ];
     found.extend(
-        drafts
+        temp_paths
             .into_iter()
-            .filter(|draft| fs::symlink_metadata(draft).is_ok()),
+            .filter(|path| fs::symlink_metadata(path).is_ok()),
     );
 
     if fs::symlink_metadata(&program).is_ok() {
-        let loopback_is_ours = is_same(&loopback, &program);
+        let loopback_is_ours = is_same_file(&loopback, &program);
         found.push(program);
         if loopback_is_ours {
             found.push(loopback);
@@ -260,6 +260,10 @@ pub fn installed(conf_dir: &Path, bin_dir: &Path) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn install(dir: &Path) {
+        install_config(dir, Path::new("/s"), Path::new("/d")).unwrap();
+    }
 
     #[test]
     fn networks_that_runtimes_would_prefer_are_set_aside() {
@@ -281,25 +285,26 @@ mod tests {
         for (name, text) in files {
             fs::write(dir.path().join(name), text).unwrap();
         }
-        let install_context = || install_config(dir.path(), Path::new("/s"), Path::new("/d")).unwrap();
-        install_context();
-        let off = ["10-broken.conf", "10-flannel.conflist"].map(|name| {
+
+        install(dir.path());
+        let disabled = ["10-broken.conf", "10-flannel.conflist"].map(|name| {
             let path = dir.path().join(name);
             (dir.path().join(format!("{name}.svcnet-off")), path)
         });
-        assert_eq!(set_aside(dir.path()), off);
-        assert!(off.iter().all(|(_, original)| !original.exists()));
+        assert_eq!(set_aside(dir.path()), disabled);
+        assert!(disabled.iter().all(|(_, original)| !original.exists()));
         assert!(
             files[..2]
                 .iter()
                 .chain(&files[4..])
                 .all(|(name, _)| dir.path().join(name).exists())
         );
+
         // flannel writes its file again at each start.
-        fs::write(&off[1].1, files[3].1).unwrap();
-        assert_eq!(competing_configs(dir.path()), [off[1].1.clone()]);
-        install_context();
-        assert_eq!(set_aside(dir.path()), off);
+        fs::write(&disabled[1].1, files[3].1).unwrap();
+        assert_eq!(competing_configs(dir.path()), [disabled[1].1.clone()]);
+        install(dir.path());
+        assert_eq!(set_aside(dir.path()), disabled);
         assert!(competing_configs(dir.path()).is_empty());
     }
 
@@ -307,9 +312,12 @@ mod tests {
     fn files_are_installed_once_and_by_rename() {
         let dir = tempfile::TempDir::new().unwrap();
         let conf = dir.path().join("net.d");
-        let (socket, data) = (Path::new("/run/svcnet/cni.sock"), Path::new("/var/lib/svcnet"));
+        let socket = Path::new("/run/svcnet/cni.sock");
+        let data = Path::new("/var/lib/svcnet");
+
         install_config(&conf, socket, data).unwrap();
         install_config(&conf, socket, data).unwrap();
+
         let text = fs::read_to_string(conf.join(FILE_NAME)).unwrap();
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(value["plugins"][0]["type"], "svcnet-cni");
@@ -317,7 +325,8 @@ mod tests {
         assert_eq!(value["plugins"][0]["capabilities"]["portMappings"], true);
         assert_eq!(value["disableGC"], true);
         assert_eq!(fs::read_dir(&conf).unwrap().count(), 1);
-        // A draft of an older agent would be a second network.
+
+        // The temporary file of an older agent would be a second network.
         fs::write(conf.join(LEGACY_TEMP_FILE), "{").unwrap();
         assert_eq!(
             installed(&conf, dir.path()).last(),
@@ -325,32 +334,36 @@ mod tests {
         );
         install_config(&conf, socket, data).unwrap();
         assert_eq!(fs::read_dir(&conf).unwrap().count(), 1);
+
         let read_by_libcni = [".conf", ".conflist", ".json"];
         assert!(
             !read_by_libcni
                 .iter()
                 .any(|end| draft(Path::new(FILE_NAME)).to_string_lossy().ends_with(end))
         );
+
         install_plugin(dir.path()).unwrap();
         install_plugin(dir.path()).unwrap();
         assert_eq!(
             fs::read_link(dir.path().join("svcnet-cni")).unwrap(),
             std::env::current_exe().unwrap()
         );
-        let ours = [
+        let expected = [
             conf.join(FILE_NAME),
             dir.path().join("svcnet-cni"),
             dir.path().join("loopback"),
         ];
-        assert_eq!(installed(&conf, dir.path()), ours);
+        assert_eq!(installed(&conf, dir.path()), expected);
+
         // The loopback plugin of another program stays.
-        fs::remove_file(&ours[2]).unwrap();
-        fs::write(&ours[2], "another's").unwrap();
+        fs::remove_file(&expected[2]).unwrap();
+        fs::write(&expected[2], "another's").unwrap();
         install_plugin(dir.path()).unwrap();
-        assert_eq!(fs::read_to_string(&ours[2]).unwrap(), "another's");
-        assert_eq!(installed(&conf, dir.path()), ours[..2]);
-        fs::write(&ours[0], "{}").unwrap();
-        fs::remove_file(&ours[1]).unwrap();
+        assert_eq!(fs::read_to_string(&expected[2]).unwrap(), "another's");
+        assert_eq!(installed(&conf, dir.path()), expected[..2]);
+
+        fs::write(&expected[0], "{}").unwrap();
+        fs::remove_file(&expected[1]).unwrap();
         assert!(installed(&conf, dir.path()).is_empty());
     }
 
@@ -359,24 +372,28 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let conf = dir.path().join("net.d");
         let bin = dir.path().join("bin");
-        let ours = [bin.join("svcnet-cni"), bin.join("loopback")];
+        let expected = [bin.join("svcnet-cni"), bin.join("loopback")];
+
         // An upgrade, and a link that an agent on the host has left.
         install_plugin(&bin).unwrap();
         copy_plugin(&bin).unwrap();
         copy_plugin(&bin).unwrap();
+
         assert!(
-            ours.iter()
+            expected
+                .iter()
                 .all(|path| fs::symlink_metadata(path).unwrap().is_file())
         );
         let program = fs::metadata(std::env::current_exe().unwrap()).unwrap();
-        let copy = fs::metadata(&ours[0]).unwrap();
+        let copy = fs::metadata(&expected[0]).unwrap();
         assert_eq!((copy.len(), copy.mode()), (program.len(), program.mode()));
         assert_eq!(fs::read_dir(&bin).unwrap().count(), 2);
-        assert_eq!(installed(&conf, &bin), ours);
-        fs::remove_file(&ours[1]).unwrap();
-        fs::write(&ours[1], "another's").unwrap();
+        assert_eq!(installed(&conf, &bin), expected);
+
+        fs::remove_file(&expected[1]).unwrap();
+        fs::write(&expected[1], "another's").unwrap();
         copy_plugin(&bin).unwrap();
-        assert_eq!(fs::read_to_string(&ours[1]).unwrap(), "another's");
-        assert_eq!(installed(&conf, &bin), ours[..1]);
+        assert_eq!(fs::read_to_string(&expected[1]).unwrap(), "another's");
+        assert_eq!(installed(&conf, &bin), expected[..1]);
     }
 }

@@ -17,6 +17,7 @@ pub fn config(data: &[u8]) {
         .filter_map(|line| line.split_once('='))
         .map(|(name, value)| (name.to_string(), value.to_string()))
         .collect();
+
     let stdin = data.get(end + 2..).unwrap_or_default();
     let invocation = match Invocation::from_env(|name| environment.get(name).cloned(), stdin) {
         Ok(invocation) => invocation,
@@ -25,9 +26,11 @@ pub fn config(data: &[u8]) {
             return;
         }
     };
+
     // The plugin forwards it to the daemon unchanged.
-    let sent = serde_json::to_vec(&invocation).expect("JSON");
-    let received: Invocation = serde_json::from_slice(&sent).expect("the daemon reads what the plugin sends");
+    let encoded = serde_json::to_vec(&invocation).expect("JSON");
+    let received: Invocation =
+        serde_json::from_slice(&encoded).expect("the daemon reads what the plugin sends");
     let request = match received.parse() {
         Ok(request) => request,
         Err(error) => {
@@ -35,6 +38,7 @@ pub fn config(data: &[u8]) {
             return;
         }
     };
+
     if let Some(attachment) = &request.attachment {
         assert!(
             !attachment.container().contains('/') && !attachment.ifname().contains('/'),
@@ -42,10 +46,12 @@ pub fn config(data: &[u8]) {
         );
     }
     assert!(request.command == Command::Version || !request.config.name.is_empty());
+
     // It is stored with the lease.
     let stored = serde_json::to_vec(&request.runtime).expect("JSON");
     let read: RuntimeConfig = serde_json::from_slice(&stored).expect("a stored lease is readable");
     assert_eq!(read, request.runtime);
+
     for version in Version::ALL {
         AddResult::default().render(version, request.config.prev_result.as_ref());
     }

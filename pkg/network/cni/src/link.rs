@@ -220,7 +220,7 @@ pub fn add(rt: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<CreatedLink, 
         add_pair(rt, netns, link, &bridge)?;
     }
 
-    if let Err(error) = open(rt, &mut pod, netns, link) {
+    if let Err(error) = configure_pair(rt, &mut pod, netns, link) {
         let _ = rt.delete_link_named(&link.host_name);
         return Err(error);
     }
@@ -268,7 +268,7 @@ fn add_pair(rt: &mut Rtnl, netns: &NetNs, link: &PodLink, bridge: &Link) -> Resu
     rt.add_closed_veth(host_end, pod_end, Some(link.mtu))
 }
 
-fn open(rt: &mut Rtnl, pod: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<(), Error> {
+fn configure_pair(rt: &mut Rtnl, pod: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<(), Error> {
     let isolated = Port {
         isolated: true,
         hairpin: false,
@@ -306,16 +306,16 @@ pub fn delete(rt: &mut Rtnl, attachment: &Attachment) -> Result<(), rt::Error> {
 
     let mut deleter = Rtnl::open()?;
     let deleted = name.clone();
-    let deleting = thread::spawn(move || deleter.delete_link_named(&deleted));
+    let deletion = thread::spawn(move || deleter.delete_link_named(&deleted));
 
-    while !deleting.is_finished() {
+    while !deletion.is_finished() {
         if rt.link(&name)?.is_none() {
             return Ok(());
         }
         thread::sleep(DELETION_POLL);
     }
 
-    match deleting.join() {
+    match deletion.join() {
         Ok(result) => result,
         Err(payload) => std::panic::resume_unwind(payload),
     }
@@ -340,7 +340,7 @@ impl fmt::Display for LinkMismatch {
             Self::NotPluggedIn(name) => write!(f, "link {name} is not a port of {BRIDGE_NAME}"),
             Self::Down(name) => write!(f, "link {name} is down"),
             Self::NoPodLink(name) => write!(f, "interface {name} does not exist"),
-            Self::Mac(wanted) => write!(f, "the interface does not have the MAC address {wanted}"),
+            Self::Mac(expected) => write!(f, "the interface does not have the MAC address {expected}"),
             Self::NoAddress(address) => write!(f, "the interface does not have the address {address}"),
             Self::NoRoute(destination) => write!(f, "there is no route to {destination}"),
         }

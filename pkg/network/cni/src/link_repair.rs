@@ -18,14 +18,14 @@ use svcnet_netlink::route::{LOCAL, MAIN};
 use crate::link::{Error, PodLink};
 
 /// Whether the host's end is up and an isolated port of a bridge.
-pub(crate) fn is_plugged(host: &Link) -> bool {
+pub(crate) fn is_attached(host: &Link) -> bool {
     host.up && host.master.is_some() && host.port.is_some_and(|port| port.isolated)
 }
 
 /// Attaches the host's end to the bridge, isolated and up. Returns whether that was necessary.
 pub(crate) fn repair_host_end(rt: &mut Rtnl, host: &Link) -> Result<bool, Error> {
     let bridge = rt.link(BRIDGE_NAME)?.ok_or(Error::NoBridge)?.index;
-    if is_plugged(host) && host.master == Some(bridge) {
+    if is_attached(host) && host.master == Some(bridge) {
         return Ok(false);
     }
 

@@ -23,17 +23,17 @@ pub(crate) fn serve(request: &Request) -> Result<Value, CniError> {
     match request.command {
         Command::Add => {
             let mut rt = open(&path)?;
-            rt.set_loopback_up().map_err(failed)?;
+            rt.set_loopback_up().map_err(kernel_error)?;
             if let Some(previous) = &request.config.prev_result {
                 return Ok(previous.clone());
             }
 
-            let addresses = rt.addresses(Some(LOOPBACK)).map_err(failed)?;
+            let addresses = rt.addresses(Some(LOOPBACK)).map_err(kernel_error)?;
             let has_v6 = addresses.iter().any(|a| a.net.addr() == Ipv6Addr::LOCALHOST);
-            let result = result(path.display().to_string(), has_v6);
+            let result = add_result(path.display().to_string(), has_v6);
             Ok(result.render(request.config.version, None))
         }
-        Command::Check => match open(&path)?.link_at(LOOPBACK).map_err(failed)? {
+        Command::Check => match open(&path)?.link_at(LOOPBACK).map_err(kernel_error)? {
             Some(lo) if lo.up => Ok(Value::Null),
             _ => Err(
                 CniError::new(code::CHECK, "the container's network has changed since ADD")
@@ -43,7 +43,7 @@ pub(crate) fn serve(request: &Request) -> Result<Value, CniError> {
         Command::Del => {
             // If the namespace no longer exists, neither does the link.
             if let Ok(mut rt) = open(&path) {
-                rt.change_link(LOOPBACK, &Change::down()).map_err(failed)?;
+                rt.change_link(LOOPBACK, &Change::down()).map_err(kernel_error)?;
             }
             Ok(Value::Null)
         }
@@ -53,10 +53,10 @@ pub(crate) fn serve(request: &Request) -> Result<Value, CniError> {
 
 fn open(path: &Path) -> Result<Rtnl, CniError> {
     let netns = NetNs::open_path(path).context(code::CONTAINER_GONE, "failed to open netns")?;
-    Rtnl::open_in(&netns).map_err(failed)
+    Rtnl::open_in(&netns).map_err(kernel_error)
 }
 
-fn failed(error: rt::Error) -> CniError {
+fn kernel_error(error: rt::Error) -> CniError {
     CniError::new(code::KERNEL, "failed to set lo up").because(error)
 }
 
@@ -68,7 +68,7 @@ fn ip_config(address: IpAddr, prefix: u8) -> IpConfig {
     }
 }
 
-fn result(netns: String, has_v6: bool) -> AddResult {
+fn add_result(netns: String, has_v6: bool) -> AddResult {
     let mut ips = vec![ip_config(Ipv4Addr::LOCALHOST.into(), 8)];
     if has_v6 {
         ips.push(ip_config(Ipv6Addr::LOCALHOST.into(), 128));

@@ -37,7 +37,7 @@ pub fn pods_without_network(
     let mut pods = BTreeMap::new();
     for lease in ipam::leases_of(data_dir) {
         if lease.netns.exists()
-            && let Some(loss) = loss(&lease, links, networks)
+            && let Some(loss) = classify_loss(&lease, links, networks)
         {
             let name = match &lease.pod {
                 Some(pod) => format!("{}/{}", pod.namespace, pod.name),
@@ -50,7 +50,7 @@ pub fn pods_without_network(
     pods
 }
 
-fn loss(lease: &Lease, links: &BTreeSet<String>, networks: &[IpNet]) -> Option<NetworkLoss> {
+fn classify_loss(lease: &Lease, links: &BTreeSet<String>, networks: &[IpNet]) -> Option<NetworkLoss> {
     if !links.contains(&link::host_name(&lease.attachment)) {
         return Some(NetworkLoss::Link);
     }
@@ -71,24 +71,34 @@ fn loss(lease: &Lease, links: &BTreeSet<String>, networks: &[IpNet]) -> Option<N
 mod tests {
     use super::*;
 
+    /// Writes the lease of a running pod, and returns the name of its link.
+    fn write_lease(leases: &Path, name: &str, address: &str) -> String {
+        let text = format!(
+            r#"{{"serial": 1, "attachment": {{"container": "{name}", "ifname": "eth0"}}, "addresses": ["{address}"],
+                "netns": "/proc/self/ns/net", "pod": {{"namespace": "default", "name": "{name}"}}}}"#
+        );
+        std::fs::write(leases.join(name), &text).unwrap();
+
+        let lease: Lease = serde_json::from_str(&text).unwrap();
+        link::host_name(&lease.attachment)
+    }
+
     #[test]
     fn pods_without_a_link_or_with_a_former_address_are_found() {
         let dir = tempfile::tempdir().unwrap();
         let leases = crate::leases_dir(dir.path()).join("leases");
         std::fs::create_dir_all(&leases).unwrap();
-        let lease = |name: &str, address: &str| {
-            let text = format!(
-                r#"{{"serial": 1, "attachment": {{"container": "{name}", "ifname": "eth0"}}, "addresses": ["{address}"],
-                    "netns": "/proc/self/ns/net", "pod": {{"namespace": "default", "name": "{name}"}}}}"#
-            );
-            std::fs::write(leases.join(name), &text).unwrap();
-            link::host_name(&serde_json::from_str::<Lease>(&text).unwrap().attachment)
-        };
-        let links = BTreeSet::from([lease("well", "10.244.0.2"), lease("moved", "10.50.0.2")]);
-        lease("cut", "10.244.0.3");
+
+        let links = BTreeSet::from([
+            write_lease(&leases, "well", "10.244.0.2"),
+            write_lease(&leases, "moved", "10.50.0.2"),
+        ]);
+        write_lease(&leases, "cut", "10.244.0.3");
         // The lease that was released last.
-        lease("last", "10.244.0.4");
+        write_lease(&leases, "last", "10.244.0.4");
+
         let found = pods_without_network(dir.path(), &links, &["10.244.0.0/24".parse().unwrap()]);
+
         let expected = [
             ("default/cut", NetworkLoss::Link),
             ("default/moved", NetworkLoss::Range),

@@ -35,16 +35,19 @@ impl fmt::Display for Operation {
 
 /// Whether another program has turned on a host-wide parameter, as Docker does when it creates a network.
 pub(crate) fn is_host_filtering() -> bool {
-    PARAMETERS.iter().any(|(_, name)| is_on(name))
+    PARAMETERS.iter().any(|(_, name)| is_enabled(name))
 }
 
-pub(crate) fn is_on(name: &str) -> bool {
+pub(crate) fn is_enabled(name: &str) -> bool {
     sysctl::read(name).is_ok_and(|value| value != "0")
 }
 
 /// Enables on other bridges the filters that are enabled host-wide, or were before svcnet turned them off.
-pub(crate) async fn keep_filters(rt: &mut Rtnl<Shared>, sysctls: &Sysctls) -> anyhow::Result<Vec<Operation>> {
-    let families = families(&sysctls.former(), is_on);
+pub(crate) async fn preserve_filters(
+    rt: &mut Rtnl<Shared>,
+    sysctls: &Sysctls,
+) -> anyhow::Result<Vec<Operation>> {
+    let families = families(&sysctls.former(), is_enabled);
     if families.is_empty() {
         return Ok(Vec::new());
     }
@@ -63,10 +66,10 @@ pub(crate) async fn keep_filters(rt: &mut Rtnl<Shared>, sysctls: &Sysctls) -> an
 }
 
 /// The families for which the host filters bridged packets.
-fn families(former: &BTreeMap<String, String>, is_on: impl Fn(&str) -> bool) -> Vec<Family> {
+fn families(original: &BTreeMap<String, String>, is_enabled: impl Fn(&str) -> bool) -> Vec<Family> {
     PARAMETERS
         .iter()
-        .filter(|(_, name)| is_on(name) || former.get(*name).is_some_and(|value| value != "0"))
+        .filter(|(_, name)| is_enabled(name) || original.get(*name).is_some_and(|value| value != "0"))
         .map(|(family, _)| *family)
         .collect()
 }
@@ -96,32 +99,46 @@ fn plan(families: &[Family], bridges: &[BridgeFilter]) -> Vec<Operation> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn other_bridges_are_filtered_as_the_host_was() {
-        let bridge = |index, name: &str, ip| BridgeFilter {
+    fn bridge(index: u32, name: &str, ip: bool) -> BridgeFilter {
+        BridgeFilter {
             index,
             name: name.to_string(),
             ip,
             ip6: false,
-        };
+        }
+    }
+
+    fn plan_lines(families: &[Family], bridges: &[BridgeFilter]) -> Vec<String> {
+        plan(families, bridges).iter().map(ToString::to_string).collect()
+    }
+
+    fn original_values(name: &str, value: &str) -> BTreeMap<String, String> {
+        BTreeMap::from([(name.to_string(), value.to_string())])
+    }
+
+    #[test]
+    fn other_bridges_are_filtered_as_the_host_was() {
         let bridges = [
             bridge(2, BRIDGE_NAME, false),
             bridge(3, "docker0", false),
             bridge(4, "br-x", true),
         ];
-        let texts = |families: &[Family]| -> Vec<String> {
-            plan(families, &bridges).iter().map(ToString::to_string).collect()
-        };
-        assert_eq!(texts(&[Family::Ip]), ["filter bridged ip packets of docker0"]);
-        assert!(texts(&[]).is_empty());
-        let [v4, v6] = PARAMETERS.map(|(_, name)| name);
-        let former = |value: &str| BTreeMap::from([(v4.to_string(), value.to_string())]);
         assert_eq!(
-            families(&former("1"), |_| false),
+            plan_lines(&[Family::Ip], &bridges),
+            ["filter bridged ip packets of docker0"]
+        );
+        assert!(plan_lines(&[], &bridges).is_empty());
+
+        let [v4, v6] = PARAMETERS.map(|(_, name)| name);
+        assert_eq!(
+            families(&original_values(v4, "1"), |_| false),
             [Family::Ip],
             "svcnet turned it off"
         );
-        assert_eq!(families(&former("0"), |name| name == v6), [Family::Ip6]);
+        assert_eq!(
+            families(&original_values(v4, "0"), |name| name == v6),
+            [Family::Ip6]
+        );
         assert!(families(&BTreeMap::new(), |_| false).is_empty());
     }
 }

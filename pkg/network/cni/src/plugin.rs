@@ -30,12 +30,12 @@ const LEASES_POLL_MAX: Duration = Duration::from_millis(100);
 /// Reads the request from the environment and standard input, and prints the result.
 pub fn main() -> ExitCode {
     let mut stdin = Vec::new();
-    let answer = match io::stdin().lock().read_to_end(&mut stdin) {
+    let result = match io::stdin().lock().read_to_end(&mut stdin) {
         Ok(_) => run(|name| env::var(name).ok(), &stdin),
         Err(e) => Err(CniError::new(code::IO, "failed to read the network configuration").because(e)),
     };
 
-    let (text, exit) = match answer {
+    let (text, exit) = match result {
         Ok(Value::Null) => (String::new(), ExitCode::SUCCESS),
         Ok(value) => (format!("{value}\n"), ExitCode::SUCCESS),
         Err(error) => (
@@ -101,7 +101,7 @@ fn call(client: &Client, invocation: &Invocation) -> Result<Value, Error> {
             {
                 thread::sleep(RESTART_POLL);
             }
-            answer => return answer,
+            result => return result,
         }
     }
 }

@@ -76,11 +76,11 @@ pub(crate) struct Registrar {
 #[derive(Default)]
 struct Inner {
     /// A new report replaces the pending one of the same pod.
-    pending: Mutex<BTreeMap<ObjectKey, Pending>>,
+    pending: Mutex<BTreeMap<ObjectKey, PendingReport>>,
     changed: Notify,
 }
 
-struct Pending {
+struct PendingReport {
     desired: DesiredPod,
     /// The backoff after the API server rejects this pod.
     backoff: Backoff,
@@ -100,16 +100,16 @@ impl Registrar {
             aliases: lease.runtime.aliases.clone(),
             by_kubelet: lease.runtime.by_kubelet,
         };
-        self.put(pod, desired);
+        self.enqueue(pod, desired);
     }
 
     /// Reports that a pod has terminated.
     pub(crate) fn unregister(&self, pod: &PodRef) {
-        self.put(pod, DesiredPod::Terminated { uid: pod.uid.clone() });
+        self.enqueue(pod, DesiredPod::Terminated { uid: pod.uid.clone() });
     }
 
-    fn put(&self, pod: &PodRef, desired: DesiredPod) {
-        let pending = Pending {
+    fn enqueue(&self, pod: &PodRef, desired: DesiredPod) {
+        let pending = PendingReport {
             desired,
             backoff: Backoff::default(),
             due: Instant::now(),
@@ -119,7 +119,7 @@ impl Registrar {
         self.inner.changed.notify_one();
     }
 
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, Pending>> {
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, PendingReport>> {
         self.inner.pending.lock()
     }
 
@@ -129,7 +129,7 @@ impl Registrar {
         let work = async {
             let mut backoff = Backoff::default();
             while let Err(error) = reporter.remove_terminated(&running).await {
-                self.wait(&mut backoff, &error).await;
+                self.back_off(&mut backoff, &error).await;
             }
 
             loop {
@@ -158,11 +158,11 @@ impl Registrar {
 
         for (key, desired) in due {
             match reporter.report(&key, &desired).await {
-                Ok(()) => self.done(&key, &desired),
-                Err(error) if is_pod_rejection(&error) => self.postpone(&key, &desired, &error),
+                Ok(()) => self.mark_done(&key, &desired),
+                Err(error) if is_pod_rejection(&error) => self.requeue(&key, &desired, &error),
                 // The other reports would fail too.
                 Err(error) => {
-                    self.wait(backoff, &error).await;
+                    self.back_off(backoff, &error).await;
                     return Some(Instant::now());
                 }
             }
@@ -174,14 +174,14 @@ impl Registrar {
         self.pending().values().map(|entry| entry.due).min()
     }
 
-    fn done(&self, key: &ObjectKey, desired: &DesiredPod) {
+    fn mark_done(&self, key: &ObjectKey, desired: &DesiredPod) {
         let mut pending = self.pending();
         if pending.get(key).is_some_and(|entry| entry.desired == *desired) {
             pending.remove(key);
         }
     }
 
-    fn postpone(&self, key: &ObjectKey, desired: &DesiredPod, error: &kube::Error) {
+    fn requeue(&self, key: &ObjectKey, desired: &DesiredPod, error: &kube::Error) {
         let mut pending = self.pending();
         let Some(entry) = pending.get_mut(key) else { return };
         if entry.desired != *desired {
@@ -196,7 +196,7 @@ impl Registrar {
         }
     }
 
-    async fn wait(&self, backoff: &mut Backoff, error: &kube::Error) {
+    async fn back_off(&self, backoff: &mut Backoff, error: &kube::Error) {
         // The messages of connection errors vary between attempts.
         let message = match error {
             kube::Error::Api(status) => status.message.as_str(),
@@ -244,9 +244,9 @@ impl Reporter {
                 let status = match pod {
                     Some(pod) => {
                         if is_ours(&pod) && runtime_uid(&pod) != uid.as_deref() {
-                            self.label_later(api.clone(), &pod.metadata, desired);
+                            self.spawn_label_update(api.clone(), &pod.metadata, desired);
                         }
-                        if !is_same(&pod, uid.as_ref()) {
+                        if !is_same_pod(&pod, uid.as_ref()) {
                             tracing::debug!(object.ns = %namespace, object.name = %name, "a newer pod has \
                                 the same name");
                             return Ok(());
@@ -255,10 +255,10 @@ impl Reporter {
                     }
                     None if self.has_kubelet || *by_kubelet => None,
                     None => {
-                        match create::<Pod>(&self.client, self.object(key, desired)).await {
+                        match create::<Pod>(&self.client, self.pod_object(key, desired)).await {
                             // Another client has created it first: the next attempt updates its object.
                             Err(kube::Error::Api(e)) if e.code == 409 && e.reason == "AlreadyExists" => {}
-                            created => self.label_later(api.clone(), &created?, desired),
+                            created => self.spawn_label_update(api.clone(), &created?, desired),
                         }
                         Some(running_status(addresses, *host))
                     }
@@ -269,7 +269,7 @@ impl Reporter {
                 ignore_gone(api.patch_status(name, &PatchParams::default(), &patch).await)
             }
             DesiredPod::Terminated { uid } => match pod {
-                Some(pod) if is_ours(&pod) && is_same(&pod, uid.as_ref()) => {
+                Some(pod) if is_ours(&pod) && is_same_pod(&pod, uid.as_ref()) => {
                     let preconditions = Preconditions {
                         uid: pod.metadata.uid,
                         ..Preconditions::default()
@@ -288,11 +288,11 @@ impl Reporter {
     /// Deletes the objects of terminated pods.
     async fn remove_terminated(&self, running: &[ObjectKey]) -> Result<(), kube::Error> {
         let all: Api<Pod> = Api::all(self.client.clone());
-        let ours = ListParams::default()
+        let created_by_cni = ListParams::default()
             .labels(&format!("{LABEL_CREATED_BY}=cni"))
             .fields(&format!("spec.nodeName={}", self.node));
 
-        for pod in all.list_leniently(&ours).await? {
+        for pod in all.list_leniently(&created_by_cni).await? {
             let meta = pod.metadata;
             let key = ObjectKey::of(&meta);
             if !running.contains(&key) {
@@ -304,7 +304,7 @@ impl Reporter {
         Ok(())
     }
 
-    fn object(&self, ObjectKey { namespace, name }: &ObjectKey, desired: &DesiredPod) -> Value {
+    fn pod_object(&self, ObjectKey { namespace, name }: &ObjectKey, desired: &DesiredPod) -> Value {
         let DesiredPod::Running { labels, aliases, .. } = desired else {
             return Value::Null;
         };
@@ -334,7 +334,7 @@ impl Reporter {
 
     /// Adds the runtime's labels to an object that the daemon has created, and then the runtime's uid. The
     /// runtime knows the labels only when the sandbox runs, a moment after ADD.
-    fn label_later(&self, api: Api<Pod>, pod: &ObjectMeta, desired: &DesiredPod) {
+    fn spawn_label_update(&self, api: Api<Pod>, pod: &ObjectMeta, desired: &DesiredPod) {
         let DesiredPod::Running { uid, container, .. } = desired.clone() else {
             return;
         };
@@ -385,7 +385,7 @@ async fn labels_of(runtime: &cri::Runtime, container: &str) -> BTreeMap<String, 
 }
 
 /// Whether the object belongs to the runtime's pod.
-fn is_same(pod: &Pod, uid: Option<&String>) -> bool {
+fn is_same_pod(pod: &Pod, uid: Option<&String>) -> bool {
     uid.is_none_or(|uid| pod.metadata.uid.as_ref() == Some(uid) || is_ours(pod))
 }
 

@@ -13,20 +13,22 @@ mod repair;
 use std::collections::BTreeSet;
 use std::thread;
 
-use node::{Api, Container, Node, eventually};
+use node::{Container, FakeApi, Node, eventually};
 use serde_json::{Value, json};
 
 #[test]
 fn programs_ask_without_the_plugin() {
-    let node = Node::start(Api::default());
+    let node = Node::start(FakeApi::default());
     let container = Container::new("direct");
     let path = std::path::Path::new(container.path());
+
     let result = node.client().add("direct", path, None).unwrap();
     assert_eq!(result.ips[0].address.to_string(), "10.244.1.2/32");
     assert_eq!(
         result.dns.resolv_conf(),
         "search default.svc.cluster.local svc.cluster.local cluster.local lan.example\nnameserver 10.96.0.10\noptions ndots:5\n"
     );
+
     node.client().del("direct", path, None).unwrap();
     node.client().del("direct", path, None).unwrap();
 }
@@ -35,10 +37,19 @@ fn add(node: &Node, container: &Container) -> Value {
     node.plugin("ADD", container, &node.config("1.0.0")).expect("ADD")
 }
 
+fn is_up(links: &Value, name: &str) -> bool {
+    links
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|link| link["ifname"] == name && link["flags"].to_string().contains("UP"))
+}
+
 #[test]
 fn add_attaches_check_verifies_and_del_detaches() {
-    let node = Node::start(Api::default());
+    let node = Node::start(FakeApi::default());
     let container = Container::new("c1");
+
     let result = add(&node, &container);
     let host = result["interfaces"][1]["name"].as_str().unwrap().to_string();
     let host_mac = result["interfaces"][1]["mac"].clone();
@@ -60,17 +71,15 @@ fn add_attaches_check_verifies_and_del_detaches() {
             },
         })
     );
+
     assert!(
-        container.run("ping -c 1 -W 5 10.244.1.1").0,
+        container.run("ping -c 1 -W 5 10.244.1.1").success,
         "the gateway answers"
     );
     let links = container.json("ip -j link");
-    let up = |name: &str| {
-        let mut links = links.as_array().unwrap().iter();
-        links.any(|l| l["ifname"] == name && l["flags"].to_string().contains("UP"))
-    };
-    assert!(up("lo") && up("eth0"), "{links}");
+    assert!(is_up(&links, "lo") && is_up(&links, "eth0"), "{links}");
     assert_eq!(container.json("ip -j link show eth0")[0]["mtu"], 1450);
+
     let port = node.json(&format!("ip -j -d link show {host}"));
     assert_eq!(
         (
@@ -87,13 +96,15 @@ fn add_attaches_check_verifies_and_del_detaches() {
         node.plugin("CHECK", &container, &node.config("1.0.0")),
         Ok(Value::Null)
     );
+
     let mut other = config.clone();
     other["prevResult"]["ips"][0]["address"] = json!("10.244.1.99/32");
     let error = node.plugin("CHECK", &container, &other).unwrap_err();
     assert_eq!(error["details"], "prevResult lacks the address 10.244.1.2");
+
     // With a link of its own, the container is not repaired.
-    let damage = ["ip link add tun0 up type veth", "ip route del default"];
-    assert!(damage.iter().all(|words| container.run(words).0));
+    let faults = ["ip link add tun0 up type veth", "ip route del default"];
+    assert!(faults.iter().all(|command| container.run(command).success));
     let error = node.plugin("CHECK", &container, &config).unwrap_err();
     assert_eq!(error["code"], 103);
     assert_eq!(error["details"], "there is no route to 0.0.0.0/0");
@@ -102,17 +113,19 @@ fn add_attaches_check_verifies_and_del_detaches() {
         node.plugin("DEL", &container, &node.config("1.0.0")),
         Ok(Value::Null)
     );
-    assert!(!container.run("ip link show eth0").0);
-    assert!(!node.run(&format!("ip link show {host}")).0);
+    assert!(!container.run("ip link show eth0").success);
+    assert!(!node.run(&format!("ip link show {host}")).success);
     let error = node.plugin("CHECK", &container, &config).unwrap_err();
     assert_eq!(error["details"], "eth0 of container c1 has no address");
 }
 
 #[test]
 fn the_nodes_end_matches_the_result_and_has_no_address() {
-    let node = Node::start(Api::default());
+    let node = Node::start(FakeApi::default());
     let container = Container::new("c1");
+
     let result = add(&node, &container);
+
     let end = &result["interfaces"][1];
     let found = node.json(&format!(
         "ip -j address show dev {}",
@@ -123,23 +136,27 @@ fn the_nodes_end_matches_the_result_and_has_no_address() {
     assert_eq!(found[0]["addr_info"], json!([]));
 }
 
+/// The configuration of the `n`th container, which has its own host port.
+fn host_port_config(node: &Node, n: usize) -> Value {
+    let mut config = node.config("1.0.0");
+    let mapping = json!({ "hostPort": 30_000 + n, "containerPort": 80, "protocol": "tcp" });
+    config["runtimeConfig"] = json!({ "portMappings": [mapping] });
+    config
+}
+
 /// Leases are written one after the other and synced together; ports of the host go through one socket.
 #[test]
 fn concurrent_containers_get_one_address_each_and_free_it() {
-    const AT_ONCE: usize = 16;
-    let node = Node::start(Api::default());
-    let containers: Vec<Container> = (0..AT_ONCE)
+    const CONCURRENCY: usize = 16;
+    let node = Node::start(FakeApi::default());
+    let containers: Vec<Container> = (0..CONCURRENCY)
         .map(|n| Container::new(&format!("many{n}")))
         .collect();
-    let config = |n: usize| {
-        let mut config = node.config("1.0.0");
-        let mapping = json!({ "hostPort": 30_000 + n, "containerPort": 80, "protocol": "tcp" });
-        config["runtimeConfig"] = json!({ "portMappings": [mapping] });
-        config
-    };
+
     let addresses: BTreeSet<String> = thread::scope(|scope| {
         let calls = containers.iter().enumerate().map(|(n, container)| {
-            let (node, config) = (&node, config(n));
+            let node = &node;
+            let config = host_port_config(node, n);
             scope.spawn(move || {
                 let result = node.plugin("ADD", container, &config).expect("ADD");
                 result["ips"][0]["address"].as_str().unwrap().to_string()
@@ -148,59 +165,62 @@ fn concurrent_containers_get_one_address_each_and_free_it() {
         let calls: Vec<_> = calls.collect();
         calls.into_iter().map(|call| call.join().unwrap()).collect()
     });
-    assert_eq!(addresses.len(), AT_ONCE, "{addresses:?}");
-    assert_eq!(node.leases(), AT_ONCE);
-    let ports = || node.run("nft list map ip svcnet-hostport ports").1;
-    for n in 0..AT_ONCE {
+
+    assert_eq!(addresses.len(), CONCURRENCY, "{addresses:?}");
+    assert_eq!(node.lease_count(), CONCURRENCY);
+    for n in 0..CONCURRENCY {
         let port = format!("tcp . {}", 30_000 + n);
-        assert!(ports().contains(&port), "{port}: {}", ports());
+        assert!(node.host_ports().contains(&port), "{port}: {}", node.host_ports());
     }
+
     for (n, container) in containers.iter().enumerate() {
-        assert_eq!(node.plugin("CHECK", container, &config(n)), Ok(Value::Null));
+        assert_eq!(
+            node.plugin("CHECK", container, &host_port_config(&node, n)),
+            Ok(Value::Null)
+        );
     }
+
     thread::scope(|scope| {
         for (n, container) in containers.iter().enumerate() {
-            let (node, config) = (&node, config(n));
+            let node = &node;
+            let config = host_port_config(node, n);
             scope.spawn(move || node.plugin("DEL", container, &config).expect("DEL"));
         }
     });
-    assert_eq!(node.leases(), 0);
-    let links = node.run("ip -o link").1;
+
+    assert_eq!(node.lease_count(), 0);
+    let links = node.run("ip -o link").stdout;
     assert!(!links.contains("veth"), "{links}");
-    assert!(!ports().contains("tcp . 30"), "{}", ports());
+    assert!(!node.host_ports().contains("tcp . 30"), "{}", node.host_ports());
 }
 
 #[test]
 fn every_version_gets_its_own_shape() {
-    let node = Node::start(Api::default());
-    for (version, with_version, with_mtu) in [
-        ("0.3.1", true, false),
-        ("0.4.0", true, false),
-        ("1.0.0", false, false),
-        ("1.1.0", false, true),
+    let node = Node::start(FakeApi::default());
+    for (version, ip_version, mtu) in [
+        ("0.3.1", Some(json!("4")), None),
+        ("0.4.0", Some(json!("4")), None),
+        ("1.0.0", None, None),
+        ("1.1.0", None, Some(json!(1450))),
     ] {
         let container = Container::new("shape");
         let result = node
             .plugin("ADD", &container, &node.config(version))
             .expect("ADD");
         assert_eq!(result["cniVersion"], version);
-        assert_eq!(
-            result["ips"][0].get("version"),
-            with_version.then(|| json!("4")).as_ref()
-        );
-        assert_eq!(
-            result["interfaces"][2].get("mtu"),
-            with_mtu.then(|| json!(1450)).as_ref()
-        );
+        assert_eq!(result["ips"][0].get("version"), ip_version.as_ref());
+        assert_eq!(result["interfaces"][2].get("mtu"), mtu.as_ref());
         node.plugin("DEL", &container, &node.config(version))
             .expect("DEL");
     }
+
     let container = Container::new("shape");
     let error = node.plugin("ADD", &container, &node.config("0.2.0")).unwrap_err();
     assert_eq!(
         (&error["code"], &error["msg"], &error["cniVersion"]),
         (&json!(1), &json!("incompatible CNI versions"), &json!("0.2.0"))
     );
+
     let versions = node
         .plugin("VERSION", &container, &json!({ "cniVersion": "1.0.0" }))
         .unwrap();
@@ -212,38 +232,43 @@ fn every_version_gets_its_own_shape() {
 
 #[test]
 fn a_second_add_is_refused_without_side_effects() {
-    let node = Node::start(Api::default());
+    let node = Node::start(FakeApi::default());
     let container = Container::new("twice");
     let first = add(&node, &container);
+
     let error = node.plugin("ADD", &container, &node.config("1.0.0")).unwrap_err();
     assert_eq!(
         (&error["code"], &error["details"]),
         (&json!(102), &json!("interface eth0 already exists"))
     );
-    assert!(container.run("ping -c 1 -W 5 10.244.1.1").0);
+    assert!(container.run("ping -c 1 -W 5 10.244.1.1").success);
+
     let other = add(&node, &Container::new("other"));
     assert_ne!(first["ips"][0]["address"], other["ips"][0]["address"]);
+
     // An interface of another program is left alone, and the address is released.
     let foreign = Container::new("foreign");
-    assert!(foreign.run("ip link add eth0 type bridge").0);
+    assert!(foreign.run("ip link add eth0 type bridge").success);
     assert_eq!(
         node.plugin("ADD", &foreign, &node.config("1.0.0")).unwrap_err()["code"],
         102
     );
-    assert_eq!(node.leases(), 2);
+    assert_eq!(node.lease_count(), 2);
 }
 
 #[test]
 fn an_interrupted_add_is_completed_by_the_next() {
-    let mut node = Node::start(Api::default());
+    let mut node = Node::start(FakeApi::default());
     let container = Container::new("short");
     let first = add(&node, &container);
+
     // The state after a kill before the routes are set.
-    assert!(container.run("ip addr flush dev eth0").0);
+    assert!(container.run("ip addr flush dev eth0").success);
     node.restart();
+
     let second = add(&node, &container);
     assert_eq!(first["ips"], second["ips"]);
-    assert!(container.run("ping -c 1 -W 5 10.244.1.1").0);
+    assert!(container.run("ping -c 1 -W 5 10.244.1.1").success);
     assert_eq!(
         node.plugin("ADD", &container, &node.config("1.0.0")).unwrap_err()["code"],
         102
@@ -252,7 +277,7 @@ fn an_interrupted_add_is_completed_by_the_next() {
 
 #[test]
 fn del_succeeds_whatever_is_left() {
-    let node = Node::start(Api::default());
+    let node = Node::start(FakeApi::default());
     let container = Container::new("gone");
     let config = node.config("1.0.0");
     assert_eq!(
@@ -260,11 +285,12 @@ fn del_succeeds_whatever_is_left() {
         Ok(Value::Null),
         "never added"
     );
+
     add(&node, &container);
     let without_netns = Container::without_netns("gone");
     assert_eq!(node.plugin("DEL", &without_netns, &config), Ok(Value::Null));
-    assert_eq!(node.leases(), 0);
-    assert!(!container.run("ip link show eth0").0);
+    assert_eq!(node.lease_count(), 0);
+    assert!(!container.run("ip link show eth0").success);
     assert_eq!(
         node.plugin("DEL", &without_netns, &config),
         Ok(Value::Null),
@@ -276,12 +302,12 @@ fn del_succeeds_whatever_is_left() {
     let vanished = Container::at("gone", "/run/netns/svcnet-cni-nosuch");
     assert_eq!(node.plugin("DEL", &vanished, &config), Ok(Value::Null));
     assert_eq!(node.plugin("ADD", &vanished, &config).unwrap_err()["code"], 3);
-    assert_eq!(node.leases(), 0);
+    assert_eq!(node.lease_count(), 0);
 }
 
 #[test]
 fn what_is_missing_or_wrong_is_named() {
-    let node = Node::start(Api::default());
+    let node = Node::start(FakeApi::default());
     let container = Container::new("bad/name");
     let config = node.config("1.0.0");
     let error = node.plugin("ADD", &container, &config).unwrap_err();
@@ -289,12 +315,14 @@ fn what_is_missing_or_wrong_is_named() {
         (&error["code"], &error["msg"]),
         (&json!(4), &json!("invalid characters in containerID"))
     );
-    let nobody = Container::at("", "");
-    let error = node.plugin("ADD", &nobody, &config).unwrap_err();
+
+    let no_container = Container::at("", "");
+    let error = node.plugin("ADD", &no_container, &config).unwrap_err();
     assert_eq!(
         error["msg"],
         "required env variables [CNI_CONTAINERID,CNI_NETNS] missing"
     );
+
     let container = Container::new("good");
     let error = node
         .plugin("ADD", &container, &json!({ "cniVersion": "1.0.0" }))
@@ -303,6 +331,7 @@ fn what_is_missing_or_wrong_is_named() {
         (&error["code"], &error["msg"]),
         (&json!(7), &json!("missing network name"))
     );
+
     let error = node.plugin("GC", &container, &config).unwrap_err();
     assert_eq!(
         (&error["code"], &error["msg"]),
@@ -313,93 +342,102 @@ fn what_is_missing_or_wrong_is_named() {
 
 #[test]
 fn gc_keeps_containers_of_other_runtimes() {
-    let node = Node::start(Api::default());
-    let (mine, others, gone) = (
-        Container::new("mine"),
-        Container::new("others"),
-        Container::new("gone"),
-    );
+    let node = Node::start(FakeApi::default());
+    let mine = Container::new("mine");
+    let others = Container::new("others");
+    let gone = Container::new("gone");
     for container in [&mine, &others, &gone] {
         add(&node, container);
     }
+
     drop(gone);
     let mut config = node.config("1.1.0");
-    let nobody = Container::at("", "");
+    let no_container = Container::at("", "");
     // One runtime's list, and no list at all.
     for valid in [json!([{ "containerID": "mine", "ifname": "eth0" }]), Value::Null] {
         config["cni.dev/valid-attachments"] = valid;
         eventually("the lease of the vanished container is released", || {
-            assert_eq!(node.plugin("GC", &nobody, &config), Ok(Value::Null));
-            node.leases() == 2
+            assert_eq!(node.plugin("GC", &no_container, &config), Ok(Value::Null));
+            node.lease_count() == 2
         });
-        assert!(mine.run("ip link show eth0").0 && others.run("ip link show eth0").0);
+        assert!(mine.run("ip link show eth0").success && others.run("ip link show eth0").success);
     }
-    assert_eq!(node.plugin("STATUS", &nobody, &config), Ok(Value::Null));
+
+    assert_eq!(node.plugin("STATUS", &no_container, &config), Ok(Value::Null));
 }
 
 #[test]
 fn deleted_files_and_sockets_are_restored() {
-    let node = Node::start(Api::default());
+    let node = Node::start(FakeApi::default());
     add(&node, &Container::new("before"));
     let files =
         ["run/cni.sock", "net.d/10-svcnet.conflist", "bin/svcnet-cni"].map(|file| node.dir().join(file));
+
     for file in &files {
         std::fs::remove_file(file).unwrap();
     }
     std::fs::remove_dir_all(node.dir().join("run")).unwrap();
+
     eventually("all files exist again", || {
         files.iter().all(|file| std::fs::symlink_metadata(file).is_ok())
     });
     add(&node, &Container::new("after"));
 }
 
+fn is_filtered(node: &Node, bridge: &str) -> bool {
+    let text = node.run(&format!("ip -d link show {bridge}")).stdout;
+    text.contains("nf_call_iptables 1") && text.contains("nf_call_ip6tables 1")
+}
+
 #[test]
 fn other_bridges_keep_their_filters_while_pods_need_the_hosts_off() {
-    let node = Node::start(Api::default());
-    let of_host = "net/bridge/bridge-nf-call-iptables";
-    let filtered = |node: &Node, bridge: &str| {
-        let text = node.run(&format!("ip -d link show {bridge}")).1;
-        text.contains("nf_call_iptables 1") && text.contains("nf_call_ip6tables 1")
-    };
+    let node = Node::start(FakeApi::default());
+    let host_sysctl = "net/bridge/bridge-nf-call-iptables";
+
     // Docker creates a network and changes the host's setting.
     for bridge in ["docker0", "br-isolated"] {
-        assert!(node.run(&format!("ip link add {bridge} type bridge")).0);
-        let set = || svcnet_netlink::sysctl::set(of_host, "1");
-        node.ns().run(set).unwrap().unwrap();
+        assert!(node.run(&format!("ip link add {bridge} type bridge")).success);
+        node.ns()
+            .run(|| svcnet_netlink::sysctl::set(host_sysctl, "1"))
+            .unwrap()
+            .unwrap();
         eventually("the bridge is filtered, and pods are not", || {
-            let host = node.ns().run(|| svcnet_netlink::sysctl::read(of_host));
-            filtered(&node, bridge) && host.unwrap().unwrap() == "0"
+            let host = node.ns().run(|| svcnet_netlink::sysctl::read(host_sysctl));
+            is_filtered(&node, bridge) && host.unwrap().unwrap() == "0"
         });
     }
-    assert!(!filtered(&node, "svcnet0"));
+    assert!(!is_filtered(&node, "svcnet0"));
 }
 
 #[test]
 fn no_pod_object_is_created_on_a_node_with_a_kubelet() {
-    let api = Api::default();
+    let api = FakeApi::default();
     let node = Node::start_with_kubelet(api.clone());
     api.put_pod("shop", "known", json!({ "metadata": { "uid": "known" } }));
+
     add(&node, &Container::new("unknown"));
     add(&node, &Container::new("known"));
-    let has_address = || {
+
+    eventually("the API has both addresses", || {
         api.pod("shop", "known")
             .is_some_and(|pod| pod["status"]["podIP"] == "10.244.1.3")
-    };
-    eventually("the API has both addresses", has_address);
+    });
     assert_eq!(api.pod("shop", "unknown"), None);
 }
 
 #[test]
 fn leases_survive_a_restart_and_no_address_is_given_twice() {
-    let mut node = Node::start(Api::default());
+    let mut node = Node::start(FakeApi::default());
     let containers: Vec<Container> = (0..20).map(|n| Container::new(&format!("r{n}"))).collect();
+
     let results: Vec<Value> = thread::scope(|scope| {
-        let adding: Vec<_> = containers[..10]
+        let threads: Vec<_> = containers[..10]
             .iter()
             .map(|c| scope.spawn(|| add(&node, c)))
             .collect();
-        adding.into_iter().map(|a| a.join().unwrap()).collect()
+        threads.into_iter().map(|a| a.join().unwrap()).collect()
     });
+
     node.restart();
     let mut addresses: Vec<Value> = results.iter().map(|r| r["ips"][0]["address"].clone()).collect();
     addresses.extend(
@@ -410,8 +448,9 @@ fn leases_survive_a_restart_and_no_address_is_given_twice() {
     addresses.sort_by_key(ToString::to_string);
     addresses.dedup();
     assert_eq!(addresses.len(), 20);
+
     assert!(
-        containers[0].run("ping -c 1 -W 5 10.244.1.1").0,
+        containers[0].run("ping -c 1 -W 5 10.244.1.1").success,
         "the restart broke nothing"
     );
     let to = addresses[12]
@@ -420,50 +459,53 @@ fn leases_survive_a_restart_and_no_address_is_given_twice() {
         .trim_end_matches("/32")
         .to_string();
     assert!(
-        containers[0].run(&format!("ping -c 1 -W 5 {to}")).0,
+        containers[0].run(&format!("ping -c 1 -W 5 {to}")).success,
         "pods of one node reach each other"
     );
+
     for container in &containers {
         node.plugin("DEL", container, &node.config("1.0.0")).unwrap();
     }
-    assert_eq!(node.leases(), 0);
-    assert!(!node.run("ip -br link").1.contains("veth"));
+    assert_eq!(node.lease_count(), 0);
+    assert!(!node.run("ip -br link").stdout.contains("veth"));
 }
 
 #[test]
 fn without_the_daemon_add_waits_and_del_still_works() {
-    let mut node = Node::start(Api::default());
+    let mut node = Node::start(FakeApi::default());
     let container = Container::new("alone");
     add(&node, &container);
     node.stop();
+
     let other = Container::new("later");
     let error = node.plugin("ADD", &other, &node.config("1.0.0")).unwrap_err();
     assert_eq!(
         (&error["code"], &error["msg"]),
         (&json!(11), &json!("the svcnet agent is not available"))
     );
+
     assert_eq!(
         node.plugin("DEL", &container, &node.config("1.0.0")),
         Ok(Value::Null)
     );
-    assert!(!container.run("ip link show eth0").0);
-    assert_eq!(node.leases(), 0);
-    let nobody = Container::at("", "");
+    assert!(!container.run("ip link show eth0").success);
+    assert_eq!(node.lease_count(), 0);
+
+    let no_container = Container::at("", "");
     assert_eq!(
-        node.plugin("STATUS", &nobody, &node.config("1.1.0")).unwrap_err()["code"],
+        node.plugin("STATUS", &no_container, &node.config("1.1.0"))
+            .unwrap_err()["code"],
         50
     );
 }
 
 #[test]
 fn concurrent_dels_succeed_without_the_daemon() {
-    let mut node = Node::start(Api::default());
+    let mut node = Node::start(FakeApi::default());
     let containers: Vec<Container> = (0..30).map(|n| Container::new(&format!("many{n}"))).collect();
     for (index, container) in containers.iter().enumerate() {
-        let mut config = node.config("1.0.0");
-        let mapping = json!({ "hostPort": 30_000 + index, "containerPort": 80, "protocol": "tcp" });
-        config["runtimeConfig"] = json!({ "portMappings": [mapping] });
-        node.plugin("ADD", container, &config).unwrap();
+        node.plugin("ADD", container, &host_port_config(&node, index))
+            .unwrap();
     }
     node.stop();
 
@@ -474,58 +516,69 @@ fn concurrent_dels_succeed_without_the_daemon() {
         }
     });
 
-    assert_eq!(node.leases(), 0);
-    assert!(!node.run("nft list tables").1.contains("svcnet-hostport"));
+    assert_eq!(node.lease_count(), 0);
+    assert!(!node.run("nft list tables").stdout.contains("svcnet-hostport"));
 }
 
 #[test]
 fn the_pod_of_a_container_that_a_power_cut_terminated_is_deleted() {
-    let api = Api::default();
+    let api = FakeApi::default();
     let mut node = Node::start(api.clone());
     let container = Container::new("lost");
     add(&node, &container);
     eventually("the Pod exists", || api.pod("shop", "lost").is_some());
 
     node.stop();
-    assert!(container.run("ip link delete eth0").0);
+    assert!(container.run("ip link delete eth0").success);
     drop(container);
     node.restart();
 
     eventually("the Pod is deleted", || api.pod("shop", "lost").is_none());
 }
 
+fn networks_in_use() -> Vec<ipnet::IpNet> {
+    svcnet_cni::bridge::networks_in_use(&mut svcnet_netlink::Rtnl::open().unwrap()).unwrap()
+}
+
 #[test]
 fn the_bridge_is_repaired_with_its_ports() {
-    let node = Node::start(Api::default());
+    let node = Node::start(FakeApi::default());
     let container = Container::new("bridged");
-    let in_use = || svcnet_cni::bridge::networks_in_use(&mut svcnet_netlink::Rtnl::open().unwrap()).unwrap();
-    assert!(node.ns().run(in_use).unwrap().is_empty());
+    assert!(node.ns().run(networks_in_use).unwrap().is_empty());
+
     add(&node, &container);
-    assert_eq!(node.ns().run(in_use).unwrap(), ["10.244.1.0/24".parse().unwrap()]);
-    for harm in [
+    assert_eq!(
+        node.ns().run(networks_in_use).unwrap(),
+        ["10.244.1.0/24".parse().unwrap()]
+    );
+
+    for fault in [
         "ip link del svcnet0",
         "ip addr flush dev svcnet0",
         "ip link set svcnet0 down",
     ] {
-        assert!(node.run(harm).0, "{harm}");
-        eventually(harm, || container.run("ping -c 1 -W 1 10.244.1.1").0);
+        assert!(node.run(fault).success, "{fault}");
+        eventually(fault, || container.run("ping -c 1 -W 1 10.244.1.1").success);
     }
 }
 
 #[test]
 fn pods_are_registered_once_the_api_is_back_and_created_objects_are_deleted() {
-    let api = Api::default();
-    api.set_away(true);
+    let api = FakeApi::default();
+    api.set_unavailable(true);
     let node = Node::start(api.clone());
-    let (known, unknown) = (Container::new("web-1"), Container::new("web-2"));
+    let known = Container::new("web-1");
+    let unknown = Container::new("web-2");
     api.put_pod(
         "shop",
         "web-1",
         json!({ "metadata": { "labels": { "app": "web" } } }),
     );
+
     add(&node, &known);
     add(&node, &unknown);
-    api.set_away(false);
+
+    api.set_unavailable(false);
     eventually("both are registered", || {
         api.pod("shop", "web-2")
             .is_some_and(|p| !p["status"]["podIP"].is_null())
@@ -542,11 +595,13 @@ fn pods_are_registered_once_the_api_is_back_and_created_objects_are_deleted() {
         }),
         "a pod of another client gets nothing else"
     );
-    let made = api.pod("shop", "web-2").unwrap();
+
+    let created = api.pod("shop", "web-2").unwrap();
     assert_eq!(
-        (&made["spec"]["nodeName"], &made["status"]["phase"]),
+        (&created["spec"]["nodeName"], &created["status"]["phase"]),
         (&json!("n1"), &json!("Running"))
     );
+
     for container in [&known, &unknown] {
         node.plugin("DEL", container, &node.config("1.0.0")).unwrap();
     }
@@ -558,7 +613,7 @@ fn pods_are_registered_once_the_api_is_back_and_created_objects_are_deleted() {
 
 #[test]
 fn runtimes_find_configuration_and_plugin() {
-    let node = Node::start(Api::default());
+    let node = Node::start(FakeApi::default());
     let written = node.read("net.d/10-svcnet.conflist");
     let written: Value = serde_json::from_str(&written).unwrap();
     assert_eq!(written["plugins"][0]["type"], "svcnet-cni");
@@ -567,7 +622,7 @@ fn runtimes_find_configuration_and_plugin() {
 
 #[test]
 fn loopback_is_set_up_without_the_daemon() {
-    let mut node = Node::start(Api::default());
+    let mut node = Node::start(FakeApi::default());
     node.stop();
     let container = Container::new("lo");
     let config = json!({ "cniVersion": "1.0.0", "name": "cni-loopback", "type": "loopback" });
@@ -575,6 +630,7 @@ fn loopback_is_set_up_without_the_daemon() {
         node.plugin("CHECK", &container, &config).unwrap_err()["details"],
         "lo is down"
     );
+
     let result = node.plugin("ADD", &container, &config).unwrap();
     assert_eq!(
         result,
@@ -586,30 +642,33 @@ fn loopback_is_set_up_without_the_daemon() {
             "dns": {},
         })
     );
-    assert!(container.run("ping -c 1 -W 5 127.0.0.1").0);
+    assert!(container.run("ping -c 1 -W 5 127.0.0.1").success);
     assert_eq!(node.plugin("CHECK", &container, &config), Ok(Value::Null));
+
     for _ in 0..2 {
         assert_eq!(node.plugin("DEL", &container, &config), Ok(Value::Null));
     }
-    assert!(!container.run("ip link show lo up").1.contains("lo"));
+    assert!(!container.run("ip link show lo up").stdout.contains("lo"));
     assert_eq!(
         node.plugin("DEL", &Container::without_netns("lo"), &config),
         Ok(Value::Null)
     );
-    let behind = json!({
+
+    let chained = json!({
         "cniVersion": "1.0.0", "name": "n", "type": "loopback",
         "prevResult": { "cniVersion": "1.0.0", "ips": [{ "address": "10.9.9.9/32" }] },
     });
     assert_eq!(
-        node.plugin("ADD", &container, &behind).unwrap(),
-        behind["prevResult"]
+        node.plugin("ADD", &container, &chained).unwrap(),
+        chained["prevResult"]
     );
 }
 
 #[test]
 fn a_node_with_two_families_gives_an_address_of_each() {
-    let node = Node::start_with(Api::default(), &["10.244.1.0/24", "fd00:10:244:1::/64"]);
+    let node = Node::start_with(FakeApi::default(), &["10.244.1.0/24", "fd00:10:244:1::/64"]);
     let container = Container::new("dual");
+
     let result = add(&node, &container);
     let addresses: Vec<&Value> = result["ips"]
         .as_array()
@@ -622,8 +681,10 @@ fn a_node_with_two_families_gives_an_address_of_each() {
         result["routes"][1],
         json!({ "dst": "::/0", "gw": "fd00:10:244:1::1" })
     );
-    assert!(container.run("ping -c 1 -W 5 10.244.1.1").0);
-    assert!(container.run("ping -6 -c 1 -W 5 fd00:10:244:1::1").0);
+
+    assert!(container.run("ping -c 1 -W 5 10.244.1.1").success);
+    assert!(container.run("ping -6 -c 1 -W 5 fd00:10:244:1::1").success);
+
     let mut config = node.config("1.0.0");
     config["prevResult"] = result;
     assert_eq!(node.plugin("CHECK", &container, &config), Ok(Value::Null));
@@ -631,36 +692,53 @@ fn a_node_with_two_families_gives_an_address_of_each() {
 
 #[test]
 fn an_exhausted_node_reports_it_and_reuses_freed_addresses() {
-    let node = Node::start_with(Api::default(), &["10.244.1.0/30"]);
-    let (first, second) = (Container::new("first"), Container::new("second"));
+    let node = Node::start_with(FakeApi::default(), &["10.244.1.0/30"]);
+    let first = Container::new("first");
+    let second = Container::new("second");
     add(&node, &first);
+
     let error = node.plugin("ADD", &second, &node.config("1.0.0")).unwrap_err();
-    let wanted =
+    let expected =
         "failed to allocate for range 0: no IP addresses available in range set: 10.244.1.1-10.244.1.2";
-    assert_eq!((&error["code"], &error["msg"]), (&json!(101), &json!(wanted)));
+    assert_eq!((&error["code"], &error["msg"]), (&json!(101), &json!(expected)));
+
     node.plugin("DEL", &first, &node.config("1.0.0")).unwrap();
     assert_eq!(add(&node, &second)["ips"][0]["address"], "10.244.1.2/32");
 }
 
+fn can_ping(container: &Container, address: &str) -> bool {
+    container.run(&format!("ping -c 1 -W 1 {address}")).success
+}
+
+fn has_probe_link(node: &Node) -> bool {
+    node.run("ip link show svcnet-probe").success
+}
+
 #[test]
 fn the_agent_releases_its_address_on_the_pod_network_for_a_container() {
-    let mut node = Node::start(Api::default());
+    let mut node = Node::start(FakeApi::default());
     let pod = Container::new("pod");
     node.plugin("ADD", &pod, &node.config("1.0.0")).unwrap();
-    let pings = |address: &str| pod.run(&format!("ping -c 1 -W 1 {address}")).0;
-    eventually("the agent answers", || pings("10.244.1.254"));
-    assert_eq!(node.leases(), 1, "it has no lease");
+    eventually("the agent answers", || can_ping(&pod, "10.244.1.254"));
+    assert_eq!(node.lease_count(), 1, "it has no lease");
+
     // A container may request the same address.
     let other = Container::new("other");
     let mut config = node.config("1.0.0");
     config["runtimeConfig"] = json!({ "ips": ["10.244.1.254"] });
     node.plugin("ADD", &other, &config).unwrap();
-    assert!(other.run("ip address show eth0").1.contains("10.244.1.254/32"));
-    eventually("the container answers", || pings("10.244.1.254"));
+    assert!(
+        other
+            .run("ip address show eth0")
+            .stdout
+            .contains("10.244.1.254/32")
+    );
+    eventually("the container answers", || can_ping(&pod, "10.244.1.254"));
+
     node.restart();
-    let place = |node: &Node| node.run("ip link show svcnet-probe").0;
-    eventually("the agent has another address", || place(&node));
-    assert!(pings("10.244.1.254"), "the container keeps its own");
+    eventually("the agent has another address", || has_probe_link(&node));
+    assert!(can_ping(&pod, "10.244.1.254"), "the container keeps its own");
+
     node.stop();
-    assert!(!place(&node), "it is removed with the agent");
+    assert!(!has_probe_link(&node), "it is removed with the agent");
 }

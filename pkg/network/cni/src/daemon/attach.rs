@@ -35,8 +35,8 @@ impl Server {
         let netns = NetNs::open_path(path).context(code::CONTAINER_GONE, "failed to open netns")?;
 
         let _lock = self.container_locks.lock(attachment.container());
-        let mut rt = Rtnl::open().map_err(failed)?;
-        self.clear_unfinished(&mut rt, &netns, &network, attachment)?;
+        let mut rt = Rtnl::open().map_err(attach_error)?;
+        self.clear_incomplete_attachment(&mut rt, &netns, &network, attachment)?;
 
         let pod = request
             .pod
@@ -46,9 +46,9 @@ impl Server {
         let pod_link = pod_link(&lease, &network);
 
         // Sync to disk while the kernel creates the link.
-        let syncing = spawn_blocking(|| unsynced.sync());
-        let created = self.set_up(&mut rt, &netns, &lease, &pod_link);
-        let synced = wait_for_sync(syncing).context(code::IO, "failed to write the lease");
+        let sync_task = spawn_blocking(|| unsynced.sync());
+        let created = self.set_up_container(&mut rt, &netns, &lease, &pod_link);
+        let synced = wait_for_sync(sync_task).context(code::IO, "failed to write the lease");
         let created = match (created, synced) {
             (Ok(created), Ok(())) => created,
             (Err(error), _) | (_, Err(error)) => {
@@ -61,13 +61,13 @@ impl Server {
 
         self.registrar.register(&lease, network.host);
         tracing::info!(%attachment, address = ?lease.addresses, "container attached");
-        let result = self.result(&lease, &pod_link, &created, path);
+        let result = self.add_result(&lease, &pod_link, &created, path);
         Ok(result.render(request.config.version, request.config.prev_result.as_ref()))
     }
 
     /// A second ADD for a complete attachment is an error. An incomplete one was left by a killed agent: its
     /// links are deleted, and ADD starts over.
-    fn clear_unfinished(
+    fn clear_incomplete_attachment(
         &self,
         rt: &mut Rtnl,
         netns: &NetNs,
@@ -78,15 +78,18 @@ impl Server {
             return Ok(());
         };
 
-        let complete = link::check(rt, netns, &pod_link(&lease, network)).is_ok_and(|wrong| wrong.is_empty());
+        let is_complete =
+            link::check(rt, netns, &pod_link(&lease, network)).is_ok_and(|mismatches| mismatches.is_empty());
         // A link repair also completes the link of an interrupted ADD, whose caller has no result yet.
         let was_repaired = self.repaired.lock().remove(attachment);
-        if complete && !was_repaired {
-            return Err(exists(&link::Error::Exists(attachment.ifname().to_string())));
+        if is_complete && !was_repaired {
+            return Err(exists_error(&link::Error::Exists(
+                attachment.ifname().to_string(),
+            )));
         }
 
-        link::delete(rt, attachment).map_err(failed)?;
-        bandwidth::delete(rt, attachment).map_err(failed)
+        link::delete(rt, attachment).map_err(attach_error)?;
+        bandwidth::delete(rt, attachment).map_err(attach_error)
     }
 
     fn reserve(
@@ -106,28 +109,28 @@ impl Server {
             unpinned: !request.config.macspoofchk,
         };
 
-        let refused = match self.try_reserve(&request, sets) {
+        let rejection = match self.try_reserve(&request, sets) {
             Err(error) if matches!(error.code, code::EXHAUSTED | code::ADDRESS | code::PORT_TAKEN) => error,
             other => return other,
         };
 
         // The address or port may belong to a container that no longer exists. The address may also be the
         // agent's own.
-        let vanished = self.release_vanished().unwrap_or_else(|error| {
+        let released = self.release_stale_leases().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot release addresses of containers that no longer exist");
             0
         });
 
         // Hold the lock, so that the agent does not reclaim its address before the container has it.
         let mut probe = self.probe_namespace.lock();
-        let is_probe_deleted = refused.code != code::PORT_TAKEN
+        let is_probe_deleted = rejection.code != code::PORT_TAKEN
             && self.delete_probe(&mut probe).unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot release the agent's own address");
                 false
             });
 
-        if vanished == 0 && !is_probe_deleted {
-            return Err(refused);
+        if released == 0 && !is_probe_deleted {
+            return Err(rejection);
         }
 
         self.try_reserve(&request, sets)
@@ -160,7 +163,7 @@ impl Server {
         ipam.reserve(request, sets).map_err(ipam_error)
     }
 
-    fn set_up(
+    fn set_up_container(
         &self,
         rt: &mut Rtnl,
         netns: &NetNs,
@@ -168,22 +171,22 @@ impl Server {
         pod_link: &PodLink,
     ) -> Result<CreatedLink, CniError> {
         if let Some(isolation) = &self.isolation {
-            let subject = IsolatedContainer {
+            let container = IsolatedContainer {
                 late: lease.pod.as_ref().is_some_and(|pod| self.is_unknown(pod)),
                 ..IsolatedContainer::from(lease)
             };
             isolation
-                .enforce(subject)
+                .enforce(container)
                 .context(code::ISOLATION, "failed to isolate the container")?;
         }
 
         let created = link::add(rt, netns, pod_link).map_err(|error| match error {
-            link::Error::Exists(_) => exists(&error),
-            other => failed(other),
+            link::Error::Exists(_) => exists_error(&error),
+            other => attach_error(other),
         })?;
         bandwidth::apply(rt, &lease.attachment, &lease.runtime.bandwidth, pod_link.mtu)
             .context(code::KERNEL, "failed to limit the bandwidth")?;
-        self.map_ports_of(lease)?;
+        self.map_host_ports(lease)?;
         Ok(created)
     }
 
@@ -214,7 +217,7 @@ impl Server {
         !Handle::current().block_on(known).unwrap_or(true)
     }
 
-    fn result(&self, lease: &Lease, link: &PodLink, created: &CreatedLink, netns: &Path) -> AddResult {
+    fn add_result(&self, lease: &Lease, link: &PodLink, created: &CreatedLink, netns: &Path) -> AddResult {
         let interfaces = vec![
             interface(BRIDGE_NAME, created.bridge_mac, link.mtu, None),
             interface(&link.host_name, Some(created.host_mac), link.mtu, None),
@@ -269,8 +272,8 @@ fn interface(name: &str, mac: Option<MacAddr>, mtu: u32, sandbox: Option<&Path>)
 }
 
 /// A join error means that the runtime is shutting down and the lease may not be on disk.
-fn wait_for_sync(syncing: JoinHandle<Result<(), ipam::Error>>) -> anyhow::Result<()> {
-    Ok(Handle::current().block_on(syncing)??)
+fn wait_for_sync(sync_task: JoinHandle<Result<(), ipam::Error>>) -> anyhow::Result<()> {
+    Ok(Handle::current().block_on(sync_task)??)
 }
 
 /// The lease of an interrupted ADD may be from the node's previous pod CIDR, or have other settings.
@@ -303,13 +306,13 @@ fn ipam_error(error: ipam::Error) -> CniError {
     CniError::new(code, error.to_string())
 }
 
-fn failed(error: impl ToString) -> CniError {
+fn attach_error(error: impl ToString) -> CniError {
     CniError::new(code::KERNEL, "failed to attach the container").because(error)
 }
 
-fn exists(error: &link::Error) -> CniError {
+fn exists_error(error: &link::Error) -> CniError {
     CniError {
         code: code::EXISTS,
-        ..failed(error)
+        ..attach_error(error)
     }
 }

@@ -38,25 +38,25 @@ impl Server {
             }
 
             // A later plugin, such as the reference plugin `tuning`, may have changed the MAC address.
-            let own = previous
+            let container_interface = previous
                 .interfaces
                 .iter()
                 .find(|interface| interface.sandbox.is_some() && interface.name == attachment.ifname());
-            if let Some(mac) = own.and_then(|interface| interface.mac.parse().ok()) {
+            if let Some(mac) = container_interface.and_then(|interface| interface.mac.parse().ok()) {
                 desired.mac = mac;
             }
         }
 
         let path = request.netns.as_deref().unwrap_or(Path::new(""));
         let netns = NetNs::open_path(path).context(code::CONTAINER_GONE, "failed to open netns")?;
-        let mut wrong = link_mismatches(&lease, &netns, &desired)
+        let mut mismatches = link_mismatches(&lease, &netns, &desired)
             .context(code::KERNEL, "failed to read the container's network")?;
-        wrong.extend(self.port_mismatches(&lease)?);
+        mismatches.extend(self.port_mismatches(&lease)?);
 
-        if wrong.is_empty() {
+        if mismatches.is_empty() {
             Ok(())
         } else {
-            Err(changed_error(wrong.join("; ")))
+            Err(changed_error(mismatches.join("; ")))
         }
     }
 

@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn a_failed_attempt_does_not_release_the_lock() {
         let locks = ContainerLocks::default();
-        let held = locks.lock("web");
+        let guard = locks.lock("web");
 
         assert!(locks.try_lock("web").is_none());
         assert!(
@@ -73,7 +73,7 @@ mod tests {
         );
         assert!(locks.try_lock("db").is_some());
 
-        drop(held);
+        drop(guard);
         assert!(locks.try_lock("web").is_some());
     }
 }

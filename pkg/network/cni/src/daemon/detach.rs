@@ -59,21 +59,21 @@ impl Server {
     /// several runtimes may share the network, so a container that is not listed may belong to another
     /// runtime.
     pub(super) fn gc(&self) -> Result<(), CniError> {
-        self.clean_up().context(
+        self.collect_garbage().context(
             code::KERNEL,
             "failed to clean up after containers that no longer exist",
         )
     }
 
     /// Removes leases without containers, and links without leases.
-    pub(super) fn clean_up(&self) -> anyhow::Result<()> {
-        self.release_vanished()?;
-        self.delete_orphans()
+    pub(super) fn collect_garbage(&self) -> anyhow::Result<()> {
+        self.release_stale_leases()?;
+        self.delete_orphaned_links()
     }
 
     /// Releases the leases of containers whose namespace and link are gone, as after a reboot, or after a
     /// runtime has lost a container. Returns their number.
-    pub(super) fn release_vanished(&self) -> anyhow::Result<usize> {
+    pub(super) fn release_stale_leases(&self) -> anyhow::Result<usize> {
         let mut rt = Rtnl::open()?;
         let links: HashSet<String> = rt.links()?.into_iter().map(|l| l.name).collect();
         let leases: Vec<Lease> = self.ipam().leases().cloned().collect();
@@ -85,7 +85,8 @@ impl Server {
                 continue;
             }
             let written = self.ipam().written_at(attachment);
-            if !is_gone(&lease) && !written.is_some_and(|written| is_from_earlier_boot(&lease, written)) {
+            if !is_netns_gone(&lease) && !written.is_some_and(|written| is_from_earlier_boot(&lease, written))
+            {
                 continue;
             }
 
@@ -93,8 +94,8 @@ impl Server {
             let Some(_lock) = self.container_locks.try_lock(attachment.container()) else {
                 continue;
             };
-            let same = self.ipam().get(attachment) == Some(&lease);
-            if !same || rt.link(&link::host_name(attachment))?.is_some() {
+            let is_unchanged = self.ipam().get(attachment) == Some(&lease);
+            if !is_unchanged || rt.link(&link::host_name(attachment))?.is_some() {
                 continue;
             }
 
@@ -127,7 +128,7 @@ impl Server {
 
     /// Deletes our links that have no lease: ADD writes the lease first, so they are orphaned. The link of a
     /// running container is kept: it has no address from which to rebuild its lease.
-    fn delete_orphans(&self) -> anyhow::Result<()> {
+    fn delete_orphaned_links(&self) -> anyhow::Result<()> {
         let mut rt = Rtnl::open()?;
         let links = rt.links()?;
         let bridge = links.iter().find(|l| l.name == BRIDGE_NAME).map(|l| l.index);
@@ -142,7 +143,7 @@ impl Server {
                 continue;
             }
 
-            let is_new = self.unleased.lock().insert(link.clone());
+            let is_new = self.unleased_links.lock().insert(link.clone());
             if is_new {
                 tracing::warn!(%link, "the link of a running container has neither a lease nor an address");
             }
@@ -182,7 +183,7 @@ fn has_link(lease: &Lease, name: &str) -> bool {
 /// Whether a container's namespace no longer exists. If it exists without the link, the container is still
 /// running, and its DEL will follow. But a path in `/proc` may now belong to another process, so for such
 /// paths the link's existence decides.
-fn is_gone(lease: &Lease) -> bool {
+fn is_netns_gone(lease: &Lease) -> bool {
     match NetNs::open_path(&lease.netns) {
         Ok(netns) if lease.netns.starts_with(Path::new("/proc")) => {
             let found = Rtnl::open_in(&netns).and_then(|mut rt| rt.link(lease.attachment.ifname()));

@@ -46,12 +46,12 @@ use crate::hostport::{EmptyTables, LOOPBACK_SOURCE};
 use crate::ipam::{self, Ipam};
 use crate::registrar::Reporter;
 use crate::{Config, bridge, conflist, cri, leases_dir, link, link_repair, other_bridges, socket_path};
-use repair::Repairs;
+use repair::LinkRepairer;
 use serve::{Network, Server};
 
-const CALL_BYTES_MAX: u64 = 1 << 20;
+const REQUEST_BYTES_MAX: u64 = 1 << 20;
 /// The timeout for a plugin to send its request.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Debounce delay: changes by other programs come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The delay before empty tables are removed, because the next container may need them.
@@ -92,7 +92,7 @@ impl CniDaemon {
             rt: Rtnl::shared()?,
             component,
             backoff: Backoff::default(),
-            own: None,
+            local_node: None,
             underlay: None,
             bridge: None,
             has_wireguard: false,
@@ -136,7 +136,7 @@ impl CniDaemon {
     pub async fn run(mut self) -> anyhow::Result<()> {
         let topics = [Group::Link, Group::Address, Group::Route, Group::Neighbour].map(Topic::Of);
         let mut monitor = ChangeMonitor::open(&topics)?;
-        let mut repairs = Repairs::new(Arc::clone(&self.server));
+        let mut repairer = LinkRepairer::new(Arc::clone(&self.server));
         self.server.recover_leases().context("rebuild lost leases")?;
 
         let socket = self.maintainer.socket.clone();
@@ -145,48 +145,51 @@ impl CniDaemon {
 
         self.start_reporting();
         self.spawn(repair::maintain_host_ports(Arc::clone(&self.server)));
-        self.maintainer.reconcile();
+        self.maintainer.collect_garbage();
 
-        let mut next_pass = Instant::now() + RESYNC_INTERVAL;
-        let mut next_reconciliation = Instant::now() + RESYNC_INTERVAL;
+        let mut next_reconcile = Instant::now() + RESYNC_INTERVAL;
+        let mut next_resync = Instant::now() + RESYNC_INTERVAL;
         let mut poll = svcnet_runtime::ticks::every(POLL_INTERVAL);
+
         loop {
             tokio::select! {
                 () = self.shutdown.cancelled() => break,
                 change = self.nodes.recv() => {
                     let Some(change) = change else { break };
-                    if self.maintainer.take(change) {
-                        next_pass = Instant::now();
+                    if self.maintainer.handle_node_change(change) {
+                        next_reconcile = Instant::now();
                     }
                 }
                 events = monitor.next() => {
                     let events = events.context("watch the network")?;
                     for event in &events {
-                        repairs.take(event);
+                        repairer.handle_event(event);
                     }
+
                     if events.iter().any(|e| self.maintainer.is_affected_by(e)) {
-                        next_pass = next_pass.min(Instant::now() + DEBOUNCE);
+                        next_reconcile = next_reconcile.min(Instant::now() + DEBOUNCE);
                     }
                 }
-                () = repairs.step() => {}
-                () = sleep_until(next_pass) => {
-                    if Instant::now() >= next_reconciliation {
-                        next_reconciliation = Instant::now() + RESYNC_INTERVAL;
-                        self.resync(&mut repairs);
+                () = repairer.step() => {}
+                () = sleep_until(next_reconcile) => {
+                    if Instant::now() >= next_resync {
+                        next_resync = Instant::now() + RESYNC_INTERVAL;
+                        self.resync(&mut repairer);
                     }
+
                     let previous = self.server.network();
-                    let pause = self.maintainer.pass().await;
-                    next_pass = Instant::now() + pause;
+                    let delay = self.maintainer.reconcile().await;
+                    next_reconcile = Instant::now() + delay;
                     if self.server.network() != previous {
-                        repairs.check_all();
+                        repairer.check_all();
                     }
                 }
                 () = self.server.table_emptied.notified() => {
-                    next_pass = next_pass.min(Instant::now() + EMPTY_TABLE_DELAY);
+                    next_reconcile = next_reconcile.min(Instant::now() + EMPTY_TABLE_DELAY);
                 }
                 _ = poll.tick() => {
                     if self.maintainer.has_drifted(&mut listener) {
-                        next_pass = Instant::now();
+                        next_reconcile = Instant::now();
                     }
                 }
                 accepted = listener.accept() => match accepted {
@@ -208,10 +211,10 @@ impl CniDaemon {
     }
 
     /// Checks the state that produces no events.
-    fn resync(&self, repairs: &mut Repairs) {
-        self.maintainer.reconcile();
-        if !repairs.has_notifications() {
-            repairs.check_all();
+    fn resync(&self, repairer: &mut LinkRepairer) {
+        self.maintainer.collect_garbage();
+        if !repairer.has_notifications() {
+            repairer.check_all();
         }
     }
 
@@ -264,16 +267,16 @@ fn open_leases(dir: &Path) -> Result<Ipam, ipam::Error> {
 
 async fn serve(mut stream: UnixStream, server: Arc<Server>) {
     let exchange = async {
-        let mut call = Vec::new();
+        let mut request = Vec::new();
         timeout(
-            CALL_TIMEOUT,
-            (&mut stream).take(CALL_BYTES_MAX).read_to_end(&mut call),
+            REQUEST_TIMEOUT,
+            (&mut stream).take(REQUEST_BYTES_MAX).read_to_end(&mut request),
         )
         .await??;
 
         // Kernel and disk operations block briefly.
-        let answer = svcnet_runtime::task::spawn_blocking(move || server.answer(&call)).await?;
-        stream.write_all(&answer).await
+        let response = svcnet_runtime::task::spawn_blocking(move || server.handle_request(&request)).await?;
+        stream.write_all(&response).await
     };
 
     if let Err(error) = exchange.await {
@@ -290,13 +293,13 @@ struct BridgeMaintainer {
     rt: Rtnl<Shared>,
     component: Component,
     backoff: Backoff,
-    own: Option<LocalNode>,
+    local_node: Option<LocalNode>,
     underlay: Option<String>,
     /// The index of the bridge.
     bridge: Option<u32>,
     has_wireguard: bool,
     sysctls: Sysctls,
-    /// Whether the last pass succeeded.
+    /// Whether the last reconciliation succeeded.
     is_converged: bool,
     socket_error: Option<String>,
     server: Arc<Server>,
@@ -320,26 +323,26 @@ impl LocalNode {
 
 impl BridgeMaintainer {
     /// Handles a Node change, and returns whether it affects this node's pod networks.
-    fn take(&mut self, change: Change<Node>) -> bool {
+    fn handle_node_change(&mut self, change: Change<Node>) -> bool {
         let next = match &change {
             Change::Reset(nodes) => nodes
                 .iter()
-                .find(|node| self.is_own(node))
+                .find(|node| self.is_local_node(node))
                 .map(|node| LocalNode::of(node)),
-            Change::Apply(node) if self.is_own(node) => Some(LocalNode::of(node)),
+            Change::Apply(node) if self.is_local_node(node) => Some(LocalNode::of(node)),
             // Pods keep their networks when the Node is deleted, because it may be created again.
             Change::Apply(_) | Change::Delete(_) => return false,
         };
 
-        let first = self.own.is_none();
-        let changed = next.is_some() && next != self.own;
+        let first = self.local_node.is_none();
+        let changed = next.is_some() && next != self.local_node;
         if next.is_some() {
-            self.own = next;
+            self.local_node = next;
         }
         changed || first
     }
 
-    fn is_own(&self, node: &Node) -> bool {
+    fn is_local_node(&self, node: &Node) -> bool {
         node.metadata.name.as_deref() == Some(&self.node_name)
     }
 
@@ -357,28 +360,28 @@ impl BridgeMaintainer {
         match event {
             Event::Lost | Event::Address(..) => true,
             Event::Link(change, link) => {
-                let is_loose_port = *change == ChangeKind::Set
+                let is_detached_port = *change == ChangeKind::Set
                     && link.up
                     && link.master.is_none()
                     && link.name.starts_with("veth");
                 let is_lost_probe = link.name == PROBE_NAME
-                    && (*change == ChangeKind::Deleted || !link_repair::is_plugged(link));
+                    && (*change == ChangeKind::Deleted || !link_repair::is_attached(link));
                 // Every new bridge must get its own filter settings.
                 link.kind == Kind::Bridge
                     || link.name == BRIDGE_NAME
                     || is_lost_probe
                     || self.underlay.as_ref().is_none_or(|name| *name == link.name)
-                    || is_loose_port
+                    || is_detached_port
             }
             Event::Route(..) | Event::LocalDeleted(_) | Event::Neighbour(..) | Event::Fdb(..) => false,
         }
     }
 
     /// Reconciles the pod network, and returns the delay until the next run.
-    async fn pass(&mut self) -> Duration {
-        let passed = self.try_pass().await;
-        self.is_converged = passed.is_ok();
-        let Err(error) = passed else {
+    async fn reconcile(&mut self) -> Duration {
+        let result = self.try_reconcile().await;
+        self.is_converged = result.is_ok();
+        let Err(error) = result else {
             if self.backoff.reset() {
                 tracing::info!("this node's pod network is ready");
             }
@@ -389,7 +392,7 @@ impl BridgeMaintainer {
         let text = reason(&*error);
         if self.backoff.should_log(&text) {
             // Every new node waits for a pod CIDR.
-            if self.own.as_ref().is_none_or(|own| own.cidrs.is_empty()) {
+            if self.local_node.as_ref().is_none_or(|node| node.cidrs.is_empty()) {
                 tracing::info!(reason = %text, "this node's pod network is not ready yet");
             } else {
                 tracing::warn!(reason = %text, "cannot set up this node's pod network");
@@ -401,31 +404,31 @@ impl BridgeMaintainer {
         self.backoff.next_jittered_delay()
     }
 
-    fn reconcile(&self) {
-        if let Err(error) = self.server.clean_up() {
+    fn collect_garbage(&self) {
+        if let Err(error) = self.server.collect_garbage() {
             tracing::warn!(%error, "cannot clean up after containers that no longer exist");
         }
     }
 
-    async fn try_pass(&mut self) -> anyhow::Result<()> {
-        let mut own = match &self.own {
-            Some(own) if !own.cidrs.is_empty() => own.clone(),
+    async fn try_reconcile(&mut self) -> anyhow::Result<()> {
+        let mut local_node = match &self.local_node {
+            Some(local_node) if !local_node.cidrs.is_empty() => local_node.clone(),
             _ => bail!("waiting for a pod CIDR for node {}", self.node_name),
         };
 
-        let (mtu, lacks_ipv6) = self.mtu().await?;
-        if let Some(reason) = lacks_ipv6 {
+        let (mtu, ipv6_problem) = self.mtu().await?;
+        if let Some(reason) = ipv6_problem {
             // The overlay reports this problem. Pods still work with IPv4 alone.
-            own.cidrs.retain(|cidr| cidr.gateway().is_ipv4());
-            if own.cidrs.is_empty() {
+            local_node.cidrs.retain(|cidr| cidr.gateway().is_ipv4());
+            if local_node.cidrs.is_empty() {
                 return Err(reason.into());
             }
         }
 
         let ports = self.server.attachments().iter().map(link::host_name).collect();
-        let desired = bridge::desired(&own.cidrs, mtu, ports);
-        let kept = other_bridges::keep_filters(&mut self.rt, &self.sysctls).await;
-        for op in kept.context("keep iptables filtering on other bridges")? {
+        let desired = bridge::desired(&local_node.cidrs, mtu, ports);
+        let preserved = other_bridges::preserve_filters(&mut self.rt, &self.sysctls).await;
+        for op in preserved.context("keep iptables filtering on other bridges")? {
             tracing::info!(%op, "enabled iptables filtering on another bridge, because svcnet disables the host-wide \
                  setting");
         }
@@ -444,9 +447,9 @@ impl BridgeMaintainer {
         self.server.verify_host_ports(EmptyTables::Remove)?;
 
         let network = Network {
-            cidrs: own.cidrs,
+            cidrs: local_node.cidrs,
             mtu,
-            host: own.host,
+            host: local_node.host,
         };
         self.server.set_network(network.clone());
         self.install()?;
@@ -506,8 +509,8 @@ impl BridgeMaintainer {
 
         let conf_dir = self.config.cni_conf_dir.as_deref();
         let bin_dir = self.config.cni_bin_dir.as_deref();
-        conf_dir.is_some_and(|dir| lacks_file(dir, conflist::FILE_NAME))
-            || bin_dir.is_some_and(|dir| lacks_file(dir, conflist::PLUGIN))
+        conf_dir.is_some_and(|dir| is_file_missing(dir, conflist::FILE_NAME))
+            || bin_dir.is_some_and(|dir| is_file_missing(dir, conflist::PLUGIN))
             || conf_dir.is_some_and(|dir| !conflist::competing_configs(dir).is_empty())
             || other_bridges::is_host_filtering()
     }
@@ -516,22 +519,22 @@ impl BridgeMaintainer {
     async fn mtu(&mut self) -> anyhow::Result<(u32, Option<TooSmallForIpv6>)> {
         let found = underlay::find(&mut self.rt, &self.config.underlay, &OWN_LINKS).await;
         match (found?, self.config.mtu) {
-            (Ok(underlay), wanted) => {
+            (Ok(underlay), configured) => {
                 self.underlay = Some(underlay.name.clone());
                 if self.has_wireguard {
-                    return Ok(underlay.with_wireguard(wanted));
+                    return Ok(underlay.with_wireguard(configured));
                 }
 
                 let encapsulates = !self.config.direct;
                 let mtu = if encapsulates {
-                    underlay.pod_mtu(wanted)
+                    underlay.pod_mtu(configured)
                 } else {
-                    wanted.unwrap_or(underlay.mtu)
+                    configured.unwrap_or(underlay.mtu)
                 };
                 let smallest = mtu.min(underlay.mtu);
                 Ok((mtu, underlay.lacks_ipv6(smallest, encapsulates)))
             }
-            (Err(_), Some(wanted)) => Ok((wanted, None)),
+            (Err(_), Some(configured)) => Ok((configured, None)),
             (Err(reason), None) => Err(reason.into()),
         }
     }
@@ -548,6 +551,6 @@ impl BridgeMaintainer {
     }
 }
 
-fn lacks_file(dir: &Path, name: &str) -> bool {
+fn is_file_missing(dir: &Path, name: &str) -> bool {
     fs::symlink_metadata(dir.join(name)).is_err()
 }

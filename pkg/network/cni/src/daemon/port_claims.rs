@@ -12,11 +12,11 @@ use crate::ipam::Lease;
 use crate::protocol::{Attachment, CniError, HostIp, PortMapping, code};
 
 impl Server {
-    /// Claims the ports of all leases except that of `leaving`, and returns the ports to map.
-    pub(super) fn claim_host_ports(&self, leaving: Option<&Attachment>) -> hostport::Desired {
+    /// Claims the ports of all leases except that of `excluded`, and returns the ports to map.
+    pub(super) fn claim_host_ports(&self, excluded: Option<&Attachment>) -> hostport::Desired {
         let mut leases = Vec::new();
         for lease in self.ipam().leases() {
-            if !lease.runtime.port_mappings.is_empty() && Some(&lease.attachment) != leaving {
+            if !lease.runtime.port_mappings.is_empty() && Some(&lease.attachment) != excluded {
                 leases.push(lease.clone());
             }
         }
@@ -27,12 +27,12 @@ impl Server {
                 .flat_map(|lease| claims(lease, self.has_kubelet))
                 .collect();
             let ledger = arbiter.claim_blocking(Role::Cni, claims.into_iter().collect());
-            let waiting: BTreeSet<&Claim> = waiting(&ledger).map(|entry| &entry.claim).collect();
+            let pending: BTreeSet<&Claim> = pending_entries(&ledger).map(|entry| &entry.claim).collect();
 
             for lease in &mut leases {
                 let holder = holder(lease, self.has_kubelet);
                 let mappings = &mut lease.runtime.port_mappings;
-                mappings.retain(|mapping| !waiting.contains(&claim(&holder, mapping)));
+                mappings.retain(|mapping| !pending.contains(&claim(&holder, mapping)));
             }
         }
 
@@ -40,7 +40,7 @@ impl Server {
     }
 
     /// Fails if the lease lacks one of the ports that have just been claimed for it.
-    pub(super) fn check_held(&self, lease: &Lease) -> Result<(), CniError> {
+    pub(super) fn check_ports_granted(&self, lease: &Lease) -> Result<(), CniError> {
         let Some(arbiter) = self.arbiter.get() else {
             return Ok(());
         };
@@ -49,7 +49,7 @@ impl Server {
         let holder = holder(lease, self.has_kubelet);
         for mapping in &lease.runtime.port_mappings {
             let claim = claim(&holder, mapping);
-            let entry = waiting(&ledger).find(|entry| entry.claim == claim);
+            let entry = pending_entries(&ledger).find(|entry| entry.claim == claim);
             if let Some(refusal) = entry.and_then(|entry| entry.refusal.as_ref()) {
                 let error = CniError::new(code::PORT_TAKEN, format!("host port {mapping} is already in use"));
                 return Err(error.because(refusal));
@@ -66,12 +66,15 @@ pub(super) async fn watch_arbiter(server: Arc<Server>) {
         return;
     };
 
-    let mut known = decisions.borrow().entries_of(Role::Cni).to_vec();
+    let mut previous = decisions.borrow().entries_of(Role::Cni).to_vec();
     while decisions.changed().await.is_ok() {
         let entries = decisions.borrow_and_update().entries_of(Role::Cni).to_vec();
         // ADD and DEL map and unmap their own ports.
-        let has_waiting = known.iter().chain(&entries).any(|entry| entry.refusal.is_some());
-        if has_waiting && entries != known && server.network().is_some() {
+        let has_pending = previous
+            .iter()
+            .chain(&entries)
+            .any(|entry| entry.refusal.is_some());
+        if has_pending && entries != previous && server.network().is_some() {
             let server = Arc::clone(&server);
             if let Ok(Err(error)) = spawn_blocking(move || server.verify_host_ports(EmptyTables::Keep)).await
             {
@@ -79,11 +82,11 @@ pub(super) async fn watch_arbiter(server: Arc<Server>) {
             }
         }
 
-        known = entries;
+        previous = entries;
     }
 }
 
-fn waiting(ledger: &Ledger) -> impl Iterator<Item = &Entry> {
+fn pending_entries(ledger: &Ledger) -> impl Iterator<Item = &Entry> {
     ledger
         .entries_of(Role::Cni)
         .iter()

@@ -33,7 +33,7 @@ impl Server {
         let is_current = current
             .as_ref()
             .is_some_and(|current| current.cidrs == network.cidrs && current.mtu == network.mtu);
-        if is_current && is_plugged_in(rt)? {
+        if is_current && is_probe_attached(rt)? {
             return Ok(());
         }
         self.delete_link(rt, &mut current)?;
@@ -46,8 +46,8 @@ impl Server {
                 addresses.push((address, cidr.gateway()));
             }
         }
-        let own: Vec<IpAddr> = addresses.iter().map(|(address, _)| *address).collect();
-        let Some(first) = own.first() else {
+        let probe_addresses: Vec<IpAddr> = addresses.iter().map(|(address, _)| *address).collect();
+        let Some(first) = probe_addresses.first() else {
             // No address is free for the probe namespace.
             self.probe_source.send_replace(Some(ProbeSource::host()));
             return Ok(());
@@ -65,14 +65,17 @@ impl Server {
                 *current = Some(ProbeNamespace {
                     cidrs: network.cidrs.clone(),
                     mtu: network.mtu,
-                    addresses: own.clone(),
+                    addresses: probe_addresses.clone(),
                 });
-                self.probe_source
-                    .send_replace(Some(ProbeSource::attached(netns, PROBE_NAME, own)));
+                self.probe_source.send_replace(Some(ProbeSource::attached(
+                    netns,
+                    PROBE_NAME,
+                    probe_addresses,
+                )));
                 Ok(())
             }
             Err(error) => {
-                for address in own {
+                for address in probe_addresses {
                     self.ipam().unhold(address);
                 }
                 self.probe_source.send_replace(Some(ProbeSource::host()));
@@ -118,8 +121,10 @@ fn create_namespace(rt: &mut Rtnl, link: &PodLink) -> Result<NetNs, link::Error>
     Ok(netns)
 }
 
-fn is_plugged_in(rt: &mut Rtnl) -> Result<bool, link::Error> {
+fn is_probe_attached(rt: &mut Rtnl) -> Result<bool, link::Error> {
     let bridge = rt.link(BRIDGE_NAME)?;
-    let own = rt.link(PROBE_NAME)?;
-    Ok(own.is_some_and(|own| link_repair::is_plugged(&own) && own.master == bridge.map(|b| b.index)))
+    let Some(probe) = rt.link(PROBE_NAME)? else {
+        return Ok(false);
+    };
+    Ok(link_repair::is_attached(&probe) && probe.master == bridge.map(|bridge| bridge.index))
 }

@@ -45,11 +45,11 @@ impl Server {
             .map(|link| link.index);
 
         let leased: BTreeSet<String> = self.attachments().iter().map(link::host_name).collect();
-        let unleased: Vec<&Link> = links
+        let unleased_links: Vec<&Link> = links
             .iter()
             .filter(|link| link::is_host_end(link, bridge) && !leased.contains(&link.name))
             .collect();
-        if unleased.is_empty() {
+        if unleased_links.is_empty() {
             return Ok(());
         }
 
@@ -63,8 +63,8 @@ impl Server {
         };
         let paths = namespace_paths(&mut rt);
 
-        for host in unleased {
-            let Some(mut lease) = self.lease_in_kernel(&mut rt, host, &networks)? else {
+        for host in unleased_links {
+            let Some(mut lease) = self.rebuild_lease(&mut rt, host, &networks)? else {
                 continue;
             };
             lease.netns = host
@@ -84,13 +84,8 @@ impl Server {
 
     /// Builds a lease from the kernel's state; `None` if the link has no address. `networks` are the bridge's
     /// networks.
-    fn lease_in_kernel(
-        &self,
-        rt: &mut Rtnl,
-        host: &Link,
-        networks: &[IpNet],
-    ) -> anyhow::Result<Option<Lease>> {
-        let (end, observed) = match rt.peer_of(host) {
+    fn rebuild_lease(&self, rt: &mut Rtnl, host: &Link, networks: &[IpNet]) -> anyhow::Result<Option<Lease>> {
+        let (pod_end, observed) = match rt.peer_of(host) {
             Ok(Some(peer)) => peer,
             Ok(None) => return Ok(None),
             Err(error) => {
@@ -101,19 +96,19 @@ impl Server {
             }
         };
 
-        let mac = end.mac.map(MacAddr::new);
+        let mac = pod_end.mac.map(MacAddr::new);
         let mut addresses = pod_addresses(&observed, mac, networks);
 
         let ipam = self.ipam();
         addresses.retain(|address| !ipam.leases().any(|lease| lease.addresses.contains(address)));
         addresses.truncate(ADDRESSES_MAX);
-        let named = ipam
+        let damaged = ipam
             .damaged()
-            .find(|named| link::host_name(named) == host.name)
+            .find(|damaged| link::host_name(damaged) == host.name)
             .cloned();
         drop(ipam);
 
-        let Some(attachment) = named.or_else(|| link::placeholder(&host.name, &end.name)) else {
+        let Some(attachment) = damaged.or_else(|| link::placeholder(&host.name, &pod_end.name)) else {
             return Ok(None);
         };
         let Some(first) = addresses.first() else {
@@ -138,7 +133,7 @@ impl Server {
         }))
     }
 
-    fn unidentified(&self) -> Vec<Lease> {
+    fn unidentified_leases(&self) -> Vec<Lease> {
         self.ipam()
             .leases()
             .filter(|lease| lease.serial == RECOVERED && lease.pod.is_none())
@@ -147,8 +142,8 @@ impl Server {
     }
 
     /// Identifies the pod of each rebuilt lease, if exactly one of these pods has its address.
-    fn identify(&self, pods: &[Pod]) {
-        for mut lease in self.unidentified() {
+    fn identify_leases(&self, pods: &[Pod]) {
+        for mut lease in self.unidentified_leases() {
             let owners: Vec<&Pod> = pods.iter().filter(|pod| has_address_of(pod, &lease)).collect();
             let [owner] = owners[..] else { continue };
 
@@ -194,13 +189,13 @@ pub(super) async fn identify_pods(server: &Arc<Server>, node: &str) {
     let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
     let mut backoff = Backoff::default();
 
-    while !server.unidentified().is_empty() {
+    while !server.unidentified_leases().is_empty() {
         match api.list_leniently(&on_node).await {
             Ok(pods) => {
                 let server = Arc::clone(server);
                 let pods: Vec<Pod> = pods.into_iter().collect();
                 // Fails only while the runtime shuts down.
-                _ = svcnet_runtime::task::spawn_blocking(move || server.identify(&pods)).await;
+                _ = svcnet_runtime::task::spawn_blocking(move || server.identify_leases(&pods)).await;
                 return;
             }
             Err(error) => {

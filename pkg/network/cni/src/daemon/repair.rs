@@ -43,16 +43,16 @@ struct DirtyLinks {
 type Failures = BTreeMap<String, Option<String>>;
 
 /// Collects the links that may be damaged, and repairs them on a blocking thread.
-pub(super) struct Repairs {
+pub(super) struct LinkRepairer {
     server: Arc<Server>,
     peers: Option<PeerMonitor>,
     dirty: DirtyLinks,
-    due: Option<Instant>,
+    next_run: Option<Instant>,
     running: Option<JoinHandle<anyhow::Result<Failures>>>,
     backoff: Backoff,
 }
 
-impl Repairs {
+impl LinkRepairer {
     pub(super) fn new(server: Arc<Server>) -> Self {
         let peers = PeerMonitor::open().inspect_err(|error| {
             tracing::info!(%error, "cannot watch the namespaces of pods (needs CAP_NET_BROADCAST): checking them once a minute");
@@ -61,7 +61,7 @@ impl Repairs {
             server,
             peers: peers.ok(),
             dirty: DirtyLinks::default(),
-            due: None,
+            next_run: None,
             running: None,
             backoff: Backoff::default(),
         }
@@ -78,7 +78,7 @@ impl Repairs {
     }
 
     /// Handles an event from the host's namespace.
-    pub(super) fn take(&mut self, notification: &Notification) {
+    pub(super) fn handle_event(&mut self, notification: &Notification) {
         let (change, link) = match notification {
             Notification::Event(Event::Lost) => return self.check_all(),
             Notification::Event(Event::Link(change, link)) => (*change, link),
@@ -86,7 +86,7 @@ impl Repairs {
         };
 
         let is_intact = match &link.name {
-            name if link::is_host_name(name) => link.lower_up && link_repair::is_plugged(link),
+            name if link::is_host_name(name) => link.lower_up && link_repair::is_attached(link),
             name if bandwidth::is_ifb_name(name) => link.up,
             _ => return,
         };
@@ -99,12 +99,16 @@ impl Repairs {
 
     fn schedule(&mut self, delay: Duration) {
         let deadline = Instant::now() + delay;
-        self.due = Some(self.due.map_or(deadline, |due| due.min(deadline)));
+        self.next_run = Some(self.next_run.map_or(deadline, |next_run| next_run.min(deadline)));
     }
 
     /// Waits for the next step, and runs it. Cancel safe.
     pub(super) async fn step(&mut self) {
-        let due = if self.running.is_some() { None } else { self.due };
+        let next_run = if self.running.is_some() {
+            None
+        } else {
+            self.next_run
+        };
         tokio::select! {
             deletion = if_any(self.peers.as_mut().map(PeerMonitor::next)) => match deletion {
                 Ok(PeerDeletion::In(netns)) => {
@@ -117,10 +121,10 @@ impl Repairs {
                     self.peers = None;
                 }
             },
-            () = if_any(due.map(sleep_until)) => {
+            () = if_any(next_run.map(sleep_until)) => {
                 let server = Arc::clone(&self.server);
                 let dirty = std::mem::take(&mut self.dirty);
-                self.due = None;
+                self.next_run = None;
                 self.running = Some(spawn_blocking(move || server.repair_links(&dirty)));
             }
             result = if_any(self.running.as_mut()) => {
@@ -209,8 +213,8 @@ impl Server {
         let netns = NetNs::open_path(&lease.netns).ok();
         let mut is_repaired = match (rt.link(&desired.host_name)?, &netns) {
             (Some(host), Some(netns)) => {
-                let is_replugged = link_repair::repair_host_end(rt, &host)?;
-                link_repair::repair_pod_end(rt, &host, netns, &desired)? || is_replugged
+                let is_reattached = link_repair::repair_host_end(rt, &host)?;
+                link_repair::repair_pod_end(rt, &host, netns, &desired)? || is_reattached
             }
             (Some(host), None) => link_repair::repair_host_end(rt, &host)?,
             (None, Some(netns)) if self.is_namespace_of(lease, netns)? && !desired.addresses.is_empty() => {

@@ -51,7 +51,7 @@ impl Network {
     }
 }
 
-/// Handles calls, each on its own thread.
+/// Handles requests, each on its own thread.
 pub(super) struct Server {
     started: Instant,
     component: Component,
@@ -72,7 +72,7 @@ pub(super) struct Server {
     /// The attachments whose links were repaired since their ADD.
     pub(super) repaired: Mutex<BTreeSet<Attachment>>,
     /// Links of containers without a lease that have already been logged.
-    pub(super) unleased: Mutex<BTreeSet<String>>,
+    pub(super) unleased_links: Mutex<BTreeSet<String>>,
     pub(super) container_locks: ContainerLocks,
     pub(super) isolation: Option<Arc<dyn Isolation>>,
     pub(super) cluster_dns: Vec<IpAddr>,
@@ -102,7 +102,7 @@ impl Server {
             table_emptied: Notify::new(),
             ports_mapped: Notify::new(),
             repaired: Mutex::default(),
-            unleased: Mutex::default(),
+            unleased_links: Mutex::default(),
             container_locks: ContainerLocks::default(),
             isolation: config.isolation.clone(),
             cluster_dns: config.cluster_dns.clone(),
@@ -187,14 +187,14 @@ impl Server {
     }
 
     /// Maps the ports of a new lease.
-    pub(super) fn map_ports_of(&self, lease: &Lease) -> Result<(), CniError> {
+    pub(super) fn map_host_ports(&self, lease: &Lease) -> Result<(), CniError> {
         if lease.runtime.port_mappings.is_empty() {
             return Ok(());
         }
 
         let mut host_ports = self.host_ports.lock();
         let desired = self.claim_host_ports(None);
-        self.check_held(lease)?;
+        self.check_ports_granted(lease)?;
         self.ports_mapped.notify_one();
         sync(&mut host_ports, &desired, EmptyTables::Keep).context(code::KERNEL, "failed to map host ports")
     }
@@ -228,37 +228,37 @@ impl Server {
     }
 
     /// Handles an encoded request.
-    pub(super) fn answer(&self, call: &[u8]) -> Vec<u8> {
+    pub(super) fn handle_request(&self, bytes: &[u8]) -> Vec<u8> {
         let start = Instant::now();
-        let parsed = serde_json::from_slice::<Invocation>(call)
+        let parsed = serde_json::from_slice::<Invocation>(bytes)
             .context(code::DECODE, "failed to decode the plugin's request")
             .and_then(|invocation| invocation.parse());
-        let (command, answer) = match parsed {
+        let (command, response) = match parsed {
             Ok(request) => (Some(request.command), self.serve(&request)),
             Err(error) => (None, Err(error)),
         };
 
         let elapsed = start.elapsed();
         let label = command.map_or("invalid", Command::as_str);
-        let failure = answer.as_ref().err().map_or(0, |e| e.code).to_string();
-        metrics::counter!("svcnet_cni_requests_total", "command" => label, "code" => failure).increment(1);
+        let error_code = response.as_ref().err().map_or(0, |e| e.code).to_string();
+        metrics::counter!("svcnet_cni_requests_total", "command" => label, "code" => error_code).increment(1);
         metrics::histogram!("svcnet_cni_request_duration_seconds", "command" => label).record(elapsed);
 
-        let answer = match answer {
+        let response = match response {
             Ok(value) => Answer::Result(value),
             Err(error) => {
                 tracing::warn!(?command, %error, "a CNI request failed");
                 Answer::Error(error)
             }
         };
-        serde_json::to_vec(&answer).unwrap_or_default()
+        serde_json::to_vec(&response).unwrap_or_default()
     }
 
     fn serve(&self, request: &Request) -> Result<Value, CniError> {
         let attachment = request
             .attachment
             .as_ref()
-            .map(|named| self.ipam().resolve(named));
+            .map(|requested| self.ipam().resolve(requested));
 
         match (&attachment, request.command) {
             (Some(attachment), Command::Add) => {

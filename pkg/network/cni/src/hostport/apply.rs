@@ -43,7 +43,7 @@ pub struct HostPorts {
     socket: Option<Socket>,
     /// The state in the kernel; unknown at first, after a failure, and when another program may have changed
     /// it.
-    held: Option<Observed>,
+    observed: Option<Observed>,
 }
 
 impl HostPorts {
@@ -53,13 +53,13 @@ impl HostPorts {
             reserved: reserved.to_vec(),
             addresses: None,
             socket: None,
-            held: None,
+            observed: None,
         }
     }
 
     /// Makes the next [`Self::sync`] read the kernel's state again.
     pub fn invalidate(&mut self) {
-        self.held = None;
+        self.observed = None;
         self.addresses = None;
     }
 
@@ -67,7 +67,7 @@ impl HostPorts {
     /// call starts from the kernel's state.
     pub fn sync(&mut self, desired: &Desired, empty: EmptyTables) -> Result<Plan, Error> {
         let desired = &self.contents(desired)?;
-        let cached = self.held.take();
+        let cached = self.observed.take();
         let mut socket = match self.socket.take() {
             Some(socket) => socket,
             None => Socket::open()?,
@@ -75,8 +75,8 @@ impl HostPorts {
 
         // If another program has changed a table, the kernel rejects a plan that is based on the cached
         // state.
-        let synced = cached.and_then(|held| self.try_sync(&mut socket, desired, &held, empty).ok());
-        let (plan, held) = match synced {
+        let synced = cached.and_then(|cached| self.try_sync(&mut socket, desired, &cached, empty).ok());
+        let (plan, after) = match synced {
             Some(synced) => synced,
             None => {
                 let observed = self.observe(&mut socket)?;
@@ -88,7 +88,7 @@ impl HostPorts {
             }
         };
 
-        self.held = Some(held);
+        self.observed = Some(after);
         self.socket = Some(socket);
         Ok(plan)
     }
@@ -108,8 +108,10 @@ impl HostPorts {
 
     /// Whether a table holds no port.
     pub fn has_empty(&self) -> bool {
-        let Some(held) = &self.held else { return false };
-        held.values().flatten().any(|contents| contents.0.is_empty())
+        let Some(observed) = &self.observed else {
+            return false;
+        };
+        observed.values().flatten().any(|contents| contents.0.is_empty())
     }
 
     fn try_sync(
@@ -178,12 +180,12 @@ pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
     let observed = observe(&mut socket, |_, _| Ok(true))?;
 
     let mut desired = BTreeMap::new();
-    for (family, held) in &observed {
-        let mut remaining = held.clone().unwrap_or_default();
+    for (family, contents) in &observed {
+        let mut remaining = contents.clone().unwrap_or_default();
         remaining.0.retain(|(set, key), value| {
             let container = match &**set {
                 HAIRPIN => Fields(key).ip(*family == Family::Ip6),
-                _ => Target::read(*family, value).map(|to| to.address),
+                _ => Target::read(*family, value).map(|target| target.address),
             };
             container.is_none_or(|address| !addresses.contains(&address))
         });
@@ -216,10 +218,10 @@ pub fn missing<'a>(
 
     let mut missing = Vec::new();
     for (family, ports) in desired(leases) {
-        let held = observed.get(&family).and_then(Option::as_ref);
-        for (port, to) in ports {
-            if !held.is_some_and(|held| held.maps(port.map(), port.key(), to.value())) {
-                missing.push((port, to));
+        let contents = observed.get(&family).and_then(Option::as_ref);
+        for (port, target) in ports {
+            if !contents.is_some_and(|contents| contents.maps(port.map(), port.key(), target.value())) {
+                missing.push((port, target));
             }
         }
     }
@@ -236,10 +238,10 @@ pub(crate) fn mappings_to(addresses: &[IpAddr]) -> Result<Vec<PortMapping>, Erro
 
     let mut found = BTreeSet::new();
     for (family, contents) in &observed {
-        for (slot, value) in contents.iter().flat_map(|contents| &contents.0) {
+        for (element, value) in contents.iter().flat_map(|contents| &contents.0) {
             if let Some(target) = Target::read(*family, value)
                 && addresses.contains(&target.address)
-                && let Some(frontend) = Frontend::read(*family, slot)
+                && let Some(frontend) = Frontend::read(*family, element)
                 && let Some(mapping) = mapping(frontend, target)
             {
                 found.insert(mapping);
@@ -250,13 +252,13 @@ pub(crate) fn mappings_to(addresses: &[IpAddr]) -> Result<Vec<PortMapping>, Erro
     // A port that is open in each family of the container has no hostIP.
     let mut merged = BTreeSet::new();
     for mut mapping in found.iter().copied() {
-        let is_everywhere = addresses.iter().all(|address| {
+        let is_in_all_families = addresses.iter().all(|address| {
             found.contains(&PortMapping {
                 host_ip: Some(all_of_family(*address)),
                 ..mapping
             })
         });
-        if is_everywhere && !matches!(mapping.host_ip, Some(HostIp::One(_))) {
+        if is_in_all_families && !matches!(mapping.host_ip, Some(HostIp::One(_))) {
             mapping.host_ip = None;
         }
         merged.insert(mapping);
@@ -349,8 +351,8 @@ fn delete_udp_flows(socket: &mut Socket, plan: &Plan) -> Result<(), Error> {
         })?;
         for entry in entries {
             // Flows that are only forwarded by this host are not ours.
-            let to = Packet::to(entry.original.destination.ip());
-            if Rtnl::open()?.way_of(to)? == RouteLookup::Here {
+            let packet = Packet::to(entry.original.destination.ip());
+            if Rtnl::open()?.way_of(packet)? == RouteLookup::Here {
                 conntrack::delete(socket, &entry)?;
             }
         }
@@ -362,9 +364,11 @@ fn delete_udp_flows(socket: &mut Socket, plan: &Plan) -> Result<(), Error> {
 fn changed_udp_ports(plan: &Plan, family: Family) -> BTreeSet<u16> {
     plan.0
         .iter()
-        .filter(|(of, _)| *of == family)
+        .filter(|(op_family, _)| *op_family == family)
         .filter_map(|(_, op)| match op {
-            Operation::Change(Change::Delete(slot) | Change::Add(slot, _)) => Frontend::read(family, slot),
+            Operation::Change(Change::Delete(element) | Change::Add(element, _)) => {
+                Frontend::read(family, element)
+            }
             _ => None,
         })
         .filter(|frontend| frontend.protocol == Protocol::Udp)

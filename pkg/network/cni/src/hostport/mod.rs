@@ -107,7 +107,7 @@ pub fn conflict<'a>(
                 .runtime
                 .port_mappings
                 .iter()
-                .any(|theirs| overlap(mapping, theirs))
+                .any(|existing| overlap(mapping, existing))
             {
                 return Some((*mapping, other));
             }
@@ -127,13 +127,13 @@ fn is_same_pod(request: &AddressRequest<'_>, lease: &Lease) -> bool {
 /// Whether both mappings would be open on the same address. A port with a hostIP takes precedence over one
 /// without, so these do not conflict.
 fn overlap(a: &PortMapping, b: &PortMapping) -> bool {
-    let same_place = match (a.host_ip, b.host_ip) {
+    let same_address = match (a.host_ip, b.host_ip) {
         (Some(HostIp::One(a)), Some(HostIp::One(b))) => a == b,
         (Some(HostIp::One(_)), _) | (_, Some(HostIp::One(_))) => false,
         (Some(HostIp::All4), Some(HostIp::All6)) | (Some(HostIp::All6), Some(HostIp::All4)) => false,
         _ => true,
     };
-    same_place && a.host_port == b.host_port && a.protocol == b.protocol
+    same_address && a.host_port == b.host_port && a.protocol == b.protocol
 }
 
 #[cfg(test)]

@@ -49,27 +49,31 @@ pub fn plan(
         .collect();
 
     for family in [Family::Ip, Family::Ip6] {
-        let nothing = Contents::default();
-        let wanted = desired.get(&family).unwrap_or(&nothing);
-        let held = observed.get(&family);
-        if desired.contains_key(&family) && !matches!(held, Some(Some(_))) {
+        let no_contents = Contents::default();
+        let desired_contents = desired.get(&family).unwrap_or(&no_contents);
+        let current = observed.get(&family);
+        if desired.contains_key(&family) && !matches!(current, Some(Some(_))) {
             ops.push((family, Operation::MakeTable));
         }
 
         // Ports are deleted one by one even if the table is deleted, because the plan must show which flows
         // to delete.
-        let changes = wanted.changes_from(held.and_then(Option::as_ref).unwrap_or(&nothing));
+        let changes = desired_contents.changes_from(current.and_then(Option::as_ref).unwrap_or(&no_contents));
         for change in changes {
             ops.push((family, Operation::Change(change)));
         }
 
-        if let Some(held) = held
+        if let Some(current) = current
             && !desired.contains_key(&family)
         {
             match empty {
                 EmptyTables::Keep => {
                     // A table that differs from its declaration still has unknown contents.
-                    let contents = if held.is_some() { Some(nothing) } else { None };
+                    let contents = if current.is_some() {
+                        Some(no_contents)
+                    } else {
+                        None
+                    };
                     after.insert(family, contents);
                 }
                 EmptyTables::Remove => ops.push((family, Operation::RemoveTable)),
@@ -86,13 +90,13 @@ impl fmt::Display for Plan {
             match op {
                 Operation::MakeTable => writeln!(f, "{family} create table")?,
                 Operation::RemoveTable => writeln!(f, "{family} delete table")?,
-                Operation::Change(Change::Delete(slot)) => {
-                    writeln!(f, "{family} - {}", table::slot_text(*family, slot))?
+                Operation::Change(Change::Delete(element)) => {
+                    writeln!(f, "{family} - {}", table::element_text(*family, element))?
                 }
-                Operation::Change(Change::Add(slot, value)) => {
-                    write!(f, "{family} + {}", table::slot_text(*family, slot))?;
+                Operation::Change(Change::Add(element, value)) => {
+                    write!(f, "{family} + {}", table::element_text(*family, element))?;
                     match Target::read(*family, value) {
-                        Some(to) => writeln!(f, " : {to}")?,
+                        Some(target) => writeln!(f, " : {target}")?,
                         None => writeln!(f)?,
                     }
                 }

@@ -56,19 +56,29 @@ pub(super) const fn table(family: Family) -> Table {
 pub(super) fn ruleset(family: Family, reserved: &[IpAddr]) -> Ruleset {
     let port_key = &[Field::L4Proto, Field::Dport];
     let address_key = &[Field::Daddr, Field::L4Proto, Field::Dport];
-    let before = PRIORITY_DSTNAT - 10;
-    let nat = PRIORITY_DSTNAT + 1;
+    let guard_priority = PRIORITY_DSTNAT - 10;
+    let nat_priority = PRIORITY_DSTNAT + 1;
 
-    let mut ruleset = sets(Ruleset::new(table(family), "svcnet host ports"), family)
-        .chain(Chain::base("prerouting", ChainKind::Nat, Hook::Prerouting, nat))
-        .chain(Chain::base("output", ChainKind::Nat, Hook::Output, nat))
+    let mut ruleset = add_sets(Ruleset::new(table(family), "svcnet host ports"), family)
+        .chain(Chain::base(
+            "prerouting",
+            ChainKind::Nat,
+            Hook::Prerouting,
+            nat_priority,
+        ))
+        .chain(Chain::base("output", ChainKind::Nat, Hook::Output, nat_priority))
         .chain(Chain::base(
             "postrouting",
             ChainKind::Nat,
             Hook::Postrouting,
             PRIORITY_SRCNAT - 1,
         ))
-        .chain(Chain::base("guard", ChainKind::Filter, Hook::Prerouting, before))
+        .chain(Chain::base(
+            "guard",
+            ChainKind::Filter,
+            Hook::Prerouting,
+            guard_priority,
+        ))
         .chain(Chain::regular(DISPATCH));
 
     for chain in ["prerouting", "output"] {
@@ -105,7 +115,7 @@ pub(super) fn ruleset(family: Family, reserved: &[IpAddr]) -> Ruleset {
                 .comment("hairpin: a container connects to itself"),
         );
 
-    loopback(ruleset, family)
+    add_loopback_rules(ruleset, family)
 }
 
 /// The types of the keys and values that contain an address.
@@ -136,7 +146,7 @@ impl AddressTypes {
     }
 }
 
-fn sets(ruleset: Ruleset, family: Family) -> Ruleset {
+fn add_sets(ruleset: Ruleset, family: Family) -> Ruleset {
     use DataType::{Port, Proto};
     let AddressTypes {
         address,
@@ -159,7 +169,7 @@ fn sets(ruleset: Ruleset, family: Family) -> Ruleset {
     }
 }
 
-fn loopback(ruleset: Ruleset, family: Family) -> Ruleset {
+fn add_loopback_rules(ruleset: Ruleset, family: Family) -> Ruleset {
     match family {
         Family::Ip => {
             let loopback = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8));
@@ -219,9 +229,9 @@ fn masquerade(source: IpNet) -> Rule {
 /// The elements for these ports; `addresses` are the host's own.
 pub(super) fn contents(family: Family, ports: &Ports, addresses: &BTreeSet<IpAddr>) -> Contents {
     let mut contents = Contents::default();
-    for (port, to) in ports {
-        contents.map(port.map(), port.key(), to.value());
-        contents.add(HAIRPIN, Concat::new().ip(to.address).ip(to.address));
+    for (port, target) in ports {
+        contents.map(port.map(), port.key(), target.value());
+        contents.add(HAIRPIN, Concat::new().ip(target.address).ip(target.address));
         if family == Family::Ip6 && port.address.is_none() {
             contents.add(LOOPBACK, port.key());
         }
@@ -283,9 +293,9 @@ impl Target {
 }
 
 /// An element's set and key as text.
-pub(super) fn slot_text(family: Family, slot: &ElementKey) -> String {
-    let (set, key) = slot;
-    if let Some(frontend) = Frontend::read(family, slot) {
+pub(super) fn element_text(family: Family, element: &ElementKey) -> String {
+    let (set, key) = element;
+    if let Some(frontend) = Frontend::read(family, element) {
         return format!("{set} {frontend}");
     }
 

@@ -29,15 +29,17 @@ fn mapping(host_port: u16, protocol: &str) -> serde_json::Value {
     json!({ "hostPort": host_port, "containerPort": 80, "protocol": protocol })
 }
 
-fn on(host_ip: &str, host_port: u16) -> serde_json::Value {
+fn mapping_on(host_ip: &str, host_port: u16) -> serde_json::Value {
     let mut mapping = mapping(host_port, "tcp");
     mapping["hostIp"] = json!(host_ip);
     mapping
 }
 
 fn contents(desired: &Desired) -> BTreeMap<Family, Contents> {
-    let of = |(family, ports): (&Family, _)| (*family, table::contents(*family, ports, &BTreeSet::new()));
-    desired.iter().map(of).collect()
+    desired
+        .iter()
+        .map(|(family, ports)| (*family, table::contents(*family, ports, &BTreeSet::new())))
+        .collect()
 }
 
 fn observed(desired: &Desired) -> Observed {
@@ -47,7 +49,7 @@ fn observed(desired: &Desired) -> Observed {
         .collect()
 }
 
-fn text(desired: &Desired, observed: &Observed) -> String {
+fn plan_text(desired: &Desired, observed: &Observed) -> String {
     plan(&contents(desired), observed, EmptyTables::Remove)
         .0
         .to_string()
@@ -61,13 +63,14 @@ fn from_nothing_to_ports_and_back() {
             1,
             "web",
             &dual,
-            json!([mapping(8080, "tcp"), on("172.30.0.11", 81)]),
+            json!([mapping(8080, "tcp"), mapping_on("172.30.0.11", 81)]),
         ),
         lease(2, "dns", &["10.244.1.3"], json!([mapping(5353, "udp")])),
     ];
     let both = desired(leases.iter());
+
     assert_eq!(
-        text(&both, &Observed::new()),
+        plan_text(&both, &Observed::new()),
         "ip create table\n\
          ip + address-ports 172.30.0.11:81/tcp : 10.244.1.2:80\n\
          ip + hairpin 10.244.1.2\n\
@@ -79,9 +82,10 @@ fn from_nothing_to_ports_and_back() {
          ip6 + loopback *:8080/tcp\n\
          ip6 + ports *:8080/tcp : [fd00::2]:80\n"
     );
+
     let dns = desired(leases[1..].iter());
     assert_eq!(
-        text(&dns, &observed(&both)),
+        plan_text(&dns, &observed(&both)),
         "ip - address-ports 172.30.0.11:81/tcp\n\
          ip - hairpin 10.244.1.2\n\
          ip - ports *:8080/tcp\n\
@@ -90,68 +94,87 @@ fn from_nothing_to_ports_and_back() {
          ip6 - ports *:8080/tcp\n\
          ip6 delete table\n"
     );
-    let nothing = desired([].iter());
+
+    let no_ports = desired([].iter());
     assert_eq!(
-        text(&nothing, &observed(&dns)),
+        plan_text(&no_ports, &observed(&dns)),
         "ip - hairpin 10.244.1.3\nip - ports *:5353/udp\nip delete table\n"
     );
+
     let foreign = Observed::from([(Family::Ip, None)]);
-    assert_eq!(text(&nothing, &foreign), "ip delete table\n");
-    assert!(text(&both, &foreign).starts_with("ip create table\n"));
+    assert_eq!(plan_text(&no_ports, &foreign), "ip delete table\n");
+    assert!(plan_text(&both, &foreign).starts_with("ip create table\n"));
+}
+
+fn frontends(desired: &Desired, family: Family) -> Vec<String> {
+    desired[&family].keys().map(ToString::to_string).collect()
 }
 
 #[test]
 fn host_addresses_choose_the_family() {
     let mappings = json!([
-        on("0.0.0.0", 1),
-        on("::", 2),
-        on("172.30.0.11", 3),
-        on("fd01::1", 4)
+        mapping_on("0.0.0.0", 1),
+        mapping_on("::", 2),
+        mapping_on("172.30.0.11", 3),
+        mapping_on("fd01::1", 4)
     ]);
-    let got = desired([lease(1, "web", &["10.244.1.2", "fd00::2"], mappings)].iter());
-    let ports = |family| -> Vec<String> { got[&family].keys().map(ToString::to_string).collect() };
-    assert_eq!(ports(Family::Ip), ["*:1/tcp", "172.30.0.11:3/tcp"]);
-    assert_eq!(ports(Family::Ip6), ["*:2/tcp", "[fd01::1]:4/tcp"]);
-    let plan = text(&got, &Observed::new());
+    let ports = desired([lease(1, "web", &["10.244.1.2", "fd00::2"], mappings)].iter());
+
+    assert_eq!(frontends(&ports, Family::Ip), ["*:1/tcp", "172.30.0.11:3/tcp"]);
+    assert_eq!(frontends(&ports, Family::Ip6), ["*:2/tcp", "[fd01::1]:4/tcp"]);
+
+    let plan = plan_text(&ports, &Observed::new());
     let loopback: Vec<&str> = plan.lines().filter(|line| line.contains("loopback")).collect();
     assert_eq!(loopback, ["ip6 + loopback *:2/tcp"]);
+}
+
+/// Describes the conflict between an existing lease and a new one with these mappings.
+fn find_conflict(existing: &Lease, mappings: serde_json::Value, pod: &str) -> Option<String> {
+    let next = lease(2, pod, &["10.244.1.3"], mappings);
+    let request = AddressRequest {
+        attachment: &next.attachment,
+        network: &next.network,
+        netns: &next.netns,
+        pod: next.pod.as_ref(),
+        runtime: &next.runtime,
+        unpinned: false,
+    };
+
+    let (mapping, holder) = conflict(&request, [existing, &next].into_iter())?;
+    Some(format!("{mapping} {}", holder.attachment))
 }
 
 #[test]
 fn a_host_port_belongs_to_one_pod_and_may_move_to_its_successor() {
     let first = lease(1, "web", &["10.244.1.2"], json!([mapping(8080, "tcp")]));
-    let holder = |mappings: serde_json::Value, pod: &str| {
-        let next = lease(2, pod, &["10.244.1.3"], mappings);
-        let request = AddressRequest {
-            attachment: &next.attachment,
-            network: &next.network,
-            netns: &next.netns,
-            pod: next.pod.as_ref(),
-            runtime: &next.runtime,
-            unpinned: false,
-        };
-        let found = conflict(&request, [&first, &next].into_iter());
-        found.map(|(mapping, with)| format!("{mapping} {}", with.attachment))
-    };
     let taken = Some("8080/tcp eth0 of container c1".to_string());
+
     assert_eq!(
-        holder(json!([mapping(81, "tcp"), mapping(8080, "tcp")]), "other"),
+        find_conflict(&first, json!([mapping(81, "tcp"), mapping(8080, "tcp")]), "other"),
         taken
     );
-    assert_eq!(holder(json!([mapping(8080, "udp")]), "other"), None);
-    assert_eq!(holder(json!([on("172.30.0.11", 8080)]), "other"), None);
     assert_eq!(
-        holder(json!([on("0.0.0.0", 8080)]), "other").as_ref(),
+        find_conflict(&first, json!([mapping(8080, "udp")]), "other"),
+        None
+    );
+    assert_eq!(
+        find_conflict(&first, json!([mapping_on("172.30.0.11", 8080)]), "other"),
+        None
+    );
+    assert_eq!(
+        find_conflict(&first, json!([mapping_on("0.0.0.0", 8080)]), "other").as_ref(),
         taken.as_ref()
     );
-    assert_eq!(holder(json!([mapping(8080, "tcp")]), "web"), None);
+    assert_eq!(find_conflict(&first, json!([mapping(8080, "tcp")]), "web"), None);
+
     let next = lease(2, "web", &["10.244.1.3"], json!([mapping(8080, "tcp")]));
     let both = desired([&next, &first].into_iter());
     let target = both[&Family::Ip].values().next().unwrap();
     assert_eq!(target.to_string(), "10.244.1.3:80");
-    let back = desired([&first].into_iter());
+
+    let reverted = desired([&first].into_iter());
     assert_eq!(
-        text(&back, &observed(&both)),
+        plan_text(&reverted, &observed(&both)),
         "ip - hairpin 10.244.1.3\n\
          ip - ports *:8080/tcp\n\
          ip + hairpin 10.244.1.2\n\
@@ -160,36 +183,40 @@ fn a_host_port_belongs_to_one_pod_and_may_move_to_its_successor() {
 }
 
 /// The kernel's state after a plan.
-fn carry_out(plan: &Plan, mut held: Observed) -> Observed {
+fn apply_to_model(plan: &Plan, mut kernel: Observed) -> Observed {
     for (family, op) in &plan.0 {
-        let contents = held.entry(*family).or_default();
+        let contents = kernel.entry(*family).or_default();
         let valid = match op {
-            Operation::RemoveTable => held.remove(family).is_some(),
+            Operation::RemoveTable => kernel.remove(family).is_some(),
             Operation::MakeTable => {
                 *contents = Some(Contents::default());
                 true
             }
-            Operation::Change(Change::Delete(slot)) => contents.as_mut().unwrap().0.remove(slot).is_some(),
-            Operation::Change(Change::Add(slot, value)) => contents
+            Operation::Change(Change::Delete(element)) => {
+                contents.as_mut().unwrap().0.remove(element).is_some()
+            }
+            Operation::Change(Change::Add(element, value)) => contents
                 .as_mut()
                 .unwrap()
                 .0
-                .insert(slot.clone(), value.clone())
+                .insert(element.clone(), value.clone())
                 .is_none(),
         };
         assert!(valid, "the kernel would refuse {op:?}");
     }
-    held
+
+    kernel
 }
 
-fn some_leases() -> impl Strategy<Value = Vec<Lease>> {
-    let one = (1..9u64, 1..6u16, any::<bool>(), 0..4usize);
-    let lease = one.prop_map(|(serial, port, udp, host)| {
+fn arbitrary_leases() -> impl Strategy<Value = Vec<Lease>> {
+    let parameters = (1..9u64, 1..6u16, any::<bool>(), 0..4usize);
+    let lease = parameters.prop_map(|(serial, port, udp, host)| {
         let host_ips = [None, Some("172.30.0.11"), Some("::"), Some("fd01::1")];
         let mut mapping = mapping(port, if udp { "udp" } else { "tcp" });
         if let Some(ip) = host_ips[host] {
             mapping["hostIp"] = json!(ip);
         }
+
         let addresses = [format!("10.244.1.{serial}"), format!("fd00::{serial}")];
         lease(
             serial,
@@ -205,20 +232,22 @@ proptest! {
     /// Incremental plans and a plan from scratch produce the same state, after which the plan is empty.
     #[test]
     fn every_sequence_of_plans_converges(
-        states in prop::collection::vec((some_leases(), any::<bool>()), 1..5),
+        states in prop::collection::vec((arbitrary_leases(), any::<bool>()), 1..5),
     ) {
-        let mut held = Observed::new();
+        let mut kernel = Observed::new();
         for (leases, remove) in &states {
             let empty = if *remove { EmptyTables::Remove } else { EmptyTables::Keep };
-            let wanted = desired(leases.iter());
-            let (plan, after) = plan(&contents(&wanted), &held, empty);
-            held = carry_out(&plan, held);
-            prop_assert_eq!(&held, &after);
-            let mut filled = held.clone();
-            filled.retain(|_, contents| *remove || contents.as_ref().is_some_and(|c| !c.0.is_empty()));
-            prop_assert_eq!(&filled, &observed(&wanted));
-            let (again, _) = super::plan(&contents(&wanted), &held, empty);
-            prop_assert!(again.is_empty(), "{}", again);
+            let desired_ports = desired(leases.iter());
+            let (plan, after) = plan(&contents(&desired_ports), &kernel, empty);
+            kernel = apply_to_model(&plan, kernel);
+
+            prop_assert_eq!(&kernel, &after);
+            let mut non_empty = kernel.clone();
+            non_empty.retain(|_, contents| *remove || contents.as_ref().is_some_and(|c| !c.0.is_empty()));
+            prop_assert_eq!(&non_empty, &observed(&desired_ports));
+
+            let (next_plan, _) = super::plan(&contents(&desired_ports), &kernel, empty);
+            prop_assert!(next_plan.is_empty(), "{}", next_plan);
         }
     }
 }

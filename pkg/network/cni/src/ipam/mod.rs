@@ -138,13 +138,13 @@ pub struct Ipam {
     dir: PathBuf,
     _lock: Flock<File>,
     leases: HashMap<Attachment, Lease>,
-    taken: BTreeSet<IpAddr>,
+    leased_addresses: BTreeSet<IpAddr>,
     /// The agent's own addresses, which have no lease.
-    held: BTreeSet<IpAddr>,
+    agent_addresses: BTreeSet<IpAddr>,
     /// The newest lease, after which the search for addresses continues.
     last: Option<Lease>,
     /// The serial number in the file [`LAST`].
-    last_in_file: u64,
+    last_file_serial: u64,
     /// Addresses released since startup, with the sequence number of the release.
     released: BTreeMap<IpAddr, u64>,
     releases: u64,
@@ -209,10 +209,10 @@ impl Ipam {
             dir: leases_dir,
             _lock: lock,
             leases: HashMap::new(),
-            taken: BTreeSet::new(),
-            held: BTreeSet::new(),
+            leased_addresses: BTreeSet::new(),
+            agent_addresses: BTreeSet::new(),
             last: None,
-            last_in_file: 0,
+            last_file_serial: 0,
             released: BTreeMap::new(),
             releases: 0,
             damaged: Vec::new(),
@@ -248,9 +248,9 @@ impl Ipam {
 
             self.update_last(&lease);
             if name == LAST {
-                self.last_in_file = lease.serial;
+                self.last_file_serial = lease.serial;
             } else {
-                self.taken.extend(&lease.addresses);
+                self.leased_addresses.extend(&lease.addresses);
                 self.leases.insert(lease.attachment.clone(), lease);
             }
         }
@@ -271,7 +271,7 @@ impl Ipam {
     /// Adds or replaces a rebuilt lease. Its addresses are reserved even if it cannot be written.
     pub(crate) fn adopt(&mut self, lease: Lease) -> Result<(), Error> {
         let written = self.write(&lease);
-        self.taken.extend(&lease.addresses);
+        self.leased_addresses.extend(&lease.addresses);
         self.leases.insert(lease.attachment.clone(), lease);
         // The lease needs no sync, because no container survives a power failure.
         written.map(drop)
@@ -312,10 +312,10 @@ impl Ipam {
         sets: &[RangeSet],
     ) -> Result<(Lease, Unsynced), Error> {
         if let Some(lease) = self.leases.get(request.attachment) {
-            return Ok((lease.clone(), self.unsynced(request.attachment)?));
+            return Ok((lease.clone(), self.reopen_for_sync(request.attachment)?));
         }
 
-        let addresses = self.choose(&request.runtime.ips, sets)?;
+        let addresses = self.choose_addresses(&request.runtime.ips, sets)?;
         let lease = Lease {
             serial: self.last.as_ref().map_or(0, |last| last.serial) + 1,
             attachment: request.attachment.clone(),
@@ -328,7 +328,7 @@ impl Ipam {
         };
         let unsynced = self.write(&lease)?;
 
-        self.taken.extend(&lease.addresses);
+        self.leased_addresses.extend(&lease.addresses);
         for address in &lease.addresses {
             self.released.remove(address);
         }
@@ -339,14 +339,14 @@ impl Ipam {
     }
 
     /// Chooses an address of each set, the requested ones first.
-    fn choose(&self, requested: &[IpAddr], sets: &[RangeSet]) -> Result<Vec<IpAddr>, Error> {
+    fn choose_addresses(&self, requested: &[IpAddr], sets: &[RangeSet]) -> Result<Vec<IpAddr>, Error> {
         let mut requested = requested.to_vec();
         let mut addresses = Vec::with_capacity(sets.len());
         for (index, set) in sets.iter().enumerate() {
-            let wanted = requested.iter().position(|address| set.contains(*address));
-            let wanted = wanted.map(|position| requested.remove(position));
-            let address = match wanted {
-                Some(address) if self.is_taken(address) => {
+            let position = requested.iter().position(|address| set.contains(*address));
+            let preferred = position.map(|position| requested.remove(position));
+            let address = match preferred {
+                Some(address) if self.is_allocated(address) => {
                     return Err(Error::Taken {
                         index,
                         address,
@@ -379,7 +379,7 @@ impl Ipam {
             .find(|address| set.contains(*address));
 
         set.next_free(after, |address| {
-            self.is_taken(address) || self.released.contains_key(&address)
+            self.is_allocated(address) || self.released.contains_key(&address)
         })
         .or_else(|| self.least_recently_released(set))
     }
@@ -387,23 +387,23 @@ impl Ipam {
     fn least_recently_released(&self, set: &RangeSet) -> Option<IpAddr> {
         self.released
             .iter()
-            .filter(|(address, _)| set.contains(**address) && !self.is_taken(**address))
+            .filter(|(address, _)| set.contains(**address) && !self.is_allocated(**address))
             .min_by_key(|(_, sequence)| **sequence)
             .map(|(address, _)| *address)
     }
 
-    fn is_taken(&self, address: IpAddr) -> bool {
-        self.taken.contains(&address) || self.held.contains(&address)
+    fn is_allocated(&self, address: IpAddr) -> bool {
+        self.leased_addresses.contains(&address) || self.agent_addresses.contains(&address)
     }
 
     /// Fails if a set has no free address. An address held by [`Self::hold`] counts as free: containers take
     /// precedence.
     pub fn check_free(&self, sets: &[RangeSet]) -> Result<(), Error> {
-        match self.choose(&[], sets) {
+        match self.choose_addresses(&[], sets) {
             Err(Error::Exhausted { index, .. })
                 if sets
                     .get(index)
-                    .is_some_and(|set| self.held.iter().any(|held| set.contains(*held))) =>
+                    .is_some_and(|set| self.agent_addresses.iter().any(|address| set.contains(*address))) =>
             {
                 Ok(())
             }
@@ -411,20 +411,20 @@ impl Ipam {
         }
     }
 
-    /// Reserves an address of a set for this process until [`Self::unhold`], preferring `wanted`. Returns
+    /// Reserves an address of a set for this process until [`Self::unhold`], preferring `preferred`. Returns
     /// `None` if the set has no free address.
-    pub fn hold(&mut self, set: &RangeSet, wanted: IpAddr) -> Option<IpAddr> {
-        let address = if self.is_taken(wanted) {
+    pub fn hold(&mut self, set: &RangeSet, preferred: IpAddr) -> Option<IpAddr> {
+        let address = if self.is_allocated(preferred) {
             self.next_free(set)?
         } else {
-            wanted
+            preferred
         };
-        self.held.insert(address);
+        self.agent_addresses.insert(address);
         Some(address)
     }
 
     pub fn unhold(&mut self, address: IpAddr) {
-        self.held.remove(&address);
+        self.agent_addresses.remove(&address);
     }
 
     fn owner(&self, address: IpAddr) -> Option<&Attachment> {
@@ -435,7 +435,7 @@ impl Ipam {
     }
 
     /// Returns a sync handle for a lease that a killed process may not have synced.
-    fn unsynced(&self, attachment: &Attachment) -> Result<Unsynced, Error> {
+    fn reopen_for_sync(&self, attachment: &Attachment) -> Result<Unsynced, Error> {
         let path = self.path(attachment);
         let file = File::open(&path).map_err(file_error("open", &path))?;
         Ok(Unsynced { file, path })
@@ -452,10 +452,10 @@ impl Ipam {
     fn write_file(&self, lease: &Lease, path: &Path) -> io::Result<File> {
         fs::create_dir_all(&self.dir)?;
 
-        let draft = self.dir.join(format!(".{}", file_name(&lease.attachment)));
-        let mut file = File::create(&draft)?;
+        let temp_path = self.dir.join(format!(".{}", file_name(&lease.attachment)));
+        let mut file = File::create(&temp_path)?;
         file.write_all(&serde_json::to_vec(lease)?)?;
-        fs::rename(&draft, path)?;
+        fs::rename(&temp_path, path)?;
         Ok(file)
     }
 
@@ -466,16 +466,16 @@ impl Ipam {
         };
 
         let path = self.path(attachment);
-        if lease.serial > self.last_in_file {
+        if lease.serial > self.last_file_serial {
             ignore_missing(fs::rename(&path, self.dir.join(LAST))).map_err(file_error("rename", &path))?;
-            self.last_in_file = lease.serial;
+            self.last_file_serial = lease.serial;
         } else {
             ignore_missing(fs::remove_file(&path)).map_err(file_error("remove", &path))?;
         }
 
         let lease = self.leases.remove(attachment);
         for address in lease.iter().flat_map(|l| &l.addresses) {
-            self.taken.remove(address);
+            self.leased_addresses.remove(address);
             self.releases += 1;
             self.released.insert(*address, self.releases);
         }

@@ -22,7 +22,7 @@ struct Range {
 
 impl Range {
     fn contains(&self, address: IpAddr) -> bool {
-        self.cidr.contains(address) && (self.first..=self.last).contains(&number(address))
+        self.cidr.contains(address) && (self.first..=self.last).contains(&to_bits(address))
     }
 
     fn is_ipv4(&self) -> bool {
@@ -78,7 +78,7 @@ impl RangeSet {
     pub(super) fn next_free(&self, after: Option<IpAddr>, taken: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
         let position = after.and_then(|after| self.0.iter().position(|range| range.contains(after)));
         let (index, start) = match position {
-            Some(index) => (index, after.map(number)),
+            Some(index) => (index, after.map(to_bits)),
             None => (0, None),
         };
         let current = self.0.get(index)?;
@@ -96,7 +96,7 @@ impl RangeSet {
         std::iter::once(tail)
             .chain(others)
             .chain([head])
-            .flat_map(|(cidr, numbers)| numbers.map(move |number| address(cidr, number)))
+            .flat_map(|(cidr, numbers)| numbers.map(move |number| from_bits(cidr, number)))
             .find(|address| !taken(*address))
     }
 }
@@ -107,7 +107,7 @@ impl fmt::Display for RangeSet {
         let ranges: Vec<String> = self
             .0
             .iter()
-            .map(|range| format!("{}-{}", range.display_first, address(range.cidr, range.last)))
+            .map(|range| format!("{}-{}", range.display_first, from_bits(range.cidr, range.last)))
             .collect();
         f.write_str(&ranges.join(","))
     }
@@ -135,8 +135,8 @@ fn range(conf: &RangeConf, cidrs: &[PodCidr]) -> anyhow::Result<Range> {
     let end = conf.range_end.unwrap_or(subnet.broadcast());
     // Only the reserved addresses of the whole network are excluded, not those of the subnet.
     let (lowest, highest) = bounds(cidr);
-    let first = number(start).max(lowest);
-    let last = number(end).min(highest);
+    let first = to_bits(start).max(lowest);
+    let last = to_bits(end).min(highest);
     ensure!(
         subnet.contains(&start) && subnet.contains(&end) && first <= last,
         "ipam.ranges: {start}-{end} is not a range within {subnet}"
@@ -150,7 +150,7 @@ fn range(conf: &RangeConf, cidrs: &[PodCidr]) -> anyhow::Result<Range> {
         display_first: if is_whole {
             cidr.gateway()
         } else {
-            address(cidr, first)
+            from_bits(cidr, first)
         },
     })
 }
@@ -158,19 +158,19 @@ fn range(conf: &RangeConf, cidrs: &[PodCidr]) -> anyhow::Result<Range> {
 /// First and last address for pods. The last one of the network belongs to the relays, and is the broadcast
 /// address for IPv4.
 fn bounds(cidr: PodCidr) -> (u128, u128) {
-    let first = number(cidr.gateway()).saturating_add(1);
-    let last = number(cidr.net().broadcast()).saturating_sub(1);
+    let first = to_bits(cidr.gateway()).saturating_add(1);
+    let last = to_bits(cidr.net().broadcast()).saturating_sub(1);
     (first, last)
 }
 
-fn number(address: IpAddr) -> u128 {
+fn to_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(a) => a.to_bits().into(),
         IpAddr::V6(a) => a.to_bits(),
     }
 }
 
-fn address(cidr: PodCidr, number: u128) -> IpAddr {
+fn from_bits(cidr: PodCidr, number: u128) -> IpAddr {
     match cidr.net() {
         // Numbers within an IPv4 network fit 32 bits.
         IpNet::V4(_) => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
@@ -206,6 +206,7 @@ mod tests {
             next(&v4, Some("10.244.1.6"), &["10.244.1.2"]).as_deref(),
             Some("10.244.1.3")
         );
+
         let all = [
             "10.244.1.2",
             "10.244.1.3",
@@ -218,8 +219,10 @@ mod tests {
             next(&v4, Some("10.244.1.4"), &all[..4]).as_deref(),
             Some("10.244.1.6")
         );
+
         assert_eq!(next(&whole("10.244.1.0/31"), None, &[]), None);
         assert_eq!(next(&whole("10.244.1.0/32"), None, &[]), None);
+
         let v6 = whole("fd00:10:244:1::/64");
         assert_eq!(
             next(&v6, Some("fd00:10:244:1::ff"), &[]).as_deref(),
@@ -249,32 +252,35 @@ mod tests {
             sets[0].to_string(),
             "10.244.1.10-10.244.1.11,10.244.1.32-10.244.1.33"
         );
-        let mut seen = Vec::new();
+
+        let mut allocated = Vec::new();
         let mut after = None;
         for _ in 0..5 {
-            let got = next(&sets[0], after.as_deref(), &[]).unwrap();
-            seen.push(got.clone());
-            after = Some(got);
+            let address = next(&sets[0], after.as_deref(), &[]).unwrap();
+            allocated.push(address.clone());
+            after = Some(address);
         }
-        let round = [
+
+        let expected = [
             "10.244.1.10",
             "10.244.1.11",
             "10.244.1.32",
             "10.244.1.33",
             "10.244.1.10",
         ];
-        assert_eq!(seen, round);
+        assert_eq!(allocated, expected);
+
         assert_eq!(
-            next(&sets[0], Some("10.244.1.32"), &round[1..4]).as_deref(),
+            next(&sets[0], Some("10.244.1.32"), &expected[1..4]).as_deref(),
             Some("10.244.1.10")
         );
-        assert_eq!(next(&sets[0], None, &round), None);
+        assert_eq!(next(&sets[0], None, &expected), None);
         assert!(!sets[0].contains("10.244.1.12".parse().unwrap()));
     }
 
     #[test]
     fn ranges_must_fit_the_node() {
-        for (ranges, words) in [
+        for (ranges, message) in [
             (
                 json!([[{ "subnet": "10.9.0.0/24" }]]),
                 "ipam.ranges: 10.9.0.0/24 is not within this node's pod networks (10.244.1.0/24, fd00:10:244:1::/64)",
@@ -292,8 +298,9 @@ mod tests {
                 "ipam.ranges: range set 0 is empty, or mixes address families",
             ),
         ] {
-            assert_eq!(sets(ranges).unwrap_err().to_string(), words);
+            assert_eq!(sets(ranges).unwrap_err().to_string(), message);
         }
+
         let whole = sets(json!([[{ "subnet": "10.244.1.0/24" }]])).unwrap();
         assert_eq!(whole[0].to_string(), "10.244.1.1-10.244.1.254");
     }

@@ -21,7 +21,7 @@ fn sets() -> Vec<RangeSet> {
     cidrs().into_iter().map(RangeSet::whole).collect()
 }
 
-fn reserve_as(ipam: &mut Ipam, n: u8, runtime: &RuntimeConfig) -> Result<Lease, Error> {
+fn reserve_with(ipam: &mut Ipam, n: u8, runtime: &RuntimeConfig) -> Result<Lease, Error> {
     let request = AddressRequest {
         attachment: &attachment(n),
         network: "svcnet",
@@ -36,15 +36,15 @@ fn reserve_as(ipam: &mut Ipam, n: u8, runtime: &RuntimeConfig) -> Result<Lease, 
 }
 
 fn reserve(ipam: &mut Ipam, n: u8) -> Result<Lease, Error> {
-    reserve_as(ipam, n, &RuntimeConfig::default())
+    reserve_with(ipam, n, &RuntimeConfig::default())
 }
 
-fn reserve_these(ipam: &mut Ipam, n: u8, ips: &[&str]) -> Result<Vec<String>, String> {
+fn reserve_addresses(ipam: &mut Ipam, n: u8, ips: &[&str]) -> Result<Vec<String>, String> {
     let runtime = RuntimeConfig {
         ips: ips.iter().map(|ip| ip.parse().unwrap()).collect(),
         ..RuntimeConfig::default()
     };
-    let lease = reserve_as(ipam, n, &runtime).map_err(|e| e.to_string())?;
+    let lease = reserve_with(ipam, n, &runtime).map_err(|e| e.to_string())?;
     Ok(lease.addresses.iter().map(ToString::to_string).collect())
 }
 
@@ -52,9 +52,11 @@ fn reserve_these(ipam: &mut Ipam, n: u8, ips: &[&str]) -> Result<Vec<String>, St
 fn addresses_are_reused_after_all_others() {
     let dir = TempDir::new().unwrap();
     let mut ipam = Ipam::open(dir.path()).unwrap();
+
     let first = reserve(&mut ipam, 0).unwrap();
     assert_eq!(first.addresses[0].to_string(), "10.244.1.2");
     assert_eq!(first.addresses[1].to_string(), "fd00:10:244:1::2");
+
     for n in 3..15 {
         ipam.release(&attachment(0)).unwrap();
         drop(ipam);
@@ -64,6 +66,7 @@ fn addresses_are_reused_after_all_others() {
             format!("10.244.1.{n}")
         );
     }
+
     ipam.release(&attachment(0)).unwrap();
     assert_eq!(
         reserve(&mut ipam, 0).unwrap().addresses[0].to_string(),
@@ -75,9 +78,11 @@ fn addresses_are_reused_after_all_others() {
 fn a_second_reservation_keeps_the_first() {
     let dir = TempDir::new().unwrap();
     let mut ipam = Ipam::open(dir.path()).unwrap();
+
     let first = reserve(&mut ipam, 1).unwrap();
-    let again = reserve_as(&mut ipam, 1, &RuntimeConfig::default()).unwrap();
-    assert_eq!(again, first);
+    let second = reserve_with(&mut ipam, 1, &RuntimeConfig::default()).unwrap();
+    assert_eq!(second, first);
+
     assert!(ipam.release(&attachment(1)).unwrap().is_some());
     assert!(ipam.release(&attachment(1)).unwrap().is_none());
 }
@@ -89,10 +94,12 @@ fn exhaustion_is_reported_like_host_local() {
     for n in 0..13 {
         reserve(&mut ipam, n).unwrap();
     }
+
     let error = reserve(&mut ipam, 13).unwrap_err().to_string();
-    let wanted =
+    let expected =
         "failed to allocate for range 0: no IP addresses available in range set: 10.244.1.1-10.244.1.14";
-    assert_eq!(error, wanted);
+    assert_eq!(error, expected);
+
     ipam.release(&attachment(7)).unwrap();
     assert_eq!(
         reserve(&mut ipam, 13).unwrap().addresses[0].to_string(),
@@ -104,29 +111,36 @@ fn exhaustion_is_reported_like_host_local() {
 fn requested_addresses() {
     let dir = TempDir::new().unwrap();
     let mut ipam = Ipam::open(dir.path()).unwrap();
+
     assert_eq!(
-        reserve_these(&mut ipam, 1, &["10.244.1.9"]).unwrap(),
+        reserve_addresses(&mut ipam, 1, &["10.244.1.9"]).unwrap(),
         ["10.244.1.9", "fd00:10:244:1::2"]
     );
     assert_eq!(
-        reserve_these(&mut ipam, 2, &["fd00:10:244:1::77", "10.244.1.10"]).unwrap(),
+        reserve_addresses(&mut ipam, 2, &["fd00:10:244:1::77", "10.244.1.10"]).unwrap(),
         ["10.244.1.10", "fd00:10:244:1::77"]
     );
+
     let taken = "failed to allocate for range 0: requested IP address 10.244.1.9 is not available in range set \
                  10.244.1.1-10.244.1.14: allocated to eth0 of container c1";
-    assert_eq!(reserve_these(&mut ipam, 3, &["10.244.1.9"]).unwrap_err(), taken);
-    for (asked, left) in [
+    assert_eq!(
+        reserve_addresses(&mut ipam, 3, &["10.244.1.9"]).unwrap_err(),
+        taken
+    );
+
+    for (requested, unallocated) in [
         (&["10.9.9.9"][..], "10.9.9.9"),
         (&["10.244.1.1"], "10.244.1.1"),
         (&["10.244.1.12", "10.244.1.13"], "10.244.1.13"),
     ] {
         assert_eq!(
-            reserve_these(&mut ipam, 3, asked).unwrap_err(),
-            format!("failed to allocate all requested IPs: {left}")
+            reserve_addresses(&mut ipam, 3, requested).unwrap_err(),
+            format!("failed to allocate all requested IPs: {unallocated}")
         );
     }
     assert_eq!(ipam.leases().count(), 2, "a refused request reserves nothing");
-    // Those after it are chosen around it.
+
+    // Automatic allocation skips a requested address after its release.
     ipam.release(&attachment(2)).unwrap();
     assert_ne!(
         reserve(&mut ipam, 4).unwrap().addresses[0].to_string(),
@@ -141,14 +155,16 @@ fn the_address_that_was_free_for_longest_comes_first() {
     for n in 0..13 {
         reserve(&mut ipam, n).unwrap();
     }
+
     for n in [7, 3, 9] {
         ipam.release(&attachment(n)).unwrap();
     }
-    let mut given = Vec::new();
+
+    let mut assigned = Vec::new();
     for n in [20, 21, 22] {
-        given.push(reserve(&mut ipam, n).unwrap().addresses[0].to_string());
+        assigned.push(reserve(&mut ipam, n).unwrap().addresses[0].to_string());
     }
-    assert_eq!(given, ["10.244.1.9", "10.244.1.5", "10.244.1.11"]);
+    assert_eq!(assigned, ["10.244.1.9", "10.244.1.5", "10.244.1.11"]);
     assert!(ipam.check_free(&sets()).is_err());
 }
 
@@ -158,8 +174,10 @@ fn a_lease_of_an_older_version_is_read() {
     let mut ipam = Ipam::open(dir.path()).unwrap();
     reserve(&mut ipam, 1).unwrap();
     drop(ipam);
+
     let old = r#"{"serial":1,"attachment":{"container":"c1","ifname":"eth0"},"addresses":["10.244.1.2"],"netns":"/run/netns/x"}"#;
     fs::write(dir.path().join("leases/c1@eth0"), old).unwrap();
+
     let ipam = Ipam::open(dir.path()).unwrap();
     let lease = ipam.get(&attachment(1)).unwrap();
     assert_eq!(
@@ -174,8 +192,10 @@ fn leases_are_locked_and_unreadable_ones_are_reported() {
     let ipam = Ipam::open(dir.path()).unwrap();
     assert!(matches!(Ipam::open(dir.path()), Err(Error::Locked(_))));
     drop(ipam);
+
     fs::write(dir.path().join("leases").join(LAST), "{").unwrap();
     drop(Ipam::open(dir.path()).unwrap());
+
     fs::write(dir.path().join("leases/c9@eth0"), "{").unwrap();
     let ipam = Ipam::open(dir.path()).unwrap();
     assert_eq!(ipam.damaged().collect::<Vec<_>>(), [&attachment(9)]);
@@ -190,12 +210,15 @@ fn empty_leases_are_deleted() {
     let kept = reserve(&mut ipam, 0).unwrap();
     let lost = reserve(&mut ipam, 1).unwrap();
     drop(ipam);
+
     for name in [file_name(&lost.attachment).as_str(), LAST] {
         File::create(dir.path().join("leases").join(name)).unwrap();
     }
+
     let mut ipam = Ipam::open(dir.path()).unwrap();
     assert_eq!(ipam.leases().collect::<Vec<_>>(), [&kept]);
     assert_eq!(reserve(&mut ipam, 1).unwrap().addresses, lost.addresses);
+
     drop(ipam);
     assert_eq!(Ipam::open(dir.path()).unwrap().leases().count(), 2);
 }
@@ -214,12 +237,14 @@ fn a_lease_that_was_not_synced_can_be_synced_by_the_next_process() {
         runtime: &runtime,
         unpinned: false,
     };
+
     let mut ipam = Ipam::open(dir.path()).unwrap();
     let (reserved, unsynced) = ipam.reserve(&request, &sets()).unwrap();
     drop((ipam, unsynced));
+
     let mut ipam = Ipam::open(dir.path()).unwrap();
-    let (again, unsynced) = ipam.reserve(&request, &sets()).unwrap();
-    assert_eq!(again, reserved);
+    let (second, unsynced) = ipam.reserve(&request, &sets()).unwrap();
+    assert_eq!(second, reserved);
     unsynced.sync().unwrap();
 }
 
@@ -251,26 +276,29 @@ proptest! {
         let dir = TempDir::new().unwrap();
         let mut ipam = Ipam::open(dir.path()).unwrap();
         let mut model: BTreeMap<u8, Vec<IpAddr>> = BTreeMap::new();
-        let mut given: BTreeSet<IpAddr> = BTreeSet::new();
-        let mut last_given = None;
-        // Since the start: the order of earlier releases is not stored.
+        let mut assigned: BTreeSet<IpAddr> = BTreeSet::new();
+        let mut last_assigned = None;
+        // Tracked only since the last start, because the order of earlier releases is not stored.
         let mut last_released = None;
+
         for step in steps {
             match step {
                 Step::Reserve(n) => match reserve(&mut ipam, n) {
                     Ok(lease) => {
-                        if let Some(had) = model.get(&n) {
-                            prop_assert_eq!(had, &lease.addresses);
+                        if let Some(existing) = model.get(&n) {
+                            prop_assert_eq!(existing, &lease.addresses);
                             continue;
                         }
+
                         let v4 = lease.addresses[0];
                         prop_assert!(!model.values().any(|a| a.contains(&v4)));
                         // Reused immediately, also across restarts, only after all have been used once.
-                        prop_assert!(last_given != Some(v4) || given.len() == 13);
+                        prop_assert!(last_assigned != Some(v4) || assigned.len() == 13);
                         // Reused right after its release only if no other is free.
                         prop_assert!(last_released != Some(v4) || model.len() == 12);
-                        given.insert(v4);
-                        last_given = Some(v4);
+
+                        assigned.insert(v4);
+                        last_assigned = Some(v4);
                         model.insert(n, lease.addresses);
                     }
                     Err(error) => {
@@ -279,14 +307,16 @@ proptest! {
                         prop_assert_eq!(model.len(), 13);
                     }
                 },
+
                 Step::Release(n) => {
                     let released = ipam.release(&attachment(n)).unwrap().map(|l| l.addresses);
                     last_released = released.as_ref().map(|a| a[0]).or(last_released);
                     prop_assert_eq!(released, model.remove(&n));
                 }
+
                 Step::KilledWriting(n, bytes) => {
                     drop(ipam);
-                    let whole = serde_json::to_vec(&Lease {
+                    let encoded = serde_json::to_vec(&Lease {
                         serial: 1 << 40,
                         attachment: attachment(n),
                         addresses: vec!["10.244.1.2".parse().unwrap()],
@@ -296,22 +326,25 @@ proptest! {
                         runtime: RuntimeConfig::default(),
                         unpinned: false,
                     }).unwrap();
-                    let draft = dir.path().join(format!("leases/.{}", file_name(&attachment(n))));
-                    fs::write(draft, &whole[..bytes.min(whole.len())]).unwrap();
+
+                    let temp_path = dir.path().join(format!("leases/.{}", file_name(&attachment(n))));
+                    fs::write(temp_path, &encoded[..bytes.min(encoded.len())]).unwrap();
                     ipam = Ipam::open(dir.path()).unwrap();
                     last_released = None;
                 }
+
                 Step::Restart => {
                     drop(ipam);
                     last_released = None;
                     ipam = Ipam::open(dir.path()).unwrap();
                 }
             }
-            let mut held: Vec<_> = ipam.leases().map(|l| l.addresses.clone()).collect();
-            let mut wanted: Vec<_> = model.values().cloned().collect();
-            held.sort();
-            wanted.sort();
-            prop_assert_eq!(held, wanted);
+
+            let mut observed: Vec<_> = ipam.leases().map(|l| l.addresses.clone()).collect();
+            let mut expected: Vec<_> = model.values().cloned().collect();
+            observed.sort();
+            expected.sort();
+            prop_assert_eq!(observed, expected);
         }
     }
 }

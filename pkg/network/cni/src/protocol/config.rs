@@ -63,12 +63,12 @@ struct Ipam {
 
 impl NetConf {
     pub fn parse(raw: &Value) -> Result<Self, CniError> {
-        let given: RawConfig = serde_path_to_error::deserialize(raw)
+        let parsed: RawConfig = serde_path_to_error::deserialize(raw)
             .context(code::DECODE, "failed to decode the network configuration")?;
         // The specification's default.
-        let version = given.cni_version.as_deref().unwrap_or("0.1.0").parse()?;
+        let version = parsed.cni_version.as_deref().unwrap_or("0.1.0").parse()?;
 
-        let name = given.name.unwrap_or_default();
+        let name = parsed.name.unwrap_or_default();
         if name.is_empty() {
             return Err(CniError::new(code::CONFIG, "missing network name"));
         }
@@ -82,10 +82,10 @@ impl NetConf {
         Ok(Self {
             version,
             name,
-            prev_result: given.prev_result,
-            valid_attachments: given.valid_attachments.unwrap_or_default(),
+            prev_result: parsed.prev_result,
+            valid_attachments: parsed.valid_attachments.unwrap_or_default(),
             range_sets: read::<Ipam>(raw, "ipam")?.range_sets()?,
-            macspoofchk: given.macspoofchk.unwrap_or(true),
+            macspoofchk: parsed.macspoofchk.unwrap_or(true),
         })
     }
 }
@@ -123,25 +123,31 @@ mod tests {
 
     use super::*;
 
+    fn describe_range(range: &RangeConf) -> String {
+        let start = range.range_start.map_or_else(String::new, |ip| ip.to_string());
+        format!("{} {start}", range.subnet)
+    }
+
     fn ranges(ipam: Value) -> Result<Vec<Vec<String>>, CniError> {
         let sets = NetConf::parse(&json!({"cniVersion": "1.0.0", "name": "n", "ipam": ipam}))?.range_sets;
-        let shown = |range: &RangeConf| {
-            let start = range.range_start.map_or_else(String::new, |ip| ip.to_string());
-            format!("{} {start}", range.subnet)
-        };
-        Ok(sets.iter().map(|set| set.iter().map(shown).collect()).collect())
+        Ok(sets
+            .iter()
+            .map(|set| set.iter().map(describe_range).collect())
+            .collect())
     }
 
     #[test]
     fn the_older_form_is_one_more_range_set_and_comes_first() {
         let one = json!({"type": "host-local", "subnet": "10.244.0.0/24", "rangeStart": "10.244.0.200", "rangeEnd": ""});
         assert_eq!(ranges(one.clone()).unwrap(), [["10.244.0.0/24 10.244.0.200"]]);
+
         let mut both = one;
         both["ranges"] = json!([[{"subnet": "fd00::/64"}]]);
         assert_eq!(
             ranges(both).unwrap(),
             [["10.244.0.0/24 10.244.0.200"], ["fd00::/64 "]]
         );
+
         assert!(ranges(json!({"type": "host-local"})).unwrap().is_empty());
         assert!(ranges(json!({"rangeStart": "10.244.0.200"})).is_err());
         assert!(ranges(json!({"subnet": "10.244.0.0/33"})).is_err());

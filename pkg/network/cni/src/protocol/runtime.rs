@@ -247,8 +247,8 @@ fn normalize(value: &Value) -> Value {
     }
 }
 
-fn invalid(what: &str, why: impl ToString) -> CniError {
-    CniError::new(code::CONFIG, format!("invalid {what}")).because(why)
+fn invalid(field: &str, reason: impl ToString) -> CniError {
+    CniError::new(code::CONFIG, format!("invalid {field}")).because(reason)
 }
 
 /// Parses an address. The prefix length is ignored: a pod has a single address.
@@ -277,8 +277,8 @@ fn port(number: u16) -> Result<NonZeroU16, CniError> {
 
 fn port_mapping(raw: &RawPort) -> Result<PortMapping, CniError> {
     let protocol = Protocol::parse(Some(&raw.protocol.to_uppercase())).ok_or_else(|| {
-        let wanted = format_args!("{:?} is not tcp, udp or sctp", raw.protocol);
-        invalid("protocol of a port mapping", wanted)
+        let reason = format_args!("{:?} is not tcp, udp or sctp", raw.protocol);
+        invalid("protocol of a port mapping", reason)
     })?;
 
     Ok(PortMapping {

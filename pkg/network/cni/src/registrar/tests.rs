@@ -8,14 +8,14 @@ use kube::client::Body;
 use super::*;
 use crate::protocol::{Attachment, RuntimeConfig};
 
-/// An API without the namespace `nowhere`, and the paths of the pods that were created.
-fn api() -> (kube::Client, Arc<Mutex<BTreeSet<String>>>) {
+/// A fake API server without the namespace `nowhere`, and the paths of the pods that it has created.
+fn fake_api() -> (kube::Client, Arc<Mutex<BTreeSet<String>>>) {
     let created = Arc::new(Mutex::new(BTreeSet::new()));
-    let seen = Arc::clone(&created);
+    let recorded = Arc::clone(&created);
     let service = tower::service_fn(move |request: Request<Body>| {
         let path = request.uri().path().to_string();
         let refused = path.contains("/nowhere/");
-        let (status, answer) = match *request.method() {
+        let (status, body) = match *request.method() {
             Method::GET => (
                 StatusCode::NOT_FOUND,
                 json!({"code": 404, "reason": "NotFound", "message": "no pod"}),
@@ -26,12 +26,14 @@ fn api() -> (kube::Client, Arc<Mutex<BTreeSet<String>>>) {
             ),
             _ => (StatusCode::OK, json!({"metadata": {}})),
         };
+
         if *request.method() == Method::POST && !refused {
-            seen.lock().insert(path);
+            recorded.lock().insert(path);
         }
-        let answer = Body::from(answer.to_string().into_bytes());
+
+        let body = Body::from(body.to_string().into_bytes());
         std::future::ready(Ok::<_, Infallible>(
-            Response::builder().status(status).body(answer).unwrap(),
+            Response::builder().status(status).body(body).unwrap(),
         ))
     });
     (kube::Client::new(service, "default"), created)
@@ -54,23 +56,26 @@ fn lease(namespace: &str) -> Lease {
     }
 }
 
+fn pending_namespaces(registrar: &Registrar) -> Vec<String> {
+    registrar
+        .pending()
+        .keys()
+        .map(|key| key.namespace.clone())
+        .collect()
+}
+
 #[tokio::test]
 async fn a_refused_pod_does_not_delay_others() {
-    let (client, created) = api();
+    let (client, created) = fake_api();
     let reporter = Reporter {
         client,
         node: "n1".to_string(),
         runtime: None,
         has_kubelet: false,
     };
-    let (registrar, mut backoff) = (Registrar::default(), Backoff::default());
-    let waiting = || -> Vec<String> {
-        registrar
-            .pending()
-            .keys()
-            .map(|key| key.namespace.clone())
-            .collect()
-    };
+    let registrar = Registrar::default();
+    let mut backoff = Backoff::default();
+
     registrar.register(&lease("nowhere"), None);
     registrar.register(&lease("shop"), None);
     let next = registrar.report_due(&reporter, &mut backoff).await;
@@ -78,9 +83,10 @@ async fn a_refused_pod_does_not_delay_others() {
         next.is_some_and(|next| next > Instant::now()),
         "the refused report is retried later"
     );
-    assert_eq!(waiting(), ["nowhere"]);
+    assert_eq!(pending_namespaces(&registrar), ["nowhere"]);
+
     registrar.register(&lease("toys"), None);
     registrar.report_due(&reporter, &mut backoff).await;
-    assert_eq!(waiting(), ["nowhere"]);
+    assert_eq!(pending_namespaces(&registrar), ["nowhere"]);
     assert_eq!(created.lock().len(), 2);
 }

@@ -1,4 +1,4 @@
-//! A node with a daemon, containers, and an API server of a few lines.
+//! A node with a running daemon, its containers, and a fake API server.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,37 +24,45 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let give_up = Instant::now() + DEADLINE;
+pub(crate) fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < give_up, "not within {DEADLINE:?}: {what}");
+        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {description}");
         thread::sleep(Duration::from_millis(20));
     }
 }
 
-fn output(ns: &NetNs, words: &str) -> (bool, String) {
-    let mut parts = words.split(' ');
+/// The outcome of a command.
+pub(crate) struct Output {
+    pub(crate) success: bool,
+    pub(crate) stdout: String,
+}
+
+/// Runs a command, whose arguments are separated by spaces, in a network namespace.
+fn run_in(ns: &NetNs, command: &str) -> Output {
+    let mut parts = command.split(' ');
     let output = ns
         .run(|| Command::new(parts.next().unwrap()).args(parts).output().unwrap())
         .unwrap();
-    (
-        output.status.success(),
-        String::from_utf8_lossy(&output.stdout).into_owned(),
-    )
+
+    Output {
+        success: output.status.success(),
+        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+    }
 }
 
-/// Pods by namespace and name, and whether the server answers.
+/// A fake API server that stores Pods by namespace and name, and can simulate an outage.
 #[derive(Clone, Default)]
-pub(crate) struct Api {
+pub(crate) struct FakeApi {
     pods: Arc<Mutex<BTreeMap<(String, String), Value>>>,
-    away: Arc<AtomicBool>,
+    unavailable: Arc<AtomicBool>,
 }
 
-impl Api {
-    pub(crate) fn set_away(&self, away: bool) {
-        self.away.store(away, Ordering::SeqCst);
+impl FakeApi {
+    pub(crate) fn set_unavailable(&self, unavailable: bool) {
+        self.unavailable.store(unavailable, Ordering::SeqCst);
     }
 
     pub(crate) fn put_pod(&self, namespace: &str, name: &str, mut pod: Value) {
@@ -81,22 +89,24 @@ impl Api {
             async move {
                 let (parts, body) = request.into_parts();
                 let body = body.collect().await.unwrap().to_bytes();
-                if api.away.load(Ordering::SeqCst) {
+                if api.unavailable.load(Ordering::SeqCst) {
                     return Err(std::io::Error::other("away"));
                 }
+
                 let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
-                let (status, answer) = api.answer(&parts.method, parts.uri.path(), body);
-                let answer = Body::from(answer.to_string().into_bytes());
-                Ok(Response::builder().status(status).body(answer).unwrap())
+                let (status, body) = api.handle(&parts.method, parts.uri.path(), body);
+                let body = Body::from(body.to_string().into_bytes());
+                Ok(Response::builder().status(status).body(body).unwrap())
             }
         });
         kube::Client::new(service, "default")
     }
 
-    fn answer(&self, method: &Method, path: &str, body: Value) -> (StatusCode, Value) {
+    fn handle(&self, method: &Method, path: &str, body: Value) -> (StatusCode, Value) {
         let mut pods = self.pods.lock().unwrap();
         let parts: Vec<&str> = path.trim_start_matches("/api/v1/").split('/').collect();
-        let missing = json!({ "kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound", "message": path });
+        let not_found = json!({ "kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound", "message": path });
+
         match parts.as_slice() {
             ["pods"] => {
                 let items: Vec<Value> = pods
@@ -121,10 +131,11 @@ impl Api {
                 if *method == Method::DELETE {
                     return pods
                         .remove(&key)
-                        .map_or((StatusCode::NOT_FOUND, missing), |p| (StatusCode::OK, p));
+                        .map_or((StatusCode::NOT_FOUND, not_found), |p| (StatusCode::OK, p));
                 }
+
                 let Some(pod) = pods.get_mut(&key) else {
-                    return (StatusCode::NOT_FOUND, missing);
+                    return (StatusCode::NOT_FOUND, not_found);
                 };
                 if *method == Method::PATCH {
                     // Addresses are in the status; the rest are labels and annotations of a pod that the
@@ -137,7 +148,7 @@ impl Api {
                 }
                 (StatusCode::OK, pod.clone())
             }
-            _ => (StatusCode::NOT_FOUND, missing),
+            _ => (StatusCode::NOT_FOUND, not_found),
         }
     }
 }
@@ -190,12 +201,12 @@ impl Container {
         self.netns.as_ref().unwrap()
     }
 
-    pub(crate) fn run(&self, words: &str) -> (bool, String) {
-        output(self.netns.as_ref().unwrap(), words)
+    pub(crate) fn run(&self, command: &str) -> Output {
+        run_in(self.netns.as_ref().unwrap(), command)
     }
 
-    pub(crate) fn json(&self, words: &str) -> Value {
-        serde_json::from_str(&self.run(words).1).unwrap()
+    pub(crate) fn json(&self, command: &str) -> Value {
+        serde_json::from_str(&self.run(command).stdout).unwrap()
     }
 }
 
@@ -203,7 +214,7 @@ impl Container {
 pub(crate) struct Node {
     ns: OwnedNetNs,
     dir: TempDir,
-    api: Api,
+    api: FakeApi,
     pod_cidrs: &'static [&'static str],
     isolation: Option<Arc<dyn Isolation>>,
     has_kubelet: bool,
@@ -224,24 +235,24 @@ impl Drop for Daemon {
 }
 
 impl Node {
-    pub(crate) fn start(api: Api) -> Self {
+    pub(crate) fn start(api: FakeApi) -> Self {
         Self::start_with(api, &["10.244.1.0/24"])
     }
 
-    pub(crate) fn start_with(api: Api, pod_cidrs: &'static [&'static str]) -> Self {
-        Self::make(api, pod_cidrs, None, false)
+    pub(crate) fn start_with(api: FakeApi, pod_cidrs: &'static [&'static str]) -> Self {
+        Self::create(api, pod_cidrs, None, false)
     }
 
-    pub(crate) fn start_with_kubelet(api: Api) -> Self {
-        Self::make(api, &["10.244.1.0/24"], None, true)
+    pub(crate) fn start_with_kubelet(api: FakeApi) -> Self {
+        Self::create(api, &["10.244.1.0/24"], None, true)
     }
 
-    pub(crate) fn start_isolating(api: Api, isolation: Arc<dyn Isolation>) -> Self {
-        Self::make(api, &["10.244.1.0/24"], Some(isolation), false)
+    pub(crate) fn start_with_isolation(api: FakeApi, isolation: Arc<dyn Isolation>) -> Self {
+        Self::create(api, &["10.244.1.0/24"], Some(isolation), false)
     }
 
-    fn make(
-        api: Api,
+    fn create(
+        api: FakeApi,
         pod_cidrs: &'static [&'static str],
         isolation: Option<Arc<dyn Isolation>>,
         has_kubelet: bool,
@@ -249,19 +260,15 @@ impl Node {
         let ns = OwnedNetNs::unique("svcnet-cni-n").unwrap();
         let mut rt = Rtnl::open_in(&ns).unwrap();
         rt.set_loopback_up().unwrap();
-        let end = |name| VethEnd {
-            name,
-            mac: None,
-            master: None,
-            netns: None,
-        };
-        rt.add_veth(end("eth0"), end("cable"), None).unwrap();
+
+        rt.add_veth(veth_end("eth0"), veth_end("cable"), None).unwrap();
         let link = rt.link("eth0").unwrap().unwrap().index;
         rt.replace_address(Address {
             link,
             net: "172.30.0.11/24".parse().unwrap(),
         })
         .unwrap();
+
         // Settings of the overlay role: forwarding, and no ICMP redirects.
         for (name, value) in [
             ("net/ipv4/ip_forward", "1"),
@@ -272,9 +279,11 @@ impl Node {
             ns.run(|| svcnet_netlink::sysctl::set(name, value).unwrap())
                 .unwrap();
         }
-        let quiet = "nft add table ip6 quiet ; add chain ip6 quiet output { type filter hook output priority 0 ; } ; \
+
+        let drop_redirects = "nft add table ip6 quiet ; add chain ip6 quiet output { type filter hook output priority 0 ; } ; \
                      add rule ip6 quiet output icmpv6 type nd-redirect drop";
-        assert!(output(&ns, quiet).0);
+        assert!(run_in(&ns, drop_redirects).success);
+
         let mut node = Self {
             ns,
             dir: TempDir::new().unwrap(),
@@ -298,16 +307,18 @@ impl Node {
         let mut rt = Rtnl::open_in(&self.ns).unwrap();
         let cable = rt.link("cable").unwrap().unwrap().index;
         rt.move_link(cable, &outside).unwrap();
-        for words in [
+
+        for command in [
             "ip link set lo up",
             "ip link set cable up",
             "ip address add 172.30.0.100/24 dev cable",
             "ip address add fd01::100/64 dev cable nodad",
         ] {
-            assert!(output(&outside, words).0, "{words}");
+            assert!(run_in(&outside, command).success, "{command}");
         }
-        assert!(self.run("ip link set eth0 up").0);
-        assert!(self.run("ip address add fd01::11/64 dev eth0 nodad").0);
+
+        assert!(self.run("ip link set eth0 up").success);
+        assert!(self.run("ip address add fd01::11/64 dev eth0 nodad").success);
         outside
     }
 
@@ -321,18 +332,24 @@ impl Node {
     }
 
     fn start_daemon(&mut self) {
-        let (shutdown, health) = (CancellationToken::new(), Health::default());
+        let shutdown = CancellationToken::new();
+        let health = Health::default();
         let ns = NetNs::open_path(self.ns.path()).unwrap();
         let dir = self.dir.path().to_path_buf();
         let pod_cidrs = self.pod_cidrs;
-        let (isolation, has_kubelet) = (self.isolation.clone(), self.has_kubelet);
+        let isolation = self.isolation.clone();
+        let has_kubelet = self.has_kubelet;
+
         let resolv_conf = dir.join("resolv.conf");
         fs::write(
             &resolv_conf,
             "search lan.example cluster.local\nnameserver 192.0.2.1\n",
         )
         .unwrap();
-        let (api, its_shutdown, its_health) = (self.api.clone(), shutdown.clone(), health.clone());
+
+        let api = self.api.clone();
+        let daemon_shutdown = shutdown.clone();
+        let daemon_health = health.clone();
         let thread = thread::spawn(move || {
             ns.enter_this_thread().unwrap();
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -343,13 +360,14 @@ impl Node {
                 let client = api.client();
                 let context = Context {
                     node_name: "n1".into(),
-                    informers: Informers::new(client.clone(), None, its_shutdown.clone()),
+                    informers: Informers::new(client.clone(), None, daemon_shutdown.clone()),
                     client,
-                    health: its_health,
-                    shutdown: its_shutdown,
+                    health: daemon_health,
+                    shutdown: daemon_shutdown,
                     data_dir: dir.join("data"),
                     run_dir: dir.join("run"),
                 };
+
                 let config = Config {
                     underlay: svcnet_netlink::underlay::Choice {
                         address: Some("172.30.0.11".parse().unwrap()),
@@ -365,9 +383,10 @@ impl Node {
                     resolv_conf: Some(resolv_conf),
                     ..Config::default()
                 };
+
                 let (nodes, receiver) = mpsc::channel(1);
                 nodes
-                    .send(Change::Reset(vec![own_node(pod_cidrs)]))
+                    .send(Change::Reset(vec![local_node(pod_cidrs)]))
                     .await
                     .unwrap();
                 CniDaemon::fed(config, &context, receiver)
@@ -377,6 +396,7 @@ impl Node {
                     .unwrap();
             });
         });
+
         self.daemon = Some(Daemon {
             health: health.clone(),
             shutdown,
@@ -385,7 +405,7 @@ impl Node {
         eventually("the daemon is ready", || health.report().1.contains("[+]cni ok"));
     }
 
-    /// The answer of the daemon's `/status`.
+    /// The response of the daemon's `/status`.
     pub(crate) fn status(&self) -> String {
         self.daemon.as_ref().unwrap().health.status()
     }
@@ -423,10 +443,13 @@ impl Node {
             ),
         ]
         .into();
+
         let stdin = config.to_string();
-        let call = || plugin::run(|name| environment.get(name).cloned(), stdin.as_bytes());
         let version = config["cniVersion"].as_str().unwrap_or_default();
-        self.ns.run(call).unwrap().map_err(|error| error.render(version))
+        self.ns
+            .run(|| plugin::run(|name| environment.get(name).cloned(), stdin.as_bytes()))
+            .unwrap()
+            .map_err(|error| error.render(version))
     }
 
     pub(crate) fn dir(&self) -> &std::path::Path {
@@ -437,23 +460,28 @@ impl Node {
         client::Client::new(socket_path(&self.dir.path().join("run")))
     }
 
-    pub(crate) fn leases(&self) -> usize {
+    pub(crate) fn lease_count(&self) -> usize {
         let files = fs::read_dir(self.dir.path().join("data/cni/leases")).unwrap();
         files
             .filter(|f| f.as_ref().unwrap().file_name() != "last")
             .count()
     }
 
-    pub(crate) fn lose_leases(&self) {
+    pub(crate) fn delete_leases(&self) {
         fs::remove_dir_all(self.dir.path().join("data/cni")).unwrap();
     }
 
-    pub(crate) fn run(&self, words: &str) -> (bool, String) {
-        output(&self.ns, words)
+    /// The map of IPv4 host ports, as `nft` lists it.
+    pub(crate) fn host_ports(&self) -> String {
+        self.run("nft list map ip svcnet-hostport ports").stdout
     }
 
-    pub(crate) fn json(&self, words: &str) -> Value {
-        serde_json::from_str(&self.run(words).1).unwrap()
+    pub(crate) fn run(&self, command: &str) -> Output {
+        run_in(&self.ns, command)
+    }
+
+    pub(crate) fn json(&self, command: &str) -> Value {
+        serde_json::from_str(&self.run(command).stdout).unwrap()
     }
 
     pub(crate) fn read(&self, path: &str) -> String {
@@ -465,7 +493,16 @@ impl Node {
     }
 }
 
-fn own_node(pod_cidrs: &[&str]) -> Arc<ApiNode> {
+fn veth_end(name: &str) -> VethEnd<'_> {
+    VethEnd {
+        name,
+        mac: None,
+        master: None,
+        netns: None,
+    }
+}
+
+fn local_node(pod_cidrs: &[&str]) -> Arc<ApiNode> {
     let node = json!({
         "metadata": { "name": "n1" },
         "spec": { "podCIDR": pod_cidrs[0], "podCIDRs": pod_cidrs },

@@ -24,6 +24,7 @@ fn containerd_and_podman_are_understood_alike() {
             "io.kubernetes.cri.pod-annotations": { "svcnet.io/labels": "app=web, tier = front,nonsense" },
         },
     });
+
     let mut podman = containerd.clone();
     podman["runtimeConfig"]["portMappings"] = json!([
         { "hostPort": 8080, "containerPort": 80, "protocol": "tcp" },
@@ -33,8 +34,10 @@ fn containerd_and_podman_are_understood_alike() {
         json!({ "ingressRate": 8_000_000u64, "ingressBurst": 4_294_967_295u64 });
     podman["runtimeConfig"]["dns"] =
         json!({ "servers": ["9.9.9.9"], "searches": ["example.org"], "options": ["ndots:2"] });
+
     let parsed = parse(containerd).unwrap();
     assert_eq!(parse(podman).unwrap(), parsed);
+
     let mappings: Vec<String> = parsed.port_mappings.iter().map(ToString::to_string).collect();
     assert_eq!(mappings, ["8080/tcp", "172.30.0.11:53/udp"]);
     let ingress = Rate {
@@ -56,25 +59,28 @@ fn containerd_and_podman_are_understood_alike() {
             .into()
     );
     assert_eq!(parsed.dns.clone().unwrap().search, ["example.org"]);
-    let kept = serde_json::to_value(&parsed).unwrap();
-    assert_eq!(serde_json::from_value::<RuntimeConfig>(kept).unwrap(), parsed);
+
+    let stored = serde_json::to_value(&parsed).unwrap();
+    assert_eq!(serde_json::from_value::<RuntimeConfig>(stored).unwrap(), parsed);
     assert_eq!(serde_json::to_value(RuntimeConfig::default()).unwrap(), json!({}));
 }
 
 #[test]
 fn addresses_come_in_three_ways() {
-    let wanted: [IpAddr; 1] = ["10.244.1.50".parse().unwrap()];
+    let expected: [IpAddr; 1] = ["10.244.1.50".parse().unwrap()];
     let capability =
         json!({ "runtimeConfig": { "ips": ["10.244.1.50/24"] }, "args": { "cni": { "ips": ["10.9.9.9"] } } });
-    assert_eq!(parse(capability).unwrap().ips, wanted);
+    assert_eq!(parse(capability).unwrap().ips, expected);
+
     let convention =
         json!({ "args": { "cni": { "ips": ["10.244.1.50"], "labels": [{ "key": "a", "value": "b" }] } } });
     let parsed = parse(convention).unwrap();
-    assert_eq!(parsed.ips, wanted);
+    assert_eq!(parsed.ips, expected);
     assert_eq!(parsed.labels, [("a".to_string(), "b".to_string())].into());
+
     let args = Args::parse("IgnoreUnknown=1;IP=10.244.1.50;MAC=02:00:00:00:00:07").unwrap();
     let parsed = RuntimeConfig::parse(&json!({}), &args).unwrap();
-    assert_eq!(parsed.ips, wanted);
+    assert_eq!(parsed.ips, expected);
     assert_eq!(parsed.mac.unwrap().to_string(), "02:00:00:00:00:07");
 }
 

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use svcnet_netlink::netns::NetNs;
 
-/// Generous: machines can be busy.
+/// Long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// A packet without an answer for this long counts as dropped.
-const SILENCE: Duration = Duration::from_millis(1500);
+/// A request without a reply for this long counts as dropped.
+const DROP_TIMEOUT: Duration = Duration::from_millis(1500);
 const SCTP: i32 = 132;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,16 @@ impl Transport {
     }
 }
 
-/// Answers with its name and the client's address until it is dropped.
+/// The reply of a [`Responder`].
+#[derive(Debug)]
+pub(crate) struct Reply {
+    /// The responder's name.
+    pub(crate) server: String,
+    /// The client's address, as the responder sees it.
+    pub(crate) client: IpAddr,
+}
+
+/// Replies with its name and the client's address until it is dropped.
 pub(crate) struct Responder {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -67,13 +76,16 @@ impl Responder {
         });
         let socket = socket.unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
+
         let stop = Arc::new(AtomicBool::new(false));
-        let (its_stop, name) = (Arc::clone(&stop), name.to_string());
+        let thread_stop = Arc::clone(&stop);
+        let name = name.to_string();
         let thread = thread::spawn(move || {
-            while !its_stop.load(Ordering::SeqCst) {
-                let _ = answer_one(&socket, transport, &name);
+            while !thread_stop.load(Ordering::SeqCst) {
+                let _ = serve_one(&socket, transport, &name);
             }
         });
+
         Self {
             stop,
             thread: Some(thread),
@@ -81,16 +93,21 @@ impl Responder {
     }
 }
 
-fn answer_one(socket: &Socket, transport: Transport, name: &str) -> io::Result<()> {
-    let text = |from: SocketAddr| format!("{name} {}", from.ip().to_canonical());
+fn reply_text(name: &str, client: &SockAddr) -> String {
+    format!("{name} {}", client.as_socket().unwrap().ip().to_canonical())
+}
+
+fn serve_one(socket: &Socket, transport: Transport, name: &str) -> io::Result<()> {
     if transport == Transport::Udp {
         let mut bytes = [std::mem::MaybeUninit::uninit(); 64];
         let (_, from) = socket.recv_from(&mut bytes)?;
-        let answer = text(from.as_socket().unwrap());
-        return socket.send_to(answer.as_bytes(), &from).map(drop);
+        return socket
+            .send_to(reply_text(name, &from).as_bytes(), &from)
+            .map(drop);
     }
+
     let (mut peer, from) = socket.accept()?;
-    peer.write_all(text(from.as_socket().unwrap()).as_bytes())
+    peer.write_all(reply_text(name, &from).as_bytes())
 }
 
 impl Drop for Responder {
@@ -100,48 +117,52 @@ impl Drop for Responder {
     }
 }
 
-/// The name of the server that answers, and the client's address that it sees.
-pub(crate) fn ask(ns: &NetNs, transport: Transport, to: &str) -> Result<(String, IpAddr), io::ErrorKind> {
-    ask_within(ns, transport, to, TIMEOUT)
+/// Sends a request from a namespace to a [`Responder`].
+pub(crate) fn request(ns: &NetNs, transport: Transport, to: &str) -> Result<Reply, io::ErrorKind> {
+    request_with_timeout(ns, transport, to, TIMEOUT)
 }
 
-/// None if there is no answer in time.
-pub(crate) fn is_silent(ns: &NetNs, transport: Transport, to: &str) -> bool {
-    let kind = ask_within(ns, transport, to, SILENCE).unwrap_err();
+/// Whether a request times out. Panics if it gets a reply.
+pub(crate) fn times_out(ns: &NetNs, transport: Transport, to: &str) -> bool {
+    let kind = request_with_timeout(ns, transport, to, DROP_TIMEOUT).unwrap_err();
     matches!(kind, io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock)
 }
 
-fn ask_within(
+fn request_with_timeout(
     ns: &NetNs,
     transport: Transport,
     to: &str,
     timeout: Duration,
-) -> Result<(String, IpAddr), io::ErrorKind> {
+) -> Result<Reply, io::ErrorKind> {
     let to: SocketAddr = to.parse().unwrap();
-    let asking = || {
+    let result = ns.run(|| {
         let socket = transport.socket(Domain::for_address(to));
         socket.set_read_timeout(Some(timeout))?;
         socket.connect_timeout(&to.into(), timeout)?;
         exchange(&socket)
-    };
-    ns.run(asking).unwrap().map_err(|e| e.kind())
+    });
+    result.unwrap().map_err(|error| error.kind())
 }
 
 /// Sends a request over a connected socket.
-pub(crate) fn exchange(mut socket: &Socket) -> io::Result<(String, IpAddr)> {
+pub(crate) fn exchange(mut socket: &Socket) -> io::Result<Reply> {
     // TCP servers do not wait for it, and may have closed already.
     let _ = socket.send(b"who?");
+
     let mut bytes = [0; 128];
     let length = socket.read(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes[..length]).into_owned();
-    let (name, seen) = text
+    let (server, client) = text
         .split_once(' ')
         .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-    Ok((name.to_string(), seen.parse().unwrap()))
+    Ok(Reply {
+        server: server.to_string(),
+        client: client.parse().unwrap(),
+    })
 }
 
-/// A client that keeps its datagram socket.
-pub(crate) fn flow(ns: &NetNs, to: &str) -> Socket {
+/// A connected UDP socket, whose datagrams all belong to one conntrack flow.
+pub(crate) fn udp_flow(ns: &NetNs, to: &str) -> Socket {
     let to: SocketAddr = to.parse().unwrap();
     let socket = ns.run(|| {
         let socket = Transport::Udp.socket(Domain::for_address(to));
@@ -152,30 +173,35 @@ pub(crate) fn flow(ns: &NetNs, to: &str) -> Socket {
     socket.unwrap()
 }
 
-/// The port that an INIT to this address arrives at in the other namespace.
-pub(crate) fn sctp_arrives(from: &NetNs, to: &str, at: &NetNs) -> Option<u16> {
+fn raw_sctp_socket(ns: &NetNs, domain: Domain) -> Socket {
+    ns.run(|| Socket::new(domain, Type::RAW, Some(Protocol::from(SCTP))).unwrap())
+        .unwrap()
+}
+
+/// Sends an SCTP INIT to an address, and returns its destination port as received in the namespace `at`.
+pub(crate) fn sctp_received_port(from: &NetNs, to: &str, at: &NetNs) -> Option<u16> {
     let to: SocketAddr = to.parse().unwrap();
-    let raw = |ns: &NetNs| {
-        let open = || Socket::new(Domain::for_address(to), Type::RAW, Some(Protocol::from(SCTP))).unwrap();
-        ns.run(open).unwrap()
-    };
-    let (sender, mut receiver) = (raw(from), raw(at));
+    let sender = raw_sctp_socket(from, Domain::for_address(to));
+    let mut receiver = raw_sctp_socket(at, Domain::for_address(to));
     receiver
         .set_read_timeout(Some(Duration::from_millis(200)))
         .unwrap();
-    let begun = std::time::Instant::now();
+
+    let started = std::time::Instant::now();
     let mut source_port = 40_000;
-    while begun.elapsed() < TIMEOUT {
+    while started.elapsed() < TIMEOUT {
         // Another port is another association.
         source_port += 1;
         let packet = sctp_init(source_port, to.port());
         sender
             .send_to(&packet, &SocketAddr::new(to.ip(), 0).into())
             .unwrap();
+
         let mut bytes = [0; 256];
         let Ok(length) = receiver.read(&mut bytes) else {
             continue;
         };
+
         // A raw IPv6 socket gives no header.
         let header = if to.is_ipv4() {
             usize::from(bytes[0] & 0xf) * 4
@@ -199,14 +225,25 @@ fn sctp_init(source_port: u16, destination_port: u16) -> Vec<u8> {
     packet.extend(65_536u32.to_be_bytes()); // window
     packet.extend([0, 1, 0, 1]); // streams out and in
     packet.extend(1u32.to_be_bytes()); // initial TSN
+
     let checksum = crc32c(&packet).to_le_bytes();
     packet[8..12].copy_from_slice(&checksum);
     packet
 }
 
 fn crc32c(bytes: &[u8]) -> u32 {
-    let step = |crc: u32, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg());
-    !bytes
-        .iter()
-        .fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step))
+    const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+    let mut crc = u32::MAX;
+    for byte in bytes {
+        crc ^= u32::from(*byte);
+        for _ in 0..8 {
+            crc = if crc & 1 == 1 {
+                (crc >> 1) ^ POLYNOMIAL
+            } else {
+                crc >> 1
+            };
+        }
+    }
+    !crc
 }
